@@ -4,10 +4,10 @@ mod apply;
 
 use crate::connection::{ConnectArgs, block_on, parse_seconds, parse_timeout};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
-use crate::measurements::{ClusterMeasurements, Measurer};
 use crate::output::{OutputArgs, Table};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use concur_client::admin::{Admin, ClusterMeasurements};
 use concur_lab::advice::{Advice, Autopilot, Decision, Finding, NamespaceAdvice, Scope, Step, Verdict, advise};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -60,12 +60,12 @@ fn parse_window(text: &str) -> Result<Duration, String> {
 
 impl AdviseArgs {
     pub(crate) fn run(self) -> CliResult {
-        let mut measurer = Measurer::new(&self.connect_args);
-        block_on(async { if self.watch { self.run_watch(&mut measurer).await } else { self.run_once(&mut measurer).await } })
+        let admin = self.connect_args.admin()?;
+        block_on(async { if self.watch { self.run_watch(&admin).await } else { self.run_once(&admin).await } })
     }
 
-    async fn gather(&self, measurer: &mut Measurer) -> CliResult<ClusterMeasurements> {
-        let measurements = measurer.gather(self.window, self.namespace.as_deref()).await?;
+    async fn gather(&self, admin: &Admin) -> CliResult<ClusterMeasurements> {
+        let measurements = admin.measure(self.window, self.namespace.as_deref()).await?;
         match &self.namespace {
             Some(name) if measurements.namespaces().is_empty() => {
                 Err(Failure::new(ExitStatus::InvalidInput, format!("no reachable node has a namespace `{name}`")))
@@ -74,8 +74,8 @@ impl AdviseArgs {
         }
     }
 
-    async fn run_once(&self, measurer: &mut Measurer) -> CliResult {
-        let measurements = self.gather(measurer).await?;
+    async fn run_once(&self, admin: &Admin) -> CliResult {
+        let measurements = self.gather(admin).await?;
         // A path that cannot be written must fail before anything changes. An earlier report is kept until the new one is ready.
         if let Some(file) = self.report.as_ref().filter(|_| self.apply) {
             check_writable(file).map_err(|error| write_failure(file, &error))?;
@@ -85,7 +85,7 @@ impl AdviseArgs {
         for namespace in advice.namespaces.iter().filter(|_| self.apply) {
             let Some(alternative) = namespace.recommendation().filter(|alternative| alternative.manual_reason.is_none()) else { continue };
             print_message(MessageKind::Note, &format!("{}: applying: {}", namespace.namespace, alternative.description));
-            result = apply::perform(&self.connect_args, measurer, &measurements, namespace, &alternative.steps).await;
+            result = apply::perform(admin, &measurements, namespace, &alternative.steps).await;
             if result.is_err() {
                 break;
             }
@@ -96,7 +96,7 @@ impl AdviseArgs {
         }
         let (mut waiter, mut applied) = (apply::ChangeWaiter::new(Instant::now()), Vec::new());
         for (namespace, alternative) in submitted {
-            match waiter.await_setup(measurer, &namespace.namespace, &alternative.setup).await {
+            match waiter.await_setup(admin, &namespace.namespace, &alternative.setup).await {
                 Ok(()) => applied.push((namespace, alternative)),
                 Err(failure) if result.is_ok() => result = Err(failure),
                 Err(failure) => print_message(MessageKind::Warning, &failure.into_message()),
@@ -106,13 +106,13 @@ impl AdviseArgs {
         if !applied.is_empty() {
             print_message(MessageKind::Note, &format!("measuring the result for {} s", self.verify_time.as_secs()));
             tokio::time::sleep(self.verify_time).await;
-            match measurer.gather(self.verify_time, self.namespace.as_deref()).await {
+            match admin.measure(self.verify_time, self.namespace.as_deref()).await {
                 Ok(measurements) => {
                     let states = advise(&measurements, Scope::LEADERS).namespaces;
                     after.extend(states.into_iter().map(|state| (state.namespace.clone(), state)));
                 }
                 // The changes are made, so they are still printed.
-                Err(failure) => result = result.and(Err(failure.with_context("cannot measure the result"))),
+                Err(failure) => result = result.and(Err(Failure::from(failure).with_context("cannot measure the result"))),
             }
         }
         let mut outcomes = Vec::new();
@@ -146,9 +146,9 @@ impl AdviseArgs {
         result
     }
 
-    async fn run_watch(&self, measurer: &mut Measurer) -> CliResult {
+    async fn run_watch(&self, admin: &Admin) -> CliResult {
         let (started_at, mut autopilot, mut measurements) =
-            (Instant::now(), Autopilot::new(self.leader_interval), self.gather(measurer).await?);
+            (Instant::now(), Autopilot::new(self.leader_interval), self.gather(admin).await?);
         loop {
             let (advice, mut decisions) = match self.apply {
                 true => autopilot.observe(started_at.elapsed(), &measurements),
@@ -157,7 +157,7 @@ impl AdviseArgs {
             let mut actions = Vec::new();
             for namespace in &advice.namespaces {
                 let Some(decision) = decisions.remove(&namespace.namespace) else { continue };
-                actions.push(format!("{}: {}", namespace.namespace, self.carry_out(measurer, &measurements, namespace, decision).await));
+                actions.push(format!("{}: {}", namespace.namespace, self.carry_out(admin, &measurements, namespace, decision).await));
             }
             let mut value = json!(advice);
             value["actions"] = json!(actions);
@@ -166,7 +166,7 @@ impl AdviseArgs {
             })?;
             measurements = loop {
                 tokio::time::sleep(self.window).await;
-                match self.gather(measurer).await {
+                match self.gather(admin).await {
                     Ok(measurements) => break measurements,
                     Err(failure) => print_message(MessageKind::Warning, &failure.into_message()),
                 }
@@ -176,13 +176,7 @@ impl AdviseArgs {
     }
 
     /// Carries out a decision of the autopilot, and describes the result.
-    async fn carry_out(
-        &self,
-        measurer: &mut Measurer,
-        basis: &ClusterMeasurements,
-        advice: &NamespaceAdvice,
-        decision: Decision,
-    ) -> String {
+    async fn carry_out(&self, admin: &Admin, basis: &ClusterMeasurements, advice: &NamespaceAdvice, decision: Decision) -> String {
         let (leader, action) = match decision {
             Decision::Keep { before_ms, after_ms } => return format!("kept the move: {before_ms:.0} ms became {after_ms:.0} ms"),
             Decision::Move { to } => (to.clone(), format!("moved the leader to {to}")),
@@ -193,7 +187,7 @@ impl AdviseArgs {
         let Some(rules) = basis.rules.get(&advice.namespace) else {
             return format!("cannot move the leader to {leader}: its rules are unknown");
         };
-        match apply::perform(&self.connect_args, measurer, basis, advice, &[Step::prefer_leader(&leader, &rules.lead)]).await {
+        match apply::perform(admin, basis, advice, &[Step::prefer_leader(&leader, &rules.lead)]).await {
             Ok(()) => action,
             Err(failure) => format!("cannot move the leader to {leader}: {}", failure.into_message()),
         }

@@ -6,11 +6,12 @@ mod user;
 pub(crate) use role::RoleCommand;
 pub(crate) use user::UserCommand;
 
-use crate::connection::{ConnectArgs, Connection, RequestKind, block_on};
+use crate::connection::{ConnectArgs, block_on};
 use crate::exit::CliResult;
 use crate::output::OutputArgs;
 use crate::store::NamespaceArgs;
 use clap::{Args, Subcommand};
+use concur_client::admin::etcd::{Connection, RequestKind, Target};
 use concur_proto::etcdserverpb as pb;
 use serde_json::json;
 
@@ -46,7 +47,8 @@ pub(crate) struct TargetArgs {
 
 impl TargetArgs {
     async fn connect(&self) -> CliResult<Connection> {
-        self.connect_args.connect_to_namespace(self.namespace_args.namespace.as_deref()).await
+        let target = self.namespace_args.namespace.as_deref().map_or(Target::Primary, Target::Namespace);
+        Ok(self.connect_args.admin()?.connect(target).await?)
     }
 
     /// Prints one name per line.
@@ -60,7 +62,7 @@ impl AuthCommand {
         let (Self::Enable(target) | Self::Disable(target) | Self::Status(target)) = &self;
         block_on(async {
             let connection = match (&self, &target.namespace_args.namespace) {
-                (Self::Enable(_), None) => target.connect_args.connect_as_operator().await?,
+                (Self::Enable(_), None) => target.connect_args.admin()?.connect(Target::PrimaryAsAnyRoot).await?,
                 _ => target.connect().await?,
             };
             let is_enabled = match self {

@@ -5,6 +5,7 @@ use crate::output::{OutputArgs, Table};
 pub(crate) use crate::text_file::read;
 use clap::{Args, Subcommand};
 use concur::{Document, Finding, Location, Prediction, System};
+use concur_core::internal::pluralise;
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -37,10 +38,10 @@ fn validate_text(findings: &[Finding], prediction: Option<&Prediction>) -> Strin
     let warning_count = findings.len() - error_count;
     match prediction {
         None => {
-            let _ = writeln!(text, "invalid: {}, {}", pluralize(error_count, "error"), pluralize(warning_count, "warning"));
+            let _ = writeln!(text, "invalid: {}, {}", pluralise(error_count, "error"), pluralise(warning_count, "warning"));
         }
         Some(prediction) => {
-            let _ = writeln!(text, "valid: {}", pluralize(warning_count, "warning"));
+            let _ = writeln!(text, "valid: {}", pluralise(warning_count, "warning"));
             prediction_text(prediction, "the system", &mut text);
             for (name, namespace_prediction) in &prediction.namespaces {
                 let _ = writeln!(text, "\nnamespace `{name}`:");
@@ -59,11 +60,11 @@ fn prediction_text(prediction: &Prediction, subject: &str, text: &mut String) {
     let _ = writeln!(
         text,
         "a quorum is {quorum} of {}; {subject} tolerates {}",
-        pluralize(*voters, "voter"),
-        pluralize(*failures_survived, "failure")
+        pluralise(*voters, "voter"),
+        pluralise(*failures_survived, "failure")
     );
     for concur::FailureOutcomes { failures, combinations, survived, .. } in &prediction.partly_survived {
-        let (losses, stopped) = (pluralize(*failures, "voter"), combinations - survived);
+        let (losses, stopped) = (pluralise(*failures, "voter"), combinations - survived);
         let _ = writeln!(text, "of the {combinations} ways to lose {losses}, {subject} survives {survived} and stops in {stopped}");
     }
     if !prediction.regions_survived.is_empty() {
@@ -97,10 +98,6 @@ fn prediction_text(prediction: &Prediction, subject: &str, text: &mut String) {
     if let Some(source) = prediction.source.filter(|source| *source != concur::RoundTripSource::Configured) {
         let _ = writeln!(text, "some round trips were {source}; add `[[link]]` tables to use your own");
     }
-}
-
-fn pluralize(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Explain an error or warning code

@@ -15,9 +15,9 @@ mod views;
 
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, MessageKind, print_message};
-use crate::measurements::Measurer;
 use crate::output::write_stdout;
 use clap::Args;
+use concur_client::admin::Admin;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -34,9 +34,10 @@ pub(crate) struct ConsoleArgs {
 impl ConsoleArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(tokio::task::LocalSet::new().run_until(async {
+            let admin = self.connect_args.admin()?;
             // Wrong endpoints or credentials are reported in the terminal.
-            Measurer::new(&self.connect_args).gather(Duration::from_secs(1), None).await?;
-            write_stdout(format!("{}\n", start(self.listen, &self.connect_args).await?))?;
+            admin.measure(Duration::from_secs(1), None).await?;
+            write_stdout(format!("{}\n", start(self.listen, &admin).await?))?;
             print_message(
                 MessageKind::Note,
                 "open this address in a browser; anybody on this machine who has it can read the page. Ctrl-C stops",
@@ -47,8 +48,8 @@ impl ConsoleArgs {
 }
 
 /// Starts a console on the current `LocalSet`, and returns its URL.
-pub(crate) async fn start(address: SocketAddr, connect_args: &ConnectArgs) -> CliResult<String> {
-    server::start(address, sources::Sources::start(connect_args)).await
+pub(crate) async fn start(address: SocketAddr, admin: &Admin) -> CliResult<String> {
+    server::start(address, sources::Sources::start(admin)).await
 }
 
 fn parse_loopback(text: &str) -> Result<SocketAddr, String> {

@@ -6,22 +6,22 @@
 //! directory.
 
 mod client;
-mod control;
+pub(crate) mod control;
 mod geography;
 mod nodes;
 mod tour;
 mod zookeeper_client;
 
-use crate::connection::ConnectArgs;
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::exit::{CliResult, ExitStatus, Failure, print_notice};
 use crate::serve::{TransportArg, parse_strategy};
-use clap::{Args, FromArgMatches};
+use clap::Args;
+use concur_client::{Options, admin::Admin};
 use nodes::{DemoCluster, DemoMode};
 use std::cell::RefCell;
 use std::rc::Rc;
 use tokio::signal::unix::{SignalKind, signal};
 
-pub(crate) use control::{KillArgs, StartArgs, endpoints};
+pub(crate) use control::{KillArgs, StartArgs};
 
 /// Run a demo cluster, kill a node, and check that no acknowledged write is lost
 #[derive(Debug, Args)]
@@ -75,8 +75,8 @@ impl DemoArgs {
     async fn run_tour(&self, nodes: &Rc<RefCell<DemoCluster>>, strategy: concur::Strategy) -> CliResult {
         let control_server = tokio::task::spawn_local(control::serve(nodes.clone())?);
         let all_checks_passed = if self.global {
-            let connect_args = default_connect_args(&nodes.borrow().endpoints())?;
-            tour::global::run(nodes, strategy, &crate::console::start(([127, 0, 0, 1], 0).into(), &connect_args).await?).await?
+            let admin = Admin::open(Options::new(nodes.borrow().endpoints().split(',')))?.with_listener(print_notice);
+            tour::global::run(nodes, strategy, &crate::console::start(([127, 0, 0, 1], 0).into(), &admin).await?).await?
         } else if self.zookeeper {
             tour::zookeeper::run(nodes, strategy).await?
         } else {
@@ -94,13 +94,6 @@ impl DemoArgs {
         print_next_steps(&nodes.borrow());
         std::future::pending().await
     }
-}
-
-/// The default flags for these endpoints. This process's `CONCUR_*` variables describe another cluster.
-fn default_connect_args(endpoints: &str) -> CliResult<ConnectArgs> {
-    let command = ConnectArgs::augment_args(clap::Command::new("concur")).mut_args(|argument| argument.env(None));
-    let connect_args = command.try_get_matches_from(["concur", "--endpoints", endpoints]).and_then(|it| ConnectArgs::from_arg_matches(&it));
-    connect_args.map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))
 }
 
 /// Waits for SIGINT, SIGTERM or SIGHUP, and returns the signal's name.

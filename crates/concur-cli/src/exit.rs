@@ -1,5 +1,6 @@
 //! Exit codes and error messages.
 
+use concur_client::admin::{self, ErrorKind, Notice};
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
@@ -49,15 +50,6 @@ impl Failure {
         Self::new(status, "")
     }
 
-    /// Whether the failure has this exit status.
-    pub(crate) fn has_status(&self, status: ExitStatus) -> bool {
-        self.code == status as u8
-    }
-
-    pub(crate) fn message(&self) -> &str {
-        &self.message
-    }
-
     pub(crate) fn into_message(self) -> String {
         self.message
     }
@@ -72,6 +64,20 @@ impl Failure {
             print_message(MessageKind::Error, &self.message);
         }
         ExitCode::from(self.code)
+    }
+}
+
+impl From<admin::Error> for Failure {
+    fn from(error: admin::Error) -> Self {
+        let status = match error.kind() {
+            ErrorKind::Unreachable => ExitStatus::Unreachable,
+            ErrorKind::NoQuorum => ExitStatus::NoQuorum,
+            ErrorKind::InvalidInput => ExitStatus::InvalidInput,
+            ErrorKind::MissingInput => ExitStatus::UsageError,
+            ErrorKind::Unhealthy => ExitStatus::Unhealthy,
+            _ => ExitStatus::Failure,
+        };
+        Self::new(status, error.to_string())
     }
 }
 
@@ -105,4 +111,18 @@ pub(crate) fn print_message(kind: MessageKind, message: &str) {
         (MessageKind::Warning, _) => writeln!(stderr, "warning: {message}"),
         (MessageKind::Note, _) => writeln!(stderr, "{message}"),
     });
+}
+
+/// Writes an operation's notice to standard error. Only a terminal gets the progress of a transfer.
+pub(crate) fn print_notice(notice: Notice<'_>) {
+    match notice {
+        Notice::Note(message) => print_message(MessageKind::Note, message),
+        Notice::Warning(message) => print_message(MessageKind::Warning, message),
+        Notice::Transfer(bytes, elapsed) if std::io::stderr().is_terminal() => {
+            let mib = bytes as f64 / f64::from(1 << 20);
+            eprint!("\r{mib:.1} MiB   {:.1} MiB/s ", mib / elapsed.as_secs_f64());
+        }
+        Notice::TransferEnd if std::io::stderr().is_terminal() => eprintln!(),
+        _ => {}
+    }
 }

@@ -3,13 +3,10 @@
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table, escape_bytes, write_stdout};
-use crate::store::{
-    KeyRangeArgs, LevelParser, NamespaceArgs, Stamp, StampedResponse, StoreClient, format_lease_id, key_value_json, parse_lease_id,
-};
+use crate::store::{KeyRangeArgs, LevelParser, NamespaceArgs, Stamp, StoreClient, format_lease_id, key_value_json, parse_lease_id};
 use clap::Args;
+use concur_client::kv::{DeleteRange, KeyValue, LeaseId, Put, RangeAnswer, RangeQuery, Revision};
 use concur_core::{Freshness, ReadToken};
-use concur_proto::etcdserverpb as pb;
-use concur_proto::mvccpb::KeyValue;
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read};
@@ -53,10 +50,10 @@ impl GetArgs {
         block_on(async {
             let store = StoreClient::open(&self.connect_args, &self.namespace_args).await?;
             let (key, range_end) = self.keys.to_etcd_range();
-            let (revision, limit) = (self.revision, self.limit);
+            let (revision, limit) = (Revision(self.revision), self.limit);
             let (keys_only, count_only) = (self.keys_only, self.count_only);
-            let request = pb::RangeRequest { key, range_end, revision, limit, keys_only, count_only, ..Default::default() };
-            let StampedResponse { response, stamp } = store.range(self.level, &self.token, request).await?;
+            let request = RangeQuery { key, range_end, revision, limit, keys_only, count_only, ..Default::default() };
+            let (response, stamp) = store.range(self.level, &self.token, request).await?;
             if self.keys.is_single_key() && response.count == 0 && !self.count_only {
                 return Err(Failure::new(ExitStatus::Failure, format!("key {} does not exist", self.keys.display_key())));
             }
@@ -68,7 +65,7 @@ impl GetArgs {
         })
     }
 
-    fn print(&self, response: &pb::RangeResponse, stamp: Option<&Stamp>) -> CliResult {
+    fn print(&self, response: &RangeAnswer, stamp: Option<&Stamp>) -> CliResult {
         let value = json!({
             "kvs": response.kvs.iter().map(key_value_json).collect::<Vec<_>>(),
             "count": response.count,
@@ -93,7 +90,8 @@ fn key_values_text(kvs: &[KeyValue], is_wide: bool) -> String {
     for kv in kvs {
         let (key, value) = (escape_bytes(&kv.key), escape_bytes(&kv.value));
         if is_wide {
-            let numbers = [kv.mod_revision.to_string(), kv.create_revision.to_string(), kv.version.to_string(), format_lease_id(kv.lease)];
+            let numbers =
+                [kv.mod_revision.0.to_string(), kv.create_revision.0.to_string(), kv.version.to_string(), format_lease_id(kv.lease.0)];
             table.add_row([key, value].into_iter().chain(numbers));
         } else {
             table.add_row([key, value]);
@@ -133,9 +131,9 @@ impl PutArgs {
         block_on(async {
             let store = StoreClient::open(&self.connect_args, &self.namespace_args).await?;
             let key = self.key.as_encoded_bytes().to_vec().into();
-            let (lease, prev_kv) = (self.lease.unwrap_or(0), self.previous);
-            let request = pb::PutRequest { key, value: value.into(), lease, prev_kv, ..Default::default() };
-            let StampedResponse { response, stamp } = store.put(request).await?;
+            let (lease, prev_kv) = (LeaseId(self.lease.unwrap_or(0)), self.previous);
+            let request = Put { key, value: value.into(), lease, prev_kv, ..Default::default() };
+            let (response, stamp) = store.put(request).await?;
             let revision = stamp.revision;
             let stamp = store.stamp_for_output(&self.output, stamp).await;
             let value = json!({
@@ -180,8 +178,8 @@ impl DelArgs {
         block_on(async {
             let store = StoreClient::open(&self.connect_args, &self.namespace_args).await?;
             let (key, range_end) = self.keys.to_etcd_range();
-            let request = pb::DeleteRangeRequest { key, range_end, prev_kv: self.previous };
-            let StampedResponse { response, stamp } = store.delete(request).await?;
+            let request = DeleteRange { key, range_end, prev_kv: self.previous };
+            let (response, stamp) = store.delete(request).await?;
             let stamp = store.stamp_for_output(&self.output, stamp).await;
             let previous: Vec<Value> = response.prev_kvs.iter().map(key_value_json).collect();
             let value = json!({ "deleted": response.deleted, "previous": previous, "stamp": stamp.as_ref().map(Stamp::to_json) });

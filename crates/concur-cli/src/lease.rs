@@ -1,12 +1,13 @@
 //! `concur lease`: grant, revoke, keep-alive, timetolive, list.
 
-use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client, parse_seconds};
+use crate::connection::{ConnectArgs, block_on, client, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, escape_bytes};
 use crate::store::{format_lease_id, parse_lease_id};
 use clap::{Args, Subcommand};
+use concur_client::ClientError;
+use concur_client::admin::etcd::{Connection, RequestKind};
 use concur_client::kv::{KvError, LeaseId};
-use concur_client::{ClientError, KeepAlive};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use serde_json::{Value, json};
@@ -48,10 +49,7 @@ struct TargetArgs {
 
 impl TargetArgs {
     async fn connect(&self) -> CliResult<Connection> {
-        match self.namespace.as_deref() {
-            None => self.connect_args.connect_to_primary().await,
-            namespace => self.connect_args.connect_to_namespace(namespace).await,
-        }
+        self.connect_args.connect(self.namespace.as_deref()).await
     }
 }
 
@@ -128,12 +126,11 @@ impl KeepAliveArgs {
         if self.once {
             return self.print_renewal(connection.call(RequestKind::Write, renew_lease(&connection, self.id)).await?);
         }
-        let connect_args = self.target.connect_args.preferring(std::iter::once(connection.endpoint.clone()));
-        let options = connect_args.client_options(self.target.namespace.as_deref().unwrap_or_default()).await?;
-        let mut keep_alive = KeepAlive::open_etcd(options, LeaseId(self.id)).map_err(|error| self.to_failure(&error))?;
+        let namespace = self.target.namespace.as_deref().unwrap_or_default();
+        let mut keep_alive = self.target.connect_args.admin()?.keep_alive_etcd(&connection, namespace, LeaseId(self.id)).await?;
         let mut result = keep_alive.next().await;
         if let Err(ClientError::NotDone(cause) | ClientError::Unknown(cause)) = result {
-            return Err(connection.to_failure(RequestKind::Write, &Status::unavailable(cause)).await);
+            return Err(connection.diagnose(RequestKind::Write, &Status::unavailable(cause)).await.into());
         }
         loop {
             self.print_renewal(result.map_err(|error| self.to_failure(&error))?.as_secs().cast_signed())?;

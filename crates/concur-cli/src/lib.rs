@@ -32,7 +32,6 @@ mod lease;
 mod lock;
 mod logs;
 mod maintenance;
-mod measurements;
 mod member;
 mod output;
 mod serve;

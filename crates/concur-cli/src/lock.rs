@@ -10,9 +10,9 @@ pub(crate) use watchdog::run as run_watchdog;
 use crate::connection::{ConnectArgs, block_on, parse_seconds, parse_timeout};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, from_exit_code, print_message};
 use crate::output::escape_bytes;
-use crate::store::{NamespaceArgs, NativeStore};
+use crate::store::NamespaceArgs;
 use clap::Args;
-use concur_client::{Lock, LockError, LockMode, LockOptions, Sequencer};
+use concur_client::{Lock, LockError, LockMode, LockOptions, Sequencer, Store};
 use signals::{FORWARDED, Signals};
 use std::ffi::OsString;
 use std::io::{ErrorKind, Write};
@@ -96,14 +96,14 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
 impl LockArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let native = self.holder.open().await?;
+            let store = self.holder.open().await?;
             if let Some(sequencer) = &self.check {
-                let is_held = native.map_client_error(native.store().check(sequencer).await).await?;
+                let is_held = store.client().diagnose(store.check(sequencer).await).await?;
                 return if is_held { Ok(()) } else { Err(Failure::new(ExitStatus::Failure, "the sequencer no longer holds its lock")) };
             }
             let mode = self.limit.map_or(if self.shared { LockMode::Shared } else { LockMode::Exclusive }, LockMode::Counted);
             let name = self.name.unwrap_or_default();
-            self.holder.run(&native, native.store().acquire(name, self.holder.options().with_mode(mode))).await
+            self.holder.run(&store, store.acquire(name, self.holder.options().with_mode(mode))).await
         })
     }
 }
@@ -111,13 +111,13 @@ impl LockArgs {
 impl ElectArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let native = self.holder.open().await?;
+            let store = self.holder.open().await?;
             if !self.observe {
-                let campaign = native.store().campaign(self.name.clone(), self.value, self.holder.options());
-                return self.holder.run(&native, campaign).await;
+                let campaign = store.campaign(self.name.clone(), self.value, self.holder.options());
+                return self.holder.run(&store, campaign).await;
             }
-            let mut observer = native.store().observe(self.name.clone());
-            let mut leader = native.map_client_error(observer.next().await).await?;
+            let mut observer = store.observe(self.name.clone());
+            let mut leader = store.client().diagnose(observer.next().await).await?;
             loop {
                 if writeln!(std::io::stdout(), "{}", leader.map_or("(no leader)".into(), |leader| escape_bytes(&leader.value))).is_err() {
                     return Ok(());
@@ -127,15 +127,15 @@ impl ElectArgs {
                     print_message(MessageKind::Warning, &format!("cannot read the leader, which may have changed; retrying: {error}"));
                     result = observer.next_retrying().await;
                 }
-                leader = native.map_client_error(result).await?;
+                leader = store.client().diagnose(result).await?;
             }
         })
     }
 }
 
 impl HolderArgs {
-    async fn open(&self) -> CliResult<NativeStore> {
-        NativeStore::open(&self.connect, self.namespace.namespace.as_deref().unwrap_or_default()).await
+    async fn open(&self) -> CliResult<Store> {
+        Ok(self.connect.admin()?.store(self.namespace.namespace.as_deref().unwrap_or_default()).await?)
     }
 
     fn options(&self) -> LockOptions {
@@ -144,7 +144,7 @@ impl HolderArgs {
         options
     }
 
-    async fn run(&self, native: &NativeStore, acquisition: impl Future<Output = Result<Lock, LockError>>) -> CliResult {
+    async fn run(&self, store: &Store, acquisition: impl Future<Output = Result<Lock, LockError>>) -> CliResult {
         let io_failure = |error: std::io::Error| Failure::new(ExitStatus::Failure, format!("cannot run the command: {error}"));
         let mut signals = Signals::listen(&FORWARDED).map_err(io_failure)?;
         let result = tokio::select! {
@@ -153,7 +153,7 @@ impl HolderArgs {
         };
         let lock = match result {
             Ok(Ok(lock)) => lock,
-            Ok(Err(LockError::Client(error))) => return native.map_client_error(Err(error)).await,
+            Ok(Err(LockError::Client(error))) => return Ok(store.client().diagnose(Err(error)).await?),
             Ok(Err(error @ LockError::Busy)) => return fail(BUSY_CODE, &error.to_string()),
             Ok(Err(error)) => return Err(Failure::new(ExitStatus::InvalidInput, error.to_string())),
             Err(signal) => {
@@ -163,7 +163,7 @@ impl HolderArgs {
         };
         let mut outcome = supervisor::run(&self.command, &lock, self.lock_delay, &mut signals).await;
         // The command may have ended before the news of a loss arrived.
-        if matches!(outcome, Ok(Some(_))) && native.store().check(lock.sequencer()).await == Ok(false) {
+        if matches!(outcome, Ok(Some(_))) && store.check(lock.sequencer()).await == Ok(false) {
             outcome = Ok(None);
         }
         if let Err(error) = lock.release().await {

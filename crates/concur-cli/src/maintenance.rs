@@ -1,11 +1,13 @@
 //! `concur compact` and `concur alarm`: reclaim space in a namespace that has reached its quota.
 
-use crate::connection::{ConnectArgs, Connection, RequestKind, block_on, client};
+use crate::connection::{ConnectArgs, block_on, client};
 use crate::exit::CliResult;
 use crate::output::OutputArgs;
-use crate::store::{NamespaceArgs, StoreClient};
+use crate::store::{NamespaceArgs, StoreClient, UNEXPECTED_RESPONSE};
 use clap::{Args, Subcommand};
-use concur_client::kv::AlarmKind;
+use concur_client::admin::etcd::{Connection, RequestKind};
+use concur_client::kv::{Alarm, AlarmKind, Answer, Command, KvError, Query, Revision};
+use concur_client::{ClientError, Level, Store};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::alarm_request::AlarmAction;
 use concur_proto::etcdserverpb::kv_client::KvClient;
@@ -46,7 +48,7 @@ impl CompactArgs {
         let MaintenanceArgs { namespace_args, connect_args, output } = self.target;
         block_on(async {
             let revision = match StoreClient::open(&connect_args, &namespace_args).await? {
-                StoreClient::Native(native) => native.compact(self.revision).await?,
+                StoreClient::Native(store) => store.client().diagnose(compact(&store, self.revision).await).await?,
                 StoreClient::Etcd(connection) => Some(compact_with_etcd_api(&connection, self.revision).await?),
             };
             output.print(&json!({ "compacted": revision }), |_| match revision {
@@ -55,6 +57,26 @@ impl CompactArgs {
             })
         })
     }
+}
+
+/// Compacts up to `revision`, or up to the current revision. Returns that revision, or `None` for a per-key namespace.
+async fn compact(store: &Store, revision: Option<i64>) -> Result<Option<i64>, ClientError> {
+    let target_revision = match revision {
+        Some(revision) => Revision(revision),
+        None => read_alarms(store).await?.1,
+    };
+    match store.execute(Command::Compact { revision: target_revision }).await {
+        Err(ClientError::Store(KvError::OrderedPerKey)) if revision.is_none() => store.execute(Command::Forget).await.map(|_| None),
+        Err(ClientError::Store(KvError::Compacted)) if revision.is_none() => Ok(Some(target_revision.0)),
+        result => result.map(|_| Some(target_revision.0)),
+    }
+}
+
+async fn read_alarms(store: &Store) -> Result<(Vec<Alarm>, Revision), ClientError> {
+    let Answer::Alarms { alarms, revision } = store.query(Level::Strong, Query::Alarms).await?.value else {
+        return Err(UNEXPECTED_RESPONSE);
+    };
+    Ok((alarms, revision))
 }
 
 async fn compact_with_etcd_api(connection: &Connection, revision: Option<i64>) -> CliResult<i64> {
@@ -70,7 +92,8 @@ async fn compact_with_etcd_api(connection: &Connection, revision: Option<i64>) -
             result => result,
         }
     };
-    connection.call(RequestKind::Write, compaction).await.map(|_| target_revision)
+    connection.call(RequestKind::Write, compaction).await?;
+    Ok(target_revision)
 }
 
 impl AlarmCommand {
@@ -80,10 +103,10 @@ impl AlarmCommand {
         block_on(async {
             let mut alarm_names = Vec::new();
             match StoreClient::open(&args.connect_args, &args.namespace_args).await? {
-                StoreClient::Native(native) => {
-                    for alarm in native.list_alarms().await? {
+                StoreClient::Native(store) => {
+                    for alarm in store.client().diagnose(read_alarms(&store).await).await?.0 {
                         if is_disarm {
-                            native.disarm_alarm(alarm).await?;
+                            store.client().diagnose(store.execute(Command::AlarmDisarm { alarm }).await).await?;
                         }
                         alarm_names.push(if alarm.kind == AlarmKind::NoSpace { "NOSPACE" } else { "CORRUPT" });
                     }
@@ -112,5 +135,5 @@ impl AlarmCommand {
 
 async fn send_alarm_request(connection: &Connection, request: pb::AlarmRequest) -> CliResult<pb::AlarmResponse> {
     let kind = if request.action == AlarmAction::Get as i32 { RequestKind::Read } else { RequestKind::Write };
-    connection.call(kind, client!(MaintenanceClient, connection).alarm(request)).await
+    Ok(connection.call(kind, client!(MaintenanceClient, connection).alarm(request)).await?)
 }

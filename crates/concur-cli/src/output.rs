@@ -3,6 +3,7 @@
 //! Every command that prints data builds one [`Value`] for JSON and YAML, and a human-readable text for the tables.
 
 use crate::exit::{CliResult, ExitStatus, Failure};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::{Args, ValueEnum};
 use serde_json::{Map, Value};
 use std::fmt::Write as _;
@@ -87,6 +88,10 @@ impl Table {
     }
 }
 
+pub(crate) fn or_dash(text: &str) -> String {
+    if text.is_empty() { "-" } else { text }.to_owned()
+}
+
 /// Converts bytes to text, escaping control characters and invalid UTF-8.
 pub(crate) fn escape_bytes(bytes: &[u8]) -> String {
     let mut text = String::new();
@@ -105,21 +110,8 @@ pub(crate) fn escape_bytes(bytes: &[u8]) -> String {
 pub(crate) fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object.insert(name.into(), text.into()),
-        Err(_) => object.insert(format!("{name}_base64"), encode_base64(bytes).into()),
+        Err(_) => object.insert(format!("{name}_base64"), BASE64_STANDARD.encode(bytes).into()),
     };
-}
-
-fn encode_base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::new();
-    for chunk in bytes.chunks(3) {
-        let bits = (0..3).fold(0u32, |bits, i| bits << 8 | u32::from(chunk.get(i).copied().unwrap_or(0)));
-        for i in 0..4 {
-            let symbol = ALPHABET[(bits >> (18 - 6 * i)) as usize & 63];
-            text.push(if i <= chunk.len() { char::from(symbol) } else { '=' });
-        }
-    }
-    text
 }
 
 /// Formats a value as YAML. Every string is quoted, so that no reader takes it for a number, a boolean or null.
@@ -157,9 +149,9 @@ mod tests {
     fn arbitrary_bytes_are_escaped() {
         assert_eq!(escape_bytes("naïve\n\x1b[31m".as_bytes()), "naïve\\n\\u{1b}[31m");
         assert_eq!(escape_bytes(b"a\xffb"), "a\\xffb");
-        for (bytes, text) in [(&b""[..], ""), (b"f", "Zg=="), (b"fo", "Zm8="), (b"foo", "Zm9v"), (b"\xff\xfe\xfd\xfc", "//79/A==")] {
-            assert_eq!(encode_base64(bytes), text);
-        }
+        let mut object = Map::new();
+        insert_bytes(&mut object, "key", b"\xff\xfe\xfd\xfc");
+        assert_eq!(object["key_base64"], "//79/A==");
     }
 
     #[test]

@@ -430,15 +430,9 @@ fn parse_address(flag: &str, url: &str) -> CliResult<String> {
     }
 }
 
-/// Whether an address is reachable only from this machine.
-pub(crate) fn is_loopback(address: &str) -> bool {
-    let host = concur_tls::host_port(address).rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
-    is_unix_socket(address) || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
-}
-
 fn require_loopback_or_tls<'a>(addresses: impl Iterator<Item = &'a String>) -> CliResult {
     for address in addresses.filter(|address| !concur_tls::is_tls(address)) {
-        if !is_loopback(address) {
+        if !concur_tls::is_loopback(address) {
             let message = format!(
                 "error[C060]: {address} is reachable from other machines, but has no encryption or authentication. Enable TLS (https:// \
                  with --cert-file and --key-file), listen on 127.0.0.1, or pass --insecure if the network is trusted"

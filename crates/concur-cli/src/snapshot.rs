@@ -5,10 +5,7 @@
 //! a stopped node.
 
 mod backup;
-mod destination;
-mod manifest;
 mod save;
-mod source;
 mod summary;
 
 pub(crate) use backup::BackupCommand;
@@ -315,10 +312,6 @@ pub(crate) fn offline_failure(error: RunError) -> Failure {
         }
     };
     Failure::new(exit_status, error.to_string())
-}
-
-fn io_failure(action: &str, path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(ExitStatus::Failure, format!("cannot {action} {}: {error}", path.display()))
 }
 
 fn read_failure(path: &Path, error: &std::io::Error) -> Failure {

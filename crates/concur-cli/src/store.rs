@@ -1,23 +1,25 @@
 //! The commands' store client. It uses the etcd API, or the native API if a namespace is given.
 //!
-//! Both paths use etcd's request and response messages. Each response comes with a *stamp*: metadata about how it was served.
+//! Both paths use the native requests and replies. Each response comes with a *stamp*: metadata about how it was served.
 
-mod native;
-
-pub(crate) use native::{NativeStore, warn_if_interrupted};
-
-use crate::connection::{ConnectArgs, Connection, RequestKind, client};
-use crate::exit::{CliResult, MessageKind, print_message};
+use crate::connection::{ConnectArgs, client};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{Format, OutputArgs, insert_bytes};
 use clap::Args;
 use clap::builder::{PossibleValue, TypedValueParser};
+use concur_client::admin::etcd::{Connection, RequestKind};
+use concur_client::kv::{Command, DeleteRange, DeleteReply, KeyValue, LeaseId, Put, PutReply, RangeAnswer, RangeQuery, Reply, Revision};
+use concur_client::{ClientError, ReadOptions, Store, admin};
+use concur_core::internal::prefix_end;
 use concur_core::{Freshness, ReadToken};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_client::KvClient;
-use concur_proto::mvccpb::KeyValue;
+use concur_proto::mvccpb;
 use serde_json::{Map, Value, json};
 use std::ffi::{OsStr, OsString};
 use tonic::{Request, Response};
+
+pub(crate) const UNEXPECTED_RESPONSE: ClientError = ClientError::Malformed("the response type does not match the request");
 
 /// The parser of `--level`.
 #[derive(Debug, Clone, Copy)]
@@ -80,13 +82,6 @@ impl Stamp {
     }
 }
 
-/// A response with its stamp.
-#[derive(Debug, Clone)]
-pub(crate) struct StampedResponse<T> {
-    pub(crate) response: T,
-    pub(crate) stamp: Stamp,
-}
-
 /// The `--namespace` flag.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct NamespaceArgs {
@@ -135,67 +130,83 @@ impl KeyRangeArgs {
     }
 }
 
-/// Returns the exclusive end of a prefix's range, or a single zero byte if the range is unbounded.
-fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    match prefix.iter().rposition(|&byte| byte != 0xff) {
-        Some(last_index) => [&prefix[..last_index], &[prefix[last_index] + 1]].concat(),
-        None => vec![0],
-    }
-}
-
 /// A store client over either API.
 #[derive(Debug, Clone)]
 pub(crate) enum StoreClient {
     /// The etcd API of one server.
     Etcd(Connection),
     /// The native API of one namespace, through any member.
-    Native(NativeStore),
+    Native(Store),
 }
 
 impl StoreClient {
     pub(crate) async fn open(connect_args: &ConnectArgs, namespace_args: &NamespaceArgs) -> CliResult<Self> {
         match &namespace_args.namespace {
-            None => Ok(Self::Etcd(connect_args.connect_to_primary().await?)),
-            Some(namespace) => Ok(Self::Native(NativeStore::open(connect_args, namespace).await?)),
+            None => Ok(Self::Etcd(connect_args.connect(None).await?)),
+            Some(namespace) => Ok(Self::Native(connect_args.admin()?.store(namespace).await?)),
         }
     }
 
     /// Reads a range. At token-based levels, the result is at least as recent as `token`.
-    pub(crate) async fn range(
-        &self,
-        level: Option<Freshness>,
-        token: &ReadToken,
-        mut range: pb::RangeRequest,
-    ) -> CliResult<StampedResponse<pb::RangeResponse>> {
-        let connection = match self {
-            Self::Native(native) => return native.range(level, token, range).await,
-            Self::Etcd(connection) => connection,
-        };
-        let level = level.unwrap_or(Freshness::Strong);
-        range.serializable = level == Freshness::Eventual;
-        let request = with_token(range, Some(level), token);
-        let response = connection.call_with_metadata(RequestKind::Read, client!(KvClient, connection).range(request)).await?;
-        Ok(stamp_etcd_response(level, response, |value| value.header.as_ref()))
+    pub(crate) async fn range(&self, level: Option<Freshness>, token: &ReadToken, query: RangeQuery) -> CliResult<(RangeAnswer, Stamp)> {
+        match self {
+            Self::Native(store) => {
+                store.client().merge_token(token).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
+                let (range, level) = store.client().diagnose(store.range_with(ReadOptions { level, degrade: false }, query).await).await?;
+                let stamp = Stamp { revision: range.value.revision.0, ..native_stamp(store, level, range.stamp) };
+                Ok((range.value, stamp))
+            }
+            Self::Etcd(connection) => {
+                let RangeQuery { key, range_end, revision: Revision(revision), limit, keys_only, count_only, .. } = query;
+                let (level, serializable) = (level.unwrap_or(Freshness::Strong), level == Some(Freshness::Eventual));
+                let range = pb::RangeRequest { key, range_end, revision, limit, keys_only, count_only, serializable, ..Default::default() };
+                let request = with_token(range, Some(level), token);
+                let response = connection.call_with_metadata(RequestKind::Read, client!(KvClient, connection).range(request)).await?;
+                let (range, stamp) = stamp_etcd_response(level, response, |value| value.header.as_ref());
+                let kvs = range.kvs.iter().map(from_etcd).collect();
+                Ok((RangeAnswer { revision: Revision(stamp.revision), kvs, more: range.more, count: range.count.unsigned_abs() }, stamp))
+            }
+        }
     }
 
-    pub(crate) async fn put(&self, put: pb::PutRequest) -> CliResult<StampedResponse<pb::PutResponse>> {
-        let connection = match self {
-            Self::Native(native) => return native.put(put).await,
-            Self::Etcd(connection) => connection,
-        };
-        let request = with_token(put, None, &ReadToken::default());
-        let response = connection.call_with_metadata(RequestKind::Write, client!(KvClient, connection).put(request)).await?;
-        Ok(stamp_etcd_response(Freshness::Strong, response, |value| value.header.as_ref()))
+    pub(crate) async fn put(&self, put: Put) -> admin::Result<(PutReply, Stamp)> {
+        match self {
+            Self::Native(store) => {
+                let (Reply::Put(reply), mut stamp) = execute(store, Command::Put(put)).await? else {
+                    return Err(UNEXPECTED_RESPONSE.into());
+                };
+                stamp.revision = reply.revision.0;
+                Ok((reply, stamp))
+            }
+            Self::Etcd(connection) => {
+                let put = pb::PutRequest { key: put.key, value: put.value, lease: put.lease.0, prev_kv: put.prev_kv, ..Default::default() };
+                let request = with_token(put, None, &ReadToken::default());
+                let response = connection.call_with_metadata(RequestKind::Write, client!(KvClient, connection).put(request)).await?;
+                let (reply, stamp) = stamp_etcd_response(Freshness::Strong, response, |value| value.header.as_ref());
+                Ok((PutReply { revision: Revision(stamp.revision), prev_kv: reply.prev_kv.as_ref().map(from_etcd) }, stamp))
+            }
+        }
     }
 
-    pub(crate) async fn delete(&self, delete: pb::DeleteRangeRequest) -> CliResult<StampedResponse<pb::DeleteRangeResponse>> {
-        let connection = match self {
-            Self::Native(native) => return native.delete(delete).await,
-            Self::Etcd(connection) => connection,
-        };
-        let request = with_token(delete, None, &ReadToken::default());
-        let response = connection.call_with_metadata(RequestKind::Write, client!(KvClient, connection).delete_range(request)).await?;
-        Ok(stamp_etcd_response(Freshness::Strong, response, |value| value.header.as_ref()))
+    pub(crate) async fn delete(&self, delete: DeleteRange) -> admin::Result<(DeleteReply, Stamp)> {
+        match self {
+            Self::Native(store) => {
+                let (Reply::DeleteRange(reply), mut stamp) = execute(store, Command::DeleteRange(delete)).await? else {
+                    return Err(UNEXPECTED_RESPONSE.into());
+                };
+                stamp.revision = reply.revision.0;
+                Ok((reply, stamp))
+            }
+            Self::Etcd(connection) => {
+                let DeleteRange { key, range_end, prev_kv } = delete;
+                let request = with_token(pb::DeleteRangeRequest { key, range_end, prev_kv }, None, &ReadToken::default());
+                let response =
+                    connection.call_with_metadata(RequestKind::Write, client!(KvClient, connection).delete_range(request)).await?;
+                let (reply, stamp) = stamp_etcd_response(Freshness::Strong, response, |value| value.header.as_ref());
+                let prev_kvs = reply.prev_kvs.iter().map(from_etcd).collect();
+                Ok((DeleteReply { revision: Revision(stamp.revision), deleted: reply.deleted.unsigned_abs(), prev_kvs }, stamp))
+            }
+        }
     }
 
     /// Returns the stamp to print, with the member ID resolved to its name. The `table` format prints no stamp. In every format, a
@@ -214,9 +225,34 @@ impl StoreClient {
     }
 }
 
+/// Applies a command. The caller fills in the stamp's revision.
+async fn execute(store: &Store, command: Command) -> admin::Result<(Reply, Stamp)> {
+    let (reply, confirmation) = store.client().diagnose(store.execute_confirmed(command).await).await?;
+    let unconfirmed = confirmation.map(|confirmation| confirmation.unconfirmed);
+    Ok((reply.value, Stamp { unconfirmed, ..native_stamp(store, Freshness::Strong, reply.stamp) }))
+}
+
+fn native_stamp(store: &Store, level: Freshness, stamp: concur_client::Stamp) -> Stamp {
+    let mut extra_fields = vec![("namespace", stamp.namespace.into()), ("epoch", stamp.epoch.into()), ("position", stamp.position.into())];
+    let token = store.client().token().to_string();
+    for (name, text) in [("region", stamp.region), ("token", token)] {
+        if !text.is_empty() {
+            extra_fields.push((name, text.into()));
+        }
+    }
+    Stamp { level, revision: 0, member: stamp.name, extra_fields, unconfirmed: None }
+}
+
+/// Whether a watch has failed only because of an outage. If so, prints a warning.
+pub(crate) fn warn_if_interrupted<T>(result: &Result<T, ClientError>) -> bool {
+    let Err(ClientError::NotDone(cause)) = result else { return false };
+    print_message(MessageKind::Warning, &format!("the watch is interrupted, and resumes when a member can serve it: {cause}"));
+    true
+}
+
 /// Attaches the read level and token as metadata, which also requests a token in the response. etcd ignores both and serves such reads
 /// linearizably.
-pub(crate) fn with_token<T>(message: T, level: Option<Freshness>, token: &ReadToken) -> Request<T> {
+fn with_token<T>(message: T, level: Option<Freshness>, token: &ReadToken) -> Request<T> {
     let mut request = Request::new(message);
     let level = level.filter(|level| !matches!(level, Freshness::Strong | Freshness::Eventual)).map(|level| level.to_string());
     for (name, text) in [("concur-level", level), ("concur-token", Some(token.to_string()))] {
@@ -231,7 +267,7 @@ pub(crate) fn stamp_etcd_response<T>(
     level: Freshness,
     response: Response<T>,
     header: impl Fn(&T) -> Option<&pb::ResponseHeader>,
-) -> StampedResponse<T> {
+) -> (T, Stamp) {
     let token = response.metadata().get("concur-token").and_then(|token| token.to_str().ok()).unwrap_or_default().to_owned();
     let unconfirmed = response.metadata().get("concur-unconfirmed").and_then(|names| names.to_str().ok()).map(|names| {
         names.split_terminator(',').map(|name| percent_encoding::percent_decode_str(name).decode_utf8_lossy().into_owned()).collect()
@@ -241,7 +277,7 @@ pub(crate) fn stamp_etcd_response<T>(
     if !token.is_empty() {
         stamp.extra_fields.push(("token", token.into()));
     }
-    StampedResponse { response: value, stamp }
+    (value, stamp)
 }
 
 /// Builds a stamp from a response header.
@@ -251,15 +287,20 @@ fn stamp_from_header(level: Freshness, header: Option<&pb::ResponseHeader>) -> S
     Stamp { level, revision: header.revision, member: format!("{:x}", header.member_id), extra_fields, unconfirmed: None }
 }
 
+pub(crate) fn from_etcd(kv: &mvccpb::KeyValue) -> KeyValue {
+    let (create_revision, mod_revision, lease) = (Revision(kv.create_revision), Revision(kv.mod_revision), LeaseId(kv.lease));
+    KeyValue { key: kv.key.clone(), value: kv.value.clone(), create_revision, mod_revision, version: kv.version, lease }
+}
+
 /// Converts a key-value pair to JSON.
 pub(crate) fn key_value_json(kv: &KeyValue) -> Value {
     let mut fields = Map::new();
     insert_bytes(&mut fields, "key", &kv.key);
     insert_bytes(&mut fields, "value", &kv.value);
-    fields.insert("create_revision".into(), kv.create_revision.into());
-    fields.insert("mod_revision".into(), kv.mod_revision.into());
+    fields.insert("create_revision".into(), kv.create_revision.0.into());
+    fields.insert("mod_revision".into(), kv.mod_revision.0.into());
     fields.insert("version".into(), kv.version.into());
-    fields.insert("lease".into(), format_lease_id(kv.lease).into());
+    fields.insert("lease".into(), format_lease_id(kv.lease.0).into());
     Value::Object(fields)
 }
 
@@ -277,13 +318,6 @@ pub(crate) fn parse_lease_id(text: &str) -> Result<i64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn prefix_end_increments_last_byte_below_0xff() {
-        for (prefix, end) in [(&b"a"[..], &b"b"[..]), (b"ab\xff", b"ac"), (b"\xff\xff", b"\0"), (b"", b"\0")] {
-            assert_eq!(prefix_end(prefix), end);
-        }
-    }
 
     #[test]
     fn lease_ids_are_hexadecimal() {

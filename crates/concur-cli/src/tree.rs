@@ -9,7 +9,7 @@ use crate::connection::{ConnectArgs, block_on};
 use crate::directory::evidence::timestamp;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table, escape_bytes, insert_bytes, write_stdout};
-use crate::store::{LevelParser, NativeStore, warn_if_interrupted};
+use crate::store::{LevelParser, warn_if_interrupted};
 use crate::zookeeper::TREE_NAMESPACE;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -282,7 +282,7 @@ impl WatchArgs {
             if warn_if_interrupted(&events) {
                 events = watcher.next_retrying().await;
             }
-            for event in client.native.map_client_error(events).await? {
+            for event in client.tree.client().diagnose(events).await? {
                 let kind = match event.kind {
                     EventKind::Created => "created",
                     EventKind::Deleted => "deleted",
@@ -302,14 +302,12 @@ impl WatchArgs {
 /// A tree's client, whose errors become exit codes.
 struct TreeClient {
     tree: Tree,
-    /// Shares the tree's connections, and diagnoses its failed requests.
-    native: NativeStore,
 }
 
 impl TreeArgs {
     async fn open(&self) -> CliResult<TreeClient> {
-        let native = NativeStore::open(&self.connect_args, &self.namespace).await?;
-        Ok(TreeClient { tree: native.store().client().clone().into(), native })
+        let store = self.connect_args.admin()?.store(&self.namespace).await?;
+        Ok(TreeClient { tree: store.client().clone().into() })
     }
 }
 
@@ -328,7 +326,7 @@ impl TreeClient {
     async fn check<T>(&self, path: &str, result: Result<T, Error>) -> CliResult<T> {
         let error = match result {
             Ok(value) => return Ok(value),
-            Err(Error::Client(error)) => return self.native.map_client_error(Err(error)).await,
+            Err(Error::Client(error)) => return Ok(self.tree.client().diagnose(Err(error)).await?),
             Err(error) => error,
         };
         let (status, hint) = match error.tree_error() {

@@ -2,11 +2,12 @@
 
 mod syntax;
 
-use crate::connection::{ConnectArgs, RequestKind, block_on, client};
+use crate::connection::{ConnectArgs, block_on, client};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, escape_bytes};
-use crate::store::{Stamp, StampedResponse, StoreClient, key_value_json, stamp_etcd_response};
+use crate::store::{Stamp, StoreClient, from_etcd, key_value_json, stamp_etcd_response};
 use clap::Args;
+use concur_client::admin::etcd::RequestKind;
 use concur_core::Freshness;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_client::KvClient;
@@ -55,14 +56,10 @@ impl TxnArgs {
             );
         }
         block_on(async {
-            let connection = match self.namespace.as_deref() {
-                None => self.connect_args.connect_to_primary().await?,
-                namespace => self.connect_args.connect_to_namespace(namespace).await?,
-            };
+            let connection = self.connect_args.connect(self.namespace.as_deref()).await?;
             let request = pb::TxnRequest { compare: self.conditions, success: self.success, failure: self.failure };
             let response = connection.call_with_metadata(RequestKind::Write, client!(KvClient, connection).txn(request)).await?;
-            let StampedResponse { response: txn_response, stamp } =
-                stamp_etcd_response(Freshness::Strong, response, |response| response.header.as_ref());
+            let (txn_response, stamp) = stamp_etcd_response(Freshness::Strong, response, |response| response.header.as_ref());
             let stamp = StoreClient::Etcd(connection).stamp_for_output(&self.output, stamp).await;
             let value = json!({
                 "succeeded": txn_response.succeeded,
@@ -87,7 +84,7 @@ fn result_json(result: &pb::ResponseOp) -> Value {
         Some(Response::ResponsePut(put)) => json!({ "put": { "revision": revision(put.header.as_ref()) } }),
         Some(Response::ResponseDeleteRange(delete)) => json!({ "del": { "deleted": delete.deleted } }),
         Some(Response::ResponseRange(range)) => {
-            json!({ "get": { "kvs": range.kvs.iter().map(key_value_json).collect::<Vec<_>>(), "count": range.count } })
+            json!({ "get": { "kvs": range.kvs.iter().map(|kv| key_value_json(&from_etcd(kv))).collect::<Vec<_>>(), "count": range.count } })
         }
         Some(Response::ResponseTxn(_)) | None => Value::Null,
     }

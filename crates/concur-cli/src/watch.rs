@@ -2,17 +2,17 @@
 //!
 //! The watch resumes after any outage, from the revision after the last one received.
 
-mod etcd;
-
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::CliResult;
 use crate::output::{OutputArgs, escape_bytes, insert_bytes};
-use crate::store::{KeyRangeArgs, NamespaceArgs, NativeStore};
+use crate::store::{KeyRangeArgs, NamespaceArgs, warn_if_interrupted};
+use bytes::Bytes;
 use clap::Args;
+use concur_client::admin::etcd::EtcdWatch;
+use concur_client::{Change, Watch};
 use concur_proto::etcdserverpb as pb;
+use concur_proto::mvccpb;
 use concur_proto::mvccpb::event::EventType;
-use concur_proto::mvccpb::{Event, KeyValue};
-use etcd::EtcdWatch;
 use serde_json::{Map, Value};
 
 /// Watch a key or a range of keys, and print each change
@@ -41,22 +41,31 @@ impl WatchArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
             let (key, range_end) = self.keys.to_etcd_range();
+            let admin = self.connect_args.admin()?;
             if let Some(namespace) = &self.namespace_args.namespace {
-                let store = NativeStore::open(&self.connect_args, namespace).await?;
-                let mut watch = store.watch(key, range_end, self.revision.unsigned_abs(), self.previous).await?;
-                return self.print_events(async || watch.next().await).await;
+                let store = admin.store(namespace).await?;
+                let watch = Watch { key, range_end, revision: self.revision.unsigned_abs(), previous: self.previous };
+                let mut watcher = store.client().diagnose(store.watch(watch).await).await?;
+                let next_changes = async || {
+                    let mut changes = watcher.next().await;
+                    if warn_if_interrupted(&changes) {
+                        changes = watcher.next_retrying().await;
+                    }
+                    Ok(store.client().diagnose(changes).await?)
+                };
+                return self.print_events(next_changes).await;
             }
             let request =
                 pb::WatchCreateRequest { key, range_end, start_revision: self.revision, prev_kv: self.previous, ..Default::default() };
-            let mut watch = EtcdWatch::new(&self.connect_args, request);
-            self.print_events(async || watch.next().await).await
+            let mut watch = EtcdWatch::new(&admin, request);
+            self.print_events(async || Ok(watch.next().await?)).await
         })
     }
 
-    async fn print_events(&self, mut next_events: impl AsyncFnMut() -> CliResult<Vec<Event>>) -> CliResult {
+    async fn print_events<E: Into<Event>>(&self, mut next_events: impl AsyncFnMut() -> CliResult<Vec<E>>) -> CliResult {
         let mut remaining_count = self.count;
         loop {
-            for event in next_events().await? {
+            for event in next_events().await?.into_iter().map(E::into) {
                 self.output.print_stream_item(&event_json(&event), |is_wide| event_text(&event, is_wide))?;
                 remaining_count = remaining_count.map(|remaining_count| remaining_count - 1);
                 if remaining_count == Some(0) {
@@ -67,37 +76,55 @@ impl WatchArgs {
     }
 }
 
-fn split_event(event: &Event) -> (&'static str, KeyValue) {
-    let kind = if event.r#type == EventType::Delete as i32 { "delete" } else { "put" };
-    (kind, event.kv.clone().unwrap_or_default())
+/// A change from either API. Only etcd's reports versions and empty previous values.
+struct Event {
+    key: Bytes,
+    value: Option<Bytes>,
+    revision: u64,
+    previous: Option<Bytes>,
+    version: i64,
+}
+
+impl From<Change> for Event {
+    fn from(Change { key, value, revision, previous }: Change) -> Self {
+        Self { key, value, revision, previous: Some(previous).filter(|previous| !previous.is_empty()), version: 0 }
+    }
+}
+
+impl From<mvccpb::Event> for Event {
+    fn from(event: mvccpb::Event) -> Self {
+        let mvccpb::KeyValue { key, value, mod_revision, version, .. } = event.kv.unwrap_or_default();
+        let value = (event.r#type != EventType::Delete as i32).then_some(value);
+        Self { key, value, revision: mod_revision.unsigned_abs(), previous: event.prev_kv.map(|kv| kv.value), version }
+    }
 }
 
 fn event_json(event: &Event) -> Value {
-    let (kind, kv) = split_event(event);
+    let kind = if event.value.is_some() { "put" } else { "delete" };
     let mut fields = Map::new();
     fields.insert("kind".into(), kind.into());
-    insert_bytes(&mut fields, "key", &kv.key);
-    if kind == "put" {
-        insert_bytes(&mut fields, "value", &kv.value);
+    insert_bytes(&mut fields, "key", &event.key);
+    if let Some(value) = &event.value {
+        insert_bytes(&mut fields, "value", value);
     }
-    fields.insert("revision".into(), kv.mod_revision.into());
-    if let Some(previous) = &event.prev_kv {
-        insert_bytes(&mut fields, "previous", &previous.value);
+    fields.insert("revision".into(), event.revision.into());
+    if let Some(previous) = &event.previous {
+        insert_bytes(&mut fields, "previous", previous);
     }
     Value::Object(fields)
 }
 
 fn event_text(event: &Event, is_wide: bool) -> String {
-    let (kind, kv) = split_event(event);
-    let mut text = format!("{:<8}  {kind:<6}  {}", kv.mod_revision, escape_bytes(&kv.key));
-    if kind == "put" {
-        text += &format!("  {}", escape_bytes(&kv.value));
+    let kind = if event.value.is_some() { "put" } else { "delete" };
+    let mut text = format!("{:<8}  {kind:<6}  {}", event.revision, escape_bytes(&event.key));
+    if let Some(value) = &event.value {
+        text += &format!("  {}", escape_bytes(value));
     }
-    if let Some(previous) = &event.prev_kv {
-        text += &format!("  was {}", escape_bytes(&previous.value));
+    if let Some(previous) = &event.previous {
+        text += &format!("  was {}", escape_bytes(previous));
     }
-    if is_wide && kv.version > 0 {
-        text += &format!("  version {}", kv.version);
+    if is_wide && event.version > 0 {
+        text += &format!("  version {}", event.version);
     }
     text + "\n"
 }

@@ -341,8 +341,6 @@ impl CacheState {
 
 /// The range of all keys with a prefix. A single zero byte is both the smallest key and the end of an unbounded range.
 pub(crate) fn prefix_range(prefix: &Bytes) -> RangeQuery {
-    let zero = || Bytes::from_static(&[0]);
-    let increment_at = |last: usize| [&prefix[..last], &[prefix[last] + 1]].concat().into();
-    let range_end = prefix.iter().rposition(|&byte| byte != 0xff).map_or_else(zero, increment_at);
-    RangeQuery { key: if prefix.is_empty() { zero() } else { prefix.clone() }, range_end, ..RangeQuery::default() }
+    let key = if prefix.is_empty() { Bytes::from_static(&[0]) } else { prefix.clone() };
+    RangeQuery { key, range_end: concur_core::internal::prefix_end(prefix).into(), ..RangeQuery::default() }
 }

@@ -8,10 +8,10 @@ use concur_directory::{AdminReply, AdminRequest, PRIMARY_ALIAS};
 use concur_proto::concur::v1 as pb;
 
 pub use concur_directory::{
-    AuditChain, AuditEntry, AuditEvent, AuditFileError, Backup, ClusterView, CopyState, DirectoryError, DirectoryRequest, ErasureReceipt,
-    ErasureView, History, HolderCause, HoldingPeriod, NamespaceHistory, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate,
-    NamespaceView, NewNamespace, NewNode, NodeState, NodeView, Origin, Outage, Placement, PlannedMove, RegionChange, RegionRule,
-    RegionView, Survival,
+    AuditChain, AuditEntry, AuditEvent, AuditFileError, AuditFinding, AuditLogError, Backup, ClusterView, CopyState, DirectoryError,
+    DirectoryRequest, ErasureReceipt, ErasureView, History, HolderCause, HoldingPeriod, NamespaceHistory, NamespaceSettings, NamespaceSpec,
+    NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NodeState, NodeView, Origin, Outage, Placement, PlannedMove,
+    RegionChange, RegionRule, RegionView, Survival, VerifiedLog,
 };
 
 #[doc(hidden)]

@@ -126,13 +126,17 @@ pub(crate) fn proves_not_applied(status: &Status, marks_outcomes: bool) -> bool 
 
 /// Whether a status is a rejection by a member of an earlier release: a gRPC response, with a code that reports no failure in transit.
 fn is_unmarked_rejection(status: &Status) -> bool {
-    let is_grpc = status.metadata().get("content-type").is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
     match classify(status) {
         ErrorClass::Unavailable => false,
         ErrorClass::Busy => status.metadata().contains_key("concur-cause"),
         // The client itself reports a response above `answer_bytes_max` as out of range.
-        _ => is_grpc && status.source().is_none() && status.code() != Code::OutOfRange,
+        _ => is_grpc_response(status) && status.source().is_none() && status.code() != Code::OutOfRange,
     }
+}
+
+/// Whether a status comes from a gRPC server, and not from a proxy's HTTP error.
+pub(crate) fn is_grpc_response(status: &Status) -> bool {
+    status.metadata().get("content-type").is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 fn is_connect_failure(status: &Status) -> bool {
@@ -146,11 +150,7 @@ pub(crate) fn is_token_rejection(message: &str) -> bool {
 
 /// The message of a status's innermost cause, or of the status itself.
 pub(crate) fn root_cause_message(status: &Status) -> String {
-    let Some(mut cause) = status.source() else { return status.message().to_owned() };
-    while let Some(next) = cause.source() {
-        cause = next;
-    }
-    cause.to_string()
+    status.source().map_or_else(|| status.message().to_owned(), concur_core::internal::root_cause)
 }
 
 #[cfg(test)]

@@ -33,7 +33,11 @@
 //!
 //! If the cluster has a [`directory`], the endpoints may be any of its nodes. The client asks them for the namespace's members, and follows
 //! the namespace when it moves.
+//!
+//! The feature `admin` adds the module `admin` for operators: membership changes, backups, erasure, status and measurements.
 
+#[cfg(feature = "admin")]
+pub mod admin;
 mod aliases;
 mod attempt;
 mod auth_state;
@@ -43,6 +47,7 @@ pub mod directory;
 mod election;
 mod erasure;
 mod error;
+mod headers;
 mod keep_alive;
 mod lease;
 mod lock;

@@ -4,6 +4,7 @@
 //! endpoints. The endpoints always stay candidates, so an outdated answer of the directory cannot cut the client off.
 
 use crate::auth_state::AuthState;
+use crate::headers::RequestHeaders;
 use crate::{ClientError, Options};
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_client::ConcurClient;
@@ -13,38 +14,17 @@ use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
 
 /// The interval and timeout of HTTP/2 keep-alive pings.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
-type AuthenticatedChannel = InterceptedService<Channel, TokenInterceptor>;
+type AuthenticatedChannel = InterceptedService<Channel, RequestHeaders>;
 
 /// A gRPC client of one member.
 pub(crate) type MemberClient = ConcurClient<AuthenticatedChannel>;
-
-/// Adds the auth token and the client's region, if there are any, to each request.
-#[derive(Debug, Clone)]
-pub(crate) struct TokenInterceptor {
-    auth: Arc<AuthState>,
-    region: Option<MetadataValue<Ascii>>,
-}
-
-impl Interceptor for TokenInterceptor {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        for (name, value) in [("token", self.auth.token()), (concur_measure::REGION_HEADER, self.region.clone())] {
-            if let Some(value) = value {
-                request.metadata_mut().insert(name, value);
-            }
-        }
-        Ok(request)
-    }
-}
 
 /// The channel to one node. It connects lazily, and reconnects after a failure.
 #[derive(Debug)]
@@ -57,7 +37,7 @@ pub(crate) struct NodeChannel {
 }
 
 impl NodeChannel {
-    fn new(endpoint: &str, interceptor: &TokenInterceptor, options: &Options) -> Result<Arc<Self>, ClientError> {
+    fn new(endpoint: &str, interceptor: &RequestHeaders, options: &Options) -> Result<Arc<Self>, ClientError> {
         let address = concur_tls::address(endpoint);
         let invalid_endpoint = |error: &dyn std::fmt::Display| ClientError::Options(format!("`{endpoint}` is not an endpoint: {error}"));
         if concur_tls::host_port(&address).contains("://") {
@@ -92,7 +72,7 @@ impl NodeChannel {
 pub(crate) struct MemberChannels {
     endpoints: Vec<Arc<NodeChannel>>,
     rotation: Mutex<Rotation>,
-    interceptor: TokenInterceptor,
+    interceptor: RequestHeaders,
 }
 
 #[derive(Debug)]
@@ -108,11 +88,7 @@ impl MemberChannels {
         if options.endpoints.is_empty() {
             return Err(ClientError::Options("`endpoints` is empty: specify at least one member".into()));
         }
-        let region = options.region.parse().ok().filter(|_| concur_measure::is_region_label(options.region.as_bytes()));
-        if region.is_none() && !options.region.is_empty() {
-            return Err(ClientError::Options("`region` must have at most 64 letters, digits, `-`, `_`, `.` and `:`".into()));
-        }
-        let interceptor = TokenInterceptor { auth, region };
+        let interceptor = RequestHeaders::new(options, auth, None)?;
         let endpoints: Vec<_> =
             options.endpoints.iter().map(|endpoint| NodeChannel::new(endpoint, &interceptor, options)).collect::<Result<_, _>>()?;
         let rotation = Mutex::new(Rotation { candidates: endpoints.clone(), current: 0, located_addresses: Vec::new() });
@@ -138,7 +114,7 @@ impl MemberChannels {
 
     /// Makes a namespace's voters the first candidates, and switches to one, unless they are the known ones.
     pub(crate) fn set_members(&self, members: &[pb::MemberLocation], options: &Options) {
-        let mut addresses = self.usable_addresses(members.iter().filter(|member| member.is_voter));
+        let mut addresses = usable_addresses(options, members.iter().filter(|member| member.is_voter));
         addresses.sort_unstable();
         let mut rotation = self.lock();
         if rotation.located_addresses == addresses {
@@ -162,7 +138,7 @@ impl MemberChannels {
         options: &Options,
     ) -> Vec<Arc<NodeChannel>> {
         let mut nodes = self.candidates();
-        for address in self.usable_addresses(members.iter().take(concur_core::REPLICAS_MAX)) {
+        for address in usable_addresses(options, members.iter().take(concur_core::REPLICAS_MAX)) {
             if nodes.iter().all(|node| node.address != address) {
                 let known_node = known_node.clone().filter(|node| node.address == address);
                 nodes.extend(known_node.or_else(|| NodeChannel::new(&address, &self.interceptor, options).ok()));
@@ -171,16 +147,13 @@ impl MemberChannels {
         nodes
     }
 
-    fn usable_addresses<'m>(&self, members: impl Iterator<Item = &'m pb::MemberLocation>) -> Vec<String> {
-        // A client that was given only TLS endpoints must not send its token in the clear.
-        let requires_tls = self.endpoints.iter().all(|endpoint| concur_tls::is_tls(&endpoint.address));
-        let is_usable = |url: &&String| !url.is_empty() && (concur_tls::is_tls(url) || !requires_tls);
-        members.map(|member| &member.client_url).filter(is_usable).map(|url| concur_tls::address(url)).collect()
-    }
-
     fn lock(&self) -> MutexGuard<'_, Rotation> {
         self.rotation.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn usable_addresses<'m>(options: &Options, members: impl Iterator<Item = &'m pb::MemberLocation>) -> Vec<String> {
+    members.map(|member| &member.client_url).filter(|url| options.may_dial(url)).map(|url| concur_tls::address(url)).collect()
 }
 
 #[cfg(test)]

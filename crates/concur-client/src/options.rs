@@ -65,6 +65,12 @@ impl Options {
     pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Self {
         Self { endpoints: endpoints.into_iter().map(Into::into).collect(), ..Self::default() }
     }
+
+    /// Whether an address that the cluster has named may be used. With only TLS endpoints, credentials must not be sent in the clear.
+    pub(crate) fn may_dial(&self, address: &str) -> bool {
+        !address.is_empty()
+            && (concur_tls::is_tls(address) || !self.endpoints.iter().all(|endpoint| concur_tls::is_tls(&concur_tls::address(endpoint))))
+    }
 }
 
 /// The name and the password of a user of the client's namespace. For a tree and for the directory, the user is one of the primary

@@ -9,11 +9,13 @@ mod file;
 mod history;
 mod log;
 mod recorder;
+mod verdict;
 
 #[cfg(feature = "audit-file")]
-pub use file::{AuditChain, AuditFileError};
+pub use file::{AuditChain, AuditFileError, AuditLogError, VerifiedLog};
 pub use history::{Backup, CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, RegionChange};
 pub use log::{AuditLog, AuditPage};
+pub use verdict::AuditFinding;
 
 use crate::RegionRule;
 use concur_core::{wire_enum, wire_struct};

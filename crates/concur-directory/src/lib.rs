@@ -47,10 +47,10 @@ mod view;
 pub use admin::{AdminReply, AdminRequest, Environment, NamespaceUpdate};
 pub use agent::{Agent, Job, JobId, LocalNode, Pass};
 #[cfg(feature = "audit-file")]
-pub use audit::{AuditChain, AuditFileError};
+pub use audit::{AuditChain, AuditFileError, AuditLogError, VerifiedLog};
 pub use audit::{
-    AuditEntry, AuditEvent, AuditLog, AuditPage, Author, Backup, CopyState, ErasureReceipt, History, HolderCause, HoldingPeriod,
-    NamespaceHistory, Origin, RegionChange,
+    AuditEntry, AuditEvent, AuditFinding, AuditLog, AuditPage, Author, Backup, CopyState, ErasureReceipt, History, HolderCause,
+    HoldingPeriod, NamespaceHistory, Origin, RegionChange,
 };
 pub use commands::{Command, GroupReport};
 pub use error::DirectoryError;

@@ -41,6 +41,7 @@ impl Default for Placement {
 
 /// The failure that a namespace must survive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "audit-file", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum Survival {
     /// The loss of a minority of its nodes. They are spread over regions as far as possible.
@@ -66,6 +67,7 @@ pub enum RegionRule {
 
 /// The settings of a namespace. For a setting that is `None`, each node uses its own configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "audit-file", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct NamespaceSettings {
     /// The maximum size of its store.

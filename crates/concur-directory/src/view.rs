@@ -145,6 +145,33 @@ impl ClusterView {
         self.namespaces.iter().find(|namespace| namespace.name == name && namespace.state != NamespaceState::Abandoned)
     }
 
+    /// The namespaces that serve clients.
+    pub fn serving_namespaces(&self) -> impl Iterator<Item = &NamespaceView> {
+        self.namespaces.iter().filter(|namespace| matches!(namespace.state, NamespaceState::Ready | NamespaceState::Moving))
+    }
+
+    /// Why a node cannot scrub its files now.
+    pub fn scrub_obstacle(&self, name: &str) -> Option<String> {
+        let node = self.node(name)?;
+        let error = node.scrub_error.as_ref().map(|error| format!("{name} cannot scrub: {error}"));
+        (!node.is_reachable).then(|| format!("{name} is unreachable")).or(error)
+    }
+
+    /// A line for each namespace of a node that no move takes elsewhere.
+    pub fn stranded_namespaces(&self, name: &str) -> Vec<String> {
+        let namespaces = self.node(name).into_iter().flat_map(|node| &node.namespaces).filter_map(|namespace| self.namespace(namespace));
+        let stays = |namespace: &&NamespaceView| {
+            let is_leaving = namespace.state == NamespaceState::Moving && namespace.target.iter().all(|voter| voter != name);
+            !is_leaving
+                && !self.moves.iter().any(|planned_move| planned_move.id == namespace.id && planned_move.from.as_deref() == Some(name))
+        };
+        let describe = |namespace: &NamespaceView| {
+            let learner_remedy = format!("it is a learner there: run `concur member remove {name} --namespace {}`", namespace.name);
+            format!("namespace {} has nowhere to go: {}", namespace.name, namespace.blocked.as_ref().unwrap_or(&learner_remedy))
+        };
+        namespaces.filter(stays).map(describe).collect()
+    }
+
     /// Whether a namespace is ready, and the planner has no move for it.
     pub fn is_settled(&self, namespace: &str) -> bool {
         let has_no_move = |id| self.moves.iter().all(|planned_move| planned_move.id != id);

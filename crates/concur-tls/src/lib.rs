@@ -135,6 +135,12 @@ pub fn unix_path(address: &str) -> Option<&str> {
     host_port(address).strip_prefix("unix:").filter(|path| path.parse::<u16>().is_err())
 }
 
+/// Whether an address is a Unix socket or a loopback IP address.
+pub fn is_loopback(address: &str) -> bool {
+    let host = host_port(address).rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
+    unix_path(address).is_some() || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
 /// Converts an address to a URL.
 pub fn url(address: &str) -> String {
     match (unix_path(address), is_tls(address)) {

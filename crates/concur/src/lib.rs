@@ -40,6 +40,8 @@ mod finding;
 mod group_spec;
 mod launch;
 #[cfg(feature = "serve")]
+mod manifest;
+#[cfg(feature = "serve")]
 mod observers;
 mod prediction;
 pub mod regions;
@@ -111,6 +113,7 @@ pub mod membership {
 /// These operations bypass consensus. The operator is responsible for any data loss.
 #[cfg(feature = "serve")]
 pub mod offline {
+    pub use crate::manifest::{Manifest, ManifestEntry};
     pub use concur_server::offline::*;
     #[doc(hidden)]
     pub use concur_server::offline::{

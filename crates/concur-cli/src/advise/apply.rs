@@ -1,18 +1,11 @@
 //! Carries out advice, if it is still valid.
 
-use crate::connection::{ConnectArgs, client};
-use crate::directory::DirectorySession;
 use crate::exit::{CliResult, ExitStatus, Failure};
-use crate::measurements::{ClusterMeasurements, Measurer};
+use concur_client::admin::{Admin, ClusterMeasurements, QuorumSetting, Reconfiguration};
 use concur_client::directory::{DirectoryRequest, NamespaceUpdate};
-use concur_core::{ReplicaId, Wire};
 use concur_lab::advice::{NamespaceAdvice, Scope, Setup, Step, advise};
-use concur_peers::{Change, ChangeError, Outcome};
-use concur_proto::concur::v1::ChangeRequest;
-use concur_proto::concur::v1::concur_client::ConcurClient;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use tonic::Code;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a change may take to come into effect.
@@ -21,22 +14,16 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
 const ABSENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Measures one namespace, without searching for advice.
-async fn inspect(measurer: &mut Measurer, namespace: &str, window: Duration) -> CliResult<(ClusterMeasurements, NamespaceAdvice)> {
-    let measurements = measurer.gather(window, Some(namespace)).await?;
+async fn inspect(admin: &Admin, namespace: &str, window: Duration) -> CliResult<(ClusterMeasurements, NamespaceAdvice)> {
+    let measurements = admin.measure(window, Some(namespace)).await?;
     let state = advise(&measurements, Scope::LEADERS).namespaces.pop();
     Ok((measurements, state.ok_or_else(|| Failure::new(ExitStatus::Unreachable, format!("no member of {namespace} has responded")))?))
 }
 
 /// Performs steps that were computed from `basis`. Changes nothing if the epoch, the leader or the rules differ by now, or a voter is absent.
-pub(super) async fn perform(
-    connect_args: &ConnectArgs,
-    measurer: &mut Measurer,
-    basis: &ClusterMeasurements,
-    advice: &NamespaceAdvice,
-    steps: &[Step],
-) -> CliResult {
+pub(super) async fn perform(admin: &Admin, basis: &ClusterMeasurements, advice: &NamespaceAdvice, steps: &[Step]) -> CliResult {
     let name = advice.namespace.as_str();
-    let (current, state) = inspect(measurer, name, POLL_INTERVAL).await?;
+    let (current, state) = inspect(admin, name, POLL_INTERVAL).await?;
     if (state.epoch, &state.present, current.rules.get(name)) != (advice.epoch, &advice.present, basis.rules.get(name)) {
         let reason = if state.present.is_none() { &state.summary } else { "it has changed since the advice was computed" };
         return Err(Failure::new(ExitStatus::Failure, format!("{name} was not changed: {reason}")));
@@ -44,19 +31,17 @@ pub(super) async fn perform(
     if let Some(node) = steps.iter().filter_map(new_leader).find(|node| current.draining_nodes.contains(node)) {
         return Err(Failure::new(ExitStatus::Failure, format!("{name} was not changed: {node} is being drained")));
     }
-    let (mut epoch, namespaces) = (advice.epoch, current.namespaces());
+    let mut epoch = advice.epoch;
     for step in steps {
-        let (mut update, mut members) =
-            (NamespaceUpdate::default(), namespaces.get(name).into_iter().flatten().flat_map(|(_, view)| &view.members));
+        let mut update = NamespaceUpdate::default();
         let change = match step {
-            Step::Switch(strategy) => Some(Change::Switch { strategy: strategy.clone() }),
-            Step::Quorums(counts) => Some(Change::Quorums { counts: *counts, by_region: false }),
-            Step::MoveLeader(leader) => {
-                let member = members.find(|member| member.name == *leader);
-                Some(Change::Lead {
-                    id: ReplicaId(member.ok_or_else(|| Failure::new(ExitStatus::Failure, format!("{leader} is no member")))?.id),
-                })
+            Step::Switch(strategy) => Some(Reconfiguration::SwitchStrategy(strategy.clone())),
+            Step::Quorums(sizes) => {
+                let setting =
+                    |(prepare, accept, fast)| QuorumSetting::Sizes { prepare: Some(prepare), accept: Some(accept), fast: Some(fast) };
+                Some(Reconfiguration::SetQuorums(sizes.map_or(QuorumSetting::Majority, setting)))
             }
+            Step::MoveLeader(leader) => Some(Reconfiguration::MoveLeader(leader.clone())),
             Step::Members(names) => {
                 update.members = Some(names.clone());
                 None
@@ -68,10 +53,10 @@ pub(super) async fn perform(
             _ => return Err(Failure::new(ExitStatus::Failure, format!("--apply cannot run `{}`", step.command(name)))),
         };
         let result = match change {
-            Some(change) => change_in_epoch(connect_args, name, epoch, &change).await.map(|next_epoch| epoch = next_epoch),
-            None => DirectorySession::open(connect_args).await?.send(DirectoryRequest::update_namespace(name, update)).await.map(drop),
+            Some(change) => admin.reconfigure_in_epoch(&change, name, epoch).await.map(|next_epoch| epoch = next_epoch),
+            None => admin.send(DirectoryRequest::update_namespace(name, update)).await.map(drop),
         };
-        result.map_err(|failure| failure.with_context(&format!("`{}` failed", step.command(name))))?;
+        result.map_err(|error| Failure::from(error).with_context(&format!("`{}` failed", step.command(name))))?;
     }
     Ok(())
 }
@@ -97,9 +82,9 @@ impl ChangeWaiter {
     }
 
     /// Waits until a namespace runs with a setup.
-    pub(super) async fn await_setup(&mut self, measurer: &mut Measurer, namespace: &str, setup: &Setup) -> CliResult {
+    pub(super) async fn await_setup(&mut self, admin: &Admin, namespace: &str, setup: &Setup) -> CliResult {
         loop {
-            let unreachable = match inspect(measurer, namespace, POLL_INTERVAL).await {
+            let unreachable = match inspect(admin, namespace, POLL_INTERVAL).await {
                 Ok((_, state)) if state.present.as_ref() == Some(setup) => return Ok(()),
                 Ok((measurements, _)) => measurements.unreachable.into_iter().map(|node| node.name).collect(),
                 Err(_) => setup.voters.clone(),
@@ -123,39 +108,6 @@ impl ChangeWaiter {
         let absence = setup.voters.iter().find(is_absent).map(|voter| format!("the voter {voter} does not respond"));
         absence.or_else(|| (now >= self.deadline).then(|| "it has not after ten minutes".into()))
     }
-}
-
-/// Submits a change that is valid only in `epoch`, and returns the next epoch.
-async fn change_in_epoch(connect_args: &ConnectArgs, namespace: &str, epoch: u64, change: &Change) -> CliResult<u64> {
-    let connect_args = connect_args.at_members_as_any_root(namespace).await?.unwrap_or_else(|| connect_args.clone());
-    let request = ChangeRequest { namespace: namespace.into(), change: change.to_bytes(), deadline_ms: 0, epoch: Some(epoch) };
-    let (deadline, mut last_failure) =
-        (Instant::now() + connect_args.timeout, Failure::new(ExitStatus::Unreachable, "no member responded"));
-    while Instant::now() < deadline {
-        for endpoint in connect_args.endpoints() {
-            let Ok(connection) = connect_args.connect_to(&endpoint).await else { continue };
-            let reply = tokio::time::timeout(connection.timeout, client!(ConcurClient, connection).change(request.clone())).await;
-            let reply = reply.map_err(|_| Failure::new(ExitStatus::Unreachable, "no response; the change may still be made"))?;
-            match reply.map(|reply| Outcome::from_bytes(&reply.into_inner().outcome)) {
-                Ok(Ok(Outcome::Done(configuration))) => return Ok(configuration.epoch.0),
-                // The members of a new epoch have not exchanged their first reports yet.
-                Ok(Ok(Outcome::Refused(
-                    error @ (ChangeError::NoQuorum { .. } | ChangeError::UnderWay { .. } | ChangeError::NotSeen { .. }),
-                ))) => {
-                    last_failure = Failure::new(ExitStatus::NoQuorum, error.to_string());
-                    break;
-                }
-                Ok(Ok(Outcome::Refused(error))) => return Err(Failure::new(ExitStatus::Failure, error.to_string())),
-                Ok(Err(_)) => return Err(Failure::new(ExitStatus::Failure, "cannot decode the member's response")),
-                Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {
-                    last_failure = Failure::new(ExitStatus::Unreachable, status.message());
-                }
-                Err(status) => return Err(connection.to_failure(crate::connection::RequestKind::Write, &status).await),
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Err(last_failure)
 }
 
 #[cfg(test)]

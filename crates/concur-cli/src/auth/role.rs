@@ -1,11 +1,12 @@
 //! `concur role`: manages the roles of a namespace, and their permissions.
 
 use super::{TargetArgs, call_auth};
-use crate::connection::{RequestKind, block_on};
+use crate::connection::block_on;
 use crate::exit::CliResult;
 use crate::output::{escape_bytes, insert_bytes};
 use crate::store::KeyRangeArgs;
 use clap::{Args, Subcommand, ValueEnum};
+use concur_client::admin::etcd::RequestKind;
 use concur_proto::authpb::Permission;
 use concur_proto::authpb::permission::Type;
 use concur_proto::etcdserverpb as pb;

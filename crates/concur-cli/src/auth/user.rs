@@ -1,9 +1,10 @@
 //! `concur user`: manages the users of a namespace.
 
 use super::{TargetArgs, call_auth};
-use crate::connection::{RequestKind, block_on};
+use crate::connection::block_on;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::{Args, Subcommand};
+use concur_client::admin::etcd::RequestKind;
 use concur_proto::{authpb, etcdserverpb as pb};
 use serde_json::json;
 

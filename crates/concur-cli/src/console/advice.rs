@@ -2,7 +2,7 @@
 
 use super::html::{Html, Selection, command, element, prose, table, text};
 use super::sources::Reading;
-use crate::directory::evidence::count;
+use concur_core::internal::pluralise;
 use concur_lab::advice::{Advice, NamespaceAdvice, Verdict};
 
 const PAGE_ROWS: usize = 25;
@@ -14,10 +14,10 @@ pub(super) fn render(reading: &Reading<Advice>, selection: &Selection) -> String
         let command = finding.command.as_ref().map(|line| element("code", "command", line)).unwrap_or_default();
         format!("<li>{} {command}</li>", text(&finding.text))
     });
-    let heading = match advice.namespaces.iter().filter(|namespace| namespace.verdict == Verdict::Change).count() as u64 {
+    let heading = match advice.namespaces.iter().filter(|namespace| namespace.verdict == Verdict::Change).count() {
         0 if advice.namespaces.iter().any(|namespace| namespace.verdict == Verdict::NothingToGain) => "No change is advised".into(),
         0 => "No advice is possible now".into(),
-        changed_count => format!("{} could be faster", count(changed_count, "namespace")),
+        changed_count => format!("{} could be faster", pluralise(changed_count, "namespace")),
     };
     let mut namespaces: Vec<_> = advice.namespaces.iter().filter(|it| selection.matches([it.namespace.as_str()])).collect();
     namespaces.sort_by_key(|namespace| (namespace.verdict != Verdict::Change, namespace.findings.is_empty()));

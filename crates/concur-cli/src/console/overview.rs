@@ -1,10 +1,11 @@
 //! [`Overview`] joins the nodes' measurements with the directory's listing, and finds the problems in them.
 
 use super::html::command_line;
-use crate::directory::evidence::{count, join, rule_text};
-use crate::measurements::{ClusterMeasurements, describe_alarm};
+use crate::directory::evidence::{join, rule_text};
 use concur_client::directory::{ClusterView, NamespaceState, NamespaceView, NodeState, Placement, Survival};
 use concur_core::MemberState;
+use concur_core::internal::pluralise;
+use concur_measure::{ClusterMeasurements, describe_alarm};
 use concur_measure::{Latencies, Merge, NamespaceMeasurements, NodeMeasurements};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -98,7 +99,7 @@ impl ListedNamespace {
     fn of(namespace: &NamespaceView) -> Self {
         let chooser = match namespace.spec.placement {
             Placement::Planned { replicas, survive: Survival::Region } => format!("{replicas} replicas that survive a region"),
-            Placement::Planned { replicas, .. } => count(replicas.into(), "replica"),
+            Placement::Planned { replicas, .. } => pluralise(replicas as usize, "replica"),
             _ => "pinned".into(),
         };
         let outside = || (!namespace.outside.is_empty()).then(|| format!("has data outside its rule, on {}", join(&namespace.outside)));

@@ -3,8 +3,9 @@
 use super::html::{Selection, command, element, prose, table, text};
 use super::sources::Reading;
 use crate::directory::audit_report::residency;
-use crate::directory::evidence::{count, findings, sorted_namespaces};
+use crate::directory::evidence::{findings, sorted_namespaces};
 use concur_client::directory::{AuditEntry, History, RegionRule};
+use concur_core::internal::pluralise;
 use concur_viz::{Palette, Picture};
 
 const PAGE_ROWS: usize = 25;
@@ -39,9 +40,9 @@ pub(super) fn render(audit: &Reading<AuditSummary>, selection: &Selection) -> St
     let Some(AuditSummary { history, entry_count, namespaces }) = audit.value.as_deref() else {
         return format!("<h1>Reading the audit log</h1><ul class=\"problems\">{error}</ul>");
     };
-    let heading = match namespaces.iter().filter(|(_, has_violation)| *has_violation).count() as u64 {
+    let heading = match namespaces.iter().filter(|(_, has_violation)| *has_violation).count() {
         0 => "No data is stored against its rule".into(),
-        violator_count => format!("Data is or was stored against its rule in {}", count(violator_count, "namespace")),
+        violator_count => format!("Data is or was stored against its rule in {}", pluralise(violator_count, "namespace")),
     };
     let scope = match entry_count {
         Some(entry_count) => format!(

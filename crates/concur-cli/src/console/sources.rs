@@ -2,10 +2,9 @@
 
 use super::overview::{Listing, WINDOW};
 use super::residency::AuditSummary;
-use crate::connection::ConnectArgs;
-use crate::directory::DirectorySession;
 use crate::exit::{CliResult, ExitStatus, Failure};
-use crate::measurements::{ClusterMeasurements, Measurer};
+use concur_client::admin::{Admin, ClusterMeasurements};
+use concur_client::directory::DirectoryRequest;
 use concur_lab::advice::{Advice, Scope, advise};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -42,23 +41,22 @@ pub(super) struct Reading<T> {
 }
 
 impl Sources {
-    pub(super) fn start(connect_args: &ConnectArgs) -> Self {
-        let (mut measurer, mut advice_measurer) = (Measurer::new(connect_args), Measurer::new(connect_args));
-        let (mut lister, mut auditor) = (RenewingSession::new(connect_args), RenewingSession::new(connect_args));
+    pub(super) fn start(admin: &Admin) -> Self {
+        let [measurer, lister, auditor, advisor] = std::array::from_fn(|_| admin.clone());
         Self {
-            measurements: Source::start(async move || measurer.gather(WINDOW, None).await, survey_interval),
+            measurements: Source::start(async move || Ok(measurer.measure(WINDOW, None).await?), survey_interval),
             listing: Source::start(
-                async move || lister.call(async |session| Ok(Listing::of(&session.list().await?))).await,
+                async move || Ok(Listing::of(&lister.send(DirectoryRequest::list()).await?)),
                 |listing| Duration::from_millis(2000 + 3 * listing.namespaces.len() as u64),
             ),
             audit: Source::start(
                 async move || {
-                    let (entries, view) = auditor.call(async |session| session.audit_entries().await).await?;
+                    let (entries, view) = auditor.audit_entries().await?;
                     Ok(AuditSummary::of(entries, view.has_directory))
                 },
                 |_| AUDIT_INTERVAL,
             ),
-            advice: Source::start(async move || compute_advice(&mut advice_measurer).await, |_| ADVICE_INTERVAL),
+            advice: Source::start(async move || compute_advice(&advisor).await, |_| ADVICE_INTERVAL),
         }
     }
 }
@@ -76,8 +74,8 @@ impl Reading<ClusterMeasurements> {
 }
 
 /// The simulations run on another thread, so that the other views stay live.
-async fn compute_advice(measurer: &mut Measurer) -> CliResult<Advice> {
-    let measurements = measurer.gather(ADVICE_WINDOW, None).await?;
+async fn compute_advice(admin: &Admin) -> CliResult<Advice> {
+    let measurements = admin.measure(ADVICE_WINDOW, None).await?;
     let advice = tokio::task::spawn_blocking(move || advise(&measurements, Scope::default())).await;
     advice.map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))
 }
@@ -105,27 +103,5 @@ impl<T: 'static> Source<T> {
         self.demand.notify_one();
         let (value, age) = self.value.borrow().as_ref().map(|(value, at)| (value.clone(), at.elapsed())).unzip();
         Reading { value, age, error: self.error.borrow().clone() }
-    }
-}
-
-/// A directory session that logs in again after a failure, such as an expired token.
-struct RenewingSession {
-    connect_args: ConnectArgs,
-    session: Option<DirectorySession>,
-}
-
-impl RenewingSession {
-    fn new(connect_args: &ConnectArgs) -> Self {
-        Self { connect_args: connect_args.clone(), session: None }
-    }
-
-    async fn call<T>(&mut self, request: impl AsyncFn(&DirectorySession) -> CliResult<T>) -> CliResult<T> {
-        if let Some(session) = &self.session
-            && let Ok(value) = request(session).await
-        {
-            return Ok(value);
-        }
-        self.session = None;
-        request(self.session.insert(DirectorySession::open(&self.connect_args).await?)).await
     }
 }

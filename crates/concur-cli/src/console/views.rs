@@ -2,7 +2,7 @@
 
 use super::html::{Html, Selection, bar, command, element, link, prose, table, text};
 use super::overview::{Namespace, Node, Overview, Requests, WINDOW, per_second};
-use crate::directory::evidence::count;
+use concur_core::internal::pluralise;
 use concur_measure::{Latencies, Merge};
 use concur_viz::console::{ClusterMap, ClusterSite, NodeMarker};
 use concur_viz::{Palette, Picture, Unit};
@@ -28,8 +28,8 @@ fn cluster(overview: &Overview, selection: &Selection) -> String {
     let serving_count = overview.namespaces.iter().filter(|namespace| !namespace.is_unavailable).count();
     let heading = format!(
         "{up_count} of {} up, {serving_count} of {} available",
-        count(overview.nodes.len() as u64, "node"),
-        count(overview.namespaces.len() as u64, "namespace")
+        pluralise(overview.nodes.len(), "node"),
+        pluralise(overview.namespaces.len(), "namespace")
     );
     let row = |node: &&Node| {
         let hosted = node.measured.map(|measured| format!("{}, leads {}", measured.namespaces.len(), node.led_count));
@@ -130,7 +130,7 @@ fn namespaces(overview: &Overview, selection: &Selection) -> String {
     let problem_count = overview.namespaces.iter().filter(|namespace| namespace.problem.is_some()).count();
     format!(
         "{}<p>{}</p><div>{pager}</div>{}",
-        element("h1", "", format!("{}, {problem_count} with a problem", count(overview.namespaces.len() as u64, "namespace"))),
+        element("h1", "", format!("{}, {problem_count} with a problem", pluralise(overview.namespaces.len(), "namespace"))),
         prose("`concur namespace create NAME` adds one, and `concur namespace set NAME --lead REGION` moves its leader."),
         table(&["Namespace", "State and moves", "Strategy", "Leader", "Voters", "Requests", "Details"], page.iter().map(row))
     )

@@ -41,9 +41,9 @@ impl Client {
         Ok(response.into_inner().kvs.into_iter().next().map(|kv| kv.value))
     }
 
-    /// Reads all keys under a prefix that ends in `/`, from this node's local state.
+    /// Reads all keys under a prefix, from this node's local state.
     pub(crate) async fn scan_prefix(&mut self, prefix: &str) -> Result<BTreeMap<Bytes, Bytes>, Status> {
-        let range_end = to_bytes(&prefix.replace('/', "0")); // `0` follows `/` in ASCII.
+        let range_end = concur_core::internal::prefix_end(prefix.as_bytes()).into();
         let request = RangeRequest { key: to_bytes(prefix), range_end, serializable: true, ..RangeRequest::default() };
         let response = with_timeout(self.timeout * 5, self.kv.range(request)).await?;
         Ok(response.into_inner().kvs.into_iter().map(|kv| (kv.key, kv.value)).collect())

@@ -10,6 +10,7 @@ use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::write_stdout;
 use bytes::Bytes;
 use concur::Strategy;
+use concur_core::internal::format_thousands;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -263,11 +264,4 @@ fn format_millis(elapsed: Duration) -> String {
 fn number_word(number: usize) -> String {
     const WORDS: [&str; 10] = ["none", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
     WORDS.get(number).map_or_else(|| number.to_string(), |word| (*word).to_owned())
-}
-
-/// Formats a number with thousands separators: `1,204`.
-fn format_thousands(number: usize) -> String {
-    let digits = number.to_string();
-    let groups: Vec<&str> = digits.as_bytes().rchunks(3).rev().map(|chunk| std::str::from_utf8(chunk).unwrap_or("")).collect();
-    groups.join(",")
 }

@@ -1,13 +1,14 @@
 //! `concur audit`: exports the audit log, verifies an exported file, and writes the report.
 
-use super::evidence::{count, date, findings, sorted_namespaces};
+use super::audit_report;
+use super::evidence::{date, findings, sorted_namespaces};
 use super::holders::select_namespaces;
-use super::{DirectorySession, audit_report};
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, write_stdout};
 use clap::{Args, Subcommand};
-use concur_client::directory::{AuditChain, AuditEntry, History};
+use concur_client::directory::{AuditChain, VerifiedLog};
+use concur_core::internal::pluralise;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -64,16 +65,6 @@ struct AnchorArgs {
     since: Option<String>,
 }
 
-/// A log whose chain is intact.
-pub(crate) struct VerifiedLog {
-    pub(crate) history: History,
-    pub(crate) chain: AuditChain,
-    /// The times of its first and its last entry.
-    pub(crate) period_ms: (u64, u64),
-    /// The number of the entry that has the caller's hash.
-    pub(crate) anchor: Option<u64>,
-}
-
 impl AuditCommand {
     pub(crate) fn run(self) -> CliResult {
         match self {
@@ -95,7 +86,7 @@ impl ExportArgs {
 }
 
 async fn fetch_text(connect_args: &ConnectArgs, chain: &mut AuditChain) -> CliResult<String> {
-    let (entries, view) = DirectorySession::open(connect_args).await?.audit_entries().await?;
+    let (entries, view) = connect_args.admin()?.audit_entries().await?;
     if !view.has_directory {
         let message = "the cluster has no audit log yet; it begins with the directory, which `concur region add` founds";
         return Err(Failure::new(ExitStatus::Failure, message));
@@ -105,10 +96,10 @@ async fn fetch_text(connect_args: &ConnectArgs, chain: &mut AuditChain) -> CliRe
 
 impl VerifyArgs {
     fn run(self) -> CliResult {
-        let VerifiedLog { history, chain, period_ms: (first_ms, last_ms), anchor } = self.anchor.verify_file(&self.file)?;
+        let VerifiedLog { history, chain, period_ms: (first_ms, last_ms), anchor, .. } = self.anchor.verify_file(&self.file)?;
         let findings_of = |(_, namespace)| findings(&history, namespace).into_iter().map(move |finding| (&namespace.name, finding));
         let findings: Vec<_> = sorted_namespaces(&history).into_iter().flat_map(findings_of).collect();
-        let violation_count = findings.iter().filter(|(_, finding)| finding.is_violation).count() as u64;
+        let violation_count = findings.iter().filter(|(_, finding)| finding.is_violation).count();
         let findings_json = findings.iter().map(|(name, it)| json!({ "namespace": name, "violation": it.is_violation, "text": it.text }));
         let value = json!({ "entries": chain.count(), "last_hash": chain.last_hash(), "since": anchor, "findings": Value::from_iter(findings_json) });
         self.output.print(&value, |_| {
@@ -121,7 +112,7 @@ impl VerifyArgs {
             for (name, finding) in &findings {
                 text += &format!("{} {}: {}\n", if finding.is_violation { "VIOLATION" } else { "note" }, name.escape_debug(), finding.text);
             }
-            text + &format!("{} of the rules\n", count(violation_count, "violation"))
+            text + &format!("{} of the rules\n", pluralise(violation_count, "violation"))
         })?;
         if violation_count == 0 { Ok(()) } else { Err(Failure::without_message(ExitStatus::Unhealthy)) }
     }
@@ -156,20 +147,7 @@ impl AnchorArgs {
     }
 
     fn verify(&self, text: &str) -> CliResult<VerifiedLog> {
-        let failure = |message: String| Failure::new(ExitStatus::Failure, message);
-        let (mut chain, mut entries, mut anchor) = (AuditChain::default(), Vec::<AuditEntry>::new(), None);
-        for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
-            entries.push(chain.verify(line).map_err(|error| failure(format!("line {}: {error}", index + 1)))?);
-            anchor = anchor.or((self.since.as_deref() == Some(chain.last_hash())).then_some(chain.count()));
-        }
-        let (first, last) = entries.first().zip(entries.last()).ok_or_else(|| failure("it has no entries".into()))?;
-        if self.since.is_some() && anchor.is_none() {
-            return Err(failure(format!(
-                "none of its {} entries has the given hash: it was cut short or rewritten, or is another log",
-                chain.count()
-            )));
-        }
-        Ok(VerifiedLog { period_ms: (first.time_ms, last.time_ms), history: History::replay(entries), chain, anchor })
+        VerifiedLog::verify(text, self.since.as_deref()).map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))
     }
 }
 

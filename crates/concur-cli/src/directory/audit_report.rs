@@ -1,8 +1,8 @@
 //! The page that `concur audit report` writes, for readers who are not engineers.
 
-use super::audit::VerifiedLog;
-use super::evidence::{backups_text, count, date, findings, holder_text, join, rule_text};
-use concur_client::directory::{CopyState, ErasureReceipt, History, NamespaceHistory, Origin, RegionRule, Stay};
+use super::evidence::{backups_text, date, findings, holder_text, join, rule_text};
+use concur_client::directory::{CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, Origin, RegionRule, VerifiedLog};
+use concur_core::internal::pluralise;
 use concur_viz::{Page, Presence, Residency, ResidencySite};
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub(super) fn page(log: &VerifiedLog, namespaces: &[(u64, &NamespaceHistory)]) -
     let mut namespaces: Vec<&NamespaceHistory> = namespaces.iter().map(|(_, namespace)| *namespace).collect();
     namespaces.sort_by_cached_key(|namespace| (!has_violation(namespace), !has_rule(namespace), namespace.removed_ms.is_some()));
     let violators: Vec<&String> = namespaces.iter().filter(|namespace| has_violation(namespace)).map(|namespace| &namespace.name).collect();
-    let restricted_count = namespaces.iter().filter(|namespace| has_rule(namespace)).count() as u64;
+    let restricted_count = namespaces.iter().filter(|namespace| has_rule(namespace)).count();
     let verdict = match (violators.len(), restricted_count) {
         (0, 0) => "No namespace has a rule about where it may be stored.".into(),
         (0, _) => "No copy was placed against its rule, and no node has data where a rule forbids it.".into(),
@@ -32,13 +32,13 @@ pub(super) fn page(log: &VerifiedLog, namespaces: &[(u64, &NamespaceHistory)]) -
     let (first_ms, last_ms) = log.period_ms;
     let mut scope = format!(
         "This report covers {}, {restricted_count} with a rule, from {} to {}.",
-        count(namespaces.len() as u64, "namespace"),
+        pluralise(namespaces.len(), "namespace"),
         date(first_ms),
         date(last_ms)
     );
     let notes = namespaces.iter().flat_map(|namespace| findings(history, namespace)).filter(|finding| !finding.is_violation);
-    if let note_count @ 1.. = notes.count() as u64 {
-        scope += &format!(" It has {} on what the log cannot vouch for, such as lost disks and backups.", count(note_count, "note"));
+    if let note_count @ 1.. = notes.count() {
+        scope += &format!(" It has {} on what the log cannot vouch for, such as lost disks and backups.", pluralise(note_count, "note"));
     }
     let anchor =
         log.anchor.map_or("not compared with a hash that was kept earlier".into(), |number| format!("a kept hash matches entry {number}"));
@@ -59,14 +59,14 @@ pub(super) fn page(log: &VerifiedLog, namespaces: &[(u64, &NamespaceHistory)]) -
 /// The picture of one namespace.
 pub(crate) fn residency(history: &History, namespace: &NamespaceHistory, has_map: bool) -> Residency {
     let mut presences = BTreeMap::<&str, Presence>::new();
-    for stay in &namespace.stays {
-        let presence = match stay.state {
+    for period in &namespace.stays {
+        let presence = match period.state {
             CopyState::Scrubbed => Presence::Former,
-            _ if !history.allows(namespace.rule(), &stay.region) => Presence::Outside,
+            _ if !history.allows(namespace.rule(), &period.region) => Presence::Outside,
             CopyState::Member => Presence::Present,
             _ => Presence::Unscrubbed,
         };
-        presences.entry(&stay.region).and_modify(|known| *known = presence.max(*known)).or_insert(presence);
+        presences.entry(&period.region).and_modify(|known| *known = presence.max(*known)).or_insert(presence);
     }
     let site = |(name, presence): (&str, Presence)| {
         let position = concur::regions::find(name).map(|region| (region.latitude, region.longitude));
@@ -82,11 +82,11 @@ pub(crate) fn residency(history: &History, namespace: &NamespaceHistory, has_map
 }
 
 fn summary(namespace: &NamespaceHistory) -> String {
-    let mut nodes_by_region = BTreeMap::<&str, u64>::new();
-    for stay in namespace.stays.iter().filter(|stay| stay.state == CopyState::Member) {
-        *nodes_by_region.entry(if stay.region.is_empty() { "no declared region" } else { &stay.region }).or_default() += 1;
+    let mut nodes_by_region = BTreeMap::<&str, usize>::new();
+    for period in namespace.stays.iter().filter(|period| period.state == CopyState::Member) {
+        *nodes_by_region.entry(if period.region.is_empty() { "no declared region" } else { &period.region }).or_default() += 1;
     }
-    let places: Vec<String> = nodes_by_region.iter().map(|(region, &nodes)| format!("{} in {region}", count(nodes, "node"))).collect();
+    let places: Vec<String> = nodes_by_region.iter().map(|(region, &nodes)| format!("{} in {region}", pluralise(nodes, "node"))).collect();
     match namespace.removed_ms {
         Some(time_ms) => format!("It was allowed in {}, and was removed on {}.", rule_text(namespace.rule()), date(time_ms)),
         None => format!("It may be stored in {}. It is now served by {}.", rule_text(namespace.rule()), join(&places)),
@@ -104,9 +104,9 @@ fn timeline(namespace: &NamespaceHistory) -> Vec<(String, String)> {
     let mut events = Vec::from_iter((namespace.added_ms != 0).then(|| (namespace.added_ms, beginning.to_owned())));
     events.extend(namespace.rules.iter().map(|(time_ms, rule)| (*time_ms, format!("Its rule became: {}.", rule_text(rule)))));
     events.extend(namespace.removed_ms.map(|time_ms| (time_ms, "It was removed.".into())));
-    for stay in &namespace.stays {
-        events.push((stay.added_ms, format!("Node {} became a holder.", holder_text(stay))));
-        events.extend(ending(stay).map(|text| (stay.changed_ms, text)));
+    for period in &namespace.stays {
+        events.push((period.added_ms, format!("Node {} became a holder.", holder_text(period))));
+        events.extend(ending(period).map(|text| (period.changed_ms, text)));
     }
     events.extend(namespace.erasures.iter().flat_map(erasure_events));
     events.sort_by_key(|(time_ms, _)| *time_ms);
@@ -121,9 +121,9 @@ fn timeline(namespace: &NamespaceHistory) -> Vec<(String, String)> {
     rows
 }
 
-fn ending(stay: &Stay) -> Option<String> {
-    let holder = holder_text(stay);
-    Some(match stay.state {
+fn ending(period: &HoldingPeriod) -> Option<String> {
+    let holder = holder_text(period);
+    Some(match period.state {
         CopyState::Member => return None,
         CopyState::Scrubbed => format!("Node {holder} scrubbed its copy."),
         CopyState::Deleted => format!("Node {holder} deleted its copy, but has not scrubbed it."),
@@ -135,12 +135,14 @@ fn ending(stay: &Stay) -> Option<String> {
 /// The order of an erasure, and each node's scrub at its own time.
 fn erasure_events(erasure: &ErasureReceipt) -> impl Iterator<Item = (u64, String)> {
     let ErasureReceipt { id, operator, key_count, awaited, lost, earlier_backup_count, .. } = erasure;
-    let mut order =
-        format!("Receipt {id:x}: {operator} ordered the erasure of {}, with all earlier versions.", count(*key_count, "record"));
+    let mut order = format!(
+        "Receipt {id:x}: {operator} ordered the erasure of {}, with all earlier versions.",
+        pluralise(*key_count as usize, "record")
+    );
     let gaps = [("Not yet scrubbed on", join(awaited)), ("Not reached: disks of", join(lost))];
     order.extend(gaps.iter().filter(|(_, nodes)| !nodes.is_empty()).map(|(label, nodes)| format!(" {label} {nodes}.")));
     if *earlier_backup_count > 0 {
-        order += &format!(" Not reached: {}.", count(*earlier_backup_count as u64, "earlier backup"));
+        order += &format!(" Not reached: {}.", pluralise(*earlier_backup_count, "earlier backup"));
     }
     let scrubs =
         erasure.scrubbed.iter().map(move |(node, time_ms)| (*time_ms, format!("Node {node} scrubbed its files for receipt {id:x}.")));

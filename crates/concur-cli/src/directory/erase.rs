@@ -1,18 +1,16 @@
 //! `concur erase`: removes keys and their history from the files of every holder, and prints a receipt.
-//!
-//! The namespace erases the keys from its state, and the directory then orders the scrubs. The directory must not learn the keys, so these
-//! are two requests. If the command is interrupted between them, it has printed no receipt, and repeating it does both again.
 
-use super::evidence::{backups_text, count, erasure_json, join, timestamp};
-use super::{DirectorySession, Progress, ProgressArgs, scrub_obstacle};
+use super::args::ProgressArgs;
+use super::evidence::{backups_text, erasure_json, join, timestamp};
 use crate::connection::block_on;
 use crate::exit::{CliResult, ExitStatus, Failure};
-use crate::output::Table;
-use crate::store::{KeyRangeArgs, NamespaceArgs, NativeStore};
+use crate::output::{Table, or_dash};
+use crate::store::{KeyRangeArgs, NamespaceArgs};
 use clap::Args;
-use concur_client::directory::{AuditChain, ClusterView, DirectoryRequest, ErasureReceipt, History, NamespaceHistory};
+use concur_client::admin::{Admin, EraseOptions, Erasure, Goal};
+use concur_client::directory::{AuditChain, ClusterView, ErasureReceipt, History, NamespaceHistory};
+use concur_core::internal::pluralise;
 use serde_json::json;
-use std::hash::{BuildHasher, RandomState};
 
 /// Delete keys, and remove them and the namespace's whole history from every holder's files
 #[derive(Debug, Args)]
@@ -31,48 +29,34 @@ pub(crate) struct EraseArgs {
 impl EraseArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            // With the highest bit set, every id has 16 digits.
-            let (request, id) = (&self.progress.request, RandomState::new().hash_one(std::time::SystemTime::now()) | 1 << 63);
+            let request = &self.progress.request;
             let mut cluster_args = request.connect_args.clone();
             cluster_args.user = self.cluster_user.clone().or(cluster_args.user);
-            let session = DirectorySession::open(&cluster_args).await;
-            let session = session
-                .map_err(|failure| failure.with_context("cannot log in to the primary namespace (--cluster-user, or else --user)"))?;
-            let name = match &self.namespace_args.namespace {
-                Some(name) => name.clone(),
-                None => session.list().await?.namespaces.into_iter().find(|ns| ns.is_primary).map_or("default".into(), |ns| ns.name),
-            };
-            // Nothing is deleted unless the directory exists, and would accept the erasure.
-            let preview = session.send(DirectoryRequest::scrub_erased_keys(id, &name, 0, 0, 0).dry_run()).await?;
-            let store = NativeStore::open(&request.connect_args, &name).await;
-            let store = store.map_err(|failure| failure.with_context(&format!("cannot log in to the namespace {name} (--user)")))?;
-            let (key, range_end) = self.keys.to_etcd_range();
+            let (admin, (key, range_end)) = (cluster_args.admin()?, self.keys.to_etcd_range());
+            let namespace = self.namespace_args.namespace.clone();
+            let options = EraseOptions { namespace, tenant: Some(request.admin()?), dry_run: request.dry_run };
+            let Erasure { id, namespace: name, key_count, view, .. } = admin.erase(key, range_end, &options).await?;
             if request.dry_run {
-                let (key_count, nodes) = (store.count(key, range_end).await?, awaited_nodes(&preview, id));
-                let text =
-                    format!("dry run; nothing was changed\nit would delete {}, and scrub {}\n", count(key_count, "key"), join(nodes));
+                let nodes = view.erasures.iter().find(|erasure| erasure.id == id).map_or(&[][..], |erasure| &erasure.awaited);
+                let text = format!(
+                    "dry run; nothing was changed\nit would delete {}, and scrub {}\n",
+                    pluralise(key_count as usize, "key"),
+                    join(nodes)
+                );
                 return request
                     .output
                     .print(&json!({ "namespace": name, "deleted": key_count, "awaited": nodes, "dry_run": true }), |_| text);
             }
-            if !preview.has_directory {
-                session.send(DirectoryRequest::found()).await?;
-            }
-            let erased = store.erase(key, range_end).await?;
-            let order = DirectoryRequest::scrub_erased_keys(id, &name, erased.epoch, erased.deleted, erased.revision.0.unsigned_abs());
-            let unscrubbed =
-                |failure: Failure| failure.with_context("the keys are deleted, but may still be in the files; repeat the command");
-            let view = session.send(order).await.map_err(unscrubbed)?;
-            let outcome = self.progress.follow(&session, view, |view| progress_of(view, id)).await;
-            let is_complete = self.print_receipt(&session, id).await?;
+            let outcome = self.progress.follow(&admin, view, Goal::KeysScrubbed(id)).await;
+            let is_complete = self.print_receipt(&admin, id).await?;
             outcome?;
             if is_complete || !self.progress.waits() { Ok(()) } else { Err(Failure::without_message(ExitStatus::Unhealthy)) }
         })
     }
 
     /// Returns whether the erasure is complete.
-    async fn print_receipt(&self, session: &DirectorySession, id: u64) -> CliResult<bool> {
-        let ((entries, view), mut chain) = (session.audit_entries().await?, AuditChain::default());
+    async fn print_receipt(&self, admin: &Admin, id: u64) -> CliResult<bool> {
+        let ((entries, view), mut chain) = (admin.audit_entries().await?, AuditChain::default());
         let history = History::replay(entries.into_iter().inspect(|entry| drop(chain.write(entry.clone()))));
         let mut receipts = history.namespaces.values().flat_map(|ns| ns.erasures.iter().map(move |receipt| (ns, receipt)));
         let not_listed =
@@ -85,32 +69,16 @@ impl EraseArgs {
     }
 }
 
-fn awaited_nodes(view: &ClusterView, id: u64) -> &[String] {
-    view.erasures.iter().find(|erasure| erasure.id == id).map_or(&[], |erasure| &erasure.awaited)
-}
-
-/// The command waits only for the nodes that can scrub. The others keep their orders.
-fn progress_of(view: &ClusterView, id: u64) -> Progress {
-    let Some(erasure) = view.erasures.iter().find(|erasure| erasure.id == id) else { return Progress::Done };
-    let scrubbing: Vec<&String> = erasure.awaited.iter().filter(|node| scrub_obstacle(view, node).is_none()).collect();
-    match view.namespace(&erasure.namespace).and_then(|namespace| namespace.outage.as_ref()) {
-        Some(outage) => Progress::Pending(outage.message.clone()),
-        None if erasure.awaited.is_empty() => Progress::Pending("waiting for the leader's report".into()),
-        None if scrubbing.is_empty() => Progress::Done,
-        None => Progress::Pending(format!("scrubbing the files of {}", join(scrubbing))),
-    }
-}
-
 fn receipt_text(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &ClusterView, chain: &AuditChain) -> String {
     // A namespace that is ordered per key has no revision.
     let extent = if receipt.revision == 0 { String::new() } else { format!(" up to revision {}", receipt.revision) };
     let mut table = Table::default();
     let mut add_row = |label: &str, text: String| table.add_row([label.to_owned(), text]);
     add_row("receipt", format!("{:x}   {}   by {}", receipt.id, timestamp(receipt.time_ms).unwrap_or_default(), receipt.operator));
-    add_row("erased", format!("{} of {}, and all history{extent}", count(receipt.key_count, "key"), namespace.name));
-    add_row("scrubbed", super::or_dash(&join(receipt.scrubbed.keys())));
+    add_row("erased", format!("{} of {}, and all history{extent}", pluralise(receipt.key_count as usize, "key"), namespace.name));
+    add_row("scrubbed", or_dash(&join(receipt.scrubbed.keys())));
     for node in &receipt.awaited {
-        let reason = scrub_obstacle(view, node).unwrap_or_else(|| format!("{node} has not finished"));
+        let reason = view.scrub_obstacle(node).unwrap_or_else(|| format!("{node} has not finished"));
         add_row("NOT YET", format!("{reason}; its order stays until it has scrubbed, or is removed"));
     }
     if !receipt.lost.is_empty() {

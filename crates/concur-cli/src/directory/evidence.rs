@@ -1,14 +1,14 @@
 //! The sentences and the JSON in which `concur where`, `concur erase` and `concur audit` describe a namespace's history.
 
 use crate::output::escape_bytes;
-use concur_client::directory::{Backup, CopyState, ErasureReceipt, History, NamespaceHistory, Origin, RegionRule, Stay};
+use concur_client::directory::{AuditFinding, Backup, CopyState, ErasureReceipt, History, HoldingPeriod, NamespaceHistory, RegionRule};
+use concur_core::internal::pluralise;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use time::OffsetDateTime;
 
-/// Something that an auditor should know about a namespace.
+/// An [`AuditFinding`] in words.
 pub(crate) struct Finding {
-    /// Whether the namespace's rule was or is broken. Otherwise the log cannot vouch for something.
     pub(crate) is_violation: bool,
     /// A sentence without its final stop.
     pub(crate) text: String,
@@ -23,50 +23,33 @@ pub(crate) fn sorted_namespaces(history: &History) -> Vec<(u64, &NamespaceHistor
 
 /// Checks a namespace's history against its rules.
 pub(crate) fn findings(history: &History, namespace: &NamespaceHistory) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let mut add = |is_violation, text: String| findings.push(Finding { is_violation, text: escape_bytes(text.as_bytes()) });
-    for stay in namespace.stays.iter().filter(|stay| stay.breaks_rule) {
-        add(true, format!("{} got a copy on {}, against the rule of that time", holder_text(stay), date(stay.added_ms)));
-    }
-    for backup in namespace.backups.iter().filter(|backup| backup.breaks_rule) {
-        add(true, format!("a backup went to {} on {}, against the rule of that time", backup.region, date(backup.time_ms)));
-    }
-    for stay in history.stays_outside(namespace) {
-        match stay.state {
-            CopyState::Lost => {
-                add(false, format!("a disk of {} left the cluster without a scrub, outside the present rule", holder_text(stay)))
-            }
-            CopyState::Deleted => {
-                add(true, format!("{} is outside the rule, and has not scrubbed its deleted copy yet", holder_text(stay)))
-            }
-            _ => add(true, format!("{} is outside the rule, and has a copy", holder_text(stay))),
+    let describe =
+        |finding: AuditFinding| Finding { is_violation: finding.is_violation(), text: escape_bytes(sentence(finding).as_bytes()) };
+    history.findings(namespace).into_iter().map(describe).collect()
+}
+
+fn sentence(finding: AuditFinding) -> String {
+    use AuditFinding::*;
+    match finding {
+        MisplacedCopy(period) => format!("{} got a copy on {}, against the rule of that time", holder_text(period), date(period.added_ms)),
+        MisplacedBackup(backup) => format!("a backup went to {} on {}, against the rule of that time", backup.region, date(backup.time_ms)),
+        CopyOutside(period) if period.state == CopyState::Deleted => {
+            format!("{} is outside the rule, and has not scrubbed its deleted copy yet", holder_text(period))
         }
-    }
-    let is_restricted = *namespace.rule() != RegionRule::Anywhere;
-    for (region, backups) in backups_by_region(&namespace.backups).into_iter().filter(|_| is_restricted) {
-        if region.is_empty() {
-            add(false, format!("{} went to a region that the client did not declare", count(backups.len() as u64, "backup")));
-        } else if !history.allows(namespace.rule(), region) {
-            add(false, format!("{} in {region} may still exist, outside the present rule", count(backups.len() as u64, "backup")));
+        CopyOutside(period) => format!("{} is outside the rule, and has a copy", holder_text(period)),
+        LostDisk(period) => format!("a disk of {} left the cluster without a scrub, outside the present rule", holder_text(period)),
+        UndeclaredBackups(count) => format!("{} went to a region that the client did not declare", pluralise(count, "backup")),
+        BackupsOutside(count, region) => format!("{} in {region} may still exist, outside the present rule", pluralise(count, "backup")),
+        RegionChanged(change) => {
+            let [from, to] = [&change.from, &change.to].map(join);
+            format!("the jurisdictions of {} were changed from {from} to {to} on {}", change.region, date(change.time_ms))
         }
+        PendingErasure(erasure) => format!("the erasure {:x} waits for {}", erasure.id, join(&erasure.awaited)),
+        Adopted => "it existed before the audit log, which does not know its earlier holders".into(),
+        Restored => "it was restored or recovered, and its earlier history is in another audit log".into(),
+        Recovered(time_ms) => format!("it was recovered by force on {}, which may have brought erased keys back", date(time_ms)),
+        other => format!("{other:?}"),
     }
-    let has_been_in = |region: &String| namespace.stays.iter().any(|stay| stay.region == *region);
-    for change in history.region_changes.iter().filter(|change| is_restricted && has_been_in(&change.region)) {
-        let [from, to] = [&change.from, &change.to].map(join);
-        add(false, format!("the jurisdictions of {} were changed from {from} to {to} on {}", change.region, date(change.time_ms)));
-    }
-    for erasure in namespace.erasures.iter().filter(|erasure| !erasure.awaited.is_empty()) {
-        add(false, format!("the erasure {:x} waits for {}", erasure.id, join(&erasure.awaited)));
-    }
-    match namespace.origin {
-        Origin::Adopted if is_restricted => add(false, "it existed before the audit log, which does not know its earlier holders".into()),
-        Origin::Restored => add(false, "it was restored or recovered, and its earlier history is in another audit log".into()),
-        _ => {}
-    }
-    for &time_ms in &namespace.recoveries_ms {
-        add(false, format!("it was recovered by force on {}, which may have brought erased keys back", date(time_ms)));
-    }
-    findings
 }
 
 pub(crate) fn backups_by_region(backups: &[Backup]) -> BTreeMap<&str, Vec<&Backup>> {
@@ -94,21 +77,21 @@ pub(crate) fn rule_text(rule: &RegionRule) -> String {
     }
 }
 
-pub(crate) fn holder_text(stay: &Stay) -> String {
-    if stay.region.is_empty() { format!("{} (no region)", stay.node) } else { format!("{} in {}", stay.node, stay.region) }
+pub(crate) fn holder_text(period: &HoldingPeriod) -> String {
+    if period.region.is_empty() { format!("{} (no region)", period.node) } else { format!("{} in {}", period.node, period.region) }
 }
 
 pub(crate) fn namespace_json(history: &History, id: u64, namespace: &NamespaceHistory) -> Value {
     let jurisdictions = |region: &str| history.regions.get(region).cloned().unwrap_or_default();
-    let holder = |stay: &Stay| {
+    let holder = |period: &HoldingPeriod| {
         json!({
-            "node": stay.node,
-            "region": stay.region,
-            "jurisdictions": jurisdictions(&stay.region),
-            "state": stay.state.as_str(),
-            "allowed": history.allows(namespace.rule(), &stay.region),
-            "added": timestamp(stay.added_ms),
-            "changed": timestamp(stay.changed_ms),
+            "node": period.node,
+            "region": period.region,
+            "jurisdictions": jurisdictions(&period.region),
+            "state": period.state.as_str(),
+            "allowed": history.allows(namespace.rule(), &period.region),
+            "added": timestamp(period.added_ms),
+            "changed": timestamp(period.changed_ms),
         })
     };
     let backup = |backup: &Backup| {
@@ -155,10 +138,6 @@ pub(crate) fn timestamp(time_ms: u64) -> Option<String> {
 
 fn to_date_time(time_ms: u64) -> Option<OffsetDateTime> {
     OffsetDateTime::from_unix_timestamp((time_ms / 1000).cast_signed()).ok().filter(|_| time_ms > 0)
-}
-
-pub(crate) fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 pub(crate) fn join<'a>(names: impl IntoIterator<Item = &'a String>) -> String {

@@ -1,12 +1,13 @@
 //! `concur where`: the present and former holders of each namespace.
 
-use super::evidence::{backups_by_region, count, findings, namespace_json, sorted_namespaces, timestamp};
-use super::{DirectorySession, ListArgs, or_dash};
+use super::args::ListArgs;
+use super::evidence::{backups_by_region, findings, namespace_json, sorted_namespaces, timestamp};
 use crate::connection::block_on;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
-use crate::output::{Table, escape_bytes};
+use crate::output::{Table, escape_bytes, or_dash};
 use clap::Args;
-use concur_client::directory::{ClusterView, CopyState, History, NamespaceHistory, Stay};
+use concur_client::directory::{ClusterView, CopyState, History, HoldingPeriod, NamespaceHistory};
+use concur_core::internal::pluralise;
 
 /// List every node and backup that holds or has held a namespace
 #[derive(Debug, Args)]
@@ -21,7 +22,7 @@ pub(crate) struct WhereArgs {
 impl WhereArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let (entries, view) = DirectorySession::open(&self.list.connect_args).await?.audit_entries().await?;
+            let (entries, view) = self.list.connect_args.admin()?.audit_entries().await?;
             if !view.has_directory {
                 print_message(
                     MessageKind::Warning,
@@ -57,16 +58,16 @@ fn holders_text(history: &History, namespaces: &[(u64, &NamespaceHistory)], view
             let cells = [&name, &namespace.rule().to_string(), holder, region, &jurisdictions, &state, &from, &until];
             table.add_row(cells.map(|cell| or_dash(&escape_bytes(cell.as_bytes()))));
         };
-        let mut stays: Vec<&Stay> = namespace.stays.iter().collect();
-        stays.sort_by_key(|stay| (stay.state, &stay.node));
-        for stay in stays {
-            let has_ended = matches!(stay.state, CopyState::Scrubbed | CopyState::Lost);
-            let is_unreachable = !has_ended && view.node(&stay.node).is_some_and(|node| !node.is_reachable);
-            let state = format!("{}{}", stay.state.as_str(), if is_unreachable { ", unreachable" } else { "" });
-            add_row(&stay.node, &stay.region, state, stay.added_ms, if has_ended { stay.changed_ms } else { 0 });
+        let mut periods: Vec<&HoldingPeriod> = namespace.stays.iter().collect();
+        periods.sort_by_key(|period| (period.state, &period.node));
+        for period in periods {
+            let has_ended = matches!(period.state, CopyState::Scrubbed | CopyState::Lost);
+            let is_unreachable = !has_ended && view.node(&period.node).is_some_and(|node| !node.is_reachable);
+            let state = format!("{}{}", period.state.as_str(), if is_unreachable { ", unreachable" } else { "" });
+            add_row(&period.node, &period.region, state, period.added_ms, if has_ended { period.changed_ms } else { 0 });
         }
         for (region, backups) in backups_by_region(&namespace.backups) {
-            add_row(&count(backups.len() as u64, "backup"), region, "saved".into(), backups.first().map_or(0, |first| first.time_ms), 0);
+            add_row(&pluralise(backups.len(), "backup"), region, "saved".into(), backups.first().map_or(0, |first| first.time_ms), 0);
         }
         notes.extend(findings(history, namespace).iter().map(|finding| format!("{name}: {}\n", finding.text)));
     }

@@ -1,16 +1,17 @@
 //! `concur namespace`: the life cycle of namespaces.
 
+use super::args::{ListArgs, ProgressArgs};
 use super::evidence::{findings, join};
-use super::{DirectorySession, ListArgs, Progress, ProgressArgs, admin_failure, or_dash, scrub_obstacle, with_delays};
 use crate::connection::{block_on, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::flag_sources::FlagSources;
-use crate::output::Table;
+use crate::output::{Table, or_dash};
 use crate::store::LevelParser;
 use clap::{Args, Subcommand, ValueEnum};
+use concur_client::admin::{Admin, Goal};
 use concur_client::directory::{
-    AdminError, ClusterView, DirectoryError, DirectoryRequest, History, NamespaceSettings, NamespaceState, NamespaceUpdate, NamespaceView,
-    NewNamespace, Placement, RegionRule, Survival,
+    ClusterView, DirectoryError, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, NewNamespace, Placement,
+    RegionRule, Survival,
 };
 use concur_core::Freshness;
 use serde_json::{Value, json};
@@ -210,26 +211,19 @@ impl CreateArgs {
         new.observers = update.observers.unwrap_or_default();
         (new.placement, new.regions, new.settings) =
             (update.placement.unwrap_or_default(), update.regions.unwrap_or_default(), update.settings);
-        let session = progress.request.open().await?;
-        let view = match session.try_send(progress.request.prepare(DirectoryRequest::create_namespace(new.clone()))).await {
-            Err(error @ AdminError::Rejected(DirectoryError::AlreadyExists(_))) => {
-                let view = session.list().await?;
+        let admin = progress.request.admin()?;
+        let view = match admin.send(progress.request.prepare(DirectoryRequest::create_namespace(new.clone()))).await {
+            Err(error) if matches!(error.downcast_ref(), Some(DirectoryError::AlreadyExists(_))) => {
+                let view = admin.send(DirectoryRequest::list()).await?;
                 if !view.namespace(&name).is_some_and(|existing| is_same_namespace(existing, &new)) {
-                    return Err(admin_failure(error));
+                    return Err(error.into());
                 }
                 print_message(MessageKind::Note, &format!("{name} already exists, with this specification"));
                 view
             }
-            result => result.map_err(admin_failure)?,
+            result => result?,
         };
-        let progress_of = |view: &ClusterView| match view.namespace(&name).filter(|namespace| namespace.state != NamespaceState::Erasing) {
-            Some(namespace) if namespace.state == NamespaceState::Creating => {
-                Progress::Pending(format!("starting {name} on {}", namespace.voters.join(", ")))
-            }
-            Some(_) => Progress::Done,
-            None => Progress::Blocked(format!("another command has removed {name}")),
-        };
-        print_result(&progress, &progress.follow(&session, view, progress_of).await?, &name)
+        print_result(&progress, &progress.follow(&admin, view, Goal::NamespaceStarted(&name)).await?, &name)
     }
 }
 
@@ -253,8 +247,8 @@ fn is_same_namespace(existing: &NamespaceView, new: &NewNamespace) -> bool {
 impl SetArgs {
     async fn run(self) -> CliResult {
         let Self { sources, name, spec, any_region, progress } = self;
-        let session = progress.request.open().await?;
-        let view = session.list().await?;
+        let admin = progress.request.admin()?;
+        let view = admin.send(DirectoryRequest::list()).await?;
         let current = require_namespace(&view, &name)?;
         let mut update = spec.into_update(&current.spec.placement, current.voters.len());
         update.regions = update.regions.or(any_region.then_some(RegionRule::Anywhere));
@@ -262,15 +256,15 @@ impl SetArgs {
         if update == NamespaceUpdate::default() {
             return Err(Failure::new(ExitStatus::UsageError, "nothing to change: pass a flag such as --replicas, --members or --quota"));
         }
-        apply_update(&progress, &session, &name, update).await
+        apply_update(&progress, &admin, &name, update).await
     }
 }
 
 impl MoveArgs {
     async fn run(self) -> CliResult {
         let Self { sources, name, spec, progress } = self;
-        let session = progress.request.open().await?;
-        let view = session.list().await?;
+        let admin = progress.request.admin()?;
+        let view = admin.send(DirectoryRequest::list()).await?;
         let current = require_namespace(&view, &name)?;
         let mut update = spec.into_update(&current.spec.placement, current.voters.len());
         reject_inherited_changes(&sources, &update, current)?;
@@ -281,10 +275,10 @@ impl MoveArgs {
             );
             update.placement = Some(Placement::Planned { replicas: current.voters.len() as u32, survive: Survival::Node });
         }
-        apply_update(&progress, &session, &name, update).await?;
+        apply_update(&progress, &admin, &name, update).await?;
         if progress.waits() {
             // Lost disks and backups are beyond the reach of a move.
-            let history = History::replay(session.audit_entries().await?.0);
+            let history = History::replay(admin.audit_entries().await?.0);
             let findings = history.namespaces.get(&current.id.0).into_iter().flat_map(|namespace| findings(&history, namespace));
             findings.for_each(|finding| print_message(MessageKind::Warning, &format!("{name}: {}", finding.text)));
         }
@@ -328,35 +322,12 @@ fn reject_inherited_changes(sources: &FlagSources, update: &NamespaceUpdate, cur
     }
 }
 
-async fn apply_update(progress: &ProgressArgs, session: &DirectorySession, name: &str, update: NamespaceUpdate) -> CliResult {
+async fn apply_update(progress: &ProgressArgs, admin: &Admin, name: &str, update: NamespaceUpdate) -> CliResult {
     let changes_placement =
         update.placement.is_some() || update.members.is_some() || update.regions.is_some() || update.observers.is_some();
-    let view = session.send(progress.request.prepare(DirectoryRequest::update_namespace(name, update))).await?;
-    let progress_of = |view: &ClusterView| match view.namespace(name).filter(|namespace| namespace.state != NamespaceState::Erasing) {
-        None => Progress::Blocked(format!("another command has removed {name}")),
-        Some(_) if !changes_placement => Progress::Done,
-        Some(namespace) => move_progress(view, namespace),
-    };
-    print_result(progress, &progress.follow(session, view, progress_of).await?, name)
-}
-
-fn move_progress(view: &ClusterView, namespace: &NamespaceView) -> Progress {
-    let NamespaceView { name, voters, learners, target, outside, .. } = namespace;
-    let has_moves = !target.is_empty() || view.moves.iter().any(|planned_move| planned_move.id == namespace.id);
-    let former_holders: Vec<&String> = outside.iter().filter(|node| !voters.contains(node) && !learners.contains(node)).collect();
-    match &namespace.blocked {
-        Some(reason) if !has_moves && namespace.is_rule_enforced => Progress::Blocked(format!("{name} cannot move: {reason}")),
-        _ if !has_moves && !former_holders.is_empty() => {
-            let message = format!("{name} has moved; scrubbing the files of {}", join(former_holders.iter().copied()));
-            let obstacles = former_holders.iter().filter_map(|node| scrub_obstacle(view, node));
-            Progress::Pending(obstacles.fold(message, |message, obstacle| format!("{message}; {obstacle}")))
-        }
-        _ if view.is_settled(name) && namespace.is_rule_enforced => Progress::Done,
-        _ => {
-            let target = if target.is_empty() { String::new() } else { format!(" to {}", target.join(", ")) };
-            Progress::Pending(with_delays(format!("moving {name} from {}{target}", voters.join(", ")), [namespace]))
-        }
-    }
+    let view = admin.send(progress.request.prepare(DirectoryRequest::update_namespace(name, update))).await?;
+    let goal = if changes_placement { Goal::NamespacePlaced(name) } else { Goal::NamespaceListed(name) };
+    print_result(progress, &progress.follow(admin, view, goal).await?, name)
 }
 
 fn print_result(progress: &ProgressArgs, view: &ClusterView, name: &str) -> CliResult {
@@ -370,33 +341,18 @@ fn print_result(progress: &ProgressArgs, view: &ClusterView, name: &str) -> CliR
 impl RemoveArgs {
     async fn run(self) -> CliResult {
         let Self { name, force, progress } = self;
-        let session = progress.request.open().await?;
-        let id = require_namespace(&session.list().await?, &name)?.id;
-        let holders = |view: &ClusterView| {
-            view.namespaces.iter().find(|namespace| namespace.id == id).map(|namespace| namespace.leavers.clone()).unwrap_or_default()
-        };
-        let unscrubbed = |view: &ClusterView| -> Vec<String> {
-            view.nodes.iter().filter(|node| node.unscrubbed.contains(&id)).map(|node| node.name.clone()).collect()
-        };
-        let view = session.send(progress.request.prepare(DirectoryRequest::remove_namespace(&name, force))).await?;
-        let progress_of = |view: &ClusterView| {
-            let mut awaited = holders(view);
-            awaited.retain(|holder| !force || view.node(holder).is_some_and(|node| node.is_reachable));
-            awaited.extend(unscrubbed(view).into_iter().filter(|node| scrub_obstacle(view, node).is_none()));
-            awaited.sort_unstable();
-            if awaited.is_empty() { Progress::Done } else { Progress::Pending(format!("erasing {name} on {}", awaited.join(", "))) }
-        };
-        let view = progress.follow(&session, view, progress_of).await?;
-        let (leavers, unscrubbed) = (holders(&view), unscrubbed(&view));
+        let admin = progress.request.admin()?;
+        let id = require_namespace(&admin.send(DirectoryRequest::list()).await?, &name)?.id;
+        let view = admin.send(progress.request.prepare(DirectoryRequest::remove_namespace(&name, force))).await?;
+        let view = progress.follow(&admin, view, Goal::NamespaceErased { name: &name, id, force }).await?;
+        let leavers = view.namespaces.iter().find(|namespace| namespace.id == id).map_or(&[][..], |namespace| &namespace.leavers);
+        let unscrubbed: Vec<_> = view.nodes.iter().filter(|node| node.unscrubbed.contains(&id)).map(|node| node.name.as_str()).collect();
         let (state, text) = match (leavers.join(", "), unscrubbed.join(", ")) {
             (nodes, _) if !nodes.is_empty() => ("erasing", format!("{name} is removed, and not yet deleted on {nodes}")),
             (_, nodes) if !nodes.is_empty() => ("removed", format!("{name} is removed, and not yet scrubbed from the files of {nodes}")),
             _ => ("removed", format!("{name} is removed, and scrubbed from its holders' files")),
         };
-        unscrubbed
-            .iter()
-            .filter_map(|node| scrub_obstacle(&view, node))
-            .for_each(|obstacle| print_message(MessageKind::Warning, &obstacle));
+        unscrubbed.iter().filter_map(|node| view.scrub_obstacle(node)).for_each(|obstacle| print_message(MessageKind::Warning, &obstacle));
         progress.request.print(&view, json!({ "name": name, "state": state, "leavers": leavers, "unscrubbed": unscrubbed }), &text)
     }
 }

@@ -1,10 +1,10 @@
 //! `concur region`: the regions in which nodes may be.
 
-use super::{ListArgs, RequestArgs, or_dash};
+use super::args::{ListArgs, RequestArgs};
 use crate::connection::block_on;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::flag_sources::FlagSources;
-use crate::output::Table;
+use crate::output::{Table, or_dash};
 use clap::{Args, Subcommand};
 use concur::regions;
 use concur_client::directory::{ClusterView, DirectoryRequest, RegionView};
@@ -51,13 +51,13 @@ impl AddArgs {
             }
             print_message(MessageKind::Warning, &contradiction);
         }
-        let session = request.open().await?;
+        let admin = request.admin()?;
         // The catalog must not override jurisdictions that an operator has set.
         let is_declared = |region: &RegionView| region.name == name && !region.jurisdictions.is_empty();
-        if jurisdictions.is_empty() && !session.list().await?.regions.iter().any(is_declared) {
+        if jurisdictions.is_empty() && !admin.send(DirectoryRequest::list()).await?.regions.iter().any(is_declared) {
             jurisdictions = infer_jurisdictions(&name)?;
         }
-        let view = session.send(request.prepare(DirectoryRequest::add_region(&name, jurisdictions))).await?;
+        let view = admin.send(request.prepare(DirectoryRequest::add_region(&name, jurisdictions))).await?;
         let region = view.regions.iter().find(|region| region.name == name);
         let jurisdictions = or_dash(&region.map(|region| region.jurisdictions.join(",")).unwrap_or_default());
         let value = region.map_or(Value::Null, |region| region_json(&view, region));

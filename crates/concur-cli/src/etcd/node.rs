@@ -251,7 +251,7 @@ fn parse_address_flag(settings: &Settings, name: &'static str) -> Result<Vec<Str
 /// Warns about non-loopback listeners without TLS. Like etcd, the node starts anyway.
 fn warn_about_plaintext_listeners(options: &ServeOptions) {
     for (kind, addresses) in [("client", &options.listen_client), ("peer", &options.listen_peer)] {
-        for address in addresses.iter().filter(|address| !concur_tls::is_tls(address) && !serve::is_loopback(address)) {
+        for address in addresses.iter().filter(|address| !concur_tls::is_tls(address) && !concur_tls::is_loopback(address)) {
             tracing::warn!(address, "serving {kind} traffic insecurely; this is strongly discouraged!");
         }
     }

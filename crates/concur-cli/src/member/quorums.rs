@@ -1,12 +1,11 @@
 //! `concur quorums`: shows and changes the quorums of a running namespace.
 
-use super::scope::ChangeScope;
-use super::{ChangeArgs, GroupView, NamespaceTarget};
+use super::ChangeArgs;
 use crate::connection::block_on;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::{Args, Subcommand, ValueEnum};
-use concur_core::{Family, Phase, QuorumRule, Strategy};
-use concur_peers::{Change, Configuration};
+use concur_client::admin::{QuorumSetting, Reconfiguration};
+use concur_core::{Family, Phase, QuorumRule};
 use serde_json::json;
 
 /// Show or change which voters form a quorum
@@ -64,36 +63,26 @@ impl QuorumsCommand {
 impl SetArgs {
     fn run(self) -> CliResult {
         let Self { by, prepare, accept, fast, if_different, common } = self;
-        let build_change = |view: &GroupView| {
-            if let Some(basis) = by {
-                return Ok(Change::Quorums { counts: None, by_region: basis == QuorumBasis::Region });
+        let (setting, summary) = match by {
+            Some(QuorumBasis::Majority) => (QuorumSetting::Majority, "quorums are majorities"),
+            Some(QuorumBasis::Region) => (QuorumSetting::ByRegion, "quorums are counted by region"),
+            None => (QuorumSetting::Sizes { prepare, accept, fast }, "quorums have custom sizes"),
+        };
+        block_on(async {
+            if if_different && setting.matches(&common.configuration().await?) {
+                return common.print_unchanged(summary);
             }
-            let defaults = (strategy_of(view)?.quorums)(view.configuration.voters());
-            let size = |size: Option<u64>, phase| size.unwrap_or(defaults.size(phase) as u64);
-            let counts = (size(prepare, Phase::Prepare), size(accept, Phase::Accept), size(fast, Phase::Fast));
-            Ok(Change::Quorums { counts: Some(counts), by_region: false })
-        };
-        let summary = match by {
-            Some(QuorumBasis::Majority) => "quorums are majorities",
-            Some(QuorumBasis::Region) => "quorums are counted by region",
-            None => "quorums have custom sizes",
-        };
-        let has_quorums = |view: &GroupView| {
-            Ok(build_change(view)? == Change::Quorums { counts: view.configuration.counts, by_region: view.group.quorums_by_region })
-        };
-        if if_different && common.report_if_in_effect(summary, has_quorums)? {
-            return Ok(());
-        }
-        common.apply_change(ChangeScope::DefaultOnly, build_change, summary.into(), None)
+            common.apply(Reconfiguration::SetQuorums(setting), summary, None).await
+        })
     }
 }
 
-fn show(ChangeArgs { namespace, connect_args, output }: ChangeArgs) -> CliResult {
-    let namespace = if namespace.is_empty() { "default".into() } else { namespace };
+fn show(common: ChangeArgs) -> CliResult {
     block_on(async {
-        let (_, view) = NamespaceTarget::locate(&namespace, ChangeScope::DefaultOnly, &connect_args).await?.connect_to_voter().await?;
-        let strategy = strategy_of(&view)?;
-        let quorums = Configuration { quorums_by_region: view.group.quorums_by_region, ..view.configuration }.quorums(&strategy);
+        let (namespace, configuration) = (common.namespace_or_default(), common.configuration().await?);
+        let unknown = format!("this binary does not know the strategy `{}`: upgrade it", configuration.strategy);
+        let strategy = concur::find(&configuration.strategy).ok_or(Failure::new(ExitStatus::Failure, unknown))?;
+        let quorums = configuration.quorums(&strategy);
         let by = match quorums.rule {
             QuorumRule::Majority => "majority",
             QuorumRule::Counts { .. } => "size",
@@ -107,14 +96,8 @@ fn show(ChangeArgs { namespace, connect_args, output }: ChangeArgs) -> CliResult
             "namespace": namespace, "by": by, "voters": voters, "prepare": prepare, "accept": accept, "fast": fast, "failures_survived": failures,
         });
         let fast = fast.map_or_else(String::new, |size| format!(", fast {size}"));
-        output.print(&value, |_| {
+        common.output.print(&value, |_| {
             format!("by {by}: prepare {prepare}, accept {accept}{fast} of {voters} voters; failures tolerated: {failures}\n")
         })
     })
-}
-
-fn strategy_of(view: &GroupView) -> CliResult<Strategy> {
-    let name = &view.configuration.strategy;
-    concur::find(name)
-        .ok_or_else(|| Failure::new(ExitStatus::Failure, format!("this binary does not know the strategy `{name}`: upgrade it")))
 }

@@ -1,12 +1,12 @@
 //! Runs all members in one process, to try out a system file whose addresses are all local.
 
-use super::{is_loopback, process, run_failure, shutdown_signal};
+use super::{process, run_failure, shutdown_signal};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use concur::System;
 
 /// Whether the system has several members, none of which is reachable from other machines.
 pub(super) fn can_run(system: &System) -> bool {
-    let is_local = |address: &String| address.is_empty() || is_loopback(address);
+    let is_local = |address: &String| address.is_empty() || concur_tls::is_loopback(address);
     system.members.len() > 1 && system.members.iter().all(|member| is_local(&member.peer) && is_local(&member.client))
 }
 

@@ -1,5 +1,6 @@
 //! Text and JSON summaries of snapshots, restores and recoveries.
 
+use concur::membership::Configuration;
 use concur::offline::{EtcdSummary, RecoveredGroup, RestoredNamespace, SnapshotInfo, Summary};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -13,21 +14,21 @@ pub(super) fn concur_headline(summary: &Summary, size_bytes: u64) -> String {
     format!("{position}   epoch {}   {} entries   {size_bytes} bytes", summary.configuration.epoch.0, summary.entries)
 }
 
-pub(super) fn kind_name(summary: &Summary) -> &str {
+fn kind_name(summary: &Summary) -> &str {
     if summary.configuration.kind.is_empty() { "store" } else { &summary.configuration.kind }
 }
 
 /// A store's revision, or a tree's zxid.
-fn format_position(configuration: &concur_peers::Configuration, revision: i64) -> String {
+fn format_position(configuration: &Configuration, revision: i64) -> String {
     if configuration.kind.is_empty() { format!("revision {revision}") } else { format!("zxid {revision:#x}") }
 }
 
-pub(super) fn format_members(configuration: &concur_peers::Configuration) -> String {
+pub(super) fn format_members(configuration: &Configuration) -> String {
     configuration.members.iter().map(|member| format!("{} ({})", member.name, member.role.name())).collect::<Vec<_>>().join(", ")
 }
 
 /// The residency rule as a suffix, or nothing.
-fn format_rule(configuration: &concur_peers::Configuration) -> String {
+fn format_rule(configuration: &Configuration) -> String {
     configuration.allowed_regions.as_ref().map(|regions| format!("; must stay in {}", regions.join(", "))).unwrap_or_default()
 }
 

@@ -1,5 +1,6 @@
 //! Integration tests of the native client, against clusters in this process.
 
+mod admin;
 mod auth;
 mod cache;
 mod cluster;

@@ -3,7 +3,7 @@
 //! A line's hash is its last member, and covers the line's text without that member. The text of an entry must never change between
 //! releases, because auditors keep its hash.
 
-use super::AuditEntry;
+use super::{AuditEntry, History};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -42,6 +42,55 @@ pub enum AuditFileError {
     /// The line is intact, but this release does not understand it.
     #[error("cannot decode the entry, which may be from a later release: {0}")]
     Undecodable(String),
+}
+
+/// An audit file whose chain is intact. [`History::findings`] checks it against its rules.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct VerifiedLog {
+    /// What it says.
+    pub history: History,
+    /// Its length and its last hash.
+    pub chain: AuditChain,
+    /// The times of its first and its last entry.
+    pub period_ms: (u64, u64),
+    /// The number of the entry that has the kept hash.
+    pub anchor: Option<u64>,
+}
+
+/// Why an audit file is no evidence.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum AuditLogError {
+    /// The line with this number does not continue the chain.
+    #[error("line {0}: {1}")]
+    Line(usize, AuditFileError),
+    /// The file is empty.
+    #[error("it has no entries")]
+    Empty,
+    /// None of this many entries has the kept hash.
+    #[error("none of its {0} entries has the given hash: it was cut short or rewritten, or is another log")]
+    HashNotFound(u64),
+}
+
+impl VerifiedLog {
+    /// Verifies the text of a file. Only a hash that was kept from an export or a receipt shows that it was not cut short or rewritten.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the chain is broken or empty, or lacks `kept_hash`.
+    pub fn verify(text: &str, kept_hash: Option<&str>) -> Result<Self, AuditLogError> {
+        let (mut chain, mut entries, mut anchor) = (AuditChain::default(), Vec::new(), None);
+        for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
+            entries.push(chain.verify(line).map_err(|error| AuditLogError::Line(index + 1, error))?);
+            anchor = anchor.or((kept_hash == Some(chain.last_hash())).then_some(chain.count()));
+        }
+        let (first, last) = entries.first().zip(entries.last()).ok_or(AuditLogError::Empty)?;
+        if kept_hash.is_some() && anchor.is_none() {
+            return Err(AuditLogError::HashNotFound(chain.count()));
+        }
+        Ok(Self { period_ms: (first.time_ms, last.time_ms), history: History::replay(entries), chain, anchor })
+    }
 }
 
 #[derive(Serialize, Deserialize)]

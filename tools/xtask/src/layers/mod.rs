@@ -6,6 +6,7 @@ mod server;
 mod simulator;
 
 use crate::shell::{repository_root, rust_files};
+use module_graph::ReExports;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -54,7 +55,9 @@ const CYCLE_MODULES_MAX: usize = 3;
 fn modules_have_no_large_dependency_cycles() {
     let mut cycle_reports = Vec::new();
     for dir in packages().into_iter().chain([repository_root().join("tools/fuzz")]) {
-        let graph = module_graph::dependency_graph(&dir.join("src"));
+        // A library's re-exports form its API. A program has no API, so there they only hide dependencies.
+        let re_exports = if dir.ends_with("concur-cli") { ReExports::Counted } else { ReExports::Skipped };
+        let graph = module_graph::dependency_graph(&dir.join("src"), re_exports);
         assert!(!graph.is_empty(), "{} has no modules", dir.display());
         let large_cycles = module_graph::find_cycles(&graph).into_iter().filter(|cycle| cycle.len() > CYCLE_MODULES_MAX);
         cycle_reports.extend(large_cycles.map(|cycle| format!("{}: {cycle:?}", dir.display())));
@@ -69,6 +72,16 @@ fn cycle_is_detected() {
     let uses = BTreeMap::from([uses("a", &["b"]), uses("b", &["c"]), uses("c", &["a", "d"]), uses("d", &[])]);
     let cycle = ["a", "b", "c"].map(str::to_owned);
     assert_eq!(module_graph::find_cycles(&uses), [BTreeSet::from(cycle)]);
+}
+
+#[test]
+fn cycle_through_a_re_export_of_the_crate_root_is_detected() {
+    let src = crate::shell::target_path("layers/re-exports");
+    let code = "pub use a::A; pub use b::B; mod a { pub struct A; } mod b { use crate::A; pub struct B(A); }";
+    std::fs::create_dir_all(&src).and_then(|()| std::fs::write(src.join("lib.rs"), code)).unwrap();
+    let cycles = |re_exports| module_graph::find_cycles(&module_graph::dependency_graph(&src, re_exports));
+    assert!(cycles(ReExports::Skipped).is_empty());
+    assert_eq!(cycles(ReExports::Counted), [BTreeSet::from(["", "b"].map(str::to_owned))]);
 }
 
 #[test]

@@ -1,21 +1,32 @@
 //! Builds a crate's module dependency graph from the paths in its code.
 //!
-//! A name counts as a dependency on the module that defines it, through any re-exports, so a parent that only re-exports its children has
-//! no dependencies. Method calls and tests are ignored.
+//! Method calls and tests are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use syn::visit::{self, Visit};
 
+/// How a re-exported name counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReExports {
+    /// Its user depends on the module that defines it, so a parent that only re-exports its children has no dependencies.
+    Skipped,
+    /// Its user depends on the module that re-exports it, including the crate root, and that module on its source.
+    Counted,
+}
+
 /// Maps each module's path to the modules that it uses. The crate root has the empty path.
-pub(crate) fn dependency_graph(src: &Path) -> BTreeMap<String, BTreeSet<String>> {
+pub(crate) fn dependency_graph(src: &Path, re_exports: ReExports) -> BTreeMap<String, BTreeSet<String>> {
     let mut modules = BTreeMap::new();
     for file in ["lib.rs", "main.rs"].map(|name| src.join(name)) {
         if file.is_file() {
             parse_file(&file, src, Vec::new(), &mut modules);
             break;
         }
+    }
+    if re_exports == ReExports::Counted {
+        modules.values_mut().for_each(Module::own_imports);
     }
     let graph = modules.iter().map(|(path, module)| {
         let targets = module.used_paths.iter().filter_map(|used_path| resolve_module(&modules, path, used_path, 0));
@@ -105,6 +116,14 @@ fn is_test(item: &syn::Item) -> bool {
 }
 
 impl Module {
+    /// Makes this module a user of everything that it imports, and the definer of those names for other modules.
+    fn own_imports(&mut self) {
+        let in_full = |path: &PathSegments| Some([self.imports.get(path.first()?)?, &path[1..]].concat());
+        let imported_paths: Vec<_> = self.used_paths.iter().filter_map(in_full).chain(self.imports.values().cloned()).collect();
+        self.used_paths.extend(imported_paths);
+        self.defined_names.extend(self.imports.keys().cloned());
+    }
+
     fn add_use_tree(&mut self, tree: &syn::UseTree, mut prefix: PathSegments) {
         match tree {
             syn::UseTree::Path(path) => {

@@ -1,12 +1,13 @@
 //! The tour of `concur demo --zookeeper`. It speaks ZooKeeper's protocol: a session and its ephemeral node outlive their server.
 
 use super::{CALL_TIMEOUT, STEP_TIMEOUT, Tour, WRITE_TIMEOUT, WRITER_COUNT, WRITER_PAUSE, WRITES_PER_PHASE};
-use super::{format_millis, format_thousands, number_word, print_marked};
+use super::{format_millis, number_word, print_marked};
 use crate::demo::nodes::DemoCluster;
 use crate::demo::zookeeper_client::{Session, is_leader};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::write_stdout;
 use concur::Strategy;
+use concur_core::internal::format_thousands;
 use concur_zookeeper::codec::{EventKind, Request, Response, create_mode};
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -2,10 +2,13 @@
 //!
 //! An idle watch requests its progress, so that it can resume after a compaction, and tests its server with linearizable reads.
 
-use crate::connection::{ConnectArgs, Connection, PRIMARY_NAMESPACE, RequestKind, client};
-use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use super::connection::{Connection, RequestKind, client};
+use super::connector::Connector;
+use super::error::{Error, Result};
+use super::handle::Admin;
 use bytes::Bytes;
 use concur_core::ReadToken;
+use concur_directory::PRIMARY_ALIAS;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::watch_client::WatchClient;
@@ -26,8 +29,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 const TRANSIENT_REASONS: [&str; 5] =
     ["code = Unavailable", "too many requests", "invalid auth token", "revision of auth store is old", "no leader"];
 
-pub(super) struct EtcdWatch {
-    connect_args: ConnectArgs,
+/// A watch of the primary namespace over etcd's API. It resumes after an outage, without missing an event.
+#[derive(Debug)]
+pub struct EtcdWatch {
+    connector: Connector,
     /// Its start revision is the first that has not been received.
     request: pb::WatchCreateRequest,
     /// `None` until the watch has begun.
@@ -36,6 +41,7 @@ pub(super) struct EtcdWatch {
 }
 
 /// The history to which a watch's revisions belong.
+#[derive(Debug)]
 struct History {
     cluster_id: u64,
     /// The highest revision that a server has reported.
@@ -44,6 +50,7 @@ struct History {
     token: ReadToken,
 }
 
+#[derive(Debug)]
 struct WatchStream {
     connection: Connection,
     requests: mpsc::Sender<pb::WatchRequest>,
@@ -51,12 +58,17 @@ struct WatchStream {
 }
 
 impl EtcdWatch {
-    pub(super) fn new(connect_args: &ConnectArgs, request: pb::WatchCreateRequest) -> Self {
-        Self { connect_args: connect_args.clone(), request, history: None, stream: None }
+    /// Creates a watch, which begins with the first call of [`next`](Self::next).
+    pub fn new(admin: &Admin, request: pb::WatchCreateRequest) -> Self {
+        Self { connector: admin.connector.clone(), request, history: None, stream: None }
     }
 
     /// The events of the next response, which may be none.
-    pub(super) async fn next(&mut self) -> CliResult<Vec<Event>> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the watch cannot begin, its revision is compacted, or the cluster was restored or replaced.
+    pub async fn next(&mut self) -> Result<Vec<Event>> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => self.open_with_retry().await?,
@@ -68,7 +80,7 @@ impl EtcdWatch {
         };
         let Some(response) = response else {
             let (endpoint, revision) = (&stream.connection.endpoint, self.request.start_revision);
-            print_message(MessageKind::Note, &format!("lost the connection to {endpoint}; resuming the watch at revision {revision}"));
+            self.connector.note(&format!("lost the connection to {endpoint}; resuming the watch at revision {revision}"));
             sleep(RETRY_DELAY).await;
             return Ok(Vec::new());
         };
@@ -84,10 +96,10 @@ impl EtcdWatch {
     }
 
     /// A new watch tries each endpoint once. A watch that has begun, or whose server awaits a leader, waits for any time.
-    async fn open_with_retry(&mut self) -> CliResult<WatchStream> {
+    async fn open_with_retry(&mut self) -> Result<WatchStream> {
         let mut failure_count = 0;
         loop {
-            let failure = match self.connect_args.connect_to_primary().await {
+            let failure = match self.connector.connect_to_primary().await {
                 Ok(connection) => match self.open(connection).await {
                     Ok(stream) => return Ok(stream),
                     Err(failure) => failure,
@@ -96,26 +108,26 @@ impl EtcdWatch {
                 Err(failure) => failure,
             };
             failure_count += 1;
-            let has_tried_all = failure_count == self.connect_args.endpoints().len();
-            if !is_transient(&failure) || (has_tried_all && self.history.is_none() && !failure.message().contains("no leader")) {
+            let has_tried_all = failure_count == self.connector.endpoints().len();
+            if !is_transient(&failure) || (has_tried_all && self.history.is_none() && !failure.to_string().contains("no leader")) {
                 return Err(failure);
             }
             if has_tried_all {
                 let context = "the watch is interrupted, and resumes when a member can serve it";
-                print_message(MessageKind::Warning, failure.with_context(context).message());
+                self.connector.warn(&failure.with_context(context).to_string());
             }
             sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn open(&mut self, connection: Connection) -> CliResult<WatchStream> {
+    async fn open(&mut self, connection: Connection) -> Result<WatchStream> {
         // The endpoints may not host the namespace. Its voters then become endpoints, so that the next attempt can choose another.
-        if !self.connect_args.endpoints().contains(&connection.endpoint)
-            && let Some(located) = self.connect_args.locate(PRIMARY_NAMESPACE).await
+        if !self.connector.endpoints().contains(&connection.endpoint)
+            && let Some(located) = self.connector.locate(PRIMARY_ALIAS).await
         {
-            self.connect_args = located;
+            self.connector = located;
         }
-        self.connect_args = self.connect_args.avoiding(&connection.endpoint);
+        self.connector = self.connector.avoiding(&connection.endpoint);
         let (requests, later_requests) = mpsc::channel(1);
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(self.request.clone())) };
         let mut request = Request::new(tokio_stream::once(create).chain(ReceiverStream::new(later_requests)));
@@ -134,7 +146,7 @@ impl EtcdWatch {
         Ok(WatchStream { connection, requests, responses })
     }
 
-    async fn check_history(&mut self, connection: &Connection) -> CliResult {
+    async fn check_history(&mut self, connection: &Connection) -> Result {
         let response = connection.call_with_metadata(RequestKind::Read, self.read_revision(connection)).await?;
         let token = response.metadata().get("concur-token").and_then(|text| text.to_str().ok()?.parse().ok()).unwrap_or_default();
         let pb::ResponseHeader { cluster_id, revision, .. } = response.into_inner().header.unwrap_or_default();
@@ -142,7 +154,7 @@ impl EtcdWatch {
         if history.cluster_id != cluster_id || revision < history.revision || history.token.join(&token).is_err() {
             let reason =
                 "the watch began in another history: the cluster was restored or replaced; read the keys again, and start a new watch";
-            return Err(Failure::new(ExitStatus::Failure, reason));
+            return Err(Error::failed(reason));
         }
         Ok(())
     }
@@ -151,7 +163,10 @@ impl EtcdWatch {
     async fn read_revision(&self, connection: &Connection) -> Result<Response<pb::RangeResponse>, Status> {
         let key = if self.request.key.is_empty() { Bytes::from_static(&[0]) } else { self.request.key.clone() };
         let range = pb::RangeRequest { key, count_only: true, serializable: self.history.is_none(), ..Default::default() };
-        client!(KvClient, connection).range(crate::store::with_token(range, None, &ReadToken::default())).await
+        let mut request = Request::new(range);
+        // An empty read token asks for one in the response.
+        request.metadata_mut().insert("concur-token", MetadataValue::from_static(""));
+        client!(KvClient, connection).range(request).await
     }
 
     async fn probe_until_failure(&self, connection: &Connection, requests: &mpsc::Sender<pb::WatchRequest>) {
@@ -168,17 +183,15 @@ impl EtcdWatch {
     }
 }
 
-fn is_transient(failure: &Failure) -> bool {
-    failure.has_status(ExitStatus::Unreachable)
-        || failure.has_status(ExitStatus::NoQuorum)
-        || TRANSIENT_REASONS.iter().any(|reason| failure.message().contains(reason))
+fn is_transient(failure: &Error) -> bool {
+    failure.is_transient() || TRANSIENT_REASONS.iter().any(|reason| failure.to_string().contains(reason))
 }
 
-fn check_not_cancelled(response: &pb::WatchResponse) -> CliResult {
+fn check_not_cancelled(response: &pb::WatchResponse) -> Result {
     let message = match response.compact_revision {
         _ if !response.canceled => return Ok(()),
         oldest @ 1.. => format!("the requested revision was compacted: start at --revision {oldest} or later"),
         _ => format!("the server ended the watch: {}", response.cancel_reason),
     };
-    Err(Failure::new(ExitStatus::Failure, message))
+    Err(Error::failed(message))
 }

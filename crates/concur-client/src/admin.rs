@@ -1,0 +1,61 @@
+//! The operator's client, with the Cargo feature `admin`. Start with [`Admin`].
+//!
+//! | task | methods of `Admin` |
+//! | --- | --- |
+//! | members, leaders, strategies and quorums | [`reconfigure`](Admin::reconfigure), [`members`](Admin::members) |
+//! | nodes, regions and namespaces | [`send`](Admin::send), [`add_node`](Admin::add_node), [`wait_for`](Admin::wait_for) |
+//! | backups | [`save_backup`](Admin::save_backup), [`save_snapshot`](Admin::save_snapshot) |
+//! | erasure and audits | [`erase`](Admin::erase), [`audit_entries`](Admin::audit_entries) |
+//! | health and advice | [`status`](Admin::status), [`measure`](Admin::measure) |
+//! | users, roles and the rest of etcd's API | [`connect`](Admin::connect) |
+//!
+//! The `concur` program consists of these calls, and messages name an option by its flag: `--wait-time` is `wait_time`, and `--user` is
+//! [`Options::login`](crate::Options::login). Dropping a call's future stops its wait, but cancels no change.
+
+mod backup;
+mod connection;
+mod connector;
+mod directory_session;
+mod erasure;
+mod error;
+mod etcd_watch;
+mod goal;
+mod handle;
+mod measurements;
+mod member_list;
+mod nodes;
+mod reconfiguration;
+mod routing;
+mod snapshot;
+mod status;
+
+pub use backup::BackupOptions;
+pub use concur::membership::{ChangeError, Configuration, Newcomer};
+pub use concur::offline::{Manifest, SnapshotInfo};
+pub use concur_core::MemberState;
+pub use concur_measure::ClusterMeasurements;
+pub use connector::Notice;
+pub use erasure::{EraseOptions, Erasure};
+pub use error::{Error, ErrorKind, Result};
+pub use goal::Goal;
+pub use handle::Admin;
+pub use member_list::{ListedMember, MemberList};
+pub use reconfiguration::{ChangeResult, QuorumSetting, Reconfiguration, ReconfigureOptions};
+pub use snapshot::{SavedSnapshot, SnapshotFormat, SnapshotOptions};
+pub use status::{ClusterStatus, NodeStatus};
+
+/// The parts of [`ClusterMeasurements`].
+pub mod measure {
+    pub use concur_measure::{
+        Latencies, MemberView, NamespaceMeasurements, NamespaceRules, NodeMeasurements, RegionTraffic, RoundTrip, Traffic, UnreachableNode,
+        WorkloadCounters,
+    };
+}
+
+/// Calls to etcd's API, which Concur and etcd itself serve; see [`Admin::connect`].
+pub mod etcd {
+    pub use super::connection::{Connection, RequestKind};
+    pub use super::etcd_watch::EtcdWatch;
+    pub use super::routing::Target;
+    pub use crate::headers::RequestHeaders;
+}

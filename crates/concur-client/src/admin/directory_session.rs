@@ -1,0 +1,128 @@
+//! `DirectorySession` is a client of the directory that has logged in, and that can wait for the nodes.
+
+use super::connector::{Connector, MEMBER_STATUS_TIMEOUT};
+use super::error::{Error, Result};
+use super::goal::Progress;
+use crate::directory::{AdminError, ClusterView, Directory, DirectoryError, DirectoryRequest, NamespaceView};
+use crate::{ClientError, Options};
+use concur_directory::PRIMARY_ALIAS;
+use concur_proto::concur::v1::LocateRequest;
+use concur_proto::concur::v1::directory_client::DirectoryClient;
+use std::time::{Duration, Instant};
+use tonic::Code;
+
+/// The first and the longest interval between two listings while an operation waits.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// How long an operation waits before it asks the receiving nodes why a move does not finish.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone)]
+pub(crate) struct DirectorySession {
+    pub(crate) directory: Directory,
+    /// Connects to single nodes, with the session's token.
+    connector: Connector,
+}
+
+impl DirectorySession {
+    pub(crate) async fn open(connector: &Connector) -> Result<Self> {
+        let (token, options) = (connector.operator_token().await?, connector.options.clone());
+        let (connector, login) = (connector.with_token(&token), options.login.filter(|_| !token.is_empty()));
+        let attempt_time_max = options.attempt_time_max.max(options.timeout / 4);
+        Ok(Self { directory: Directory::open(Options { login, token, attempt_time_max, ..options })?, connector })
+    }
+
+    pub(crate) async fn send(&self, request: DirectoryRequest) -> Result<ClusterView> {
+        let result = self.directory.send(request).await;
+        // During a rolling upgrade, an old member does not know the call, and a new one waits for the feature level.
+        if matches!(result, Err(AdminError::Client(_) | AdminError::Rejected(DirectoryError::NotReady(_))))
+            && let Ok(Ok(names)) = tokio::time::timeout(MEMBER_STATUS_TIMEOUT, self.find_outdated_members()).await
+            && !names.is_empty()
+        {
+            let message = format!("upgrade {} first: this command needs the new release on every member", names.join(", "));
+            return Err(AdminError::from(DirectoryError::NotReady(message)).into());
+        }
+        Ok(result?)
+    }
+
+    pub(crate) async fn list(&self) -> Result<ClusterView> {
+        self.send(DirectoryRequest::list()).await
+    }
+
+    /// Like [`list`](Self::list), but also marks a move as blocked if a receiving node reports an error of its storage.
+    pub(crate) async fn list_with_stalls(&self) -> Result<ClusterView> {
+        let mut view = self.list().await?;
+        self.mark_stalled_moves(&mut view).await;
+        Ok(view)
+    }
+
+    async fn mark_stalled_moves(&self, view: &mut ClusterView) {
+        let receives = |namespace: &NamespaceView, node: &String| namespace.target.contains(node) && !namespace.voters.contains(node);
+        let receivers = view.nodes.iter().filter(|node| view.namespaces.iter().any(|namespace| receives(namespace, &node.name)));
+        let mut requests = Vec::new();
+        for node in receivers.filter(|node| node.is_reachable) {
+            let request = self.connector.clone().fetch_status(node.client.clone());
+            requests.push((node.name.clone(), tokio::spawn(tokio::time::timeout(MEMBER_STATUS_TIMEOUT, request))));
+        }
+        for (node, request) in requests {
+            let Ok(Ok(Some(status))) = request.await else { continue };
+            let Some(error) = status.errors.first() else { continue };
+            for namespace in view.namespaces.iter_mut().filter(|namespace| receives(namespace, &node)) {
+                namespace.blocked = Some(format!("{node} cannot store it: {error}"));
+            }
+        }
+    }
+
+    /// Polls the directory, beginning with `view`, until an operation is done. Returns the last view.
+    pub(crate) async fn wait(
+        &self,
+        mut view: ClusterView,
+        wait_time: Option<Duration>,
+        progress_of: impl Fn(&ClusterView) -> Progress,
+    ) -> Result<ClusterView> {
+        let (started_at, mut interval, mut last_message) = (Instant::now(), POLL_INTERVAL_MIN, String::new());
+        loop {
+            let message = match progress_of(&view) {
+                _ if view.is_stale => "waiting for the directory, which has no quorum".into(),
+                Progress::Done => return Ok(view),
+                Progress::Blocked(reason) => return Err(Error::failed(reason)),
+                Progress::Pending(message) => message,
+            };
+            if wait_time.is_some_and(|wait_time| started_at.elapsed() >= wait_time) {
+                let reason = format!("--wait-time has passed: {message}. The change continues; repeat the command to wait for it");
+                return Err(Error::unreachable(reason));
+            }
+            if message != last_message {
+                self.connector.note(&message);
+                last_message = message;
+            }
+            tokio::time::sleep(interval).await;
+            interval = (interval * 3 / 2).min(POLL_INTERVAL_MAX);
+            match self.directory.send(DirectoryRequest::list()).await {
+                Ok(next_view) => view = next_view,
+                Err(AdminError::Client(ClientError::NotDone(_))) => view.is_stale = true,
+                Err(error) => return Err(Error::from(error).with_context("the change continues, but its progress cannot be read")),
+            }
+            if started_at.elapsed() >= STALL_TIMEOUT {
+                self.mark_stalled_moves(&mut view).await;
+            }
+        }
+    }
+
+    /// The members of the primary namespace whose release has no directory, by name.
+    async fn find_outdated_members(&self) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for member in self.connector.connect().await?.list_members().await? {
+            let Some(address) =
+                member.client_ur_ls.iter().map(|url| concur_tls::address(url)).find(|address| self.connector.options.may_dial(address))
+            else {
+                continue;
+            };
+            let Ok(channel) = self.connector.open_channel(&address).await else { continue };
+            let reply = DirectoryClient::new(channel).locate(LocateRequest { namespace: PRIMARY_ALIAS.into() }).await;
+            names.extend(reply.is_err_and(|status| status.code() == Code::Unimplemented).then_some(member.name));
+        }
+        names.sort_unstable();
+        Ok(names)
+    }
+}

@@ -1,0 +1,154 @@
+//! The error of an operation, and its classification.
+
+use crate::directory::{AdminError, DirectoryError};
+use crate::{Client, ClientError};
+use concur::membership::ChangeError;
+use std::any::Any;
+use std::sync::Arc;
+use tonic::Code;
+
+/// The result of an operation.
+pub type Result<T = (), E = Error> = std::result::Result<T, E>;
+
+/// Why an operation failed. The message says what has been changed, and what to do next.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    kind: ErrorKind,
+    message: String,
+    cause: Option<Arc<dyn Any + Send + Sync>>,
+}
+
+/// The kind of an [`Error`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// No server responded, or a wait timed out. A change may still take effect.
+    Unreachable,
+    /// A server responded, but has no quorum. A change may still take effect.
+    NoQuorum,
+    /// A name, a value or a login is invalid.
+    InvalidInput,
+    /// An optional value is needed, because it cannot be derived.
+    MissingInput,
+    /// The operation is done, but a namespace or a node needs attention.
+    Unhealthy,
+    /// The cluster rejected the operation, or a file cannot be used.
+    Failed,
+}
+
+impl Error {
+    /// Its kind.
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// Whether the operation may succeed once the cluster is reachable and has a quorum.
+    pub fn is_transient(&self) -> bool {
+        matches!(self.kind, ErrorKind::Unreachable | ErrorKind::NoQuorum)
+    }
+
+    /// The [`ChangeError`], [`DirectoryError`] or [`ClientError`] that caused it.
+    pub fn downcast_ref<E: std::error::Error + 'static>(&self) -> Option<&E> {
+        self.cause.as_ref()?.downcast_ref()
+    }
+
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { kind, message: message.into(), cause: None }
+    }
+
+    pub(crate) fn failed(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::Failed, message)
+    }
+
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::InvalidInput, message)
+    }
+
+    pub(crate) fn unreachable(message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::Unreachable, message)
+    }
+
+    pub(crate) fn caused_by(kind: ErrorKind, cause: impl std::error::Error + Send + Sync + 'static) -> Self {
+        Self { kind, message: cause.to_string(), cause: Some(Arc::new(cause)) }
+    }
+
+    pub(crate) fn is(&self, kind: ErrorKind) -> bool {
+        self.kind == kind
+    }
+
+    pub(crate) fn with_context(self, context: &str) -> Self {
+        Self { message: format!("{context}: {}", self.message), ..self }
+    }
+}
+
+impl ErrorKind {
+    pub(crate) fn of_code(code: Code) -> Self {
+        match code {
+            Code::InvalidArgument | Code::OutOfRange | Code::Unimplemented => Self::InvalidInput,
+            Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown => Self::Unreachable,
+            _ => Self::Failed,
+        }
+    }
+}
+
+impl From<ClientError> for Error {
+    fn from(error: ClientError) -> Self {
+        let kind = match &error {
+            ClientError::Options(_) | ClientError::Refused(_) => ErrorKind::InvalidInput,
+            ClientError::Store(rejection) if matches!(rejection.grpc_code(), 3 | 11 | 12) => ErrorKind::InvalidInput,
+            ClientError::Store(_) | ClientError::Compacted { .. } | ClientError::Malformed(_) => ErrorKind::Failed,
+            ClientError::NotDone(_) | ClientError::Unknown(_) => ErrorKind::Unreachable,
+        };
+        Self::caused_by(kind, error)
+    }
+}
+
+impl From<AdminError> for Error {
+    fn from(error: AdminError) -> Self {
+        use DirectoryError::{Impossible, Invalid, NotFound};
+        match error {
+            AdminError::Rejected(error @ (Invalid(_) | NotFound(_) | Impossible(_))) => Self::caused_by(ErrorKind::InvalidInput, error),
+            AdminError::Rejected(error) => Self::caused_by(ErrorKind::Failed, error),
+            AdminError::Client(error) if error.is_transient() => error.into(),
+            AdminError::Client(error) => Self::caused_by(ErrorKind::Failed, error),
+        }
+    }
+}
+
+impl From<ChangeError> for Error {
+    fn from(error: ChangeError) -> Self {
+        let kind = match error {
+            ChangeError::NoQuorum { .. } => ErrorKind::NoQuorum,
+            ChangeError::NoMember { .. }
+            | ChangeError::BadText { .. }
+            | ChangeError::BadWeight { .. }
+            | ChangeError::NoStrategy { .. }
+            | ChangeError::Weights { .. } => ErrorKind::InvalidInput,
+            _ => ErrorKind::Failed,
+        };
+        Self::caused_by(kind, error)
+    }
+}
+
+impl Client {
+    /// Classifies the error in the result of one of this client's requests. After a timeout, asks the members whether they have a quorum.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `result` is an error.
+    pub async fn diagnose<T>(&self, result: Result<T, ClientError>) -> Result<T> {
+        match result {
+            Err(error) if error.is_transient() && self.is_leaderless().await => Err(Error::caused_by(ErrorKind::NoQuorum, error)),
+            result => Ok(result?),
+        }
+    }
+
+    /// Whether some members respond, but none of them reports a leader or a quorum.
+    async fn is_leaderless(&self) -> bool {
+        let member_statuses = self.status().await;
+        let groups = member_statuses.into_iter().filter_map(|(_, status)| status.ok()).flat_map(|status| status.groups);
+        let mut leaders = groups.filter(|group| group.namespace == self.inner.options.namespace).map(|group| group.leader).peekable();
+        leaders.peek().is_some() && leaders.all(|leader| leader == 0)
+    }
+}

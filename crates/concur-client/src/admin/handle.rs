@@ -1,0 +1,129 @@
+//! [`Admin`], and its requests to the directory.
+
+use super::connection::Connection;
+use super::connector::{Connector, Notice};
+use super::directory_session::DirectorySession;
+use super::error::{Error, ErrorKind, Result};
+use super::goal::Goal;
+use crate::Options;
+use crate::directory::{AuditEntry, ClusterView, DirectoryRequest};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+/// An operator's client of a whole cluster. It finds each namespace's members, and logs in where needed. Clones share their sessions.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example() -> concur_client::admin::Result {
+/// use concur_client::admin::{Admin, Reconfiguration};
+/// use concur_client::{Login, Options};
+///
+/// let options = Options { login: Some(Login::new("root", "secret")), ..Options::new(["https://127.0.0.1:2379"]) };
+/// let admin = Admin::open(options)?.with_listener(|notice| eprintln!("{notice:?}"));
+/// admin.save_backup("backups/monday", &Default::default()).await?;
+/// admin.reconfigure(&Reconfiguration::Remove("n3".into()), &Default::default()).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Admin {
+    pub(crate) connector: Connector,
+    directory: Arc<Mutex<Option<DirectorySession>>>,
+    /// The server that gave the last measurements.
+    pub(crate) measuring_session: Arc<Mutex<Option<(Connection, DirectorySession)>>>,
+}
+
+impl Admin {
+    /// Creates a client, which connects on its first request. The endpoints may be any nodes, and [`Options::namespace`] is ignored. With
+    /// a login, [`Options::token`] is used only for trees, as their [digest](crate::tree::digest_token).
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidInput`] if there is no endpoint, or the timeout is zero or above one day.
+    pub fn open(mut options: Options) -> Result<Self> {
+        if options.endpoints.is_empty() || options.timeout.is_zero() || options.timeout > Duration::from_secs(24 * 3600) {
+            return Err(Error::invalid("`endpoints` must name a node, and `timeout` must be above zero and at most one day"));
+        }
+        options.endpoints.iter_mut().for_each(|endpoint| *endpoint = concur_tls::address(endpoint));
+        Ok(Self::new(Connector { options, token: None, namespace: None, listener: Arc::new(|_| {}) }))
+    }
+
+    /// This client, with a callback for the progress and the warnings of its operations. Without one, they are discarded.
+    pub fn with_listener(self, listener: impl Fn(Notice<'_>) + Send + Sync + 'static) -> Self {
+        Self::new(Connector { listener: Arc::new(listener), ..self.connector })
+    }
+
+    /// Sends a request to the directory, and returns the cluster's state once it is recorded. The nodes follow in the background.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory is unreachable or rejects the request, or if the cluster is protected and the user is not its `root`.
+    pub async fn send(&self, request: DirectoryRequest) -> Result<ClusterView> {
+        self.check_session(self.directory().await?.send(request).await).await
+    }
+
+    /// Lists the regions, nodes and namespaces. Beyond [`DirectoryRequest::list`], it marks a move as blocked if a receiving node cannot
+    /// store it, and warns if the directory has no quorum.
+    ///
+    /// # Errors
+    ///
+    /// As for [`send`](Self::send).
+    pub async fn list(&self) -> Result<ClusterView> {
+        self.check_session(self.directory().await?.list_with_stalls().await).await.inspect(|view| self.warn_if_stale(view))
+    }
+
+    /// Waits until the nodes have carried out a request, beginning with the state that it returned. Returns the last state.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Unreachable`] if `wait_time` passes, and [`ErrorKind::Failed`] if the goal cannot be reached without the operator.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(admin: concur_client::admin::Admin) -> concur_client::admin::Result {
+    /// use concur_client::{admin::Goal, directory::DirectoryRequest};
+    ///
+    /// let view = admin.send(DirectoryRequest::drain_node("n4")).await?;
+    /// admin.wait_for(Goal::NodeEvacuated("n4"), view, None).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn wait_for(&self, goal: Goal<'_>, view: ClusterView, wait_time: Option<Duration>) -> Result<ClusterView> {
+        self.directory().await?.wait(view, wait_time, |view| goal.progress(view)).await
+    }
+
+    /// Reads the audit log, which [`History`](crate::directory::History) replays and judges, and the cluster's state at its end.
+    ///
+    /// # Errors
+    ///
+    /// As for [`send`](Self::send).
+    pub async fn audit_entries(&self) -> Result<(Vec<AuditEntry>, ClusterView)> {
+        let result = self.directory().await?.directory.audit_entries().await;
+        self.check_session(result.map_err(Error::from)).await.inspect(|(_, view)| self.warn_if_stale(view))
+    }
+
+    fn new(connector: Connector) -> Self {
+        Self { connector, directory: Arc::default(), measuring_session: Arc::default() }
+    }
+
+    pub(crate) async fn directory(&self) -> Result<DirectorySession> {
+        if let Some(session) = &*self.directory.lock().await {
+            return Ok(session.clone());
+        }
+        let session = DirectorySession::open(&self.connector).await?;
+        Ok(self.directory.lock().await.insert(session).clone())
+    }
+
+    /// After a refusal, the next request logs in again, because authentication may have been enabled.
+    async fn check_session<T>(&self, result: Result<T>) -> Result<T> {
+        self.directory.lock().await.take_if(|_| result.as_ref().is_err_and(|error| error.is(ErrorKind::Failed)));
+        result
+    }
+
+    fn warn_if_stale(&self, view: &ClusterView) {
+        if view.is_stale {
+            self.connector.warn("the directory has no quorum, so this is one node's copy, which may be old");
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The gathering of [`ClusterMeasurements`].
+//!
+//! One `Measure` call to a member of the primary namespace returns the numbers of all nodes. One listing of the directory adds each
+//! namespace's rules; a cluster without a directory answers it from its configuration.
+
+use super::connection::{Connection, client};
+use super::directory_session::DirectorySession;
+use super::error::{Error, ErrorKind, Result};
+use super::handle::Admin;
+use crate::directory::{ClusterView, NamespaceState, NamespaceView, NodeState, Placement, RegionRule, Survival};
+use concur_core::Wire;
+use concur_measure::{ClusterMeasurements, NamespaceRules, SURVEY_FORMAT, Survey};
+use concur_proto::concur::v1::MeasureRequest;
+use concur_proto::concur::v1::measurements_client::MeasurementsClient;
+use std::time::Duration;
+use tonic::Code;
+
+impl Admin {
+    /// Gathers the measurements of the last `window`, for one namespace or for all. Nodes that do not respond within three seconds are
+    /// listed as unreachable. The result is the input of the advisor in `concur-lab`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no endpoint leads to a member of the primary namespace, or if the cluster is protected and the user is not its `root`.
+    pub async fn measure(&self, window: Duration, namespace: Option<&str>) -> Result<ClusterMeasurements> {
+        let window_ms = u32::try_from(window.as_millis()).unwrap_or(u32::MAX).max(1);
+        let request = MeasureRequest { window_ms, namespace: namespace.unwrap_or_default().into() };
+        let mut endpoints = self.connector.endpoints();
+        let last_session = self.measuring_session.lock().await.clone();
+        if let Some(session) = last_session {
+            let endpoint = session.0.endpoint.clone();
+            if let Ok(measurements) = self.measure_in(session, &request).await {
+                return Ok(measurements);
+            }
+            *self.measuring_session.lock().await = None;
+            // A frozen node would cost another timeout.
+            endpoints.sort_by_key(|other| *other == endpoint);
+        }
+        let mut last_failure = Error::invalid("there are no endpoints");
+        for endpoint in endpoints {
+            let connector = self.connector.preferring(std::iter::once(endpoint));
+            let connection = connector.connect_to_primary().await?;
+            let directory = DirectorySession::open(&connector.preferring(std::iter::once(connection.endpoint.clone()))).await?;
+            match self.measure_in((connection, directory), &request).await {
+                Err(failure) if failure.is(ErrorKind::Unreachable) => last_failure = failure,
+                result => return result,
+            }
+        }
+        Err(last_failure)
+    }
+
+    /// Keeps the session if it works.
+    async fn measure_in(&self, session: (Connection, DirectorySession), request: &MeasureRequest) -> Result<ClusterMeasurements> {
+        // A failed survey does not wait for the listing, which retries until its timeout.
+        let (survey, view) = tokio::try_join!(fetch_survey(&session.0, request.clone()), async { Ok(session.1.list().await) })?;
+        let measurements = join_rules(survey, view.as_ref().ok());
+        *self.measuring_session.lock().await = view.is_ok().then_some(session);
+        Ok(measurements)
+    }
+}
+
+async fn fetch_survey(connection: &Connection, request: MeasureRequest) -> Result<Survey> {
+    let endpoint = &connection.endpoint;
+    let reply = tokio::time::timeout(connection.timeout, client!(MeasurementsClient, connection).measure(request)).await;
+    let reply = reply.map_err(|_| Error::unreachable(format!("{endpoint} did not respond within --timeout")))?;
+    let reply = reply.map_err(|status| match status.code() {
+        Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument => {
+            Error::failed(format!("{}; measurements need `root` of the primary namespace, through --user", status.message()))
+        }
+        Code::Unimplemented => Error::unreachable(format!("{endpoint} runs a release that does not measure; upgrade it")),
+        _ => Error::unreachable(format!("no measurements from {endpoint}: {}", status.message())),
+    })?;
+    match <(u8, Survey)>::from_bytes(&reply.into_inner().survey) {
+        Ok((SURVEY_FORMAT, survey)) => Ok(survey),
+        _ => Err(Error::failed(format!("cannot decode the measurements of {endpoint}; use the cluster's release of concur"))),
+    }
+}
+
+fn join_rules(survey: Survey, view: Option<&ClusterView>) -> ClusterMeasurements {
+    let mut measurements = ClusterMeasurements { nodes: survey.nodes, unreachable: survey.unreachable, ..Default::default() };
+    if let Some(view) = view {
+        let active_nodes = view.nodes.iter().filter(|node| node.state == NodeState::Active && node.has_joined);
+        let namespaces = view.namespaces.iter().filter(|namespace| namespace.state != NamespaceState::Abandoned);
+        measurements.has_directory = view.has_directory;
+        measurements.active_nodes = active_nodes.map(|node| node.name.clone()).collect();
+        measurements.draining_nodes =
+            view.nodes.iter().filter(|node| node.state != NodeState::Active).map(|node| node.name.clone()).collect();
+        measurements.rules = namespaces.map(|namespace| (namespace.name.clone(), rules_of(view, namespace))).collect();
+    }
+    measurements
+}
+
+fn rules_of(view: &ClusterView, namespace: &NamespaceView) -> NamespaceRules {
+    let allowed_regions = match &namespace.spec.regions {
+        RegionRule::Anywhere => None,
+        RegionRule::Regions(regions) => Some(regions.clone()),
+        RegionRule::Jurisdiction(jurisdiction) => {
+            let regions = view.regions.iter().filter(|region| region.jurisdictions.contains(&jurisdiction.to_lowercase()));
+            Some(regions.map(|region| region.name.clone()).collect())
+        }
+        _ => Some(Vec::new()),
+    };
+    NamespaceRules {
+        is_planned: namespace.spec.placement != Placement::Pinned,
+        survives_region: matches!(namespace.spec.placement, Placement::Planned { survive: Survival::Region, .. }),
+        allowed_regions,
+        lead: namespace.spec.settings.lead.clone().unwrap_or_default(),
+        is_moving: namespace.state != NamespaceState::Ready || !namespace.target.is_empty(),
+    }
+}

@@ -1,0 +1,225 @@
+//! `NodeChange` is a change of members in all namespaces of a cluster that has a directory.
+//!
+//! The directory lists every namespace of a machine, even one whose members are all down. The client changes the pinned namespaces itself,
+//! and tells the directory about the node, so that the planner changes the others.
+
+use super::group_view::{GroupView, PendingVoter};
+use super::request::Reconfiguration;
+use super::scope::note_unchanged;
+use super::target::{NamespaceAction, NamespaceTarget};
+use crate::admin::connector::Connector;
+use crate::admin::directory_session::DirectorySession;
+use crate::admin::error::{Error, ErrorKind, Result};
+use crate::admin::goal::{Goal, Progress};
+use crate::admin::nodes::{default_client_address, start_command};
+use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceView, NewNode, Outage, Placement};
+use concur::membership::{ChangeError, Newcomer};
+use concur_directory::PRIMARY_ALIAS;
+
+/// A change, and the directory at its start.
+pub(super) struct NodeChange<'a> {
+    change: &'a Reconfiguration,
+    session: DirectorySession,
+    cluster: ClusterView,
+    connector: Connector,
+    primary_view: GroupView,
+    /// The directory's name of the existing member, or empty for an addition.
+    node: String,
+}
+
+impl<'a> NodeChange<'a> {
+    /// Reads the directory. Returns `None` if the cluster has none.
+    pub(super) async fn begin(change: &'a Reconfiguration, connector: &Connector) -> Result<Option<Self>> {
+        let Some(connector) = connector.at_members_of(PRIMARY_ALIAS).await? else { return Ok(None) };
+        let session = DirectorySession::open(&connector).await?;
+        let cluster = session.list().await?;
+        let Some(primary) = cluster.namespaces.iter().find(|namespace| namespace.is_primary) else { return Ok(None) };
+        let (_, primary_view) = target_of(&cluster, primary, &connector).connect_to_voter().await?;
+        let mut node = String::new();
+        if let Some(name) = change.member_name() {
+            // A member may be named by its id, its address, or the name that it has chosen since it was added.
+            let peer = primary_view.find_member(name).map_or(name, |member| &member.peer);
+            let known_node = cluster.node(name).or_else(|| cluster.nodes.iter().find(|node| node.peer == peer));
+            node.clone_from(&known_node.ok_or_else(|| Error::from(ChangeError::NoMember { who: name.into() }))?.name);
+        }
+        Ok(Some(Self { change, session, cluster, connector, primary_view, node }))
+    }
+
+    /// Returns the namespaces that the client changes itself. The primary one comes last, because a joining node waits for it.
+    pub(super) async fn plan_actions(&self) -> Result<Vec<(NamespaceTarget, NamespaceAction)>> {
+        let mut namespaces: Vec<_> = self.cluster.serving_namespaces().filter(|namespace| self.covers(namespace)).collect();
+        namespaces.sort_by_key(|namespace| namespace.is_primary);
+        if matches!(self.change, Reconfiguration::SetAddresses { .. }) {
+            // The others learn a new address from the directory.
+            let has_pinned = namespaces.iter().any(|namespace| is_pinned(namespace));
+            let first_id = namespaces.first().map(|namespace| namespace.id);
+            namespaces.retain(|namespace| if has_pinned { is_pinned(namespace) } else { Some(namespace.id) == first_id });
+        }
+        let mut actions = Vec::new();
+        for namespace in namespaces {
+            // A proposal would wait out its timeout, and a node that waits to be rebuilt gives up after a few of those.
+            if let Some(outage) = namespace.outage.as_ref().filter(|_| self.can_defer(&namespace.name)) {
+                if !outage.is_data_lost && !self.has_only_copy(namespace) {
+                    let remedy = "its leader does that once it has a quorum";
+                    self.connector.warn(&format!("{}. It is not rebuilt; {remedy}", outage.message));
+                }
+                continue;
+            }
+            let explain = |_: &Error| self.connector.note(&format!("nothing was changed, because of {}:", namespace.name));
+            let target = target_of(&self.cluster, namespace, &self.connector);
+            let view = match target.connect_to_voter().await {
+                Err(_) if matches!(self.change, Reconfiguration::Rebuild(_)) => {
+                    if !self.has_only_copy(namespace) {
+                        let (name, node) = (&namespace.name, &self.node);
+                        let note = format!("namespace {name} did not respond; its leader rebuilds {node} if it has a quorum");
+                        self.connector.warn(&note);
+                    }
+                    continue;
+                }
+                result => result.inspect_err(explain)?.1,
+            };
+            match self.change.action_for(&view, view.group.unrestricted || namespace.is_primary, &self.primary_view) {
+                Ok(Some(action)) => {
+                    self.change.precheck(&view, action).inspect_err(explain)?;
+                    actions.push((target, action));
+                }
+                Ok(None) => {}
+                Err(reason) => note_unchanged(&self.connector, &namespace.name, &reason),
+            }
+        }
+        if actions.is_empty() && matches!(self.change, Reconfiguration::SetAddresses { .. } | Reconfiguration::Promote(_)) {
+            return Err(Error::failed(format!("no namespace of {} can take this change", self.node)));
+        }
+        Ok(actions)
+    }
+
+    /// Whether the client continues if a namespace cannot take the change. A node that is rebuilt needs only the primary
+    /// namespace to join, and the leaders of the others demote it later.
+    pub(super) fn can_defer(&self, name: &str) -> bool {
+        matches!(self.change, Reconfiguration::Rebuild(_)) && self.cluster.namespace(name).is_some_and(|namespace| !namespace.is_primary)
+    }
+
+    /// Tells the directory about the change. `is_listed` says whether a namespace lists the new member, which makes it a node.
+    pub(super) async fn record(&self, is_listed: bool) -> Result {
+        if let Some(newcomer) = self.change.newcomer().filter(|_| !is_listed) {
+            self.add_node(newcomer).await?;
+        }
+        match self.change {
+            Reconfiguration::Rebuild(_) => self.session.send(DirectoryRequest::rebuild_node(&self.node)).await.map(drop),
+            Reconfiguration::Replace(..) => self.session.send(DirectoryRequest::drain_node(&self.node)).await.map(drop),
+            Reconfiguration::AddVoter(new_member) | Reconfiguration::AddLearner(new_member)
+                if !self.cluster.namespaces.iter().all(is_pinned) =>
+            {
+                self.connector.note(&format!("the planner may move namespaces that are not pinned to {}", new_member.name));
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Completes the change once the namespaces in `changed` have it: waits for the new node, and removes the old one from the cluster.
+    pub(super) async fn finish(&self, changed: &[&str], pending_voter: Option<&PendingVoter>) -> Result {
+        let (name, wait_time) = (&self.node, pending_voter.and_then(|pending_voter| pending_voter.timeout));
+        if let Some(PendingVoter { name: new_name, .. }) = pending_voter {
+            let new_name = if self.change.newcomer().is_some() { new_name } else { name };
+            let progress_of = |view: &ClusterView| match view.node(new_name).is_some_and(|node| node.has_joined) {
+                true => Progress::Done,
+                false => Progress::Pending(format!("waiting for {new_name} to join the directory")),
+            };
+            self.session.wait(self.session.list().await?, wait_time, progress_of).await?;
+        }
+        match self.change {
+            Reconfiguration::Replace(..) if pending_voter.is_none() => {
+                self.connector.note(&format!("{name} is draining: run `concur node remove {name}` once it is replaced"));
+                Ok(())
+            }
+            Reconfiguration::Replace(..) => {
+                let view = self.remove_node(changed).await?;
+                self.session.wait(view, wait_time, |view| Goal::NodeEvacuated(name).progress(view)).await.map(drop)
+            }
+            Reconfiguration::Remove(_) => self.remove_node(changed).await.and_then(|view| self.check_nothing_stays(&view)),
+            Reconfiguration::Rebuild(_) => self.check_no_data_is_lost(&self.session.list().await?, changed),
+            _ => Ok(()),
+        }
+    }
+
+    fn has_only_copy(&self, namespace: &NamespaceView) -> bool {
+        namespace.learners.is_empty() && namespace.voters == [self.node.as_str()]
+    }
+
+    /// Fails if a namespace of the rebuilt node has no copy left to rebuild it from.
+    fn check_no_data_is_lost(&self, view: &ClusterView, changed: &[&str]) -> Result {
+        let data_loss = |namespace: &NamespaceView| match self.has_only_copy(namespace) {
+            // The node may not have told the directory of its new disk yet.
+            true => Some(Outage::data_loss(&namespace.name, &self.node)),
+            false => namespace.outage.clone().filter(|outage| outage.is_data_lost),
+        };
+        let is_left_out = |namespace: &&NamespaceView| self.covers(namespace) && !changed.contains(&namespace.name.as_str());
+        let lines: Vec<String> = view.namespaces.iter().filter(is_left_out).filter_map(data_loss).map(|outage| outage.message).collect();
+        if lines.is_empty() { Ok(()) } else { Err(Error::new(ErrorKind::Unhealthy, lines.join("\n"))) }
+    }
+
+    fn covers(&self, namespace: &NamespaceView) -> bool {
+        let is_member = namespace.voters.contains(&self.node) || namespace.learners.contains(&self.node);
+        match self.change {
+            Reconfiguration::AddVoter(_) | Reconfiguration::AddLearner(_) => is_pinned(namespace),
+            Reconfiguration::Remove(_) | Reconfiguration::Replace(..) => is_member && is_pinned(namespace),
+            _ => is_member,
+        }
+    }
+
+    async fn add_node(&self, Newcomer { name, peer, client, region }: &Newcomer) -> Result {
+        let mut new_node = NewNode::new(name, peer);
+        (new_node.client, new_node.region) =
+            (if client.is_empty() { default_client_address(peer)? } else { client.clone() }, region.clone());
+        let view = self.session.send(DirectoryRequest::add_node(new_node.clone())).await?;
+        if !view.node(name).is_some_and(|node| node.has_joined) {
+            self.connector.note(&format!("{name} is added as a node. Start it: {}", start_command(&view, &new_node)));
+        }
+        Ok(())
+    }
+
+    /// Makes the old member leave the cluster, or drains it if a pinned namespace still lists it. Reports the planner's moves.
+    async fn remove_node(&self, changed: &[&str]) -> Result<ClusterView> {
+        let name = &self.node;
+        let progress_of = |view: &ClusterView| {
+            let mut namespaces = view.node(name).into_iter().flat_map(|node| &node.namespaces);
+            match namespaces.find(|namespace| changed.contains(&namespace.as_str())) {
+                Some(namespace) => Progress::Pending(format!("waiting for the directory to record the change of {namespace}")),
+                None => Progress::Done,
+            }
+        };
+        let view = self.session.wait(self.session.list().await?, Some(self.connector.options.timeout), progress_of).await?;
+        let view = match self.session.send(DirectoryRequest::remove_node(name, true)).await {
+            Err(error) if matches!(error.downcast_ref(), Some(DirectoryError::NotFound(_))) => self.session.list().await?,
+            Err(error) if matches!(error.downcast_ref(), Some(DirectoryError::NotReady(_))) && view.nodes.len() > 1 => {
+                self.session.send(DirectoryRequest::drain_node(name)).await?
+            }
+            result => result?,
+        };
+        for namespace in self.cluster.node(name).into_iter().flat_map(|node| &node.namespaces).filter_map(|name| view.namespace(name)) {
+            if !is_pinned(namespace) && namespace.blocked.is_none() {
+                self.connector.note(&format!("namespace {}: the planner replaces {name}", namespace.name));
+            }
+        }
+        Ok(view)
+    }
+
+    fn check_nothing_stays(&self, view: &ClusterView) -> Result {
+        let namespaces = view.node(&self.node).into_iter().flat_map(|node| &node.namespaces).filter_map(|name| view.namespace(name));
+        let describe = |namespace: &NamespaceView| {
+            Some(format!("namespace {} stays on {}: {}", namespace.name, self.node, namespace.blocked.as_ref()?))
+        };
+        let lines: Vec<String> = namespaces.filter_map(describe).collect();
+        if lines.is_empty() { Ok(()) } else { Err(Error::new(ErrorKind::Unhealthy, lines.join("\n"))) }
+    }
+}
+
+fn is_pinned(namespace: &NamespaceView) -> bool {
+    namespace.spec.placement == Placement::Pinned
+}
+
+fn target_of(cluster: &ClusterView, namespace: &NamespaceView, connector: &Connector) -> NamespaceTarget {
+    let voters = namespace.voters.iter().filter_map(|name| cluster.node(name)).filter(|node| node.is_reachable);
+    NamespaceTarget { namespace: namespace.name.clone(), connector: connector.preferring(voters.map(|node| node.client.clone())) }
+}

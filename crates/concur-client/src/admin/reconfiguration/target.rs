@@ -1,0 +1,233 @@
+//! `NamespaceTarget` proposes a change to one namespace, and waits for its effect.
+
+use super::group_view::{GroupView, PendingVoter};
+use super::request::Reconfiguration;
+use super::warnings::warn_about_quorums;
+use crate::admin::connection::{Connection, RequestKind, client};
+use crate::admin::connector::Connector;
+use crate::admin::error::{Error, ErrorKind, Result};
+use concur::membership::{Change, ChangeError, Configuration, Outcome};
+use concur_core::Wire;
+use concur_proto::concur::v1::ChangeRequest;
+use concur_proto::concur::v1::concur_client::ConcurClient;
+use std::time::{Duration, Instant};
+use tonic::Code;
+
+/// The interval between status requests while waiting.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The server's deadline, in tenths of the client's timeout, so that the server responds before the client gives up.
+const SERVER_TIMEOUT_TENTHS: u32 = 9;
+/// The pause before a change for one epoch is proposed again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The result of a change in one namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChangeResult {
+    /// The namespace.
+    pub namespace: String,
+    /// Its new configuration.
+    pub configuration: Configuration,
+    /// The member that reported it.
+    pub endpoint: String,
+    /// How long that member paused between the epochs, if it reached the new one within the timeout.
+    pub pause: Option<Duration>,
+}
+
+/// A namespace, and the members to contact for it.
+pub(super) struct NamespaceTarget {
+    pub(super) namespace: String,
+    pub(super) connector: Connector,
+}
+
+/// The action for one namespace.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum NamespaceAction {
+    Propose,
+    /// An earlier call proposed the change. At most, the new member's promotion remains to be awaited.
+    AwaitCompletion,
+}
+
+impl NamespaceTarget {
+    /// Finds a namespace's members through the directory, if the cluster has one. An empty name means `default`.
+    pub(super) async fn locate(namespace: &str, allows_own_root: bool, connector: &Connector) -> Result<Self> {
+        let namespace = if namespace.is_empty() { "default" } else { namespace };
+        let located =
+            if allows_own_root { connector.at_members_as_any_root(namespace).await? } else { connector.at_members_of(namespace).await? };
+        Ok(Self { namespace: namespace.into(), connector: located.unwrap_or_else(|| connector.clone()) })
+    }
+
+    pub(super) async fn propose(&self, action: NamespaceAction, change: &Reconfiguration) -> Result<(ChangeResult, Connection)> {
+        let (connection, view_before) = self.connect_to_voter().await?;
+        let configuration = match action {
+            NamespaceAction::Propose => {
+                let change = change.to_change(&view_before)?;
+                let mut configuration = submit_change(&connection, &self.namespace, &change).await?;
+                // The reply lacks this flag, as a status does.
+                configuration.quorums_by_region =
+                    if let Change::Quorums { by_region, .. } = change { by_region } else { view_before.group.quorums_by_region };
+                warn_about_quorums(&self.connector, &view_before, &change, &configuration);
+                configuration
+            }
+            NamespaceAction::AwaitCompletion => view_before.configuration,
+        };
+        let pause = self.wait_for_epoch(&connection, configuration.epoch.0).await;
+        Ok((ChangeResult { namespace: self.namespace.clone(), configuration, endpoint: connection.endpoint.clone(), pause }, connection))
+    }
+
+    /// Submits a change that is valid only in `epoch`, and returns the next epoch.
+    pub(super) async fn propose_in_epoch(&self, change: &Reconfiguration, epoch: u64) -> Result<u64> {
+        let Self { namespace, connector } = self;
+        let change = change.to_change(&self.connect_to_voter().await?.1)?;
+        let request = ChangeRequest { namespace: namespace.into(), change: change.to_bytes(), deadline_ms: 0, epoch: Some(epoch) };
+        let (deadline, mut last_failure) = (Instant::now() + connector.options.timeout, Error::unreachable("no member responded"));
+        while Instant::now() < deadline {
+            for endpoint in connector.endpoints() {
+                let Ok(connection) = connector.connect_to(&endpoint).await else { continue };
+                let reply = tokio::time::timeout(connection.timeout, client!(ConcurClient, connection).change(request.clone())).await;
+                let reply = reply.map_err(|_| Error::unreachable("no response; the change may still be made"))?;
+                match reply.map(|reply| Outcome::from_bytes(&reply.into_inner().outcome)) {
+                    Ok(Ok(Outcome::Done(configuration))) => return Ok(configuration.epoch.0),
+                    // The members of a new epoch have not exchanged their first reports yet.
+                    Ok(Ok(Outcome::Refused(
+                        error @ (ChangeError::NoQuorum { .. } | ChangeError::UnderWay { .. } | ChangeError::NotSeen { .. }),
+                    ))) => {
+                        last_failure = Error::caused_by(ErrorKind::NoQuorum, error);
+                        break;
+                    }
+                    Ok(Ok(Outcome::Refused(error))) => return Err(Error::caused_by(ErrorKind::Failed, error)),
+                    Ok(Err(_)) => return Err(Error::failed("cannot decode the member's response")),
+                    Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {
+                        last_failure = Error::unreachable(status.message());
+                    }
+                    Err(status) => return Err(connection.diagnose(RequestKind::Write, &status).await),
+                }
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        Err(last_failure)
+    }
+
+    /// Waits until the member that proposed the change reaches `epoch`, and returns how long it paused.
+    async fn wait_for_epoch(&self, connection: &Connection, epoch: u64) -> Option<Duration> {
+        let deadline = Instant::now() + self.connector.options.timeout;
+        while Instant::now() < deadline {
+            if let Ok(view) = GroupView::fetch(connection, &self.namespace).await
+                && let Some(pause) = view.pause_before_epoch(epoch)
+            {
+                return Some(pause);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        None
+    }
+
+    /// Waits until a new member is a voter. If the polled member leaves meanwhile, switches to another.
+    pub(super) async fn wait_for_promotion(
+        &self,
+        mut connection: Connection,
+        committed_configuration: &Configuration,
+        pending_voter: &PendingVoter,
+        started_at: Instant,
+        last_message: &mut String,
+    ) -> Result<ChangeResult> {
+        let PendingVoter { name, timeout, .. } = pending_voter;
+        let mut endpoints: Vec<String> = self.connector.endpoints();
+        loop {
+            match GroupView::fetch(&connection, &self.namespace).await {
+                Ok(view) if view.is_promoted(pending_voter) && !view.is_changing_epoch() => {
+                    let pause = view.pause_before_epoch(view.configuration.epoch.0);
+                    let (namespace, endpoint) = (self.namespace.clone(), connection.endpoint);
+                    return Ok(ChangeResult { namespace, configuration: view.configuration, endpoint, pause });
+                }
+                Ok(view)
+                    if view.is_voter()
+                        && view.configuration.epoch >= committed_configuration.epoch
+                        && view.is_promotion_cancelled(name) =>
+                {
+                    let reason = format!("{name} will not become a voter: another change removed it or made it a learner (observer)");
+                    return Err(Error::failed(reason));
+                }
+                Ok(view) => {
+                    if let Some(member) = view.group.members.iter().find(|member| member.name == *name && member.heard && member.refused) {
+                        let reason = format!("{name} cannot become a voter of {}: {}", self.namespace, member.region_fault);
+                        return Err(Error::failed(reason));
+                    }
+                    // A removed member receives no further updates.
+                    let is_stale = !view.is_voter();
+                    for member in &view.group.members {
+                        if !member.client.is_empty() && !endpoints.contains(&member.client) {
+                            endpoints.push(member.client.clone());
+                        }
+                    }
+                    self.report_progress(&view, name, last_message);
+                    if is_stale {
+                        connection = self.find_voter(&endpoints).await.unwrap_or(connection);
+                    }
+                }
+                Err(_) => {
+                    endpoints.sort_by_key(|endpoint| *endpoint == connection.endpoint);
+                    let target = Self { namespace: self.namespace.clone(), connector: self.connector.with_renewed_token().await };
+                    connection = target.find_voter(&endpoints).await.unwrap_or(connection);
+                }
+            }
+            if timeout.is_some_and(|timeout| started_at.elapsed() > timeout) {
+                return Err(Error::unreachable(format!(
+                    "{name} is not a voter yet. The change is still in progress, and completes once the member has caught up: see `concur \
+                         members --namespace {}`",
+                    self.namespace
+                )));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Reports a new member's progress when it changes.
+    fn report_progress(&self, view: &GroupView, name: &str, last_message: &mut String) {
+        let Some(status) = view.group.members.iter().find(|member| member.name == name && member.heard) else { return };
+        let message = match status.lag {
+            Some(_) => format!("{name} is catching up"),
+            None => format!("{name} is connected"),
+        };
+        if *last_message != message {
+            self.connector.note(&message);
+            *last_message = message;
+        }
+    }
+
+    /// Connects to a voter and fetches its view. Falls back to any member that responds.
+    pub(super) async fn connect_to_voter(&self) -> Result<(Connection, GroupView)> {
+        let first_connection = self.connector.connect().await?;
+        match GroupView::fetch(&first_connection, &self.namespace).await {
+            Ok(view) if view.is_voter() => return Ok((first_connection, view)),
+            Err(failure) if self.connector.endpoints().len() == 1 => return Err(failure),
+            _ => {}
+        }
+        let connection = self.find_voter(&self.connector.endpoints()).await.unwrap_or(first_connection);
+        let view = GroupView::fetch(&connection, &self.namespace).await?;
+        Ok((connection, view))
+    }
+
+    /// Connects to the first voter among the endpoints.
+    async fn find_voter(&self, endpoints: &[String]) -> Option<Connection> {
+        for endpoint in endpoints {
+            let Ok(connection) = self.connector.connect_to(endpoint).await else { continue };
+            if GroupView::fetch(&connection, &self.namespace).await.is_ok_and(|view| view.is_voter()) {
+                return Some(connection);
+            }
+        }
+        None
+    }
+}
+
+async fn submit_change(connection: &Connection, namespace: &str, change: &Change) -> Result<Configuration> {
+    let deadline_ms = u32::try_from((connection.timeout * SERVER_TIMEOUT_TENTHS / 10).as_millis()).unwrap_or(u32::MAX);
+    let request = ChangeRequest { namespace: namespace.into(), change: change.to_bytes(), deadline_ms, ..ChangeRequest::default() };
+    let mut client = client!(ConcurClient, connection);
+    let reply = connection.call(RequestKind::Write, client.change(request)).await?;
+    match Outcome::from_bytes(&reply.outcome) {
+        Ok(Outcome::Done(configuration)) => Ok(configuration),
+        Ok(Outcome::Refused(error)) => Err(error.into()),
+        Err(_) => Err(Error::failed("cannot decode the member's response: upgrade this binary or the member, whichever is older")),
+    }
+}

@@ -1,0 +1,81 @@
+//! Saving one namespace. The snapshot is streamed to a temporary file, verified, and renamed into place.
+
+pub(super) mod destination;
+pub(super) mod files;
+pub(super) mod source;
+pub(super) mod transfer;
+
+pub use transfer::{SavedSnapshot, SnapshotFormat};
+
+use super::error::Result;
+use super::handle::Admin;
+use crate::directory::{DirectoryRequest, NamespaceView, RegionRule};
+use concur::offline;
+use destination::Destination;
+use std::path::Path;
+use transfer::Transfer;
+
+/// Options of [`Admin::save_snapshot`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SnapshotOptions {
+    /// The namespace; if empty, the primary one.
+    pub namespace: String,
+    /// The file's format.
+    pub format: SnapshotFormat,
+    /// The region in which the file is stored. A namespace that may not be there is refused.
+    pub region: Option<String>,
+    /// Whether a member without a quorum may serve it if no other can. The snapshot may then lack acknowledged writes.
+    pub allow_stale: bool,
+}
+
+impl Admin {
+    /// Saves a snapshot of one namespace. The file appears once it is verified and durable, and only its owner can read it. Syncing it
+    /// blocks the calling thread.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no member has a quorum, the user is not `root`, the residency rule forbids it, or the file cannot be written.
+    pub async fn save_snapshot(&self, file: impl AsRef<Path>, options: &SnapshotOptions) -> Result<SavedSnapshot> {
+        let SnapshotOptions { namespace, format, region, allow_stale } = options;
+        let destination = region.as_deref().map_or(Destination::Undeclared, Destination::Region);
+        let transfer = Transfer { connector: &self.connector, namespace, format: *format, destination, file: file.as_ref() };
+        let saved = source::save_from_any_member(&transfer, *allow_stale).await?;
+        self.report_omissions(options).await;
+        Ok(saved)
+    }
+
+    /// Names the namespaces that the file lacks, and an unchecked residency rule. A server that cannot list them does not fail the call.
+    async fn report_omissions(&self, options: &SnapshotOptions) {
+        let list = self.send(DirectoryRequest::list());
+        let Ok(Ok(view)) = tokio::time::timeout(self.connector.options.timeout, list).await else { return };
+        let is_saved = |namespace: &&NamespaceView| match options.namespace.as_str() {
+            "" => namespace.is_primary || !view.has_directory && (namespace.name == "default" || view.namespaces.len() == 1),
+            name => namespace.name == name,
+        };
+        let others = view.serving_namespaces().filter(|namespace| !is_saved(namespace));
+        let others: Vec<_> = others.map(|namespace| namespace.name.as_str()).collect();
+        if !others.is_empty() {
+            let message = format!("this snapshot leaves out {}: `concur backup save` saves every namespace", others.join(", "));
+            self.connector.note(&message);
+        }
+        if let Some(NamespaceView { name, spec, .. }) = view.serving_namespaces().find(is_saved)
+            && spec.regions != RegionRule::Anywhere
+        {
+            let rule = format!("{name} must stay in {}", spec.regions);
+            if options.region.is_none() {
+                self.connector.warn(&format!("{rule}, but this backup is in an undeclared region: pass --region"));
+            }
+            if options.format == SnapshotFormat::Etcd {
+                self.connector.warn(&format!("{rule}, but etcd's format cannot store that rule, so no restore checks it"));
+            }
+        }
+        if let Some(NamespaceView { name, id, .. }) = view.serving_namespaces().find(is_saved)
+            && *id != offline::group_id(name)
+            && options.format == SnapshotFormat::Concur
+        {
+            let message =
+                format!("`concur snapshot restore` cannot restore {name}, which was created at run time: use `concur backup save`");
+            self.connector.warn(&message);
+        }
+    }
+}

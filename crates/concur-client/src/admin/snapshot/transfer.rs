@@ -1,0 +1,218 @@
+//! `Transfer` streams one member's snapshot into a file, and verifies it.
+
+use super::destination::{Destination, SaveError};
+use super::files::{create_private_file, io_failure, rename_durably, temporary_path};
+use crate::admin::connection::{Connection, RequestKind, client};
+use crate::admin::connector::{Connector, Notice};
+use crate::admin::error::{Error, Result};
+use concur::offline::{self, FileOptions, SnapshotInfo};
+use concur_proto::concur::v1::concur_client::ConcurClient;
+use concur_proto::concur::v1::{SnapshotPart, SnapshotRequest};
+use concur_proto::etcdserverpb::{self, SnapshotResponse, cluster_client::ClusterClient, maintenance_client::MaintenanceClient};
+use std::fs::File;
+use std::io::{Read, Write};
+use std::path::Path;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+use tonic::{Code, Status, Streaming};
+
+/// The maximum number of received chunks that are waiting to be written.
+const BUFFERED_CHUNKS_MAX: usize = 4;
+/// How a request is repeated while the member is sending another snapshot.
+const BUSY_RETRIES_MAX: usize = 10;
+const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval between progress reports.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The format of a snapshot file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SnapshotFormat {
+    /// Concur's own.
+    #[default]
+    Concur,
+    /// etcd's, which both etcd and Concur save and restore.
+    Etcd,
+}
+
+/// A verified snapshot file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SavedSnapshot {
+    /// A summary of its contents.
+    pub info: SnapshotInfo,
+    /// Its size.
+    pub size_bytes: u64,
+    /// The member that sent it.
+    pub endpoint: String,
+}
+
+pub(crate) struct Transfer<'a> {
+    pub(crate) connector: &'a Connector,
+    /// If empty, the primary one.
+    pub(crate) namespace: &'a str,
+    pub(crate) format: SnapshotFormat,
+    pub(crate) destination: Destination<'a>,
+    pub(crate) file: &'a Path,
+}
+
+/// Whether a snapshot may come from a member without a quorum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Staleness {
+    Rejected,
+    Allowed,
+}
+
+impl Transfer<'_> {
+    pub(super) async fn save(&self, connection: &Connection, staleness: Staleness) -> Result<SavedSnapshot, SaveError> {
+        let temp_path = temporary_path(self.file);
+        let result = match self.format {
+            SnapshotFormat::Concur => self.write_concur(connection, self.open_concur(connection).await?, staleness, &temp_path).await,
+            SnapshotFormat::Etcd => self.write_etcd(connection, self.open_etcd(connection, staleness).await?, &temp_path).await,
+        };
+        let (info, size_bytes) = result.inspect_err(|_| drop(std::fs::remove_file(&temp_path)))?;
+        rename_durably(&temp_path, self.file)?;
+        Ok(SavedSnapshot { info, size_bytes, endpoint: connection.endpoint.clone() })
+    }
+
+    async fn open_concur(&self, connection: &Connection) -> Result<Streaming<SnapshotPart>, SaveError> {
+        let mut client = client!(ConcurClient, connection);
+        let request = || self.destination.request(SnapshotRequest { namespace: self.namespace.into() });
+        let call = async {
+            // A member sends one snapshot at a time, and may not have noticed yet that this client abandoned a stale one.
+            for _ in 0..BUSY_RETRIES_MAX {
+                match client.snapshot(request()).await {
+                    Err(status) if status.code() == Code::ResourceExhausted => tokio::time::sleep(BUSY_RETRY_INTERVAL).await,
+                    result => return result,
+                }
+            }
+            client.snapshot(request()).await
+        };
+        self.destination.open(connection, call).await
+    }
+
+    async fn open_etcd(&self, connection: &Connection, staleness: Staleness) -> Result<Streaming<SnapshotResponse>, SaveError> {
+        if staleness == Staleness::Rejected {
+            // etcd's stream does not say whether the member has caught up, but it has after a linearizable read.
+            let request = etcdserverpb::MemberListRequest { linearizable: true };
+            match connection.call(RequestKind::Read, client!(ClusterClient, connection).member_list(request)).await {
+                Err(failure) if failure.is_transient() && connection.list_members().await.is_ok() => return Err(SaveError::Stale),
+                result => drop(result?),
+            }
+        }
+        let mut client = client!(MaintenanceClient, connection);
+        self.destination.open(connection, client.snapshot(self.destination.request(etcdserverpb::SnapshotRequest {}))).await
+    }
+
+    /// Verifies the snapshot as it arrives.
+    async fn write_concur(
+        &self,
+        connection: &Connection,
+        mut chunks: Streaming<SnapshotPart>,
+        staleness: Staleness,
+        path: &Path,
+    ) -> Result<(SnapshotInfo, u64), SaveError> {
+        let file = create_private_file(path).map_err(|error| io_failure("write", path, &error))?;
+        let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS_MAX);
+        let verifier = tokio::task::spawn_blocking(move || {
+            let mut reader = TeeReader { chunks: receiver, current_chunk: bytes::Bytes::new(), file };
+            (offline::inspect_snapshot(&mut reader), reader.file)
+        });
+        let mut progress = Progress::start(self.connector);
+        while let Some(chunk) = next_chunk(connection, &mut chunks).await? {
+            if !chunk.caught_up && staleness == Staleness::Rejected {
+                return Err(SaveError::Stale);
+            }
+            progress.add(chunk.payload.len());
+            // The verifier drops the receiver on an error, and reports the error itself.
+            if sender.send(chunk.payload).await.is_err() {
+                break;
+            }
+        }
+        drop(sender);
+        let (summary, file) = verifier.await.map_err(|error| Error::failed(error.to_string()))?;
+        let summary = summary.map_err(|error| Error::failed(format!("cannot save the snapshot from {}: {error}", connection.endpoint)))?;
+        file.sync_all().map_err(|error| io_failure("sync", path, &error))?;
+        Ok((SnapshotInfo::Concur(summary), progress.received_bytes))
+    }
+
+    /// Verifies the complete file.
+    async fn write_etcd(
+        &self,
+        connection: &Connection,
+        mut chunks: Streaming<SnapshotResponse>,
+        path: &Path,
+    ) -> Result<(SnapshotInfo, u64), SaveError> {
+        let mut file = create_private_file(path).map_err(|error| io_failure("write", path, &error))?;
+        let mut progress = Progress::start(self.connector);
+        while let Some(chunk) = next_chunk(connection, &mut chunks).await? {
+            progress.add(chunk.blob.len());
+            file.write_all(&chunk.blob).map_err(|error| io_failure("write", path, &error))?;
+        }
+        file.sync_all().map_err(|error| io_failure("sync", path, &error))?;
+        match offline::inspect_file(path, FileOptions::default()) {
+            Ok(info @ SnapshotInfo::Etcd(_)) => Ok((info, progress.received_bytes)),
+            Ok(SnapshotInfo::Concur(_)) => Err(Error::failed(format!("{} did not send an etcd snapshot", connection.endpoint)).into()),
+            Err(error) => Err(Error::failed(format!("cannot save the snapshot from {}: {error}", connection.endpoint)).into()),
+        }
+    }
+}
+
+async fn next_chunk<T>(connection: &Connection, chunks: &mut Streaming<T>) -> Result<Option<T>> {
+    let status = match tokio::time::timeout(connection.timeout, chunks.message()).await {
+        Ok(Ok(chunk)) => return Ok(chunk),
+        Ok(Err(status)) => status,
+        Err(_) => Status::deadline_exceeded("the next chunk did not arrive within --timeout"),
+    };
+    Err(connection.diagnose(RequestKind::Read, &status).await)
+}
+
+/// Reads the incoming chunks and copies them to the file.
+struct TeeReader {
+    chunks: mpsc::Receiver<bytes::Bytes>,
+    current_chunk: bytes::Bytes,
+    file: File,
+}
+
+impl Read for TeeReader {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        while self.current_chunk.is_empty() {
+            let Some(chunk) = self.chunks.blocking_recv() else { return Ok(0) };
+            self.file.write_all(&chunk)?;
+            self.current_chunk = chunk;
+        }
+        let count = buffer.len().min(self.current_chunk.len());
+        buffer[..count].copy_from_slice(&self.current_chunk.split_to(count));
+        Ok(count)
+    }
+}
+
+/// Counts the received bytes, and reports them to the listener.
+struct Progress<'a> {
+    connector: &'a Connector,
+    started_at: Instant,
+    reported_at: Option<Instant>,
+    received_bytes: u64,
+}
+
+impl<'a> Progress<'a> {
+    fn start(connector: &'a Connector) -> Self {
+        Self { connector, started_at: Instant::now(), reported_at: None, received_bytes: 0 }
+    }
+
+    fn add(&mut self, bytes: usize) {
+        self.received_bytes += bytes as u64;
+        if self.reported_at.unwrap_or(self.started_at).elapsed() >= PROGRESS_INTERVAL {
+            (self.connector.listener)(Notice::Transfer(self.received_bytes, self.started_at.elapsed()));
+            self.reported_at = Some(Instant::now());
+        }
+    }
+}
+
+impl Drop for Progress<'_> {
+    fn drop(&mut self) {
+        if self.reported_at.is_some() {
+            (self.connector.listener)(Notice::TransferEnd);
+        }
+    }
+}

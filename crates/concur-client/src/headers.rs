@@ -1,0 +1,39 @@
+//! `RequestHeaders` is the interceptor of every channel.
+
+use crate::auth_state::AuthState;
+use crate::{ClientError, Options};
+use std::sync::Arc;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
+use tonic::{Request, Status};
+
+/// Adds the auth token, the client's region and the namespace of etcd's calls, if there are any, to each request.
+#[derive(Debug, Clone)]
+#[cfg_attr(not(feature = "admin"), allow(unreachable_pub))]
+pub struct RequestHeaders {
+    auth: Arc<AuthState>,
+    region: Option<AsciiMetadataValue>,
+    namespace: Option<AsciiMetadataValue>,
+}
+
+impl RequestHeaders {
+    pub(crate) fn new(options: &Options, auth: Arc<AuthState>, namespace: Option<AsciiMetadataValue>) -> Result<Self, ClientError> {
+        let region = options.region.parse().ok().filter(|_| concur_measure::is_region_label(options.region.as_bytes()));
+        if region.is_none() && !options.region.is_empty() {
+            return Err(ClientError::Options("`region` must have at most 64 letters, digits, `-`, `_`, `.` and `:`".into()));
+        }
+        Ok(Self { auth, region, namespace })
+    }
+}
+
+impl Interceptor for RequestHeaders {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        let region = (concur_measure::REGION_HEADER, self.region.clone());
+        for (name, value) in [("token", self.auth.token()), region, ("concur-namespace", self.namespace.clone())] {
+            if let Some(value) = value {
+                request.metadata_mut().insert(name, value);
+            }
+        }
+        Ok(request)
+    }
+}

@@ -1,0 +1,40 @@
+//! The parts of the operator's client that the tests of the command line cannot see.
+
+use concur::System;
+use concur_client::Options;
+use concur_client::admin::{Admin, ChangeError, ErrorKind, Goal, Manifest, Reconfiguration, Result};
+use std::time::Duration;
+
+#[tokio::test]
+async fn rejections_are_typed_and_a_manifest_is_read_as_saved() {
+    assert_eq!(Admin::open(Options::new([""; 0])).unwrap_err().kind(), ErrorKind::InvalidInput);
+    let cluster = System { quorum_size: 1, ..System::default() }.concur().await.unwrap();
+    cluster.ready().await.unwrap();
+    let endpoint = cluster.members()[0].client_addresses()[0].to_string();
+    let admin = Admin::open(Options { timeout: Duration::from_secs(30), ..Options::new([endpoint]) }).unwrap();
+
+    let error = admin.reconfigure(&Reconfiguration::Remove("n9".into()), &Default::default()).await.unwrap_err();
+    assert_eq!((error.kind(), error.downcast_ref()), (ErrorKind::InvalidInput, Some(&ChangeError::NoMember { who: "n9".into() })));
+
+    let directory = tempfile::tempdir().unwrap();
+    let manifest = admin.save_backup(&directory, &Default::default()).await.unwrap();
+    assert_eq!(Manifest::read(directory.path()).unwrap().0, manifest);
+    for (valid, invalid, reason) in [("\"version\": 1", "\"version\": 2", "version is 2"), ("0000-", "../", "this entry is invalid")] {
+        std::fs::write(directory.path().join(Manifest::FILE_NAME), manifest.to_string().replace(valid, invalid)).unwrap();
+        assert!(Manifest::read(directory.path()).unwrap_err().to_string().contains(reason), "{reason}");
+    }
+    cluster.stop().await.unwrap();
+}
+
+#[expect(dead_code, reason = "compiling it is the test")]
+fn operations_can_be_spawned(admin: Admin, change: Reconfiguration) {
+    tokio::spawn(async move {
+        admin.reconfigure(&change, &Default::default()).await?;
+        admin.reconfigure_in_epoch(&change, "", 0).await?;
+        admin.save_snapshot("", &Default::default()).await?;
+        admin.save_backup("", &Default::default()).await?;
+        admin.wait_for(Goal::Settled, admin.erase("", "", &Default::default()).await?.view, None).await?;
+        admin.connect(concur_client::admin::etcd::Target::Primary).await?;
+        Result::<_>::Ok((admin.measure(Duration::ZERO, None).await?, admin.status().await?, admin.members("").await?))
+    });
+}
