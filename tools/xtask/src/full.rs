@@ -238,7 +238,7 @@ fn run_recipe_tests(options: &Options) -> Result<()> {
 fn run_partition_tests(options: &Options) -> Result<()> {
     system_tests("recovery::stale_state --ignored").run()?;
     ensure!(tools::is_root()?, "this part needs root, to create network namespaces");
-    tools::require(&["ip"])?;
+    tools::require(&["ip", "nsenter", "unshare"])?;
     let mut tests = system_tests("partitions:: --ignored --nocapture --test-threads 3");
     tests.env("CONCUR_PARTITION_ROUNDS", options.count.to_string()).env("CONCUR_PARTITION_SEED", first_seed(1)?.to_string()).run()
 }
@@ -253,7 +253,7 @@ fn run_power_loss_tests(options: &Options) -> Result<()> {
 
 fn run_overload_checks(options: &Options) -> Result<()> {
     ensure!(tools::is_root()?, "this part needs root, to create cgroups and network namespaces");
-    tools::require(&["ip", "strace"])?;
+    tools::require(&["ip", "nsenter", "strace", "unshare"])?;
     overload::run(options.filter.as_deref(), options.count, options.is_quick)
 }
 

@@ -10,23 +10,28 @@ const MYPY_VERSION: &str = "2.5.0";
 const GRPC_TYPES: &str = "types-grpcio==1.85.0.20261028";
 
 /// The Debian package of each program.
-const PACKAGES: [(&str, &str); 16] = [
+const PACKAGES: [(&str, &str); 21] = [
     ("c++", "g++"),
     ("chromium", "chromium"),
     ("curl", "curl"),
     ("dpkg-deb", "dpkg"),
     ("etcdctl", "etcd-client"),
+    ("fallocate", "util-linux"),
     ("go", "golang-go"),
     ("ip", "iproute2"),
+    ("mkfs.btrfs", "btrfs-progs"),
     ("mkfs.ext4", "e2fsprogs"),
+    ("mkfs.xfs", "xfsprogs"),
     ("mvn", "maven default-jdk-headless"),
     ("npm", "nodejs npm"),
+    ("nsenter", "util-linux"),
     ("openssl", "openssl"),
     ("protoc", "protobuf-compiler"),
     ("python3", "python3"),
     ("shellcheck", "shellcheck"),
     ("strace", "strace"),
     ("timeout", "coreutils"),
+    ("unshare", "util-linux"),
 ];
 
 /// Installs any of the programs that are not on `PATH`.
