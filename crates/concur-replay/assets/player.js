@@ -381,7 +381,8 @@ function draw() {
   control("clock").textContent = `${clock(time)} · step ${count(stepOf(index))} of ${count(stepOf(last))}`;
   // A namespace has a panel only while it exists.
   const shown = panels.filter((panel, number) => !number || panel.caption || panel.replicas.some((replica) => currentState(replica, index)));
-  panels.forEach((panel) => (panel.section.style.display = shown.includes(panel) ? "" : "none"));
+  const hasChanged = panels.some((panel) => panel.section.isConnected !== shown.includes(panel));
+  if (hasChanged) control("panels").replaceChildren(...shown.map((panel) => panel.section));
   shown.forEach((panel) => drawPanel(panel, index, time));
   const current = latest(transcript, index);
   transcript.forEach((caption) => caption.item.classList.toggle("current", caption === current));
