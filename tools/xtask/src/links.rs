@@ -1,7 +1,6 @@
 //! Tests that the links between Markdown files resolve, as do the mentions of such files in sources, and that the manual's index is complete.
 
 use crate::shell::repository_root;
-use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -15,20 +14,15 @@ struct Page {
 
 impl Page {
     fn parse(text: &str) -> Self {
-        let (mut page, mut heading) = (Self::default(), String::new());
-        for event in Parser::new_ext(text, Options::ENABLE_TABLES) {
-            match event {
-                Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) if !dest_url.contains("://") => {
-                    page.links.push(dest_url.into_string());
-                }
-                Event::Start(Tag::Heading { .. }) => heading.clear(),
-                Event::Text(text) | Event::Code(text) => heading += &text,
-                Event::End(TagEnd::Heading(_)) => {
-                    // GitHub's rule for the anchor of a heading.
-                    heading.retain(|c| c.is_alphanumeric() || " -_".contains(c));
-                    page.anchors.insert(heading.to_lowercase().replace(' ', "-"));
-                }
-                _ => {}
+        let mut page = Self::default();
+        for line in text.split("```").step_by(2).flat_map(str::lines) {
+            let prose: String = line.split('`').step_by(2).collect();
+            let targets = prose.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+            page.links.extend(targets.filter(|target| !target.contains("://")).map(String::from));
+            if line.starts_with('#') {
+                // GitHub's rule for the anchor of a heading.
+                let heading: String = line.chars().filter(|&c| c.is_alphanumeric() || " -_".contains(c)).collect();
+                page.anchors.insert(heading.trim().to_lowercase().replace(' ', "-"));
             }
         }
         page
