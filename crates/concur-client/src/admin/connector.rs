@@ -49,6 +49,8 @@ pub enum Notice<'a> {
 pub(crate) struct Connector {
     /// With a login, their token is a tree's digest.
     pub(crate) options: Options,
+    /// The user gave credentials and only TLS endpoints, so no address that the cluster names may be dialled in plaintext.
+    pub(crate) requires_tls: bool,
     /// The token that replaces a login, once a member has issued it. Other nodes cannot issue one. It is empty for anonymous requests.
     pub(crate) token: Option<String>,
     /// The namespace that etcd's calls address, unless it is the primary one.
@@ -193,6 +195,9 @@ impl Connector {
     }
 
     pub(crate) async fn open_channel(&self, endpoint: &str) -> Result<Channel> {
+        if self.requires_tls && !concur_tls::is_tls(endpoint) {
+            return Err(Error::unreachable("it has no TLS, and the credentials are sent in plaintext only if an endpoint is plaintext"));
+        }
         let tonic_endpoint = Endpoint::from_shared(concur_tls::url(endpoint)).map_err(|error| Error::unreachable(error.to_string()))?;
         let tonic_endpoint = tonic_endpoint
             .connect_timeout(self.options.timeout)
@@ -238,4 +243,18 @@ impl Connector {
 /// A request that every server rejects at once: Concur for its level, and etcd for its method.
 fn probe_request() -> ReadRequest {
     ReadRequest { level: -1, ..ReadRequest::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn credentials_for_tls_endpoints_never_reach_a_plaintext_member() {
+        let member = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = member.local_addr().unwrap().to_string();
+        let options = Options { token: "secret".into(), ..Options::new([format!("https://{address}")]) };
+        let connector = crate::admin::Admin::open(options).unwrap().connector.with_endpoints(vec![address]);
+        assert!(connector.connect().await.is_err_and(|error| error.to_string().contains("it has no TLS")));
+    }
 }

@@ -46,7 +46,9 @@ impl Admin {
             return Err(Error::invalid("`endpoints` must name a node, and `timeout` must be above zero and at most one day"));
         }
         options.endpoints.iter_mut().for_each(|endpoint| *endpoint = concur_tls::address(endpoint));
-        Ok(Self::new(Connector { options, token: None, namespace: None, listener: Arc::new(|_| {}) }))
+        let has_credentials = options.login.is_some() || !options.token.is_empty();
+        let requires_tls = has_credentials && options.endpoints.iter().all(|endpoint| concur_tls::is_tls(endpoint));
+        Ok(Self::new(Connector { options, requires_tls, token: None, namespace: None, listener: Arc::new(|_| {}) }))
     }
 
     /// This client, with a callback for the progress and the warnings of its operations. Without one, they are discarded.
