@@ -16,6 +16,8 @@ impl Admin {
     ///
     /// As for [`send`](Self::send), and [`ErrorKind::MissingInput`] if no client address can be derived.
     pub async fn add_node(&self, mut node: NewNode, dry_run: bool) -> Result<(ClusterView, String)> {
+        parse_address(&node.peer)?;
+        parse_optional_address(&node.client)?;
         if node.client.is_empty() {
             node.client = default_client_address(concur_tls::host_port(&concur_tls::address(&node.peer)))?;
         }
@@ -28,6 +30,21 @@ impl Admin {
         let command = start_command(&view, &node);
         Ok((view, command))
     }
+}
+
+/// The address of a URL, as the cluster stores it. Members accept any text, and compare addresses literally.
+pub(crate) fn parse_address(url: &str) -> Result<String> {
+    let address = concur_tls::address(url);
+    let is_host_port = |(host, port): (&str, &str)| !host.is_empty() && !host.contains("//") && port.parse::<u16>().is_ok();
+    let is_socket = concur_tls::unix_path(&address).is_some_and(|path| !path.is_empty());
+    if is_socket || concur_tls::host_port(&address).rsplit_once(':').is_some_and(is_host_port) {
+        return Ok(address);
+    }
+    Err(Error::invalid(format!("`{url}` is not an address: expected HOST:PORT, http://HOST:PORT or https://HOST:PORT")))
+}
+
+pub(crate) fn parse_optional_address(url: &str) -> Result<String> {
+    if url.is_empty() { Ok(String::new()) } else { parse_address(url) }
 }
 
 /// The address of a URL. One without a scheme keeps the scheme under which the cluster knows it, or else uses TLS if any of `known` does.

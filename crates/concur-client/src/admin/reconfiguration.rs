@@ -59,6 +59,7 @@ impl Admin {
         options: &ReconfigureOptions,
         on_changed: impl FnOnce(&[ChangeResult]),
     ) -> Result<Vec<ChangeResult>> {
+        let change = &change.with_parsed_addresses()?;
         let (connector, namespace) = (&self.connector, options.namespace.as_str());
         let covers_node = namespace.is_empty() && !change.is_setting();
         let node_change = if covers_node { NodeChange::begin(change, connector).await? } else { None };
@@ -116,6 +117,7 @@ impl Admin {
     ///
     /// As for [`reconfigure`](Self::reconfigure). The namespace rejects the change in any other epoch.
     pub async fn reconfigure_in_epoch(&self, change: &Reconfiguration, namespace: &str, epoch: u64) -> Result<u64> {
+        let change = &change.with_parsed_addresses()?;
         NamespaceTarget::locate(namespace, change.is_setting(), &self.connector).await?.propose_in_epoch(change, epoch).await
     }
 

@@ -2,7 +2,8 @@
 
 use concur::System;
 use concur_client::Options;
-use concur_client::admin::{Admin, ChangeError, ErrorKind, Goal, Manifest, Reconfiguration, Result};
+use concur_client::admin::{Admin, ChangeError, ErrorKind, Goal, Manifest, Newcomer, Reconfiguration, Result};
+use concur_client::directory::NewNode;
 use std::time::Duration;
 
 #[tokio::test]
@@ -22,6 +23,21 @@ async fn rejections_are_typed_and_a_manifest_is_read_as_saved() {
     for (valid, invalid, reason) in [("\"version\": 1", "\"version\": 2", "version is 2"), ("0000-", "../", "this entry is invalid")] {
         std::fs::write(directory.path().join(Manifest::FILE_NAME), manifest.to_string().replace(valid, invalid)).unwrap();
         assert!(Manifest::read(directory.path()).unwrap_err().to_string().contains(reason), "{reason}");
+    }
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn invalid_addresses_are_rejected() {
+    let cluster = System { quorum_size: 1, ..System::default() }.concur().await.unwrap();
+    cluster.ready().await.unwrap();
+    let endpoint = cluster.members()[0].client_addresses()[0].to_string();
+    let admin = Admin::open(Options { timeout: Duration::from_secs(30), ..Options::new([endpoint]) }).unwrap();
+
+    let add = |peer: &str| Reconfiguration::AddLearner(Newcomer { name: "n9".into(), peer: peer.into(), ..Newcomer::default() });
+    for peer in ["127.0.0.1", "127.0.0.1:65536", "tcp://127.0.0.1:2"] {
+        assert_eq!(admin.reconfigure(&add(peer), &Default::default()).await.unwrap_err().kind(), ErrorKind::InvalidInput, "{peer}");
+        assert_eq!(admin.add_node(NewNode::new("n9", peer), true).await.unwrap_err().kind(), ErrorKind::InvalidInput, "{peer}");
     }
     cluster.stop().await.unwrap();
 }

@@ -2,6 +2,7 @@
 
 use super::group_view::{GroupView, PendingVoter};
 use crate::admin::error::{Error, Result};
+use crate::admin::nodes::{parse_address, parse_optional_address};
 use concur::membership::{Change, Configuration, Newcomer};
 use concur_core::Phase;
 use std::time::Duration;
@@ -73,6 +74,23 @@ pub struct ReconfigureOptions {
 }
 
 impl Reconfiguration {
+    /// This change, with its new addresses validated and spelled as the cluster stores them.
+    pub(super) fn with_parsed_addresses(&self) -> Result<Self> {
+        let mut change = self.clone();
+        match &mut change {
+            Self::AddVoter(newcomer) | Self::AddLearner(newcomer) | Self::Replace(_, newcomer) => {
+                newcomer.peer = parse_address(&newcomer.peer)?;
+                newcomer.client = parse_optional_address(&newcomer.client)?;
+            }
+            Self::SetAddresses { peer, client, .. } => {
+                *peer = parse_address(peer)?;
+                *client = client.as_deref().map(parse_optional_address).transpose()?;
+            }
+            _ => {}
+        }
+        Ok(change)
+    }
+
     /// Whether it leaves the members as they are. A namespace's own `root` may make such a change, as well as the operator.
     pub(super) fn is_setting(&self) -> bool {
         self.member_name().is_none() && self.newcomer().is_none()
@@ -142,5 +160,18 @@ impl QuorumSetting {
         let size = |size: Option<u64>, phase| size.unwrap_or(defaults.size(phase) as u64);
         let counts = (size(prepare, Phase::Prepare), size(accept, Phase::Accept), size(fast, Phase::Fast));
         Ok(Change::Quorums { counts: Some(counts), by_region: false })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_become_the_addresses_that_the_cluster_stores() {
+        let set = |url: &str| Reconfiguration::SetAddresses { name: "n1".into(), peer: url.into(), client: Some(url.into()) };
+        for (url, address) in [("http://a:1/", "a:1"), ("https://a:1", "https://a:1"), ("unix:///a", "unix:/a"), ("unix:/a", "unix:/a")] {
+            assert_eq!(set(url).with_parsed_addresses().unwrap(), set(address));
+        }
     }
 }
