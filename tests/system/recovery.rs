@@ -294,7 +294,7 @@ async fn check_member_rebuild(strategy: &str) {
     assert!(log.contains("damage"), "{log}");
     std::fs::remove_dir_all(cluster.data_dir(2)).unwrap();
     cluster.start_with(2, &JOIN_ARGS);
-    change_members(&cluster, &["member", "replace", "n2"], &[0, 1]);
+    change_members(&cluster, &["member", "replace", cluster.peer_address(2)], &[0, 1]);
     wait_for_keys(&cluster, 2, "k", KEY_COUNT).await;
     cluster.kill(0);
     write_keys(&cluster, 2, "again", 5).await;

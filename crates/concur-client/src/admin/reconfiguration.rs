@@ -18,6 +18,7 @@ use super::connector::Connector;
 use super::error::Result;
 use super::handle::Admin;
 use concur::membership::Configuration;
+use group_view::GroupView;
 use node_change::NodeChange;
 use std::time::Instant;
 use target::{NamespaceAction, NamespaceTarget};
@@ -94,7 +95,15 @@ impl Admin {
         if let Some(node_change) = &node_change {
             node_change.record(!results.is_empty()).await?;
         }
-        let pending_voter = change.pending_voter(options);
+        let mut pending_voter = change.pending_voter(options);
+        // A member that is rebuilt may be given by its id or its address, but the wait needs its name.
+        if let (Some(voter), Some(last), Some((_, connection))) = (&mut pending_voter, results.last(), proposers.last())
+            && last.configuration.member_by_name(&voter.name).is_none()
+            && let Ok(view) = GroupView::fetch(connection, &last.namespace).await
+            && let Ok(member) = view.find_member(&voter.name)
+        {
+            voter.name.clone_from(&member.name);
+        }
         if let Some(pending_voter) = pending_voter.as_ref().filter(|_| !results.is_empty()) {
             note_waiting(connector, &results, &pending_voter.name);
             let (started_at, mut last_message) = (Instant::now(), String::new());
