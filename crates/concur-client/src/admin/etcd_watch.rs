@@ -58,8 +58,10 @@ struct WatchStream {
 }
 
 impl EtcdWatch {
-    /// Creates a watch, which begins with the first call of [`next`](Self::next).
+    /// Creates a watch, which begins with the first call of [`next`](Self::next). It ignores `fragment`, because a watch cannot resume
+    /// within a revision.
     pub fn new(admin: &Admin, request: pb::WatchCreateRequest) -> Self {
+        let request = pb::WatchCreateRequest { fragment: false, ..request };
         Self { connector: admin.connector.clone(), request, history: None, stream: None }
     }
 
@@ -194,4 +196,15 @@ fn check_not_cancelled(response: &pb::WatchResponse) -> Result {
         _ => format!("the server ended the watch: {}", response.cancel_reason),
     };
     Err(Error::failed(message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watch_requests_whole_revisions() {
+        let admin = Admin::open(crate::Options::default()).unwrap();
+        assert!(!EtcdWatch::new(&admin, pb::WatchCreateRequest { fragment: true, ..Default::default() }).request.fragment);
+    }
 }
