@@ -183,6 +183,7 @@ impl AdviseArgs {
             Decision::Revert { to, before_ms, after_ms } => {
                 (to.clone(), format!("moved the leader back to {to}: {before_ms:.0} ms became {after_ms:.0} ms"))
             }
+            other => return format!("cannot carry out {other:?}"),
         };
         let Some(rules) = basis.rules.get(&advice.namespace) else {
             return format!("cannot move the leader to {leader}: its rules are unknown");

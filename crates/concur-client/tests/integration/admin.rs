@@ -51,6 +51,11 @@ fn operations_can_be_spawned(admin: Admin, change: Reconfiguration) {
         admin.save_backup("", &Default::default()).await?;
         admin.wait_for(Goal::Settled, admin.erase("", "", &Default::default()).await?.view, None).await?;
         admin.connect(concur_client::admin::etcd::Target::Primary).await?;
+        concur_client::admin::etcd::EtcdWatch::new(&admin, Default::default()).next().await?;
+        admin.add_node(NewNode::new("", ""), true).await?;
+        admin.list().await?;
+        admin.audit_entries().await?;
+        admin.configuration("").await?;
         Result::<_>::Ok((admin.measure(Duration::ZERO, None).await?, admin.status().await?, admin.members("").await?))
     });
 }

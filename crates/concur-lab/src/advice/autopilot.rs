@@ -21,6 +21,7 @@ pub struct Autopilot {
 /// A decision on one namespace's leader. The caller carries it out with [`Step::prefer_leader`](super::Step::prefer_leader).
 #[derive(Debug, Clone, PartialEq)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
+#[non_exhaustive]
 pub enum Decision {
     /// Move the leader `to` this node.
     Move { to: String },
