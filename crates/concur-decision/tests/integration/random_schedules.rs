@@ -26,7 +26,7 @@ macro_rules! schedule_tests {
             #[test]
             #[ignore = "cargo xtask full matrix"]
             fn matrix_is_safe_and_live() {
-                $plan.check::<concur_decision::$module::$protocol>(1_500);
+                $plan.check::<concur_decision::$module::$protocol>(3_000);
             }
         }
     )*};
