@@ -78,13 +78,14 @@ impl NamespaceTarget {
     /// Submits a change that is valid only in `epoch`, and returns the next epoch.
     pub(super) async fn propose_in_epoch(&self, change: &Reconfiguration, epoch: u64) -> Result<u64> {
         let Self { namespace, connector } = self;
-        let change = change.to_change(&self.connect_to_voter().await?.1)?;
-        let request = ChangeRequest { namespace: namespace.into(), change: change.to_bytes(), deadline_ms: 0, epoch: Some(epoch) };
         let (deadline, mut last_failure) = (Instant::now() + connector.options.timeout, Error::unreachable("no member responded"));
         while Instant::now() < deadline {
             for endpoint in connector.endpoints() {
                 let Ok(connection) = connector.connect_to(&endpoint).await else { continue };
-                let reply = tokio::time::timeout(connection.timeout, client!(ConcurClient, connection).change(request.clone())).await;
+                let Ok(view) = GroupView::fetch(&connection, namespace).await.map_err(|failure| last_failure = failure) else { continue };
+                let change = change.to_change(&view)?.to_bytes();
+                let request = ChangeRequest { namespace: namespace.into(), change, deadline_ms: 0, epoch: Some(epoch) };
+                let reply = tokio::time::timeout(connection.timeout, client!(ConcurClient, connection).change(request)).await;
                 let reply = reply.map_err(|_| Error::unreachable("no response; the change may still be made"))?;
                 match reply.map(|reply| Outcome::from_bytes(&reply.into_inner().outcome)) {
                     Ok(Ok(Outcome::Done(configuration))) => return Ok(configuration.epoch.0),
