@@ -21,6 +21,9 @@ const USAGE: &str = "check [--strategy NAME] [--replicas N] [--groups N] [--orde
 const VALUE_FLAGS: [&str; 10] =
     ["--strategy", "--replicas", "--groups", "--order", "--faults", "--threads", "--seed", "--seeds", "--first", "--failures"];
 const SWITCHES: [&str; 4] = ["--overload", "--namespaces", "--tree", "--first-violation"];
+/// The long flags that `cargo test` and `cargo bench` may pass on.
+const HARNESS_FLAGS: &str = "--bench --color --exact --format --ignored --include-ignored --list --logfile --no-capture --nocapture \
+                             --quiet --report-time --show-output --shuffle --shuffle-seed --skip --test --test-threads";
 
 /// The kind of run that a seed stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,7 +80,7 @@ impl CheckMode {
 /// Runs a sweep or replays one seed, depending on the flags, and prints the result. Returns 0 if every invariant held, 1 on a violation or
 /// insufficient coverage, 2 if a checker was inconclusive, and 64 if the flags are invalid.
 ///
-/// `--strategy` overrides the protocol in `options`.
+/// `--strategy` overrides the protocol in `options`. The program's name and a test harness's flags and filters are ignored.
 pub fn check(options: Options, args: impl IntoIterator<Item = String>) -> ExitCode {
     Simulator::STORE.check(options, args)
 }
@@ -141,6 +144,7 @@ fn parse_flags(args: &[String]) -> Result<BTreeMap<&str, &str>, String> {
             Some((flag, value)) if VALUE_FLAGS.contains(&flag) => (flag, value),
             None if VALUE_FLAGS.contains(&arg) => (arg, args.next().ok_or_else(|| format!("{arg} needs a value"))?),
             None if SWITCHES.contains(&arg) => (arg, ""),
+            _ if !arg.starts_with("--") || HARNESS_FLAGS.split(' ').any(|flag| arg.split('=').next() == Some(flag)) => continue,
             _ => return Err(format!("unknown argument `{arg}`")),
         };
         flags.entry(flag).or_insert(value);

@@ -81,6 +81,8 @@ pub(crate) trait Mode<'a>: Sized {
     const FLUSH_DELAY_MS: Option<(u64, u64)> = Some((200, 1000));
     /// How many times sparser its log is than an ordinary run's. Faults search that much longer for a write to tear or a byte to flip.
     const LOG_SPARSENESS: u32 = 8;
+    /// Whether the fault `stale` also delays messages, besides repeating them late.
+    const DELAYS_STALE_MESSAGES: bool = true;
 
     fn handle_event(world: &mut Cluster<'a, Self>, event: Self::Event) -> Result<(), Violation>;
 

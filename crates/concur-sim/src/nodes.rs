@@ -27,6 +27,7 @@ impl<'a> Mode<'a> for OrdinaryRun<'a> {
     const HAS_CONNECTIONS: bool = false;
     const FLUSH_DELAY_MS: Option<(u64, u64)> = None;
     const LOG_SPARSENESS: u32 = 1;
+    const DELAYS_STALE_MESSAGES: bool = false;
 
     fn handle_event(world: &mut World<'a>, event: Event) -> Result<(), Violation> {
         world.handle_event(event)
@@ -132,9 +133,9 @@ impl World<'_> {
         settings.session_ttl = tuning.session_ttl;
         settings.preferred_leaders = tuning.lead.iter().map(|&machine| machine_name(machine)).collect();
         settings.leader_hold_down = tuning.lead_calm;
-        self.schedule.vary_settings(&mut settings, self.run.overload.is_some());
-        if let Some(overload) = &self.run.overload {
-            settings.batch_bytes_max = overload.schedule.batch_bytes_max;
+        match &self.run.overload {
+            Some(overload) => settings.batch_bytes_max = overload.schedule.batch_bytes_max,
+            None => self.schedule.vary_settings(&mut settings),
         }
         Some(settings)
     }

@@ -136,6 +136,13 @@ pub struct ReplicaView {
     pub applied_frontier: Frontier,
 }
 
+impl ReplicaView {
+    /// See [`concur_core::Inspection::is_leader`].
+    pub fn is_leader(&self) -> bool {
+        self.role == "leader"
+    }
+}
+
 /// The state of a machine's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MachineStatus {

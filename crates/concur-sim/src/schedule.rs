@@ -271,14 +271,11 @@ impl Schedule {
     }
 
     /// Applies the run's deviations from a node's settings, other than its [`Tuning`]. Each has its own RNG.
-    pub(crate) fn vary_settings(&self, settings: &mut concur_replica::Settings, is_overload_run: bool) {
+    pub(crate) fn vary_settings(&self, settings: &mut concur_replica::Settings) {
         // Every step writes its changes, so that a crash can fall between any two.
         settings.write_batch_bytes_min = 0;
         // Offline replay applies before it acknowledges.
         settings.ack_before_apply = Rng::new(self.seed ^ 0xac4f_1257).chance(500_000);
-        if is_overload_run {
-            return;
-        }
         // Only overload runs measure disks and links.
         settings.detects_slow_members = false;
         // A few clients never reach a node's thresholds.

@@ -12,6 +12,9 @@ use crate::simulator::Simulator;
 use crate::sweep::{Progress, Sweep, SweepConfig, sweep_with};
 use std::fmt::Write;
 
+/// A fault of a disk counts as covered even if it finds nothing that it may damage, so a sweep must also cover these effects.
+const DISK_SITUATIONS: [&str; 3] = ["torn tail at restart", "damage refused at restart", "lost segment refused at restart"];
+
 pub(crate) struct Suite {
     /// The flag that selects the mode.
     pub(crate) flag: &'static str,
@@ -47,7 +50,8 @@ impl Suite {
         let has_all_faults = Fault::ALL.iter().all(|fault| config.options.faults.contains(fault));
         let least = u64::from(has_all_faults && sweep.coverage.seeds >= self.covering_seeds_min);
         let faults = self.continuous_faults.iter().map(|(fault, _)| fault).chain(self.episode_faults).chain(&DISK_FAULTS);
-        let required = faults.map(|fault| fault.name()).chain(self.situations.iter().copied()).map(|name| (name, least));
+        let required =
+            faults.map(|fault| fault.name()).chain(DISK_SITUATIONS).chain(self.situations.iter().copied()).map(|name| (name, least));
         let lacks_coverage = write_coverage(&mut text, &sweep, required.chain(self.rare_situations.iter().map(|&name| (name, 0))));
         write_totals(&mut text, config, &sweep);
         self.conclude(&config.options, sweep, lacks_coverage, text)

@@ -126,7 +126,7 @@ impl<'a> Script<'a> {
     }
 
     pub(super) fn leader(&self) -> Result<usize, LessonError> {
-        let is_leader = |node: &usize| self.view(*node).is_some_and(|view| view.role == "leader");
+        let is_leader = |node: &usize| self.view(*node).is_some_and(|view| view.is_leader());
         (0..self.schedule.replicas).find(is_leader).ok_or_else(|| self.timeout_error("a leader"))
     }
 

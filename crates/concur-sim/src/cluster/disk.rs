@@ -65,6 +65,11 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
             node.planned_crash = None;
             node.down_until = down_until;
             self.coverage.insert("power lost between write and sync");
+            // A sparse log has so few long writes that chance alone rarely tears one.
+            if M::LOG_SPARSENESS > 1 && pending_bytes > SECTOR_BYTES && self.rng.chance(700_000) {
+                let mut is_first_sector = true;
+                self.with_disk(node_index, |disk| disk.crash(|count| if std::mem::take(&mut is_first_sector) { count - 1 } else { 0 }));
+            }
             self.lose_power(node_index);
             return Ok(());
         }

@@ -4,9 +4,12 @@ use crate::checkers::ledger::Violation;
 use crate::cluster::events::{InflightMessage, MachineEvent};
 use crate::cluster::local_group::group_index;
 use crate::cluster::{Cluster, Mode};
+use crate::fault::Fault;
 use concur_core::Health;
 use concur_network::Envelope;
 use concur_replica::{Event as ReplicaEvent, OutgoingMessage};
+
+const LATE_MESSAGES_PER_MILLION: u32 = 5_000;
 
 impl<'a, M: Mode<'a>> Cluster<'a, M> {
     /// Sends a message to a member of the group, if the two nodes can connect.
@@ -19,7 +22,10 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
             self.record_send(group, (from, to), &outgoing.bytes, None);
             return;
         }
-        let delivery = self.links.generate_delivery(&self.schedule.network, from, to, &mut self.rng);
+        let mut delivery = self.links.generate_delivery(&self.schedule.network, from, to, &mut self.rng);
+        if M::DELAYS_STALE_MESSAGES && self.strikes(from, Fault::Stale, LATE_MESSAGES_PER_MILLION) {
+            delivery.original_delay = delivery.original_delay.map(|delay| delay + self.random_millis(100, 4000));
+        }
         let is_other_version = self.nodes[from].runs_other_version;
         let feature_level = self.nodes[from].feature_level;
         let id = self.record_send(group, (from, to), &outgoing.bytes, delivery.original_delay);

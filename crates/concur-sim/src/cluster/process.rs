@@ -123,6 +123,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
             Ok(driver) => driver.expect("the machine is in the group"),
             Err(reason) => return Err(Violation::new("damage", format!("r{node_index} cannot start in an additional group: {reason}"))),
         };
+        self.check_ballot_after_restart(group, node_index, &driver)?;
         self.nodes[node_index].process.as_mut().expect("the process is running").drivers[group] = Some(driver);
         self.coverage.insert("a group came to a machine that ran for others");
         self.perform_output(group, node_index, &mut out)?;

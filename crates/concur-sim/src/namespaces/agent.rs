@@ -7,6 +7,7 @@ use crate::cluster::local_group::group_index;
 use crate::cluster::node::{node_index, node_name};
 use crate::fault::Fault;
 use crate::namespaces::host::{DIRECTORY_ID, DirectoryReader, Host, HostedReplica, JobKey, RunningJob, Waiter};
+use crate::namespaces::ledger::Ledger;
 use crate::namespaces::residency::{REGIONS, Trace};
 use crate::namespaces::world::{Event, REQUEST_TIMEOUT, World, directory_of};
 use bytes::Bytes;
@@ -50,7 +51,7 @@ impl World<'_> {
         let agent = agent.get_or_insert_with(|| Agent::new(DIRECTORY_ID, self.run.absence_timeout));
         let (hosting, jobs) = match directory_of(&self.nodes[node]) {
             Some(directory) => {
-                self.coverage.extend(rare_situations(directory, &local_node));
+                self.coverage.extend(rare_situations(directory, &local_node, &self.run.ledger));
                 let pass = agent.plan_pass(directory, &local_node, hosting, now);
                 for (group, configuration) in &pass.newer_configurations {
                     replicas.get_mut(group).into_iter().for_each(|local| local.learn_members(configuration));
@@ -356,13 +357,14 @@ fn is_leader(replica: &Replica<InstrumentedMachine>, reaches: impl Fn(&ReplicaId
 }
 
 /// The coverage of a pass in which a node knows too little about one of its namespaces.
-fn rare_situations(directory: &Directory, node: &LocalNode) -> impl Iterator<Item = &'static str> {
+fn rare_situations(directory: &Directory, node: &LocalNode, ledger: &Ledger) -> impl Iterator<Item = &'static str> {
     let name = &node.identity.name;
     let is_registered = directory.nodes.get(name).is_some_and(|listed| listed.incarnation == node.incarnation);
     directory.live_namespaces().filter_map(move |(id, namespace)| {
         let (reported, own) = (&namespace.configuration, namespace.configuration.member_by_name(name)?);
         let Some(RunningGroup { configuration: known, .. }) = node.groups.get(&id) else {
-            return (!is_registered && !own.role.votes()).then_some("member on an unregistered disk");
+            let has_left = ledger.groups.get(&id)?.latest()?.member_by_name(name).is_none();
+            return (!is_registered && !own.role.votes() && has_left).then_some("unregistered disk listed after leaving");
         };
         let is_unknown = |member: &Member| member.id == own.id || known.member(member.id).is_none();
         let is_left_behind = reported.epoch > known.epoch && reported.members.len() > 1 && reported.members.iter().all(is_unknown);

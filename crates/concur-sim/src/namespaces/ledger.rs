@@ -164,6 +164,10 @@ impl Ledger {
             let targets = history.targets.entry(namespace.configuration.epoch).or_default();
             targets.extend(namespace.target.clone());
             self.coverage.extend((targets.len() > 1).then_some("target replaced during a move"));
+            let is_reverted = targets.len() > 1 && namespace.target == Some(namespace.voters());
+            let is_unlisted = |member: &Member| namespace.configuration.member_by_name(&member.name).is_none();
+            let has_unlisted_member = history.latest().is_some_and(|latest| latest.members.iter().any(is_unlisted));
+            self.coverage.extend((is_reverted && has_unlisted_member).then_some("move reverted behind a change"));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Clusters with a directory, whose namespaces and nodes come and go. The tests of races name their seeded defects.
+//! Clusters with a directory, whose namespaces and nodes come and go. A test names the seeded defect that it must catch.
 
 use crate::seed_search::{assert_valid_and_covers, options};
 use concur_sim::load::Cost;
@@ -27,16 +27,14 @@ fn matrix_namespaces_come_and_go_under_faults() {
     }
 }
 
-/// `namespace-revealed-by-erase-order`
 #[test]
 fn namespace_that_is_removed_during_its_creation_stays_hidden() {
-    assert_valid_and_covers(namespaces::run, &options("raft"), 6, &["removed during creation"]);
+    assert_valid_and_covers(namespaces::run, &options("raft"), 22, &["removed during creation"]);
 }
 
-/// `namespace-new-members-unknown`
 #[test]
 fn member_catches_up_after_all_others_were_replaced() {
-    assert_valid_and_covers(namespaces::run, &options("raft"), 82, &["all other members unknown"]);
+    assert_valid_and_covers(namespaces::run, &options("raft"), 115, &["all other members unknown"]);
 }
 
 /// `namespace-forgotten-node-stays`
@@ -51,16 +49,14 @@ fn rebuilt_node_joins_although_a_namespace_lists_it_as_a_voter() {
     assert_valid_and_covers(namespaces::run, &options("raft"), 10, &["joined while listed as a voter"]);
 }
 
-/// `namespace-joined-before-registration`
 #[test]
 fn new_disk_does_not_join_a_namespace_that_its_predecessor_left() {
-    assert_valid_and_covers(namespaces::run, &options("raft"), 0, &["member on an unregistered disk"]);
+    assert_valid_and_covers(namespaces::run, &options("epaxos"), 0, &["unregistered disk listed after leaving"]);
 }
 
-/// `namespace-target-dropped-early`
 #[test]
 fn target_outlasts_the_changes_toward_an_earlier_one() {
-    assert_valid_and_covers(namespaces::run, &options("raft"), 61, &["target replaced during a move"]);
+    assert_valid_and_covers(namespaces::run, &options("raft"), 61, &["move reverted behind a change"]);
 }
 
 /// `namespace-ended-membership-forgotten`
