@@ -192,7 +192,11 @@ fn record_hosting<'a>(
     hosting: &mut HostingState,
 ) -> Option<HostingAction<'a>> {
     let local_group = node.groups.get(&id);
-    let copy = LocalCopy { configuration: local_group.map(|group| &*group.configuration), tombstone: hosting.tombstones.get(&id).copied() };
+    let copy = LocalCopy {
+        configuration: local_group.map(|group| &*group.configuration),
+        is_removed: local_group.is_some_and(|group| group.is_removed),
+        tombstone: hosting.tombstones.get(&id).copied(),
+    };
     let action = crate::hosting_action(namespace, &node.identity.name, node.incarnation, copy);
     match &action {
         Some(HostingAction::Erase(epoch)) => {

@@ -9,7 +9,7 @@
 
 use crate::{Command, GroupReport, Holder, Namespace, NamespaceSettings};
 use concur_core::{Epoch, GroupId, wire_struct};
-use concur_peers::{Configuration, Role};
+use concur_peers::{Configuration, Member, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A node's durable record of what the directory has told it.
@@ -44,6 +44,8 @@ pub struct HostedRecord {
 pub struct LocalCopy<'a> {
     /// The configuration of its replica, if it runs one.
     pub configuration: Option<&'a Configuration>,
+    /// Whether that replica knows that it is no longer a member.
+    pub is_removed: bool,
     /// The epoch of the last erase order that it has begun to carry out.
     pub tombstone: Option<Epoch>,
 }
@@ -66,15 +68,16 @@ pub enum HostingAction<'a> {
 /// The next step of the node `name`, whose disk has this incarnation.
 pub fn hosting_action<'a>(namespace: &'a Namespace, name: &str, incarnation: u64, copy: LocalCopy<'_>) -> Option<HostingAction<'a>> {
     let holder = namespace.holders.get(name).copied();
-    let is_orphan = copy.configuration.is_some_and(|local| has_membership_ended(name, local, &namespace.configuration));
+    // A removed replica may have installed a later configuration, which lists its node as a new learner.
+    let own_entry = copy.configuration.and_then(|local| local.member_by_name(name)).filter(|own| !copy.is_removed || own.role.votes());
+    let is_orphan = copy.configuration.is_some_and(|local| has_membership_ended(own_entry, local, &namespace.configuration));
     if is_orphan && namespace.is_live() && holder.is_none_or(Holder::is_member) {
         return Some(HostingAction::ReportOrphan(namespace.configuration.epoch));
     }
     let holder = holder?;
     if let Holder::Leaver(epoch) = holder {
         // A replica that has left a later epoch must wait for that epoch's order.
-        let is_later =
-            |current: &Configuration| current.epoch > epoch || (current.epoch == epoch && current.member_by_name(name).is_some());
+        let is_later = |current: &Configuration| current.epoch > epoch || (current.epoch == epoch && own_entry.is_some());
         let is_later_member = copy.configuration.is_some_and(is_later);
         let is_old_order = copy.tombstone.is_some_and(|tombstone| tombstone > epoch);
         return Some(if is_later_member || is_old_order { HostingAction::ConfirmOnly(epoch) } else { HostingAction::Erase(epoch) });
@@ -97,9 +100,9 @@ pub fn hosting_action<'a>(namespace: &'a Namespace, name: &str, incarnation: u64
 
 /// Whether the reported configuration lacks the member that the local replica is. A copy of another history may have writes that the
 /// namespace lacks, so it is kept.
-fn has_membership_ended(name: &str, local: &Configuration, reported: &Configuration) -> bool {
-    let [local_id, reported_id] = [local, reported].map(|configuration| configuration.member_by_name(name).map(|member| member.member_id));
-    local.history == reported.history && local.epoch <= reported.epoch && (local_id.is_none() || local_id != reported_id)
+fn has_membership_ended(own_entry: Option<&Member>, local: &Configuration, reported: &Configuration) -> bool {
+    let is_reported = |own: &Member| reported.member_by_name(&own.name).is_some_and(|member| member.member_id == own.member_id);
+    local.history == reported.history && local.epoch <= reported.epoch && !own_entry.is_some_and(is_reported)
 }
 
 /// Whether a node may join with an empty disk, given its role in each group that lists it and whether that group can start later.

@@ -42,7 +42,7 @@ fn forced_removal_frees_the_name_and_keeps_the_erase_order() {
     model.send(DirectoryRequest::remove_namespace("orders", true)).unwrap();
     assert_ne!(model.create("orders", |_| {}).unwrap(), old_id);
     let old = &model.directory.namespaces[&old_id];
-    let copy = LocalCopy { configuration: Some(&old.configuration), tombstone: None };
+    let copy = LocalCopy { configuration: Some(&old.configuration), is_removed: false, tombstone: None };
     assert!(matches!(hosting_action(old, "n0", 1, copy), Some(HostingAction::Erase(_))));
 }
 
@@ -53,7 +53,7 @@ fn only_the_named_disk_bootstraps_and_only_once() {
     let orders = model.namespace("orders");
     assert!(matches!(hosting_action(orders, "n0", 1, LocalCopy::default()), Some(HostingAction::Bootstrap(_))));
     assert_eq!(hosting_action(orders, "n0", 2, LocalCopy::default()), None);
-    assert_eq!(hosting_action(orders, "n0", 1, LocalCopy { configuration: None, tombstone: Some(Epoch(3)) }), None);
+    assert_eq!(hosting_action(orders, "n0", 1, LocalCopy { configuration: None, is_removed: false, tombstone: Some(Epoch(3)) }), None);
     assert_eq!(hosting_action(orders, "n3", 1, LocalCopy::default()), None);
 }
 
@@ -89,10 +89,10 @@ fn leaver_returns_only_after_it_has_erased_its_copy() {
     model.reconfigure(id);
     let orders = model.namespace("orders");
     assert!(orders.voters().contains("n0") && orders.target.is_none());
-    let copy = LocalCopy { configuration: Some(&orders.configuration), tombstone: Some(epoch) };
+    let copy = LocalCopy { configuration: Some(&orders.configuration), is_removed: false, tombstone: Some(epoch) };
     assert_eq!(hosting_action(&with_erase_order, "n0", 1, copy), Some(HostingAction::ConfirmOnly(epoch)), "a late order erases nothing");
     move_to(&mut model, id, &["n1", "n2", "n3"]);
-    let copy = LocalCopy { configuration: Some(&model.namespace("orders").configuration), tombstone: Some(epoch) };
+    let copy = LocalCopy { configuration: Some(&model.namespace("orders").configuration), is_removed: false, tombstone: Some(epoch) };
     assert_eq!(
         hosting_action(&with_erase_order, "n0", 1, copy),
         Some(HostingAction::ConfirmOnly(epoch)),
@@ -107,7 +107,7 @@ fn orphan_gets_an_erase_order_only_in_the_reported_epoch() {
     let first = model.namespace("orders").configuration.clone();
     move_to(&mut model, id, &["n1", "n2", "n3"]);
     model.erase_copies(id);
-    let (epoch, copy) = (model.namespace("orders").configuration.epoch, LocalCopy { configuration: Some(&first), tombstone: None });
+    let (epoch, copy) = (model.namespace("orders").configuration.epoch, LocalCopy { configuration: Some(&first), is_removed: false, tombstone: None });
     assert_eq!(hosting_action(model.namespace("orders"), "n1", 1, copy), None, "a lagging member is no orphan");
     assert_eq!(hosting_action(model.namespace("orders"), "n0", 1, copy), Some(HostingAction::ReportOrphan(epoch)));
     let report = Command::ReportOrphan { id, node: "n0".into(), epoch };
@@ -121,6 +121,22 @@ fn orphan_gets_an_erase_order_only_in_the_reported_epoch() {
     assert!(matches!(hosting_action(&orders, "n0", 1, copy), Some(HostingAction::ReportOrphan(_))), "n0 is another member now");
     orders.configuration.history = orders.configuration.epoch;
     assert_eq!(hosting_action(&orders, "n0", 1, copy), None, "a copy of another history is kept");
+}
+
+#[test]
+fn removed_replica_is_erased_when_its_node_is_a_learner_again() {
+    let mut model = Model::with_nodes(&["a"; 3]);
+    model.create("orders", |_| {}).unwrap();
+    let mut orders = model.namespace("orders").clone();
+    let (as_voter, name) = (orders.configuration.clone(), orders.configuration.members[0].name.clone());
+    orders.configuration.members[0].role = concur_peers::Role::Promised { replaces: None };
+    let (as_learner, epoch) = (orders.configuration.clone(), as_voter.epoch);
+    let copy = |configuration, is_removed| LocalCopy { configuration: Some(configuration), is_removed, tombstone: None };
+    assert_eq!(hosting_action(&orders, &name, 1, copy(&as_learner, false)), None);
+    assert_eq!(hosting_action(&orders, &name, 1, copy(&as_voter, true)), None, "an evicted voter's votes may still be needed");
+    assert_eq!(hosting_action(&orders, &name, 1, copy(&as_learner, true)), Some(HostingAction::ReportOrphan(epoch)));
+    orders.holders.insert(name.clone(), Holder::Leaver(epoch));
+    assert_eq!(hosting_action(&orders, &name, 1, copy(&as_learner, true)), Some(HostingAction::Erase(epoch)));
 }
 
 #[test]

@@ -233,10 +233,8 @@ impl<M: StateMachine> LocalReplica<M> {
         }
     }
 
-    /// Whether this replica was removed, and its node has been added again under another replica id.
     pub(super) fn is_superseded(&self) -> bool {
-        let settings = self.replica.settings();
-        settings.configuration.member(settings.config.me).is_none() && settings.configuration.member_by_name(&self.node_name).is_some()
+        self.replica.is_superseded(&self.node_name)
     }
 
     /// Submits a request to the replica on behalf of `waiter`.

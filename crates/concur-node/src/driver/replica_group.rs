@@ -115,7 +115,6 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
     }
 
     fn send_messages(&mut self, io: &mut GroupIo<'_>) {
-        // Peers would take this replica's progress for the new member's, and promote a node that is about to stop.
         if self.local.is_superseded() {
             self.output.sends.clear();
             self.output.deferrable_sends.clear();

@@ -46,6 +46,13 @@ impl<M: StateMachine> Replica<M> {
         self.proposer.fullest_lane_batch_count()
     }
 
+    /// Whether this replica was removed, and its node has been added again under another replica id. The driver must drop its messages:
+    /// peers would take its progress for the new member's, and promote a replica that is about to stop.
+    pub fn is_superseded(&self, node_name: &str) -> bool {
+        let configuration = &self.cx.settings.configuration;
+        configuration.member(self.cx.me()).is_none() && configuration.member_by_name(node_name).is_some()
+    }
+
     /// This replica's state as a member of the group.
     pub fn role(&self) -> MemberState {
         self.cx.member_state()

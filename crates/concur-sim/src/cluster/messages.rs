@@ -3,6 +3,7 @@
 use crate::checkers::ledger::Violation;
 use crate::cluster::events::{InflightMessage, MachineEvent};
 use crate::cluster::local_group::group_index;
+use crate::cluster::node::node_name;
 use crate::cluster::{Cluster, Mode};
 use crate::fault::Fault;
 use concur_core::Health;
@@ -16,6 +17,10 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     pub(crate) fn send_message(&mut self, group: usize, from: usize, outgoing: OutgoingMessage) {
         let Some(to) = self.run.machine_of(group, from, outgoing.to) else { return };
         let Some(me) = self.nodes[from].groups[group].id else { return };
+        let replica = self.nodes[from].replica(group).filter(|replica| M::HAS_CONNECTIONS && replica.is_removed());
+        if replica.is_some_and(|replica| replica.is_superseded(&node_name(from))) {
+            return;
+        }
         let durable_log_end = self.nodes[from].synced_end;
         let disk_report = self.nodes[from].disk_report();
         if self.links.is_cut(from, to) || self.rejects_peer(to, from) || (M::HAS_CONNECTIONS && self.nodes[to].process.is_none()) {
