@@ -1,19 +1,33 @@
 //! Checks the lab's predictions against real processes, with `--distance` injecting the delays between their regions.
+//!
+//! The lab's costs are those of an optimised build, which `CONCUR_LAB_BINARY` names. A step of the debug build takes several times as long.
 
-use crate::{cluster, concur};
 use concur::{RoundTrips, System};
 use concur_client::{Options, Store};
 use concur_proto::etcdserverpb::PutRequest;
 use concur_sim::load::{self, Bench, Cost, Load};
 use concur_testkit::grpc::kv_client;
-use concur_testkit::{Cluster, CommandExt};
+use concur_testkit::{Cluster, CommandExt, Server, TempDir, clean_command};
 use serde_json::Value;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The largest allowed relative error of the measurement against the prediction.
 const TOLERANCE: f64 = 0.15;
 const WARM_UP_WRITES: usize = 10;
 const MEASURED_WRITES: usize = 41;
+
+fn binary() -> String {
+    std::env::var("CONCUR_LAB_BINARY").expect("`cargo xtask full lab` sets CONCUR_LAB_BINARY")
+}
+
+fn concur() -> Command {
+    clean_command(binary(), "concur")
+}
+
+fn cluster(size: usize) -> Cluster {
+    Cluster::new(Server::Concur(binary().into()), TempDir::new("lab"), size)
+}
 
 /// Starts the recommended system on free ports.
 fn start_recommended_system(cluster: &mut Cluster, mut system: System) {
@@ -96,7 +110,7 @@ async fn check_recommendation(cluster: &Cluster, system: &System, recommendation
 }
 
 async fn check_scenario(scenario: &str) {
-    let mut cluster = cluster("lab", 9);
+    let mut cluster = cluster(9);
     std::fs::write(cluster.dir().join("scenario.toml"), scenario).unwrap();
     let result = concur().args(["lab", "scenario.toml", "--seeds", "2"]).current_dir(&**cluster.dir()).json_output();
     let system = System::from_toml(result["system_toml"].as_str().unwrap()).unwrap();
@@ -138,7 +152,7 @@ async fn jurisdiction_scenario_matches_predicted_latency() {
 #[tokio::test]
 #[ignore = "measures throughput: cargo xtask full lab"]
 async fn fitted_model_matches_throughput_with_bundles() {
-    let mut cluster = cluster("lab", 3).with_env("CONCUR_LOG", "info,concur_node::driver::replica_group=debug").start_all();
+    let mut cluster = cluster(3).with_env("CONCUR_LOG", "info,concur_node::driver::replica_group=debug").start_all();
     cluster.put(0, "k", "v").await;
     let pids = [0, 1, 2].map(|i| cluster.process(i).id().to_string()).join(",");
     let measurements = [1, 8, 64, 256].map(|clients| {

@@ -23,7 +23,7 @@ const PARTS: [Part; 24] = [
     Part { name: "targets", minutes: Some((1, 1)), count: None, run: |_| targets::check() },
     Part { name: "matrix", minutes: Some((10, 10)), count: None, run: |_| command_line("cargo test --locked -q --workspace --tests --no-fail-fast -- --ignored matrix").run() },
     Part { name: "browser", minutes: Some((7, 6)), count: Some(("seeds of the lab", 3, 1)), run: check_in_browser },
-    Part { name: "lab", minutes: Some((2, 2)), count: None, run: |_| system_tests("lab:: --ignored --nocapture --test-threads 1").run() },
+    Part { name: "lab", minutes: Some((2, 2)), count: None, run: check_lab },
     Part { name: "advice", minutes: Some((4, 4)), count: None, run: |_| system_tests("advice:: --ignored --nocapture --test-threads 4").run() },
     Part { name: "crash", minutes: Some((5, 1)), count: Some(("faults per strategy", 40, 8)), run: run_crash_tests },
     Part { name: "namespaces", minutes: Some((10, 2)), count: Some(("namespaces", 50, 10)), run: run_namespace_tests },
@@ -143,6 +143,11 @@ fn first_seed(default: u64) -> Result<u64> {
 fn check_api(_: &Options) -> Result<()> {
     api::check()?;
     released::check_programs()
+}
+
+fn check_lab(_: &Options) -> Result<()> {
+    command_line("cargo build --locked -q --release").run()?;
+    system_tests("lab:: --ignored --nocapture --test-threads 1").env("CONCUR_LAB_BINARY", target_path("release/concur")).run()
 }
 
 fn check_in_browser(options: &Options) -> Result<()> {
