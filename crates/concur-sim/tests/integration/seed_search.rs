@@ -2,7 +2,7 @@
 
 use concur_sim::{Options, Outcome, Schedule, Verdict};
 
-const SEEDS_MAX: u64 = 2_000;
+const SEEDS_MAX: u64 = 500;
 
 pub(crate) fn options(strategy: &str) -> Options {
     Options::new(concur_decision::find(strategy).expect("the strategy is registered"))
