@@ -107,7 +107,8 @@ fn orphan_gets_an_erase_order_only_in_the_reported_epoch() {
     let first = model.namespace("orders").configuration.clone();
     move_to(&mut model, id, &["n1", "n2", "n3"]);
     model.erase_copies(id);
-    let (epoch, copy) = (model.namespace("orders").configuration.epoch, LocalCopy { configuration: Some(&first), is_removed: false, tombstone: None });
+    let (epoch, copy) =
+        (model.namespace("orders").configuration.epoch, LocalCopy { configuration: Some(&first), is_removed: false, tombstone: None });
     assert_eq!(hosting_action(model.namespace("orders"), "n1", 1, copy), None, "a lagging member is no orphan");
     assert_eq!(hosting_action(model.namespace("orders"), "n0", 1, copy), Some(HostingAction::ReportOrphan(epoch)));
     let report = Command::ReportOrphan { id, node: "n0".into(), epoch };
