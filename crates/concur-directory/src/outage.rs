@@ -48,7 +48,7 @@ impl Directory {
     pub fn has_lost_disk(&self, member: &Member) -> bool {
         let Some(node) = self.nodes.get(&member.name).filter(|_| member.incarnation != 0) else { return false };
         // A node remembers only its latest loss.
-        node.lost_incarnation.is_some_and(|lost| lost == member.incarnation || node.incarnation != member.incarnation)
+        node.has_lost(member.incarnation) || (node.lost_incarnation.is_some() && node.incarnation != member.incarnation)
     }
 
     fn quorum_loss(&self, namespace: &Namespace, availability: &Availability, strategy: &Strategy) -> Option<Outage> {

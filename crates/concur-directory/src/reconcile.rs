@@ -115,8 +115,7 @@ fn change_observers(directory: &Directory, namespace: &Namespace) -> Option<Chan
 
 /// Demotes a voter whose disk is lost, until it has caught up again.
 fn rebuild_member(directory: &Directory, configuration: &Configuration) -> Option<Change> {
-    let is_lost =
-        |member: &&Member| directory.nodes.get(&member.name).is_some_and(|node| node.lost_incarnation == Some(member.incarnation));
+    let is_lost = |member: &&Member| directory.nodes.get(&member.name).is_some_and(|node| node.has_lost(member.incarnation));
     let lost_voter = configuration.members.iter().filter(|member| member.role.votes() && member.incarnation != 0).find(is_lost);
     lost_voter.filter(|_| configuration.voters().len() > 1).map(|member| Change::Rebuild { id: member.id })
 }

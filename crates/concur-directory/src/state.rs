@@ -209,6 +209,12 @@ impl Node {
     pub fn has_disk(&self) -> bool {
         self.incarnation != 0 && self.lost_incarnation != Some(self.incarnation)
     }
+
+    /// Whether this disk was declared lost, or a later one has registered. Only the last loss is recorded, and a group that had no
+    /// quorum may still name an earlier disk.
+    pub(crate) fn has_lost(&self, incarnation: u64) -> bool {
+        self.lost_incarnation == Some(incarnation) || (1..self.incarnation).contains(&incarnation)
+    }
 }
 
 impl Namespace {

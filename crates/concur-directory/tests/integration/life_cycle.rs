@@ -141,6 +141,17 @@ fn removed_replica_is_erased_when_its_node_is_a_learner_again() {
 }
 
 #[test]
+fn voter_is_rebuilt_although_its_node_has_lost_another_disk_since() {
+    let mut model = Model::with_nodes(&["a"; 3]);
+    model.create("orders", |_| {}).unwrap();
+    let voter = model.namespace("orders").configuration.members[0].clone();
+    let node = model.directory.nodes.get_mut(&voter.name).unwrap();
+    (node.lost_incarnation, node.incarnation) = (Some(voter.incarnation + 1), voter.incarnation + 2);
+    let change = concur_directory::next_change(&model.directory, model.namespace("orders"), &Default::default());
+    assert_eq!(change, Some(concur_peers::Change::Rebuild { id: voter.id }));
+}
+
+#[test]
 fn leaving_node_is_not_forgotten_while_a_target_names_it() {
     let mut model = Model::with_nodes(&["a"; 4]);
     let id = model.create("orders", |_| {}).unwrap();
