@@ -120,8 +120,17 @@ impl Cost {
             Ok(residuals_of.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
         };
         // The Levenberg–Marquardt method, on logarithms so that no cost becomes negative.
+        // Bundling makes the results jump, so the search has local minima. It starts from the best of several guesses.
+        let Self { step, message_in, request, sync, client_step, client, .. } = Self::machine();
         let mut best_logs = INITIAL_GUESS.map(f64::ln);
         let mut residuals = residuals_of(&best_logs)?;
+        for scale in TYPICAL_COST_SCALES {
+            let logs = [step, message_in, request, sync, client_step, client].map(|cost| (cost as f64 * scale).ln());
+            let new_residuals = residuals_of(&logs)?;
+            if dot(&new_residuals, &new_residuals) < dot(&residuals, &residuals) {
+                (best_logs, residuals) = (logs, new_residuals);
+            }
+        }
         let mut damping = 0.01;
         for _ in 0..FIT_ITERATIONS {
             let mut jacobian = Vec::new();
@@ -153,6 +162,10 @@ impl Cost {
 type LogCosts = [f64; 6];
 /// The initial costs of the search, in nanoseconds.
 const INITIAL_GUESS: LogCosts = [20_000.0, 5_000.0, 10_000.0, 200_000.0, 10_000.0, 5_000.0];
+/// Further guesses are these multiples of the typical machine's costs.
+const TYPICAL_COST_SCALES: [f64; 7] = [0.5, 0.8, 1.0, 1.25, 1.6, 2.0, 4.0];
+/// The lab reports throughput and not CPU time, so its error counts this many times.
+const THROUGHPUT_WEIGHT: i32 = 3;
 const FIT_ITERATIONS: usize = 10;
 /// The step of the finite differences; a smaller one would be dominated by noise.
 const DIFFERENCE_STEP: f64 = 0.1;
@@ -202,11 +215,11 @@ impl Bench {
         }
     }
 
-    /// The logarithms of the ratios between the simulated results and these.
+    /// The weighted logarithms of the ratios between the simulated results and these.
     fn residuals(&self, strategy: Strategy, cores: usize, cost: Cost) -> Result<[f64; 4], LoadError> {
         let simulated = Self::of(self.clients, &run(&Load::of_bench(strategy, self.clients, cores, cost))?);
         let ratios = [
-            simulated.throughput / self.throughput,
+            (simulated.throughput / self.throughput).powi(THROUGHPUT_WEIGHT),
             simulated.p50_us / self.p50_us,
             simulated.servers_us / self.servers_us,
             simulated.generator_us / self.generator_us,

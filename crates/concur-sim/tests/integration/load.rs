@@ -256,6 +256,28 @@ fn fit_recovers_the_costs_of_a_simulated_bench() {
     assert!((0.9..1.1).contains(&(predicted.p50_us / actual.p50_us)), "{actual:?} {predicted:?} {fitted:?}");
 }
 
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn matrix_fit_reproduces_a_real_bench_on_slower_and_faster_machines() {
+    let rows = [
+        (1, 1155.0, 753.7, 735.7, 72.7),
+        (8, 2911.0, 2529.0, 365.5, 47.4),
+        (64, 17735.0, 3305.0, 59.7, 16.1),
+        (256, 26021.0, 9355.0, 40.4, 15.8),
+    ];
+    for slowdown in [0.9, 1.0, 1.35] {
+        let measured = rows.map(|(clients, throughput, p50_us, servers_us, generator_us)| {
+            let [p50_us, servers_us, generator_us] = [p50_us, servers_us, generator_us].map(|time| time * slowdown);
+            Bench { clients, throughput: throughput / slowdown, p50_us, servers_us, generator_us }
+        });
+        let cost = Cost::fit(&measured, strategy("raft"), 2).unwrap();
+        for Bench { clients, throughput, .. } in measured {
+            let ratio = measure(&Load::of_bench(strategy("raft"), clients, 2, cost)).throughput / throughput;
+            assert!((0.85..1.15).contains(&ratio), "{clients} clients, {slowdown} times slower: {ratio} {cost:?}");
+        }
+    }
+}
+
 /// Fails when a change to the replica or its settings calls for a new fit.
 #[test]
 fn default_costs_reproduce_the_measured_throughput() {
