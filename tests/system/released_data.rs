@@ -3,6 +3,7 @@
 //! The data directories contain their members' addresses, so these tests use fixed ports and run one at a time.
 
 use crate::{concur, repository_path};
+use concur_proto::concur::v1::{StatusRequest, concur_client::ConcurClient};
 use concur_proto::etcdserverpb as pb;
 use concur_testkit::grpc::{channel, kv_client};
 use concur_testkit::{CommandExt, POLL_INTERVAL, Process, TIMEOUT, TempDir, text, wait_for};
@@ -204,7 +205,20 @@ async fn assert_keys(expected_path: &Path) {
     }
 }
 
+/// `HashKV` uses another function at feature level 0, so hashes from before and after the level rises cannot be compared.
+async fn wait_for_raised_feature_level() {
+    let deadline = Instant::now() + TIMEOUT;
+    for client in CLIENT_ADDRESSES {
+        let mut native = ConcurClient::new(channel(client));
+        while native.status(StatusRequest {}).await.unwrap().into_inner().groups.iter().any(|group| group.feature_level == 0) {
+            assert!(Instant::now() < deadline, "{client} is still at feature level 0");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
 async fn assert_equal_hashes(revision: i64) {
+    wait_for_raised_feature_level().await;
     let (deadline, mut hashes) = (Instant::now() + TIMEOUT, Vec::new());
     while let Some(client) = CLIENT_ADDRESSES.get(hashes.len()) {
         match MaintenanceClient::new(channel(client)).hash_kv(pb::HashKvRequest { revision }).await {
