@@ -1,8 +1,9 @@
 //! The protobuf messages and gRPC services of Concur's wire protocols.
 //!
 //! There are three families. `etcdserverpb`, `mvccpb`, `authpb`, `leasepb`, `v3lockpb` and `v3electionpb` are etcd's v3 API; the files
-//! under `proto/etcd` are written from its public package names, field names and numbers. [`concur::v1`] is the native API, and
-//! [`concur::peer::v1`] is the peer protocol. [`grpc::health::v1`] is the standard health check that load balancers use.
+//! under `proto/etcd` are written from its public package names, field names and numbers. [`concur::v1`] is the native API,
+//! [`concur::admin::v1`] administers a cluster, and [`concur::peer::v1`] is the peer protocol.
+//! [`grpc::health::v1`] is the standard health check that load balancers use.
 //!
 //! The Rust code under `src/generated` is checked in, so a build needs neither protoc nor a generator. `tools/protogen` compares it with
 //! `proto/`, and `cargo xtask bless` regenerates it. Every `bytes` field is a [`bytes::Bytes`], a slice of the frame it arrived in.
@@ -11,6 +12,18 @@
 
 /// The client-facing `.proto` files, compiled to a `FileDescriptorSet`. It is checked in and verified like the generated Rust code.
 pub const DESCRIPTORS: &[u8] = include_bytes!("descriptors.bin");
+
+/// The names of the gRPC metadata that all of Concur's APIs share.
+pub mod metadata {
+    /// A namespace's id, in decimal. A response names the namespace that served it, and a request fails in any other.
+    pub const NAMESPACE_ID: &str = "concur-namespace-id";
+    /// `true` in an error whose request certainly had no effect.
+    pub const NOT_APPLIED: &str = "concur-not-applied";
+    /// In an error: the name of a [`Reason`](crate::concur::admin::v1::rejection::Reason).
+    pub const REASON: &str = "concur-reason";
+    /// In an error of a node that is not a member of the namespace: the members' client URLs, separated by commas.
+    pub const MEMBERS: &str = "concur-members";
+}
 
 /// etcd's v3 API: key-value, watch, lease, cluster, maintenance and auth services.
 #[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
@@ -54,6 +67,14 @@ pub mod concur {
     #[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
     pub mod v1 {
         include!("generated/concur.v1.rs");
+    }
+    /// The administration service.
+    pub mod admin {
+        /// Version 1 of the administration service.
+        #[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
+        pub mod v1 {
+            include!("generated/concur.admin.v1.rs");
+        }
     }
     /// The lock service.
     pub mod lock {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 const PROTO_CRATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/concur-proto");
-const PROTOS: [&str; 10] = [
+const PROTOS: [&str; 11] = [
     "etcd/kv.proto",
     "etcd/auth.proto",
     "etcd/lease.proto",
@@ -17,6 +17,7 @@ const PROTOS: [&str; 10] = [
     "etcd/election.proto",
     "concur/concur.proto",
     "concur/lock.proto",
+    "concur/admin.proto",
     "concur/peer.proto",
     "grpc/health.proto",
 ];
@@ -24,10 +25,17 @@ const PROTOS: [&str; 10] = [
 fn generate(into: &Path) {
     let root = PathBuf::from(PROTO_CRATE).join("proto");
     let files = PROTOS.iter().map(|name| root.join(name));
-    let set = protox::compile(files, [&root]).expect("the .proto files compile");
+    let mut set = protox::compile(files, [&root]).expect("the .proto files compile");
     // Released programs may rely on these traits, which prost does not derive for a message with a list of messages.
     let keep_traits = |builder: tonic_prost_build::Builder, name: &str| builder.type_attribute(name, "#[derive(Eq, Hash)]");
     let builder = [".concur.peer.v1.Hello", ".concur.peer.v1.Frames"].into_iter().fold(tonic_prost_build::configure(), keep_traits);
+    // A released trait may gain only methods that have defaults, and the administration service will grow.
+    let is_admin = |name: &str| name == "concur/admin.proto";
+    let mut admin_set = set.clone();
+    admin_set.file.retain(|file| is_admin(file.name()));
+    set.file.retain(|file| !is_admin(file.name()));
+    let admin_builder = tonic_prost_build::configure().generate_default_stubs(true);
+    admin_builder.bytes(".").out_dir(into).compile_fds(admin_set).expect("the compiled file generates");
     builder.bytes(".").out_dir(into).compile_fds(set).expect("the compiled files generate");
 }
 
