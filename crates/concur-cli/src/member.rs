@@ -20,7 +20,7 @@ pub(crate) enum MemberCommand {
     /// Add a member; it becomes a voter once it has caught up
     Add(AddArgs),
     /// Remove a member
-    Remove(MemberArgs),
+    Remove(RemoveArgs),
     /// Replace a member with a new one; without a new name, rebuild a member whose disk is lost or damaged
     Replace(ReplaceArgs),
     /// Promote a learner (observer) to a voter
@@ -101,6 +101,18 @@ pub(crate) struct MemberArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_arg("wait", |arg| arg.help("Wait until the member has erased its copies, if the cluster has a directory")))]
+#[command(mut_arg("wait_time", |arg| arg.default_value("10min").help("Maximum time to wait, in seconds or with a unit")))]
+pub(crate) struct RemoveArgs {
+    /// Member name
+    name: String,
+    #[command(flatten)]
+    wait_args: WaitArgs,
+    #[command(flatten)]
+    common: ChangeArgs,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct ReplaceArgs {
     /// Member to replace or rebuild
     name: String,
@@ -166,7 +178,9 @@ impl MemberCommand {
         let (summary, change, common) = match self {
             Self::Add(add) => return add.run(),
             Self::Replace(replace) => return replace.run(),
-            Self::Remove(MemberArgs { name, common }) => (format!("{name} is removed"), Reconfiguration::Remove(name), common),
+            Self::Remove(RemoveArgs { name, wait_args, common }) => {
+                return block_on(common.apply(Reconfiguration::Remove(name.clone()), &format!("{name} is removed"), Some(&wait_args)));
+            }
             Self::Promote(MemberArgs { name, common }) => (format!("{name} is now a voter"), Reconfiguration::Promote(name), common),
             Self::Weigh(SetWeightArgs { name, weight, common }) => {
                 (format!("{name} now has voting weight {weight}"), Reconfiguration::SetWeight(name, weight), common)

@@ -2,6 +2,7 @@
 
 use crate::planner::choose_voters;
 use crate::scrub::ERASURES_MAX;
+use crate::withdrawal::placement_command;
 use crate::{
     AuditPage, Availability, Command, Directory, DirectoryError, GroupReport, Lifecycle, NAMESPACES_MAX, NAMESPACES_PER_NODE_MAX,
     NODES_MAX, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, Placement, Plan, REPLICAS_PER_NAMESPACE_MAX,
@@ -33,10 +34,14 @@ pub enum AdminRequest {
         /// The jurisdictions that it belongs to.
         jurisdictions: Vec<String>,
     },
-    /// Adds a node, which may then join. For a draining node, ends the drain.
+    /// Adds a node, which may then join. For a draining or leaving node, withdraws that order.
     AddNode(Newcomer),
     /// Moves the namespaces of this node elsewhere.
     DrainNode(String),
+    /// Withdraws this node's drain or removal.
+    CancelNodeChange(String),
+    /// Withdraws the pending change of this namespace's placement.
+    CancelNamespaceChange(String),
     /// Removes a node.
     RemoveNode {
         /// Its name.
@@ -169,7 +174,9 @@ impl Directory {
         match request {
             AdminRequest::List | AdminRequest::Bootstrap | AdminRequest::ReadAudit(_) => Ok(None),
             AdminRequest::AddRegion { name, jurisdictions } => self.prepare_region(name, &jurisdictions),
-            AdminRequest::AddNode(newcomer) => self.prepare_node(newcomer).map(Some),
+            AdminRequest::AddNode(newcomer) => self.prepare_node(newcomer, environment),
+            AdminRequest::CancelNodeChange(name) => self.prepare_node_withdrawal(name, environment),
+            AdminRequest::CancelNamespaceChange(name) => self.prepare_namespace_withdrawal(&name, environment),
             AdminRequest::DrainNode(name) => {
                 let is_active = self.require_node(&name)?.state == NodeState::Active;
                 Ok(is_active.then_some(Command::SetNodeState { name, state: NodeState::Draining }))
@@ -226,11 +233,11 @@ impl Directory {
         Ok((!self.audit.omits_backup(id.0, region)).then(|| Command::RecordBackup { id, region: region.to_owned() }))
     }
 
-    fn require_node(&self, name: &str) -> Result<&Node, DirectoryError> {
+    pub(crate) fn require_node(&self, name: &str) -> Result<&Node, DirectoryError> {
         self.nodes.get(name).ok_or_else(|| NotFound(format!("there is no node `{name}`; `concur node list` lists the nodes")))
     }
 
-    fn require_namespace(&self, name: &str) -> Result<(GroupId, &Namespace), DirectoryError> {
+    pub(crate) fn require_namespace(&self, name: &str) -> Result<(GroupId, &Namespace), DirectoryError> {
         self.namespace(name).ok_or_else(|| NotFound(format!("there is no namespace `{name}`; `concur namespace list` lists them")))
     }
 
@@ -271,7 +278,7 @@ impl Directory {
         Ok(Some(Command::SetRegion { name, jurisdictions }))
     }
 
-    fn prepare_node(&self, newcomer: Newcomer) -> Result<Command, DirectoryError> {
+    fn prepare_node(&self, newcomer: Newcomer, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
         let Newcomer { name, peer, client, region } = &newcomer;
         if !self.nodes.contains_key(name) {
             check_name("node", name, NODE_NAME_CHARS_MAX)?;
@@ -287,18 +294,22 @@ impl Directory {
             self.check_addresses(&newcomer)?;
         }
         match self.nodes.get(name) {
-            Some(node) if node.state == NodeState::Leaving => {
+            Some(node) if node.state == NodeState::Leaving && self.namespaces_on(name).next().is_none() => {
                 Err(NotReady(format!("{name} is still leaving the cluster; add it again once `concur node list` no longer shows it")))
             }
             Some(node) if node.peer != *peer => {
                 Err(AlreadyExists(format!("a node named {name} already exists, with another address; choose another name")))
+            }
+            Some(node) if !region.is_empty() && node.region.is_empty() => {
+                Err(AlreadyExists(format!("a node named {name} already exists, without a region; restart it with --region {region}")))
             }
             Some(node) if !region.is_empty() && node.region != *region => Err(AlreadyExists(format!(
                 "a node named {name} already exists, and its region cannot change. Run `concur node drain {name}` and `concur node remove \
                  {name}`, move its data directory away, and add it again with --region {region}"
             ))),
             None if self.nodes.len() >= NODES_MAX => Err(Impossible(format!("the cluster has reached its limit of {NODES_MAX} nodes"))),
-            _ => Ok(Command::AddNode(newcomer)),
+            Some(node) if node.state == NodeState::Leaving => self.prepare_node_withdrawal(newcomer.name, environment),
+            _ => Ok(Some(Command::AddNode(newcomer))),
         }
     }
 
@@ -410,7 +421,7 @@ impl Directory {
     }
 
     /// Checks the voters that an operator has named. `current` are those that the namespace has.
-    fn check_members(
+    pub(crate) fn check_members(
         &self,
         members: &[String],
         spec: &NamespaceSpec,
@@ -461,7 +472,7 @@ impl Directory {
         members: &[String],
         environment: &Environment,
     ) -> Result<Configuration, DirectoryError> {
-        let unknown_strategy = || NotFound(format!("there is no strategy `{strategy_name}`; `concur strategies` lists them"));
+        let unknown_strategy = || NotFound(format!("there is no strategy `{strategy_name}`; `concur strategy list` lists them"));
         let strategy = (environment.find_strategy)(strategy_name).ok_or_else(unknown_strategy)?;
         if is_per_key && strategy.traits.order == Ordering::Total {
             return Err(Invalid(format!(
@@ -536,7 +547,8 @@ impl Directory {
                 None
             }
         };
-        Ok(Command::Update { id, spec, target })
+        let changes_only_settings = is_placed_alike && (&target, &spec.observers) == (&namespace.target, &namespace.spec.observers);
+        Ok(if changes_only_settings { Command::Update { id, spec, target } } else { placement_command(id, spec, target, environment) })
     }
 
     fn prepare_removal(&self, name: &str, force: bool, environment: &Environment) -> Result<Command, DirectoryError> {
@@ -603,6 +615,8 @@ wire_enum!(AdminRequest {
     9 => Bootstrap,
     10 => ReadAudit(index),
     11 => Erase { id, name, epoch, key_count, revision },
+    50 => CancelNodeChange(name),
+    51 => CancelNamespaceChange(name),
 });
 wire_struct!(NamespaceUpdate { placement, members, regions, observers, settings });
 wire_struct!(AdminReply { directory, directory_members, availability, plan, is_stale, configured_settings, outages, audit });

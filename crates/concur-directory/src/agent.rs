@@ -8,10 +8,13 @@ use crate::leader::LeaderView;
 use crate::operation::{Operation, RunningGroup};
 use crate::{Availability, Command, DIRECTORY_NAME, Directory, HostedRecord, HostingAction, HostingState, Lifecycle, LocalCopy, Namespace};
 use concur_core::{GroupId, Time};
-use concur_peers::{Configuration, Newcomer};
+use concur_peers::{Configuration, Newcomer, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// How long the planner waits for a move that makes no progress. A restart of its destination should not discard a transfer.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The volatile state of a node's agent.
 #[derive(Debug)]
@@ -19,6 +22,8 @@ pub struct Agent {
     directory_id: GroupId,
     absence_timeout: Duration,
     unreachable_since: BTreeMap<String, Time>,
+    /// Since when each moving namespace has had no member that catches up.
+    idle_since: BTreeMap<GroupId, Time>,
     /// Each local group's voters, and when they last changed.
     voters: BTreeMap<GroupId, (Vec<String>, Option<Time>)>,
 }
@@ -91,7 +96,7 @@ impl Agent {
 
     /// The agent of a process that has just started. A node that it cannot reach for `absence_timeout` is replaced.
     pub fn new(directory_id: GroupId, absence_timeout: Duration) -> Self {
-        Self { directory_id, absence_timeout, unreachable_since: BTreeMap::new(), voters: BTreeMap::new() }
+        Self { directory_id, absence_timeout, unreachable_since: BTreeMap::new(), idle_since: BTreeMap::new(), voters: BTreeMap::new() }
     }
 
     /// The state with which a node starts its replica of the directory: as a founder if the primary group names this disk, or once the
@@ -112,7 +117,7 @@ impl Agent {
 
     /// Compares the node with its copy of the directory, which may be old.
     pub fn plan_pass(&mut self, directory: &Directory, node: &LocalNode, hosting: &HostingState, now: Time) -> Pass {
-        let availability = Arc::new(self.update_availability(&node.unreachable, now));
+        let availability = Arc::new(self.update_availability(directory, &node.unreachable, now));
         let mut pass = Pass { hosting: hosting.clone(), availability, newer_configurations: Vec::new(), jobs: Vec::new() };
         let is_idle = |job| !node.running_jobs.contains(&job);
         let registration = self.registration(directory, node, hosting).filter(|_| is_idle(JobId::Register));
@@ -165,10 +170,20 @@ impl Agent {
         })
     }
 
-    fn update_availability(&mut self, unreachable: &BTreeSet<String>, now: Time) -> Availability {
-        self.unreachable_since.retain(|name, _| unreachable.contains(name));
-        let is_absent = |name: &&String| now.since(*self.unreachable_since.entry((*name).clone()).or_insert(now)) >= self.absence_timeout;
-        Availability { absent: unreachable.iter().filter(is_absent).cloned().collect(), unreachable: unreachable.clone() }
+    fn update_availability(&mut self, directory: &Directory, unreachable: &BTreeSet<String>, now: Time) -> Availability {
+        let is_idle = |namespace: &Namespace| {
+            namespace.target.is_some() && !namespace.configuration.members.iter().any(|member| matches!(member.role, Role::Promised { .. }))
+        };
+        let idle_moves = directory.live_namespaces().filter(|(_, namespace)| is_idle(namespace)).map(|(id, _)| id);
+        self.idle_since = idle_moves.map(|id| (id, *self.idle_since.get(&id).unwrap_or(&now))).collect();
+        self.unreachable_since = unreachable.iter().map(|name| (name.clone(), *self.unreachable_since.get(name).unwrap_or(&now))).collect();
+        let stall_timeout = STALL_TIMEOUT.min(self.absence_timeout / 2);
+        Availability {
+            unreachable: unreachable.clone(),
+            absent: keys_older_than(&self.unreachable_since, self.absence_timeout, now),
+            down: keys_older_than(&self.unreachable_since, stall_timeout, now),
+            idle_moves: keys_older_than(&self.idle_since, stall_timeout, now),
+        }
     }
 
     /// When a group's voters last changed while this node ran it.
@@ -180,6 +195,10 @@ impl Agent {
         }
         *changed_at
     }
+}
+
+fn keys_older_than<K: Ord + Clone>(since: &BTreeMap<K, Time>, age: Duration, now: Time) -> BTreeSet<K> {
+    since.iter().filter(|(_, time)| now.since(**time) >= age).map(|(key, _)| key.clone()).collect()
 }
 
 /// Decides the next step for a namespace, and records in `hosting` what must be durable before it. `is_registered` is whether

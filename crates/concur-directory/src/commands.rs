@@ -33,6 +33,10 @@ pub enum Command {
     Create { group: GroupReport, spec: NamespaceSpec, initial_commands: Vec<Bytes> },
     /// Replaces a namespace's specification and target.
     Update { id: GroupId, spec: NamespaceSpec, target: Option<BTreeSet<String>> },
+    /// Like `Update`, but keeps the previous placement until the new one is reached. From feature level 5.
+    ChangePlacement { id: GroupId, spec: NamespaceSpec, target: Option<BTreeSet<String>> },
+    /// Makes a leaving node that still has a namespace active again. From feature level 5.
+    CancelRemoval { name: String },
     /// Sets the target that the planner computed for this generation of a namespace.
     Place { id: GroupId, generation: u64, target: BTreeSet<String> },
     /// Orders all holders to erase a namespace. With `frees_name`, the name may be used again before they have.
@@ -66,6 +70,7 @@ impl Command {
         match self {
             Self::Create { group, .. } | Self::Report(group) | Self::Adopt { group, .. } => Some(group.id),
             Self::Update { id, .. }
+            | Self::ChangePlacement { id, .. }
             | Self::Place { id, .. }
             | Self::Remove { id, .. }
             | Self::ConfirmErase { id, .. }
@@ -132,6 +137,7 @@ impl Directory {
         self.change(command, author)?;
         self.record_changes(before, author);
         self.complete_erasures(author);
+        self.complete_placements();
         self.version += 1;
         Ok(())
     }
@@ -151,6 +157,12 @@ impl Directory {
             Command::Register { node, incarnation, groups, regions } => self.register(node, incarnation, groups, regions, author)?,
             Command::Create { group, spec, initial_commands } => self.create(group, spec, initial_commands)?,
             Command::Update { id, spec, target } => self.update(id, spec, target)?,
+            Command::ChangePlacement { id, spec, target } => {
+                let previous = self.live_namespace_mut(id)?.present_placement();
+                self.update(id, spec, target)?;
+                self.previous_placements.entry(id).or_insert(previous);
+            }
+            Command::CancelRemoval { name } => self.cancel_removal(&name)?,
             Command::Place { id, generation, target } if self.live_namespace_mut(id)?.generation == generation => {
                 self.set_target(id, Some(target))?
             }
@@ -515,4 +527,6 @@ wire_enum!(Command {
     17 => ReportScrubError { node, reason },
     18 => RecordBackup { id, region },
     19 => ReportOrphan { id, node, epoch },
+    50 => ChangePlacement { id, spec, target },
+    51 => CancelRemoval { name },
 });

@@ -17,6 +17,7 @@
 //! - [`Directory`] is the state machine, and [`Command`] changes it.
 //! - [`AdminRequest`] is an operator's request. [`Directory::prepare`] validates it and turns it into a command.
 //! - [`DirectoryRequest`] and [`ClusterView`] are the forms of requests and replies in the public crates.
+//! - [`Goal`] says whether a request has been carried out, or what it waits for.
 //! - [`plan_step`] decides where namespaces should be.
 //! - [`hosting_action`] tells a node when to start or erase its copy of a namespace.
 //! - [`next_change`] and [`next_directory_change`] tell a leader how to bring its group closer to the target.
@@ -31,6 +32,7 @@ mod agent;
 mod audit;
 mod commands;
 mod error;
+mod goal;
 mod hosting;
 mod leader;
 mod machine;
@@ -43,6 +45,8 @@ mod scrub;
 mod spec;
 mod state;
 mod view;
+mod waits;
+mod withdrawal;
 
 pub use admin::{AdminReply, AdminRequest, Environment, NamespaceUpdate};
 pub use agent::{Agent, Job, JobId, LocalNode, Pass};
@@ -54,6 +58,7 @@ pub use audit::{
 };
 pub use commands::{Command, GroupReport};
 pub use error::DirectoryError;
+pub use goal::{Goal, Progress};
 pub use hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action, may_join_with_empty_disk};
 pub use leader::LeaderView;
 pub use operation::{Operation, RunningGroup};

@@ -7,6 +7,8 @@ use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, Wire};
 
 /// The key of the state without the audit log. Its number is the version of the encoding.
 const STATE_KEY: Bytes = Bytes::from_static(b"directory/2");
+/// The key of the previous placements. It exists only while there are any.
+const PLACEMENTS_KEY: Bytes = Bytes::from_static(b"placements/1");
 
 impl Command {
     /// Encodes the command for the log. With a [fingerprint](Directory::fingerprint), it applies only while that is unchanged.
@@ -54,11 +56,18 @@ impl StateMachine for Directory {
 
     fn changes(&mut self) -> Vec<Change> {
         let blocks = self.audit.take_changed_blocks().into_iter().map(|(number, block)| (block_key(number), block));
-        blocks.chain(self.state_entry()).map(|(key, value)| Change { key, value: Some(value) }).collect()
+        let placements = (self.version > 0).then(|| Change { key: PLACEMENTS_KEY, value: self.placements_entry().map(|(_, value)| value) });
+        blocks.chain(self.state_entry()).map(|(key, value)| Change { key, value: Some(value) }).chain(placements).collect()
     }
 
     fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
-        Box::new(self.audit.blocks_from(0).map(|(number, block)| (block_key(number), block)).chain(self.state_entry()))
+        Box::new(
+            self.audit
+                .blocks_from(0)
+                .map(|(number, block)| (block_key(number), block))
+                .chain(self.state_entry())
+                .chain(self.placements_entry()),
+        )
     }
 
     fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
@@ -68,6 +77,8 @@ impl StateMachine for Directory {
                 blocks.push(value);
             } else if key == STATE_KEY {
                 directory = Self::from_bytes(&value)?;
+            } else if key == PLACEMENTS_KEY {
+                directory.previous_placements = Wire::from_bytes(&value)?;
             } else {
                 return Err(Corrupt::new("the directory's state has unknown entries"));
             }
@@ -78,6 +89,10 @@ impl StateMachine for Directory {
 }
 
 impl Directory {
+    fn placements_entry(&self) -> Option<(Bytes, Bytes)> {
+        (!self.previous_placements.is_empty()).then(|| (PLACEMENTS_KEY, self.previous_placements.to_bytes()))
+    }
+
     fn state_entry(&self) -> Option<(Bytes, Bytes)> {
         (self.version > 0).then(|| (STATE_KEY, self.to_bytes()))
     }

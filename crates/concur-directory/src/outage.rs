@@ -51,13 +51,26 @@ impl Directory {
         node.has_lost(member.incarnation) || (node.lost_incarnation.is_some() && node.incarnation != member.incarnation)
     }
 
+    /// Why a voter cannot vote now.
+    pub(crate) fn voter_fault(&self, voter: &Member, availability: &Availability) -> Option<String> {
+        match self.has_lost_disk(voter) {
+            true => Some(format!("{} has lost its disk", voter.name)),
+            false => availability.unreachable.contains(&voter.name).then(|| format!("{} is unreachable", voter.name)),
+        }
+    }
+
+    /// Whether a namespace lacks a quorum under every strategy. Only quorums by region can be smaller than a majority in both phases.
+    pub(crate) fn lacks_quorum(&self, namespace: &Namespace, availability: &Availability) -> bool {
+        let voters = || namespace.configuration.members.iter().filter(|member| member.role.votes());
+        let available: u64 = voters().filter(|voter| self.voter_fault(voter, availability).is_none()).map(|voter| voter.weight).sum();
+        available == 0 || (!namespace.configuration.quorums_by_region && 2 * available <= voters().map(|voter| voter.weight).sum())
+    }
+
     fn quorum_loss(&self, namespace: &Namespace, availability: &Availability, strategy: &Strategy) -> Option<Outage> {
         let (mut available_voters, mut causes) = (ReplicaSet::default(), Vec::new());
         for voter in namespace.configuration.members.iter().filter(|member| member.role.votes()) {
-            if self.has_lost_disk(voter) {
-                causes.push(format!("{} has lost its disk", voter.name));
-            } else if availability.unreachable.contains(&voter.name) {
-                causes.push(format!("{} is unreachable", voter.name));
+            if let Some(fault) = self.voter_fault(voter, availability) {
+                causes.push(fault);
             } else {
                 available_voters.insert(voter.id);
             }

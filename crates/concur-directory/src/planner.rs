@@ -10,23 +10,27 @@ use crate::{
     Directory, DirectoryError, Holder, Lifecycle, NAMESPACES_PER_NODE_MAX, Namespace, NamespaceSpec, NodeState, Placement, RegionRule,
     Survival,
 };
-use concur_core::{GroupId, wire_struct};
+use concur_core::{GroupId, Malformed, Reader, Wire, wire_struct};
 use concur_peers::Role;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of namespaces that one node receives, or gives away, at a time.
-const TRANSFERS_PER_NODE_MAX: usize = 2;
+pub(crate) const TRANSFERS_PER_NODE_MAX: usize = 2;
 /// The maximum number of steps in a [`Plan`].
 const PLAN_STEPS_MAX: usize = 4096;
 
-/// The nodes that the planner cannot use.
+/// The nodes that the planner cannot use, and the moves that it does not wait for. The encoding has only the first two fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Availability {
     /// The nodes that are unreachable now. They get no new namespace.
     pub unreachable: BTreeSet<String>,
     /// Those that have been unreachable for so long that they are replaced.
     pub absent: BTreeSet<String>,
+    /// Those that have been unreachable for longer than a restart takes. Moves to them get another destination.
+    pub down: BTreeSet<String>,
+    /// The namespaces whose moves have had no transfer for as long, for example because their leaders pause or their changes are refused.
+    pub idle_moves: BTreeSet<GroupId>,
 }
 
 /// A change of one namespace's voters.
@@ -59,15 +63,39 @@ pub struct Plan {
 
 /// The next move that may start now.
 pub fn plan_step(directory: &Directory, availability: &Availability) -> Option<PlannedMove> {
-    // So many nodes are more likely cut off than lost. Nodes that an operator has removed do not count.
-    let expected_nodes = || directory.nodes.iter().filter(|(_, node)| node.incarnation != 0 && node.state != NodeState::Leaving);
-    let unreachable_count = expected_nodes().filter(|(name, _)| availability.unreachable.contains(*name)).count();
-    if unreachable_count > 1 && 3 * unreachable_count >= expected_nodes().count() {
+    if pause_reason(directory, availability).is_some() {
         return None;
     }
     let planner = Planner::new(directory, availability, true);
     let step_in = |phase| planner.groups.iter().find_map(|group| Some(planner.describe(group, &planner.step(group, phase)?)));
     PHASES.into_iter().find_map(step_in)
+}
+
+/// Why the planner starts no move at all.
+pub(crate) fn pause_reason(directory: &Directory, availability: &Availability) -> Option<String> {
+    // So many nodes are more likely cut off than lost. Nodes that an operator has removed do not count.
+    let expected = directory.nodes.iter().filter(|(_, node)| node.incarnation != 0 && node.state != NodeState::Leaving);
+    let unreachable: Vec<&str> =
+        expected.clone().map(|(name, _)| name.as_str()).filter(|name| availability.unreachable.contains(*name)).collect();
+    (unreachable.len() > 1 && 3 * unreachable.len() >= expected.count()).then(|| {
+        format!(
+            "the planner is paused while a third of the nodes or more are unreachable ({}): start them, or run `concur node remove --force` \
+             for those that are lost",
+            unreachable.join(", ")
+        )
+    })
+}
+
+/// The nodes at which a namespace's move holds a transfer slot. A move that cannot proceed holds none.
+pub(crate) fn transfer_nodes<'a>(directory: &'a Directory, availability: &Availability, id: GroupId) -> Vec<&'a String> {
+    let Some(namespace @ Namespace { target: Some(target), .. }) = directory.namespaces.get(&id) else { return Vec::new() };
+    let newcomers = target.iter().filter(|name| !namespace.has_vote(name));
+    let is_unusable = |name: &String| availability.unreachable.contains(name) || !directory.allows_node(&namespace.spec.regions, name);
+    if availability.idle_moves.contains(&id) || newcomers.clone().any(is_unusable) || directory.lacks_quorum(namespace, availability) {
+        return Vec::new();
+    }
+    let voters = namespace.configuration.members.iter().filter(|member| member.role != Role::Observer).map(|member| &member.name);
+    newcomers.chain(voters.filter(|name| !target.contains(*name))).collect()
 }
 
 /// All moves until the placement is stable, if each of them succeeded.
@@ -102,7 +130,7 @@ pub(crate) fn choose_voters(
         let Some(next) = nodes_in(usable & !voters).min_by_key(key) else {
             let names = if voters == 0 { "none".to_owned() } else { Vec::from_iter(planner.names_of(voters)).join(", ") };
             return Err(DirectoryError::Impossible(format!(
-                "{replicas} replicas need as many nodes that are active, reachable, in an allowed region and below {NAMESPACES_PER_NODE_MAX} \
+                "{replicas} replicas need as many nodes that are active, reachable, not learners, in an allowed region and below {NAMESPACES_PER_NODE_MAX} \
                  namespaces, and those are: {names}; add nodes, or ask for fewer replicas"
             )));
         };
@@ -170,6 +198,7 @@ struct Group<'a> {
     newcomers: NodeSet,
     allowed: NodeSet,
     diverged: NodeSet,
+    lacks_quorum: bool,
 }
 
 impl Group<'_> {
@@ -195,6 +224,8 @@ struct Planner<'a> {
     nodes_by_jurisdiction: BTreeMap<&'a str, NodeSet>,
     unreachable: NodeSet,
     absent: NodeSet,
+    down: NodeSet,
+    learners: NodeSet,
     leaving: NodeSet,
     draining: NodeSet,
     without_disk: NodeSet,
@@ -224,6 +255,9 @@ impl<'a> Planner<'a> {
         }
         planner.neighbours = nodes().map(|(_, node)| planner.nodes_by_region[node.region.as_str()]).collect();
         (planner.unreachable, planner.absent) = (planner.set_of(&availability.unreachable), planner.set_of(&availability.absent));
+        planner.down = planner.set_of(&availability.down) & planner.unreachable;
+        planner.learners = planner.set_of(directory.learner_nodes());
+        let rebuilt = planner.set_of(nodes().filter(|(_, node)| node.lost_incarnation.is_some()).map(|(name, _)| name));
         planner.loads = vec![0; planner.names.len()];
         let mut transfers = planner.loads.clone();
         for (id, namespace) in directory.live_namespaces() {
@@ -235,7 +269,7 @@ impl<'a> Planner<'a> {
             let newcomers = if namespace.target.is_some() { voters & !members(Role::votes) } else { 0 };
             let diverged =
                 planner.set_of(namespace.holders.iter().filter(|(_, holder)| **holder == Holder::Diverged).map(|(name, _)| name));
-            nodes_in(newcomers | current & !voters).for_each(|node| transfers[node] += 1);
+            nodes_in(planner.set_of(transfer_nodes(directory, availability, id))).for_each(|node| transfers[node] += 1);
             nodes_in(voters).for_each(|node| planner.loads[node] += 1);
             planner.groups.push(Group {
                 id,
@@ -244,6 +278,7 @@ impl<'a> Planner<'a> {
                 newcomers,
                 allowed: planner.allowed_nodes(&namespace.spec.regions),
                 diverged,
+                lacks_quorum: current & (planner.unreachable | rebuilt) != 0 && directory.lacks_quorum(namespace, availability),
             });
         }
         planner.busy = (0..transfers.len()).filter(|&node| is_paced && transfers[node] >= TRANSFERS_PER_NODE_MAX).map(bit).sum();
@@ -281,6 +316,10 @@ impl<'a> Planner<'a> {
         }
         // A move in progress is changed only if its newcomer has become unusable.
         let is_moving = self.is_paced && group.namespace.target.is_some();
+        // Such moves would all start at once when the quorums return.
+        if self.is_paced && !is_moving && group.lacks_quorum {
+            return None;
+        }
         let replace_any = |unfit: NodeSet| {
             let leavers = unfit & if is_moving { group.newcomers } else { group.voters };
             nodes_in(leavers).find_map(|leaver| self.replace(group, leaver, survive, Reason::Unfit(leaver)))
@@ -298,7 +337,7 @@ impl<'a> Planner<'a> {
                 Some(Step { from: None, to: Some(self.best_newcomer(group, group.voters)?), reason: Reason::ReplicaCount })
             }
             Phase::BrokenRule => replace_any(!group.allowed).or_else(|| self.spread(group, survive)),
-            Phase::Absence => replace_any(self.absent | self.leaving),
+            Phase::Absence => replace_any(self.absent | self.leaving | self.down & group.newcomers),
             Phase::Drain => replace_any(self.draining),
             Phase::Overload | Phase::Balance if is_moving => None,
             Phase::Overload => self.balance(group, self.mean_load + 1),
@@ -359,7 +398,7 @@ impl<'a> Planner<'a> {
     /// Moves a voter with at least `load_min` to a node whose load is lower by more than a tenth, and by more than one namespace.
     fn balance(&self, group: &Group<'_>, load_min: usize) -> Option<Step> {
         // A move briefly needs every member, and balance is not worth the risk.
-        if group.voters & self.unreachable != 0 {
+        if group.voters & self.unreachable != 0 || group.lacks_quorum {
             return None;
         }
         let candidates = self.candidates(group) & !self.busy;
@@ -391,8 +430,13 @@ impl<'a> Planner<'a> {
             }
             Reason::Survival => "it would not survive the loss of a region".into(),
             Reason::Unfit(node) => {
-                let causes = [(!group.allowed, "outside the allowed regions"), (self.absent, "absent"), (self.leaving, "leaving")];
-                let cause = causes.into_iter().find(|(set, _)| set & bit(node) != 0).map_or("draining", |(_, cause)| cause);
+                let causes = [
+                    (!group.allowed, "outside the allowed regions"),
+                    (self.absent, "absent"),
+                    (self.leaving, "leaving"),
+                    (self.draining, "draining"),
+                ];
+                let cause = causes.into_iter().find(|(set, _)| set & bit(node) != 0).map_or("unreachable", |(_, cause)| cause);
                 format!("{} is {cause}", self.names[node])
             }
             Reason::Load(from, to) => {
@@ -406,7 +450,7 @@ impl<'a> Planner<'a> {
     }
 
     fn receivers(&self) -> NodeSet {
-        self.all_nodes() & !(self.unreachable | self.absent | self.leaving | self.draining | self.without_disk | self.full)
+        self.all_nodes() & !(self.unreachable | self.absent | self.leaving | self.draining | self.without_disk | self.full | self.learners)
     }
 
     fn candidates(&self, group: &Group<'_>) -> NodeSet {
@@ -445,6 +489,17 @@ impl<'a> Planner<'a> {
     }
 }
 
-wire_struct!(Availability { unreachable, absent });
+impl Wire for Availability {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.unreachable.put(out);
+        self.absent.put(out);
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, Malformed> {
+        let (unreachable, absent) = Wire::get(r)?;
+        Ok(Self { unreachable, absent, ..Self::default() })
+    }
+}
+
 wire_struct!(PlannedMove { id, namespace, from, to, reason, target });
 wire_struct!(Plan { moves, blocked });

@@ -5,7 +5,7 @@
 
 use crate::{Directory, Holder, Namespace, NodeState, Placement};
 use concur_peers::{Change, Configuration, Member, Role};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The next change of a namespace whose reported configuration is current. `reachable` are the nodes to which its leader is connected.
 pub fn next_change(directory: &Directory, namespace: &Namespace, reachable: &BTreeSet<String>) -> Option<Change> {
@@ -127,9 +127,9 @@ fn update_address(directory: &Directory, configuration: &Configuration) -> Optio
     })
 }
 
-fn rebalance_votes(
-    directory: &Directory,
-    configuration: &Configuration,
+fn rebalance_votes<'a>(
+    directory: &'a Directory,
+    configuration: &'a Configuration,
     reachable: &BTreeSet<String>,
     absent: &BTreeSet<String>,
 ) -> Option<Change> {
@@ -138,18 +138,31 @@ fn rebalance_votes(
         is_active && !absent.contains(&member.name)
     };
     let voters = || configuration.members.iter().filter(|member| member.role != Role::Observer);
-    let voters_in_region = |member: &Member| voters().filter(is_fit).filter(|voter| voter.region == member.region).count();
-    let has_started = |member: &&Member| directory.nodes.get(&member.name).is_some_and(|node| node.incarnation != 0);
-    let observers = configuration.members.iter().filter(|member| member.role == Role::Observer).filter(is_fit).filter(has_started);
+    // A configuration has only the region under which a member was added, but a node can report its region at any later start.
+    let region_of = |member: &'a Member| directory.nodes.get(&member.name).map_or(&member.region, |node| &node.region);
+    let voters_in_region = |member: &'a Member| voters().filter(is_fit).filter(|voter| region_of(voter) == region_of(member)).count();
+    let learners = directory.learner_nodes();
+    let may_vote =
+        |member: &&Member| !learners.contains(&member.name) && directory.nodes.get(&member.name).is_some_and(|node| node.incarnation != 0);
+    let observers = configuration.members.iter().filter(|member| member.role == Role::Observer).filter(is_fit).filter(may_vote);
     let (fit_count, voter_count) = (voters().filter(is_fit).count(), voters().count());
-    let wanted_count = if fit_count + observers.clone().count() >= 5 { 5 } else { 3 };
+    let wanted_count = directory_voter_count(voters().filter(is_fit).chain(observers.clone()).map(region_of));
     let candidate = observers.filter(|member| reachable.contains(&member.name)).min_by_key(|member| voters_in_region(member));
-    let most_crowded = voters().filter(is_fit).max_by_key(|member| voters_in_region(member));
+    let most_crowded = voters().filter(is_fit).max_by_key(|member| (voters_in_region(member), !reachable.contains(&member.name)));
     let improves_spread =
-        |candidate: &Member| most_crowded.is_some_and(|crowded| voters_in_region(candidate) + 1 < voters_in_region(crowded));
+        |candidate: &'a Member| most_crowded.is_some_and(|crowded| voters_in_region(candidate) + 1 < voters_in_region(crowded));
     if voter_count > wanted_count {
         return voters().find(|member| !is_fit(member)).or(most_crowded).map(|member| Change::Demote { id: member.id });
     }
     let candidate = candidate.filter(|candidate| fit_count < wanted_count || improves_spread(candidate))?;
     Some(Change::Promote { id: candidate.id, incarnation: 0 })
+}
+
+/// The number of the directory's voters, given the region of each node that may vote: five if there are enough nodes, unless only three
+/// would survive the loss of a region.
+fn directory_voter_count<'a>(regions: impl Iterator<Item = &'a String>) -> usize {
+    let mut sizes = BTreeMap::<_, usize>::new();
+    regions.for_each(|region| *sizes.entry(region).or_default() += 1);
+    let votes_per_region_max = if sizes.len() >= 3 { 2 } else { 5 };
+    if sizes.into_values().map(|size| size.min(votes_per_region_max)).sum::<usize>() >= 5 { 5 } else { 3 }
 }

@@ -86,7 +86,7 @@ impl DirectoryRequest {
         Self::new(AdminRequest::AddRegion { name: name.into(), jurisdictions })
     }
 
-    /// Adds a node, which may then join. For a draining node, ends the drain.
+    /// Adds a node, which may then join. For a draining or leaving node, withdraws that order.
     pub fn add_node(NewNode { name, peer, client, region }: NewNode) -> Self {
         Self::new(AdminRequest::AddNode(Newcomer { name, peer, client, region }))
     }
@@ -99,6 +99,17 @@ impl DirectoryRequest {
     /// Removes a node that has no namespaces. With `force` it may have some, which the planner moves first.
     pub fn remove_node(name: impl Into<String>, force: bool) -> Self {
         Self::new(AdminRequest::RemoveNode { name: name.into(), force })
+    }
+
+    /// Withdraws a node's drain, or its removal while it still has a namespace.
+    pub fn cancel_node_change(name: impl Into<String>) -> Self {
+        Self::new(AdminRequest::CancelNodeChange(name.into()))
+    }
+
+    /// Withdraws a pending change of a namespace's members, observers, replicas or regions. It returns to the last placement that it had
+    /// reached, and keeps its settings.
+    pub fn cancel_namespace_change(name: impl Into<String>) -> Self {
+        Self::new(AdminRequest::CancelNamespaceChange(name.into()))
     }
 
     /// Declares the disk of a stopped node lost, so that the node can join again with an empty one.

@@ -1,6 +1,6 @@
 //! The directory's replicated state.
 
-use crate::{AuditLog, NamespaceSpec, RegionRule};
+use crate::{AuditLog, NamespaceSpec, Placement, RegionRule};
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, Malformed, Reader, Wire, wire_enum, wire_struct};
 use concur_peers::{Configuration, Newcomer, Role};
@@ -20,6 +20,9 @@ pub struct Directory {
     pub namespaces: BTreeMap<GroupId, Namespace>,
     /// The ids of the namespaces that were removed. An id is never used again.
     pub removed_ids: BTreeSet<GroupId>,
+    /// For each namespace with a pending change of placement, the specification and the voters to which a withdrawal returns. The
+    /// directory's encoding omits them, because earlier releases decode it.
+    pub(crate) previous_placements: BTreeMap<GroupId, (NamespaceSpec, BTreeSet<String>)>,
     /// The erasures of keys that wait for nodes, by id.
     pub erasures: BTreeMap<u64, Erasure>,
     /// The audit log. The directory's encoding omits it, because it is stored in blocks and read in pages.
@@ -196,6 +199,36 @@ impl Directory {
         rule.allows(region, self.regions.get(region).into_iter().flat_map(|region| &region.jurisdictions))
     }
 
+    /// A list of preferred leaders in which each region is followed by the members that are in it, but were not added under it.
+    pub fn resolve_leaders(&self, preferences: &[String], configuration: &Configuration) -> Vec<String> {
+        let mut leaders = Vec::new();
+        for preference in preferences {
+            let others = configuration.members.iter().filter(|member| member.region != *preference).map(|member| &member.name);
+            leaders.push(preference.clone());
+            leaders.extend(others.filter(|name| self.nodes.get(*name).is_some_and(|node| node.region == *preference)).cloned());
+        }
+        leaders
+    }
+
+    /// Whether a namespace's members have recorded its present rule.
+    pub(crate) fn is_rule_enforced(&self, namespace: &Namespace) -> bool {
+        self.allowed_regions(&namespace.spec.regions).map(Vec::from_iter) == namespace.configuration.allowed_regions
+    }
+
+    /// The nodes that came as learners of a namespace, and vote in none. An operator has not offered them for other namespaces or votes.
+    pub(crate) fn learner_nodes(&self) -> BTreeSet<&String> {
+        let configurations = || self.live_namespaces().map(|(_, namespace)| &namespace.configuration);
+        let observers = configurations().flat_map(|configuration| &configuration.members).filter(|member| member.role == Role::Observer);
+        let is_implicit = |name: &&String| self.nodes.get(*name).is_some_and(|node| !node.is_explicit);
+        let mut learners: BTreeSet<&String> = observers.map(|member| &member.name).filter(is_implicit).collect();
+        for member in configurations().flat_map(|configuration| configuration.members.iter().chain(&configuration.directory_founders)) {
+            if member.role != Role::Observer {
+                learners.remove(&member.name);
+            }
+        }
+        learners
+    }
+
     pub(crate) fn newcomer(&self, name: &str) -> Option<Newcomer> {
         let Node { peer, client, region, .. } = self.nodes.get(name)?.clone();
         // A node on an in-process network has no address, but a new member needs one.
@@ -226,6 +259,16 @@ impl Namespace {
     /// The members that vote, or will once they have caught up.
     pub fn voters(&self) -> BTreeSet<String> {
         self.configuration.members.iter().filter(|member| member.role != Role::Observer).map(|member| member.name.clone()).collect()
+    }
+
+    /// Whether a node votes in the reported configuration.
+    pub(crate) fn has_vote(&self, name: &str) -> bool {
+        self.configuration.member_by_name(name).is_some_and(|member| member.role.votes())
+    }
+
+    /// The voters that it has or is moving to, if an operator names them.
+    pub(crate) fn pinned_voters(&self) -> Option<BTreeSet<String>> {
+        (self.spec.placement == Placement::Pinned).then(|| self.target.clone().unwrap_or_else(|| self.voters()))
     }
 
     /// The members that never vote.
@@ -265,7 +308,7 @@ impl NodeState {
 
 impl Wire for Directory {
     fn put(&self, out: &mut Vec<u8>) {
-        let Self { version, regions, nodes, namespaces, removed_ids, erasures, audit: _ } = self;
+        let Self { version, regions, nodes, namespaces, removed_ids, erasures, audit: _, previous_placements: _ } = self;
         version.put(out);
         regions.put(out);
         nodes.put(out);
@@ -276,7 +319,7 @@ impl Wire for Directory {
 
     fn get(r: &mut Reader) -> Result<Self, Malformed> {
         let ((version, regions, nodes), (namespaces, removed_ids, erasures)) = Wire::get(r)?;
-        Ok(Self { version, regions, nodes, namespaces, removed_ids, erasures, audit: AuditLog::default() })
+        Ok(Self { version, regions, nodes, namespaces, removed_ids, erasures, ..Self::default() })
     }
 }
 

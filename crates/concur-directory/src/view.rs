@@ -1,7 +1,9 @@
 //! [`ClusterView`] is the form in which programs read the directory.
 
+use crate::waits::Waits;
 use crate::{AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, PlannedMove};
-use concur_core::GroupId;
+use concur_core::internal::fnv1a;
+use concur_core::{GroupId, Wire};
 use std::collections::BTreeMap;
 
 /// A cluster's regions, nodes and namespaces, each sorted by name.
@@ -18,6 +20,10 @@ pub struct ClusterView {
     pub nodes: Vec<NodeView>,
     /// The namespaces, including those that are being erased.
     pub namespaces: Vec<NamespaceView>,
+    /// Why the planner starts no move.
+    pub planner_pause: Option<String>,
+    /// The pending change of the directory's own members or voters.
+    pub directory_change: Option<String>,
     /// The moves that the planner has not started yet.
     pub moves: Vec<PlannedMove>,
     /// The erasures of keys that have not completed.
@@ -72,6 +78,16 @@ pub struct NodeView {
     pub unscrubbed: Vec<GroupId>,
     /// Why it cannot scrub its files.
     pub scrub_error: Option<String>,
+    /// Whether it has an order to scrub its files.
+    pub awaits_scrub: bool,
+    /// Whether it came as a learner of a namespace and votes in none, so that the planner does not use it.
+    pub is_learner: bool,
+    /// The namespaces in which it should vote, and does not yet.
+    pub rebuilding: Vec<String>,
+    /// What its addition, rebuild, drain, removal or scrub waits for.
+    pub waiting: Option<String>,
+    /// The command that withdraws its addition, drain or removal.
+    pub withdrawal: Option<String>,
 }
 
 /// A namespace.
@@ -112,6 +128,12 @@ pub struct NamespaceView {
     pub is_rule_enforced: bool,
     /// Why it needs a move that the planner cannot make.
     pub blocked: Option<String>,
+    /// What its creation, move or removal waits for.
+    pub waiting: Option<String>,
+    /// The command that withdraws its creation, or the pending change of its placement.
+    pub withdrawal: Option<String>,
+    /// A hash of its id, its rule, and its number of replicas or pinned voters. It changes if another order replaces a pending one.
+    pub placement_id: u64,
     /// Why it cannot serve clients, as far as the responding node can tell.
     pub outage: Option<Outage>,
     /// Whether it has auth enabled, as of a few seconds ago.
@@ -150,6 +172,25 @@ impl ClusterView {
         self.namespaces.iter().filter(|namespace| matches!(namespace.state, NamespaceState::Ready | NamespaceState::Moving))
     }
 
+    /// Why no order makes progress, if the directory has no quorum.
+    pub fn directory_outage(&self) -> Option<String> {
+        let voters = self.nodes.iter().filter(|node| node.is_directory_voter && !node.is_reachable);
+        let summary = self.is_stale.then(|| "waiting for the directory, which has no quorum".to_owned())?;
+        Some(voters.fold(summary, |message, voter| format!("{message}; its voter {} is unreachable", voter.name)))
+    }
+
+    /// A line for each namespace that waits, with the reason and the command that withdraws its order.
+    pub fn namespace_waits(&self) -> Vec<String> {
+        let line =
+            |namespace: &NamespaceView| Some(wait_line("namespace", &namespace.name, namespace.waiting.as_ref()?, &namespace.withdrawal));
+        self.namespaces.iter().filter_map(line).collect()
+    }
+
+    /// The same for nodes, and lines for the planner's pause and the directory's own pending change.
+    pub fn node_waits(&self) -> Vec<String> {
+        self.nodes.iter().filter_map(NodeView::wait_line).chain(self.planner_pause.clone()).chain(self.directory_change.clone()).collect()
+    }
+
     /// Why a node cannot scrub its files now.
     pub fn scrub_obstacle(&self, name: &str) -> Option<String> {
         let node = self.node(name)?;
@@ -160,14 +201,21 @@ impl ClusterView {
     /// A line for each namespace of a node that no move takes elsewhere.
     pub fn stranded_namespaces(&self, name: &str) -> Vec<String> {
         let namespaces = self.node(name).into_iter().flat_map(|node| &node.namespaces).filter_map(|namespace| self.namespace(namespace));
+        let data_loss =
+            |namespace: &NamespaceView| namespace.outage.clone().filter(|outage| outage.is_data_lost).map(|outage| outage.message);
         let stays = |namespace: &&NamespaceView| {
             let is_leaving = namespace.state == NamespaceState::Moving && namespace.target.iter().all(|voter| voter != name);
-            !is_leaving
-                && !self.moves.iter().any(|planned_move| planned_move.id == namespace.id && planned_move.from.as_deref() == Some(name))
+            let will_leave =
+                || self.moves.iter().any(|planned_move| planned_move.id == namespace.id && planned_move.from.as_deref() == Some(name));
+            data_loss(namespace).is_some() || !(is_leaving || will_leave())
         };
         let describe = |namespace: &NamespaceView| {
             let learner_remedy = format!("it is a learner there: run `concur member remove {name} --namespace {}`", namespace.name);
-            format!("namespace {} has nowhere to go: {}", namespace.name, namespace.blocked.as_ref().unwrap_or(&learner_remedy))
+            format!(
+                "namespace {} has nowhere to go: {}",
+                namespace.name,
+                data_loss(namespace).or(namespace.blocked.clone()).unwrap_or(learner_remedy)
+            )
         };
         namespaces.filter(stays).map(describe).collect()
     }
@@ -177,6 +225,16 @@ impl ClusterView {
         let has_no_move = |id| self.moves.iter().all(|planned_move| planned_move.id != id);
         self.namespace(namespace).is_some_and(|namespace| namespace.state == NamespaceState::Ready && has_no_move(namespace.id))
     }
+}
+
+impl NodeView {
+    pub(crate) fn wait_line(&self) -> Option<String> {
+        Some(wait_line("node", &self.name, self.waiting.as_ref()?, &self.withdrawal))
+    }
+}
+
+fn wait_line(kind: &str, name: &str, reason: &str, withdrawal: &Option<String>) -> String {
+    withdrawal.iter().fold(format!("{kind} {name} waits: {reason}"), |line, command| format!("{line} (to withdraw: `{command}`)"))
 }
 
 impl NamespaceState {
@@ -195,8 +253,9 @@ impl NamespaceState {
 impl AdminReply {
     /// The reply as programs see it.
     pub fn into_view(self) -> ClusterView {
-        let Self { directory, directory_members, availability, plan, is_stale, configured_settings, outages, audit: _ } = self;
-        let (primary_id, blocked) = (directory.primary_namespace().map(|(id, _)| id), BTreeMap::from_iter(plan.blocked));
+        let Self { directory, directory_members, availability, plan, is_stale, configured_settings, outages, audit: _ } = &self;
+        let (waits, learner_nodes) = (Waits::new(&self), directory.learner_nodes());
+        let (primary_id, blocked) = (directory.primary_namespace().map(|(id, _)| id), BTreeMap::from_iter(plan.blocked.clone()));
         let namespace_view = |(&id, namespace): (&GroupId, &Namespace)| {
             let Namespace { name, configuration, holders, .. } = namespace;
             let members = |votes: bool| {
@@ -230,8 +289,13 @@ impl AdminReply {
                 learners: members(false),
                 target: sorted(namespace.target.iter().flatten()),
                 leavers: sorted(holders.iter().filter(|(_, holder)| matches!(holder, Holder::Leaver(_))).map(|(name, _)| name)),
+                waiting: waits.of_namespace(id, namespace, &outside),
+                withdrawal: directory.namespace_withdrawal(id, namespace),
+                placement_id: fnv1a(
+                    ((id, namespace.pinned_voters()), namespace.spec.placement.clone(), namespace.spec.regions.clone()).to_bytes(),
+                ),
                 outside,
-                is_rule_enforced: directory.allowed_regions(&namespace.spec.regions).map(Vec::from_iter) == configuration.allowed_regions,
+                is_rule_enforced: directory.is_rule_enforced(namespace),
                 blocked: blocked.get(name).filter(|_| namespace.is_live()).cloned(),
                 outage: outages.get(&id).cloned(),
                 is_protected: namespace.is_protected,
@@ -251,6 +315,11 @@ impl AdminReply {
             namespaces: sorted(directory.namespaces_on(name).map(|namespace| &namespace.name)),
             unscrubbed: node.unscrubbed_copies.keys().copied().collect(),
             scrub_error: node.scrub_error.clone(),
+            awaits_scrub: directory.awaits_scrub(name),
+            is_learner: learner_nodes.contains(name),
+            rebuilding: sorted(waits.rebuilding.get(name).into_iter().flatten().copied()),
+            waiting: waits.of_node(name, node),
+            withdrawal: directory.node_withdrawal(name),
         });
         let erasures = directory.erasures.iter().map(|(&id, erasure)| ErasureView {
             id,
@@ -260,13 +329,15 @@ impl AdminReply {
         let regions = directory.regions.iter();
         ClusterView {
             has_directory: !directory_members.members.is_empty(),
-            is_stale,
+            is_stale: *is_stale,
             regions: regions
                 .map(|(name, region)| RegionView { name: name.clone(), jurisdictions: sorted(&region.jurisdictions) })
                 .collect(),
             nodes: nodes.collect(),
             namespaces,
-            moves: plan.moves,
+            planner_pause: waits.planner_pause,
+            directory_change: waits.directory_change,
+            moves: plan.moves.clone(),
             erasures: erasures.collect(),
         }
     }

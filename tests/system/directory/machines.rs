@@ -78,7 +78,7 @@ fn namespace_without_a_quorum_does_not_block_the_rebuilding_of_others() {
     fleet.command("status").assert_fails_with(5, &["namespace broken has no quorum: n1 has lost its disk", data_loss]);
     let read_error = || text(&fleet.command("get key -n single --timeout 1s").output().unwrap().stderr);
     fleet.cluster.wait_for("a read to report the loss", || read_error().contains(data_loss).then_some(()));
-    assert!(fleet.run("namespace remove single").contains("scrubbed from"));
+    assert!(fleet.run("namespace remove single").contains("disks that left the cluster without a scrub: n1"));
     // Now n0 and n1 are the quorum, and n0 still lists the old disk in `broken`.
     fleet.cluster.kill(2);
     namespaces.iter().for_each(|namespace| drop(fleet.retry(&format!("put key again --namespace {namespace}"))));

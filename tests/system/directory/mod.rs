@@ -12,6 +12,7 @@ mod lab_commands;
 mod life_cycle;
 mod log_privacy;
 mod machines;
+mod pending_orders;
 mod protection;
 mod recovery;
 mod settings;

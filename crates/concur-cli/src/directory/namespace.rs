@@ -10,8 +10,8 @@ use crate::store::LevelParser;
 use clap::{Args, Subcommand, ValueEnum};
 use concur_client::admin::{Admin, Goal};
 use concur_client::directory::{
-    ClusterView, DirectoryError, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, NewNamespace, Placement,
-    RegionRule, Survival,
+    ClusterView, CopyState, DirectoryError, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, NewNamespace,
+    Placement, RegionRule, Survival,
 };
 use concur_core::Freshness;
 use serde_json::{Value, json};
@@ -30,6 +30,8 @@ pub(crate) enum NamespaceCommand {
     Set(SetArgs),
     /// Move a namespace to other regions, and wait until the former holders outside have scrubbed their files
     Move(MoveArgs),
+    /// Withdraw a pending `move` or `set`, and return to the last placement that the namespace had reached
+    Cancel(CancelArgs),
     /// Remove a namespace, and scrub its data from its holders' files
     Remove(RemoveArgs),
 }
@@ -85,6 +87,14 @@ pub(crate) struct MoveArgs {
     name: String,
     #[command(flatten)]
     spec: SpecArgs,
+    #[command(flatten)]
+    progress: ProgressArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CancelArgs {
+    /// Name of the namespace
+    name: String,
     #[command(flatten)]
     progress: ProgressArgs,
 }
@@ -170,6 +180,7 @@ impl NamespaceCommand {
             Self::Describe(args) => block_on(args.run()),
             Self::Set(args) => block_on(args.run()),
             Self::Move(args) => block_on(args.run()),
+            Self::Cancel(args) => block_on(args.run()),
             Self::Remove(args) => block_on(args.run()),
         }
     }
@@ -286,6 +297,22 @@ impl MoveArgs {
     }
 }
 
+impl CancelArgs {
+    async fn run(self) -> CliResult {
+        let Self { name, progress } = self;
+        let admin = progress.request.admin()?;
+        let view = admin.send(progress.request.prepare(DirectoryRequest::cancel_namespace_change(&name))).await?;
+        let namespace = require_namespace(&view, &name)?;
+        // The order is withdrawn once the directory has recorded that. The node that stalled it must not stall this command too.
+        let is_reachable = |node: &String| view.node(node).is_some_and(|node| node.is_reachable);
+        let goal = match namespace.outage.is_none() && namespace.outside.iter().all(is_reachable) {
+            true => Goal::NamespacePlaced { name: &name, placement_id: Some(namespace.placement_id) },
+            false => Goal::NamespaceListed(&name),
+        };
+        print_result(&progress, &progress.follow(&admin, view, goal).await?, &name)
+    }
+}
+
 /// Fails if the command line asks for one change and a variable adds another. The variable is probably left over from another command.
 fn reject_inherited_changes(sources: &FlagSources, update: &NamespaceUpdate, current: &NamespaceView) -> CliResult {
     let (spec, new, old) = (&current.spec, &update.settings, &current.spec.settings);
@@ -326,7 +353,8 @@ async fn apply_update(progress: &ProgressArgs, admin: &Admin, name: &str, update
     let changes_placement =
         update.placement.is_some() || update.members.is_some() || update.regions.is_some() || update.observers.is_some();
     let view = admin.send(progress.request.prepare(DirectoryRequest::update_namespace(name, update))).await?;
-    let goal = if changes_placement { Goal::NamespacePlaced(name) } else { Goal::NamespaceListed(name) };
+    let placement_id = view.namespace(name).map(|namespace| namespace.placement_id);
+    let goal = if changes_placement { Goal::NamespacePlaced { name, placement_id } } else { Goal::NamespaceListed(name) };
     print_result(progress, &progress.follow(admin, view, goal).await?, name)
 }
 
@@ -335,6 +363,10 @@ fn print_result(progress: &ProgressArgs, view: &ClusterView, name: &str) -> CliR
     let target = if namespace.target.is_empty() { String::new() } else { format!("   target {}", namespace.target.join(",")) };
     let text = format!("{name} is {}   {}   voters {}{target}", state_name(namespace), namespace.strategy, namespace.voters.join(","));
     namespace.outage.iter().for_each(|outage| print_message(MessageKind::Warning, &outage.message));
+    let members = namespace.voters.iter().chain(&namespace.learners).filter_map(|member| view.node(member));
+    for node in members.filter(|node| !node.is_reachable && namespace.outage.is_none()) {
+        print_message(MessageKind::Warning, &format!("{} is unreachable, and follows when it returns", node.name));
+    }
     progress.request.print(view, namespace_json(namespace), &text)
 }
 
@@ -347,13 +379,24 @@ impl RemoveArgs {
         let view = progress.follow(&admin, view, Goal::NamespaceErased { name: &name, id, force }).await?;
         let leavers = view.namespaces.iter().find(|namespace| namespace.id == id).map_or(&[][..], |namespace| &namespace.leavers);
         let unscrubbed: Vec<_> = view.nodes.iter().filter(|node| node.unscrubbed.contains(&id)).map(|node| node.name.as_str()).collect();
-        let (state, text) = match (leavers.join(", "), unscrubbed.join(", ")) {
+        let history = History::replay(admin.audit_entries().await?.0);
+        let copies = history.namespaces.get(&id.0).into_iter().flat_map(|namespace| &namespace.stays);
+        let lost: BTreeSet<&String> = copies.filter(|copy| copy.state == CopyState::Lost).map(|copy| &copy.node).collect();
+        let (state, mut text) = match (leavers.join(", "), unscrubbed.join(", ")) {
             (nodes, _) if !nodes.is_empty() => ("erasing", format!("{name} is removed, and not yet deleted on {nodes}")),
             (_, nodes) if !nodes.is_empty() => ("removed", format!("{name} is removed, and not yet scrubbed from the files of {nodes}")),
+            _ if !lost.is_empty() => ("removed", format!("{name} is removed")),
             _ => ("removed", format!("{name} is removed, and scrubbed from its holders' files")),
         };
+        if !lost.is_empty() {
+            text += &format!("; its data may remain on disks that left the cluster without a scrub: {}", join(lost.iter().copied()));
+        }
         unscrubbed.iter().filter_map(|node| view.scrub_obstacle(node)).for_each(|obstacle| print_message(MessageKind::Warning, &obstacle));
-        progress.request.print(&view, json!({ "name": name, "state": state, "leavers": leavers, "unscrubbed": unscrubbed }), &text)
+        progress.request.print(
+            &view,
+            json!({ "name": name, "state": state, "leavers": leavers, "unscrubbed": unscrubbed, "lost": lost }),
+            &text,
+        )
     }
 }
 
@@ -396,6 +439,7 @@ pub(crate) fn namespaces_text(view: &ClusterView, is_wide: bool) -> String {
             (!namespace.outside.is_empty()).then(|| format!("{name} has data outside its rule, on {}\n", join(&namespace.outside))),
         );
     }
+    notes.extend(view.namespace_waits().into_iter().map(|line| line + "\n"));
     table.render() + &notes
 }
 
@@ -475,6 +519,8 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         "leavers": namespace.leavers,
         "outside": namespace.outside,
         "blocked": namespace.blocked,
+        "waiting": namespace.waiting,
+        "withdrawal": namespace.withdrawal,
         "lead": lead,
         "quota_bytes": quota_bytes,
         "share": share,

@@ -2,7 +2,7 @@
 
 use super::args::{ListArgs, ProgressArgs, RequestArgs};
 use crate::connection::{block_on, parse_timeout, validate_address};
-use crate::exit::{CliResult, MessageKind, print_message};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{Table, or_dash};
 use clap::{Args, Subcommand};
 use concur_client::admin::{Admin, Goal};
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Add, list, drain and remove the nodes of a running cluster
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// Add a node and print the command that starts it; for a draining node, end the drain
+    /// Add a node and print the command that starts it; for a draining or leaving node, withdraw that order
     Add(AddArgs),
     /// List the nodes with their regions and namespaces
     List(NodeListArgs),
@@ -21,6 +21,9 @@ pub(crate) enum NodeCommand {
     Drain(DrainArgs),
     /// Remove a node, which then stops
     Remove(RemoveArgs),
+    /// Withdraw a node's drain or pending removal
+    #[command(aliases = ["undrain", "uncordon"])]
+    Cancel(CancelArgs),
 }
 
 #[derive(Debug, Args)]
@@ -42,7 +45,7 @@ pub(crate) struct AddArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeListArgs {
-    /// First wait until every node has joined and no namespace is moving
+    /// First wait until every node has joined, no namespace is moving, and the directory has its voters
     #[arg(long, env = "CONCUR_SETTLED")]
     settled: bool,
     /// Maximum time to wait, in seconds or with a unit
@@ -71,12 +74,21 @@ pub(crate) struct RemoveArgs {
     progress: ProgressArgs,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct CancelArgs {
+    /// Name of the node
+    name: String,
+    #[command(flatten)]
+    request: RequestArgs,
+}
+
 impl NodeCommand {
     pub(crate) fn run(self) -> CliResult {
         match self {
             Self::Add(args) => block_on(args.run()),
             Self::List(args) => block_on(args.run()),
             Self::Drain(args) => block_on(args.run()),
+            Self::Cancel(args) => block_on(args.run()),
             Self::Remove(args) => block_on(args.run()),
         }
     }
@@ -90,8 +102,8 @@ impl AddArgs {
         let node = view.node(&self.name);
         let mut value = node.map_or(Value::Null, node_json);
         value["command"] = command.clone().into();
-        if node.is_some_and(|node| node.has_joined) {
-            return self.request.print(&view, value, &format!("{} is active", self.name));
+        if let Some(node) = node.filter(|node| node.has_joined) {
+            return self.request.print(&view, value, &format!("{} is {}", self.name, state_text(node)));
         }
         if !self.request.dry_run {
             let note = "Start it with an empty data directory. Add the flags that the other nodes have for TLS, tokens and timeouts:";
@@ -110,7 +122,7 @@ impl NodeListArgs {
         self.list.output.print(&view.nodes.iter().map(node_json).collect(), |is_wide| {
             let mut table = Table::new(&["NAME", "STATE", "REGION", "PEER", "CLIENT", "DIRECTORY", "NAMESPACES"]);
             for node in &view.nodes {
-                let state = format!("{}{}", state_name(node), if node.has_joined && !node.is_reachable { ", unreachable" } else { "" });
+                let state = state_text(node);
                 let role = match node.is_directory_voter {
                     true => "voter",
                     false if view.has_directory => "observer",
@@ -120,7 +132,10 @@ impl NodeListArgs {
                 table.add_row([&*node.name, &state, &node.region, &node.peer, &node.client, role, &namespaces].map(or_dash));
             }
             table.render()
-        })
+        })?;
+        // Scripts search the table for names and roles, so the reasons go to standard error.
+        view.node_waits().iter().for_each(|line| print_message(MessageKind::Note, line));
+        Ok(())
     }
 }
 
@@ -146,11 +161,31 @@ impl RemoveArgs {
     }
 }
 
+impl CancelArgs {
+    async fn run(self) -> CliResult {
+        let Self { name, request } = self;
+        let view = request.admin()?.send(request.prepare(DirectoryRequest::cancel_node_change(&name))).await?;
+        let node = view.node(&name).ok_or_else(|| Failure::new(ExitStatus::Failure, format!("another command has removed {name}")))?;
+        request.print(&view, node_json(node), &format!("{name} is {}", state_text(node)))
+    }
+}
+
 async fn follow_evacuation(admin: &Admin, view: ClusterView, name: &str, args: &ProgressArgs) -> CliResult<ClusterView> {
     if !args.waits() && !args.request.dry_run {
         view.stranded_namespaces(name).iter().for_each(|line| print_message(MessageKind::Warning, line));
     }
-    args.follow(admin, view, Goal::NodeEvacuated(name)).await
+    let is_unreachable = |view: &ClusterView| view.node(name).map(|node| node.has_joined && !node.is_reachable);
+    let was_unreachable = is_unreachable(&view);
+    let view = args.follow(admin, view, Goal::NodeEvacuated(name)).await?;
+    if args.waits() && is_unreachable(&view).or(was_unreachable) == Some(true) {
+        print_message(MessageKind::Warning, &format!("{name} was unreachable, so its disk may still have its data"));
+    }
+    Ok(view)
+}
+
+fn state_text(node: &NodeView) -> String {
+    let remarks = [(node.is_learner, ", learner"), (node.has_joined && !node.is_reachable, ", unreachable")];
+    remarks.into_iter().filter(|(applies, _)| *applies).fold(state_name(node).to_owned(), |text, (_, remark)| text + remark)
 }
 
 fn state_name(node: &NodeView) -> &'static str {
@@ -167,5 +202,8 @@ fn node_json(node: &NodeView) -> Value {
         "client": node.client,
         "directory_voter": node.is_directory_voter,
         "namespaces": node.namespaces,
+        "learner": node.is_learner,
+        "waiting": node.waiting,
+        "withdrawal": node.withdrawal,
     })
 }

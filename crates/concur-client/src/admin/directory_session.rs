@@ -2,10 +2,9 @@
 
 use super::connector::{Connector, MEMBER_STATUS_TIMEOUT};
 use super::error::{Error, Result};
-use super::goal::Progress;
 use crate::directory::{AdminError, ClusterView, Directory, DirectoryError, DirectoryRequest, NamespaceView};
 use crate::{ClientError, Options};
-use concur_directory::PRIMARY_ALIAS;
+use concur_directory::{Goal, PRIMARY_ALIAS, Progress};
 use concur_proto::concur::v1::LocateRequest;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
 use std::time::{Duration, Instant};
@@ -73,24 +72,35 @@ impl DirectorySession {
         }
     }
 
+    pub(crate) async fn wait_for(&self, goal: Goal<'_>, view: ClusterView, wait_time: Option<Duration>) -> Result<ClusterView> {
+        self.wait(view, wait_time, |view| goal.progress(view), |view| goal.withdrawal(view)).await
+    }
+
     /// Polls the directory, beginning with `view`, until an operation is done. Returns the last view.
     pub(crate) async fn wait(
         &self,
         mut view: ClusterView,
         wait_time: Option<Duration>,
         progress_of: impl Fn(&ClusterView) -> Progress,
+        withdrawal_of: impl Fn(&ClusterView) -> Option<String>,
     ) -> Result<ClusterView> {
         let (started_at, mut interval, mut last_message) = (Instant::now(), POLL_INTERVAL_MIN, String::new());
+        let mut has_named_withdrawal = false;
         loop {
-            let message = match progress_of(&view) {
-                _ if view.is_stale => "waiting for the directory, which has no quorum".into(),
+            let withdrawal = withdrawal_of(&view).map(|sentence| format!(". {sentence}")).unwrap_or_default();
+            let message = match view.directory_outage().map_or_else(|| progress_of(&view), Progress::Waiting) {
                 Progress::Done => return Ok(view),
-                Progress::Blocked(reason) => return Err(Error::failed(reason)),
-                Progress::Pending(message) => message,
+                Progress::Failed(reason) if withdrawal.is_empty() => return Err(Error::failed(reason)),
+                Progress::Failed(reason) => return Err(Error::failed(format!("{reason}\nThe change remains pending{withdrawal}"))),
+                Progress::Waiting(message) => message,
             };
             if wait_time.is_some_and(|wait_time| started_at.elapsed() >= wait_time) {
-                let reason = format!("--wait-time has passed: {message}. The change continues; repeat the command to wait for it");
+                let reason =
+                    format!("--wait-time has passed: {message}. The change continues; repeat the command to wait for it{withdrawal}");
                 return Err(Error::unreachable(reason));
+            }
+            if started_at.elapsed() >= STALL_TIMEOUT && !withdrawal.is_empty() && !std::mem::replace(&mut has_named_withdrawal, true) {
+                self.connector.note(&format!("Ctrl-C ends the wait, but not the change{withdrawal}"));
             }
             if message != last_message {
                 self.connector.note(&message);

@@ -4,9 +4,9 @@ use super::connection::Connection;
 use super::connector::{Connector, Notice};
 use super::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
-use super::goal::Goal;
 use crate::Options;
 use crate::directory::{AuditEntry, ClusterView, DirectoryRequest};
+use concur_directory::Goal;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -92,7 +92,7 @@ impl Admin {
     /// # Ok(()) }
     /// ```
     pub async fn wait_for(&self, goal: Goal<'_>, view: ClusterView, wait_time: Option<Duration>) -> Result<ClusterView> {
-        self.directory().await?.wait(view, wait_time, |view| goal.progress(view)).await
+        self.directory().await?.wait_for(goal, view, wait_time).await
     }
 
     /// Reads the audit log, which [`History`](crate::directory::History) replays and judges, and the cluster's state at its end.

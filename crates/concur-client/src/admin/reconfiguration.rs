@@ -18,14 +18,14 @@ use super::connector::Connector;
 use super::error::Result;
 use super::handle::Admin;
 use concur::membership::Configuration;
-use group_view::GroupView;
+use group_view::{GroupView, PendingVoter};
 use node_change::NodeChange;
 use std::time::Instant;
 use target::{NamespaceAction, NamespaceTarget};
 
 impl Admin {
     /// Makes a change in every namespace that it covers, and returns their new configurations. By default, it waits until a new voter has
-    /// started and caught up. Namespaces that the planner places are changed by the planner.
+    /// started and caught up, and a removed member has erased its copies. Namespaces that the planner places are changed by the planner.
     ///
     /// # Errors
     ///
@@ -95,7 +95,7 @@ impl Admin {
         if let Some(node_change) = &node_change {
             node_change.record(!results.is_empty()).await?;
         }
-        let mut pending_voter = change.pending_voter(options);
+        let mut pending_voter = change.pending_voter(options, node_change.is_some());
         // A member that is rebuilt may be given by its id or its address, but the wait needs its name.
         if let (Some(voter), Some(last), Some((_, connection))) = (&mut pending_voter, results.last(), proposers.last())
             && last.configuration.member_by_name(&voter.name).is_none()
@@ -105,7 +105,7 @@ impl Admin {
             voter.name.clone_from(&member.name);
         }
         if let Some(pending_voter) = pending_voter.as_ref().filter(|_| !results.is_empty()) {
-            note_waiting(connector, &results, &pending_voter.name);
+            note_waiting(connector, &results, pending_voter);
             let (started_at, mut last_message) = (Instant::now(), String::new());
             for (result, (target, connection)) in results.iter_mut().zip(proposers) {
                 *result =
@@ -115,7 +115,9 @@ impl Admin {
         on_changed(&results);
         if let Some(node_change) = node_change {
             let changed: Vec<&str> = results.iter().map(|result| result.namespace.as_str()).collect();
-            node_change.finish(&changed, pending_voter.as_ref()).await?;
+            node_change.finish(&changed, options).await?;
+        } else if let (Reconfiguration::Remove(_), [result], false) = (change, &results[..], covers_node || options.no_wait) {
+            node_change::await_deletion(connector, result, options.wait_time).await?;
         }
         Ok(results)
     }
@@ -149,7 +151,10 @@ fn note_partial_change(connector: &Connector, results: &[ChangeResult], failed_n
     }
 }
 
-fn note_waiting(connector: &Connector, results: &[ChangeResult], name: &str) {
+fn note_waiting(connector: &Connector, results: &[ChangeResult], PendingVoter { name, withdrawal, .. }: &PendingVoter) {
+    if results.iter().all(|result| result.configuration.member_by_name(name).is_some_and(|member| member.role.votes())) {
+        return;
+    }
     let epoch = results.last().map_or(0, |last| last.configuration.epoch.0);
     let has_default = results.iter().any(|result| result.namespace == "default");
     let restart_hint = if has_default { "" } else { " If it runs without this namespace, and the cluster has no directory, restart it." };
@@ -158,7 +163,7 @@ fn note_waiting(connector: &Connector, results: &[ChangeResult], name: &str) {
     let note = format!(
         "epoch {epoch}: {name} is a member but not yet a voter. If it is not running, start it (concur serve --name {name}{region} \
          --initial-cluster-state existing …, or concur zookeeper --join …).{restart_hint} Waiting for it to catch up; Ctrl-C stops waiting \
-         but does not cancel the change"
+         but does not cancel the change. {withdrawal}"
     );
     connector.note(&note);
 }

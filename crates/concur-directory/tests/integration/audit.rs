@@ -191,7 +191,7 @@ fn stored_changes_rebuild_the_log_across_blocks() {
         for _ in 0..count {
             directory.apply(&Command::RecordBackup { id, region: "eu".into() }.encode_for("ada", None), &ApplyContext { time_ms: 1 });
         }
-        stored.extend(directory.changes().into_iter().map(|change| (change.key, change.value.unwrap())));
+        stored.extend(directory.changes().into_iter().filter_map(|change| Some((change.key, change.value?))));
         assert!(directory.image().eq(stored.clone()));
         let mut loaded = Directory::default();
         loaded.load(&mut stored.clone().into_iter()).unwrap();

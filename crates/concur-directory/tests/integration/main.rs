@@ -3,5 +3,7 @@
 mod audit;
 mod life_cycle;
 mod model;
+mod pending_orders;
 mod planner;
 mod validation;
+mod votes;

@@ -2,16 +2,18 @@
 
 use concur_core::GroupId;
 use concur_directory::{
-    AdminRequest, Availability, Command, Directory, DirectoryError, DirectoryRequest, Environment, GroupReport, Holder, Namespace,
-    NewNamespace, NewNode, PlannedMove, next_change, plan_step,
+    AdminReply, AdminRequest, Availability, ClusterView, Command, Directory, DirectoryError, DirectoryRequest, Environment, GroupReport,
+    Holder, Namespace, NewNamespace, NewNode, PlannedMove, next_change, next_directory_change, plan_step,
 };
-use concur_peers::{Change, Configuration, Newcomer, Role};
+use concur_peers::{Change, Configuration, Member, Newcomer, Role};
 use std::collections::BTreeSet;
 
 #[derive(Default)]
 pub(crate) struct Model {
     pub(crate) directory: Directory,
     pub(crate) availability: Availability,
+    /// The feature level, if it is not the highest.
+    pub(crate) feature_level: Option<u32>,
     last_id: u64,
 }
 
@@ -42,7 +44,7 @@ impl Model {
             find_strategy: concur_decision::find,
             availability: self.availability.clone(),
             cluster_id: 7,
-            feature_level: concur_peers::FEATURE_LEVEL,
+            feature_level: self.feature_level.unwrap_or(concur_peers::FEATURE_LEVEL),
             primary_group: GroupId(0),
             initial_commands: Vec::new(),
         };
@@ -66,6 +68,32 @@ impl Model {
 
     pub(crate) fn namespace(&self, name: &str) -> &Namespace {
         self.directory.namespace(name).unwrap().1
+    }
+
+    pub(crate) fn view(&self) -> ClusterView {
+        let mut reply = AdminReply::new(self.directory.clone(), self.directory_members(), self.availability.clone());
+        reply.diagnose(concur_decision::find);
+        reply.into_view()
+    }
+
+    /// The members of a directory that n0 has founded.
+    pub(crate) fn directory_members(&self) -> Configuration {
+        let founder = Member { name: "n0".into(), role: Role::Voter, weight: 1, ..Member::default() };
+        self.settle_votes(Configuration { level: concur_peers::FEATURE_LEVEL, ..Configuration::initial("raft", vec![founder]) })
+    }
+
+    /// Changes the directory's own members until they are stable.
+    pub(crate) fn settle_votes(&self, mut members: Configuration) -> Configuration {
+        let reachable = self.directory.nodes.keys().filter(|name| !self.availability.unreachable.contains(*name)).cloned().collect();
+        for _ in 0..32 {
+            let change = match next_directory_change(&self.directory, &members, &reachable, &self.availability.absent) {
+                Some(Change::Promote { id, .. }) => Change::Promote { id, incarnation: 1 },
+                Some(change) => change,
+                None => return members,
+            };
+            members = members.next(&change, concur_decision::find).unwrap();
+        }
+        panic!("the directory's members keep changing: {members:?}");
     }
 
     /// Starts the planner's next move.

@@ -75,7 +75,8 @@ fn planner_terminates_and_keeps_every_rule_or_names_the_namespace() {
             match random.below(8) {
                 0..3 => model.add_node(REGIONS[random.below(4)]),
                 3 => model.send(DirectoryRequest::drain_node(node)).unwrap(),
-                4 => (model.availability.unreachable, model.availability.absent) = ([node.clone()].into(), [node].into()),
+                // The model's groups always have a quorum, so the node does not count as unreachable.
+                4 => model.availability.absent = [node].into(),
                 5 => update.regions = Some(random.rule()),
                 _ => update.placement = Some(random.placement()),
             }

@@ -86,6 +86,8 @@ impl DirectoryHandle {
                 return Ok(self.reply(&request, preview, Configuration::default(), environment.availability));
             }
             self.found_directory(&snapshot, deadline).await?;
+            self.await_registrations(deadline).await?;
+            self.await_primary_level().await?;
         }
         if !request.is_read_only() {
             self.await_registrations(deadline).await?;
@@ -149,7 +151,7 @@ impl DirectoryHandle {
         if let AdminRequest::ReadAudit(index) = request {
             reply.audit = reply.directory.audit.page(*index);
         }
-        reply.outages = reply.directory.outages(&reply.availability, self.0.node.config.find_strategy);
+        reply.diagnose(self.0.node.config.find_strategy);
         reply.configured_settings = self.0.node.config.groups.iter().map(|group| (group.id, group.settings.clone())).collect();
         reply
     }
@@ -194,7 +196,7 @@ impl DirectoryHandle {
     }
 
     fn availability(&self, directory: &Directory, snapshot: &NodeSnapshot) -> Availability {
-        Availability { unreachable: unreachable_nodes(&self.0, directory, snapshot), absent: self.0.availability.borrow().absent.clone() }
+        Availability { unreachable: unreachable_nodes(&self.0, directory, snapshot), ..self.0.availability.borrow().clone() }
     }
 
     fn environment(&self, directory: &Directory, snapshot: &NodeSnapshot, initial_commands: Vec<Bytes>) -> Environment {
@@ -246,6 +248,21 @@ impl DirectoryHandle {
                 }
                 Outcome::Refused(error) => return Err(not_ready(&error).into()),
             }
+        }
+    }
+
+    /// Gives a new directory a moment to reach the primary namespace's feature level. Otherwise the first request would lack the later
+    /// commands, and an added node would hold the level back until it starts.
+    async fn await_primary_level(&self) -> Result<(), Refused> {
+        let deadline = Instant::now() + LOOKUP_TIMEOUT * 2;
+        loop {
+            let groups = self.snapshot().await?.groups;
+            let [level, primary_level] =
+                [directory_id(), self.primary_group()].map(|id| groups.get(&id).map(|group| group.configuration.level));
+            if level >= primary_level || Instant::now() >= deadline {
+                return Ok(());
+            }
+            tokio::time::sleep(FOUNDING_POLL_INTERVAL).await;
         }
     }
 

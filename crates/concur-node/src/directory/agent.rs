@@ -96,7 +96,7 @@ impl Agent {
             let _ = self.context.control.learn_members(id, configuration).await;
         }
         for (namespace, group) in snapshot.groups.iter().filter_map(|(id, group)| Some((directory.namespaces.get(id)?, group))) {
-            self.apply_settings(namespace, group).await;
+            self.apply_settings(directory, namespace, group).await;
         }
         other_jobs.into_iter().for_each(|(id, job)| self.start_job(id, job, directory, snapshot));
         Ok(())
@@ -120,10 +120,11 @@ impl Agent {
         }
     }
 
-    async fn apply_settings(&self, namespace: &Namespace, LocalGroup { entry, .. }: &LocalGroup) {
+    async fn apply_settings(&self, directory: &Directory, namespace: &Namespace, LocalGroup { entry, configuration, .. }: &LocalGroup) {
         entry.set_planned(namespace.spec.placement != Placement::Pinned);
         if let Some((_, settings)) = self.hosted.settings.get(&entry.id) {
-            let settings = settings.or(&self.context.node.config.configured_settings(entry.id));
+            let mut settings = settings.or(&self.context.node.config.configured_settings(entry.id));
+            settings.lead = settings.lead.map(|preferences| directory.resolve_leaders(&preferences, configuration));
             if settings != entry.settings() {
                 // This fails only while the node stops.
                 let _ = self.context.control.configure_group(entry.id, settings).await;

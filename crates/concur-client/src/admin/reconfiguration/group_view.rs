@@ -20,6 +20,8 @@ pub(super) struct PendingVoter {
     /// The member that it replaces, which must be removed before the wait ends.
     pub(super) replaced_member: Option<String>,
     pub(super) timeout: Option<Duration>,
+    /// A sentence that says how to withdraw the change.
+    pub(super) withdrawal: String,
 }
 
 impl GroupView {

@@ -3,18 +3,18 @@
 //! The directory lists every namespace of a machine, even one whose members are all down. The client changes the pinned namespaces itself,
 //! and tells the directory about the node, so that the planner changes the others.
 
-use super::group_view::{GroupView, PendingVoter};
-use super::request::Reconfiguration;
-use super::scope::note_unchanged;
-use super::target::{NamespaceAction, NamespaceTarget};
+use super::group_view::GroupView;
+use super::request::{Reconfiguration, ReconfigureOptions};
+use super::scope::{is_same_machine, note_unchanged};
+use super::target::{ChangeResult, NamespaceAction, NamespaceTarget};
 use crate::admin::connector::Connector;
 use crate::admin::directory_session::DirectorySession;
 use crate::admin::error::{Error, ErrorKind, Result};
-use crate::admin::goal::{Goal, Progress};
 use crate::admin::nodes::{default_client_address, start_command};
 use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceView, NewNode, Outage, Placement};
 use concur::membership::{ChangeError, Newcomer};
-use concur_directory::PRIMARY_ALIAS;
+use concur_directory::{Goal, PRIMARY_ALIAS, Progress};
+use std::time::Duration;
 
 /// A change, and the directory at its start.
 pub(super) struct NodeChange<'a> {
@@ -35,6 +35,12 @@ impl<'a> NodeChange<'a> {
         let cluster = session.list().await?;
         let Some(primary) = cluster.namespaces.iter().find(|namespace| namespace.is_primary) else { return Ok(None) };
         let (_, primary_view) = target_of(&cluster, primary, &connector).connect_to_voter().await?;
+        if let Some((new, known)) = change.newcomer().and_then(|new| Some((new, cluster.node(&new.name)?)))
+            && primary_view.configuration.member_by_name(&new.name).is_some()
+            && !is_same_machine(new, &known.client, &known.region)
+        {
+            return Err(ChangeError::NameTaken { name: new.name.clone() }.into());
+        }
         let mut node = String::new();
         if let Some(name) = change.member_name() {
             // A member may be named by its id, its address, or the name that it has chosen since it was added.
@@ -83,6 +89,9 @@ impl<'a> NodeChange<'a> {
                     self.change.precheck(&view, action).inspect_err(explain)?;
                     actions.push((target, action));
                 }
+                Ok(None) if namespace.is_primary && self.change.newcomer().is_some() && self.change.is_applied(&view) => {
+                    actions.push((target, NamespaceAction::AwaitCompletion));
+                }
                 Ok(None) => {}
                 Err(reason) => note_unchanged(&self.connector, &namespace.name, &reason),
             }
@@ -102,13 +111,16 @@ impl<'a> NodeChange<'a> {
     /// Tells the directory about the change. `is_listed` says whether a namespace lists the new member, which makes it a node.
     pub(super) async fn record(&self, is_listed: bool) -> Result {
         if let Some(newcomer) = self.change.newcomer().filter(|_| !is_listed) {
+            if matches!(self.change, Reconfiguration::AddLearner(_)) {
+                self.connector.warn("no pinned namespace takes the learner, so it becomes a node that the planner may use");
+            }
             self.add_node(newcomer).await?;
         }
         match self.change {
             Reconfiguration::Rebuild(_) => self.session.send(DirectoryRequest::rebuild_node(&self.node)).await.map(drop),
             Reconfiguration::Replace(..) => self.session.send(DirectoryRequest::drain_node(&self.node)).await.map(drop),
-            Reconfiguration::AddVoter(new_member) | Reconfiguration::AddLearner(new_member)
-                if !self.cluster.namespaces.iter().all(is_pinned) =>
+            Reconfiguration::AddVoter(new_member)
+                if self.cluster.node(&new_member.name).is_none() && !self.cluster.namespaces.iter().all(is_pinned) =>
             {
                 self.connector.note(&format!("the planner may move namespaces that are not pinned to {}", new_member.name));
                 Ok(())
@@ -118,44 +130,61 @@ impl<'a> NodeChange<'a> {
     }
 
     /// Completes the change once the namespaces in `changed` have it: waits for the new node, and removes the old one from the cluster.
-    pub(super) async fn finish(&self, changed: &[&str], pending_voter: Option<&PendingVoter>) -> Result {
-        let (name, wait_time) = (&self.node, pending_voter.and_then(|pending_voter| pending_voter.timeout));
-        if let Some(PendingVoter { name: new_name, .. }) = pending_voter {
-            let new_name = if self.change.newcomer().is_some() { new_name } else { name };
-            let progress_of = |view: &ClusterView| match view.node(new_name).is_some_and(|node| node.has_joined) {
-                true => Progress::Done,
-                false => Progress::Pending(format!("waiting for {new_name} to join the directory")),
+    pub(super) async fn finish(&self, changed: &[&str], options: &ReconfigureOptions) -> Result {
+        let (name, ReconfigureOptions { no_wait, wait_time, .. }) = (&self.node, options);
+        if let Reconfiguration::AddVoter(new) | Reconfiguration::Replace(_, new) = self.change
+            && !no_wait
+        {
+            let goal = Goal::NodeJoined(&new.name);
+            let progress_of = |view: &ClusterView| match view.node(&new.name) {
+                None if !changed.is_empty() => Progress::Waiting(format!("waiting for the directory to list {}", new.name)),
+                _ => goal.progress(view),
             };
-            self.session.wait(self.session.list().await?, wait_time, progress_of).await?;
+            self.session.wait(self.session.list().await?, *wait_time, progress_of, |view| goal.withdrawal(view)).await?;
         }
         match self.change {
-            Reconfiguration::Replace(..) if pending_voter.is_none() => {
+            Reconfiguration::Replace(..) if *no_wait => {
                 self.connector.note(&format!("{name} is draining: run `concur node remove {name}` once it is replaced"));
                 Ok(())
             }
-            Reconfiguration::Replace(..) => {
+            Reconfiguration::Replace(..) => self.await_departure(self.remove_node(changed).await?, *wait_time).await,
+            Reconfiguration::Remove(_) => {
                 let view = self.remove_node(changed).await?;
-                self.session.wait(view, wait_time, |view| Goal::NodeEvacuated(name).progress(view)).await.map(drop)
+                self.check_nothing_stays(&view)?;
+                if *no_wait { Ok(()) } else { self.await_departure(view, *wait_time).await }
             }
-            Reconfiguration::Remove(_) => self.remove_node(changed).await.and_then(|view| self.check_nothing_stays(&view)),
-            Reconfiguration::Rebuild(_) => self.check_no_data_is_lost(&self.session.list().await?, changed),
+            Reconfiguration::Rebuild(_) if *no_wait => self.check_rebuilt(&self.session.list().await?, changed, false),
+            Reconfiguration::Rebuild(_) => self.check_rebuilt(
+                &self.session.wait_for(Goal::NodeRebuilt(name), self.session.list().await?, *wait_time).await?,
+                changed,
+                true,
+            ),
             _ => Ok(()),
         }
+    }
+
+    /// Waits until the old member has left its other namespaces, has scrubbed its files, and has left the directory.
+    async fn await_departure(&self, view: ClusterView, wait_time: Option<Duration>) -> Result {
+        self.session.wait_for(Goal::NodeEvacuated(&self.node), view, wait_time).await?;
+        if self.cluster.node(&self.node).is_some_and(|node| node.has_joined && !node.is_reachable) {
+            self.connector.warn(&format!("{} was unreachable, so its disk may still have its data", self.node));
+        }
+        Ok(())
     }
 
     fn has_only_copy(&self, namespace: &NamespaceView) -> bool {
         namespace.learners.is_empty() && namespace.voters == [self.node.as_str()]
     }
 
-    /// Fails if a namespace of the rebuilt node has no copy left to rebuild it from.
-    fn check_no_data_is_lost(&self, view: &ClusterView, changed: &[&str]) -> Result {
-        let data_loss = |namespace: &NamespaceView| match self.has_only_copy(namespace) {
+    /// Fails if a namespace of the rebuilt node has no copy left to rebuild it from or, after the wait, lacks the quorum for that.
+    fn check_rebuilt(&self, view: &ClusterView, changed: &[&str], has_waited: bool) -> Result {
+        let outage = |namespace: &NamespaceView| match self.has_only_copy(namespace) {
             // The node may not have told the directory of its new disk yet.
             true => Some(Outage::data_loss(&namespace.name, &self.node)),
-            false => namespace.outage.clone().filter(|outage| outage.is_data_lost),
+            false => namespace.outage.clone().filter(|outage| outage.is_data_lost || has_waited),
         };
         let is_left_out = |namespace: &&NamespaceView| self.covers(namespace) && !changed.contains(&namespace.name.as_str());
-        let lines: Vec<String> = view.namespaces.iter().filter(is_left_out).filter_map(data_loss).map(|outage| outage.message).collect();
+        let lines: Vec<String> = view.namespaces.iter().filter(is_left_out).filter_map(outage).map(|outage| outage.message).collect();
         if lines.is_empty() { Ok(()) } else { Err(Error::new(ErrorKind::Unhealthy, lines.join("\n"))) }
     }
 
@@ -175,6 +204,8 @@ impl<'a> NodeChange<'a> {
         let view = self.session.send(DirectoryRequest::add_node(new_node.clone())).await?;
         if !view.node(name).is_some_and(|node| node.has_joined) {
             self.connector.note(&format!("{name} is added as a node. Start it: {}", start_command(&view, &new_node)));
+        } else {
+            self.connector.note(&format!("{name} is already a node of the cluster"));
         }
         Ok(())
     }
@@ -185,11 +216,11 @@ impl<'a> NodeChange<'a> {
         let progress_of = |view: &ClusterView| {
             let mut namespaces = view.node(name).into_iter().flat_map(|node| &node.namespaces);
             match namespaces.find(|namespace| changed.contains(&namespace.as_str())) {
-                Some(namespace) => Progress::Pending(format!("waiting for the directory to record the change of {namespace}")),
+                Some(namespace) => Progress::Waiting(format!("waiting for the directory to record the change of {namespace}")),
                 None => Progress::Done,
             }
         };
-        let view = self.session.wait(self.session.list().await?, Some(self.connector.options.timeout), progress_of).await?;
+        let view = self.session.wait(self.session.list().await?, Some(self.connector.options.timeout), progress_of, |_| None).await?;
         let view = match self.session.send(DirectoryRequest::remove_node(name, true)).await {
             Err(error) if matches!(error.downcast_ref(), Some(DirectoryError::NotFound(_))) => self.session.list().await?,
             Err(error) if matches!(error.downcast_ref(), Some(DirectoryError::NotReady(_))) && view.nodes.len() > 1 => {
@@ -210,9 +241,43 @@ impl<'a> NodeChange<'a> {
         let describe = |namespace: &NamespaceView| {
             Some(format!("namespace {} stays on {}: {}", namespace.name, self.node, namespace.blocked.as_ref()?))
         };
-        let lines: Vec<String> = namespaces.filter_map(describe).collect();
+        let mut lines: Vec<String> = namespaces.filter_map(describe).collect();
+        let withdrawal = Goal::NodeEvacuated(&self.node).withdrawal(view).filter(|_| !lines.is_empty());
+        lines.extend(withdrawal.map(|sentence| format!("The removal of the node remains pending. {sentence}")));
         if lines.is_empty() { Ok(()) } else { Err(Error::new(ErrorKind::Unhealthy, lines.join("\n"))) }
     }
+}
+
+/// Waits until a member that has left one namespace has deleted its copy, and has done any scrub that is due. The removal does not depend on
+/// the directory or on that member, so their absence is only a warning.
+pub(super) async fn await_deletion(connector: &Connector, result: &ChangeResult, wait_time: Option<Duration>) -> Result {
+    let (namespace, configuration) = (&result.namespace, &result.configuration);
+    let warn = |reason: &str| connector.warn(&format!("a former member may still have a copy of {namespace}: {reason}"));
+    let listing = async {
+        let Some(connector) = connector.at_members_of(PRIMARY_ALIAS).await? else { return Ok(None) };
+        let session = DirectorySession::open(&connector).await?;
+        session.list().await.map(|view| Some((session, view)))
+    };
+    let Ok(Some((session, view))) = listing.await.inspect_err(|error| warn(&error.to_string())) else { return Ok(()) };
+    if view.is_stale {
+        warn("the directory has no quorum");
+        return Ok(());
+    }
+    let former_holders = |view: &ClusterView| -> Vec<String> {
+        let Some(listed) = view.namespace(namespace) else { return Vec::new() };
+        let scrubbing = view.nodes.iter().filter(|node| node.awaits_scrub && node.unscrubbed.contains(&listed.id));
+        scrubbing.map(|node| &node.name).chain(&listed.leavers).cloned().collect()
+    };
+    let progress_of = |view: &ClusterView| match former_holders(view).iter().find(|node| view.scrub_obstacle(node).is_none()) {
+        _ if view.namespace(namespace).is_some_and(|listed| listed.epoch < configuration.epoch.0) => {
+            Progress::Waiting(format!("waiting for the directory to record the change of {namespace}"))
+        }
+        Some(node) => Progress::Waiting(format!("erasing {namespace} on {node}")),
+        None => Progress::Done,
+    };
+    let view = session.wait(view, wait_time, progress_of, |_| None).await?;
+    former_holders(&view).iter().filter_map(|node| view.scrub_obstacle(node)).for_each(|obstacle| warn(&obstacle));
+    Ok(())
 }
 
 fn is_pinned(namespace: &NamespaceView) -> bool {

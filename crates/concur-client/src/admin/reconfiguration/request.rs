@@ -67,7 +67,7 @@ pub struct ReconfigureOptions {
     /// The only namespace to change. If it is empty, weights, leaders, strategies and quorums change in `default`, a new member joins the
     /// pinned, unrestricted namespaces that all voters host, and other changes apply to all of the member's namespaces.
     pub namespace: String,
-    /// Whether to return before a new voter has caught up.
+    /// Whether to return before a new voter has caught up, or a removed member has erased its copies.
     pub no_wait: bool,
     /// The longest time to wait for it; if `None`, there is no limit.
     pub wait_time: Option<Duration>,
@@ -113,13 +113,21 @@ impl Reconfiguration {
         }
     }
 
-    pub(super) fn pending_voter(&self, options: &ReconfigureOptions) -> Option<PendingVoter> {
+    pub(super) fn pending_voter(&self, options: &ReconfigureOptions, drains_node: bool) -> Option<PendingVoter> {
         let (name, replaced_member) = match self {
             Self::AddVoter(Newcomer { name, .. }) | Self::Rebuild(name) => (name.clone(), None),
             Self::Replace(name, newcomer) => (newcomer.name.clone(), Some(name.clone())),
             _ => return None,
         };
-        (!options.no_wait).then_some(PendingVoter { name, replaced_member, timeout: options.wait_time })
+        let scope = if options.namespace.is_empty() { String::new() } else { format!(" --namespace {}", options.namespace) };
+        let withdrawal = match self {
+            Self::Rebuild(_) => format!("To withdraw it, start {name} with its old data directory"),
+            Self::Replace(old, _) if drains_node => {
+                format!("To withdraw it, run `concur member remove {name}` and `concur node cancel {old}`")
+            }
+            _ => format!("To withdraw it, run `concur member remove {name}{scope}`"),
+        };
+        (!options.no_wait).then_some(PendingVoter { name, replaced_member, timeout: options.wait_time, withdrawal })
     }
 
     pub(super) fn to_change(&self, view: &GroupView) -> Result<Change> {

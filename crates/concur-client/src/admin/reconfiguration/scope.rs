@@ -33,7 +33,7 @@ impl Reconfiguration {
         let (connection, default_view) = default_target.connect_to_voter().await?;
         let mut actions = Vec::new();
         for (namespace, NamespaceSurvey { view, endpoints, is_unrestricted }) in
-            survey_namespaces(connector, &connection, &default_view).await?
+            survey_namespaces(connector, &connection, &default_view, self.member_name()).await?
         {
             match self.action_for(&view, is_unrestricted, &default_view) {
                 Ok(Some(action)) => {
@@ -92,7 +92,10 @@ impl Reconfiguration {
                 let mut voters =
                     default_view.configuration.members.iter().filter(|member| member.role.votes() && member.name != new_member.name);
                 match (find_added_member(view, new_member), voters.find(|voter| view.configuration.member_by_name(&voter.name).is_none())) {
-                    (Some(member), _) => Ok(await_if_joining(member)),
+                    (Some(member), _) if self.is_applied(view) => Ok(await_if_joining(member)),
+                    // The member has the other role. The proposal fails, because the name is taken.
+                    (Some(_), _) if view.group.namespace == default_view.group.namespace => Ok(Some(NamespaceAction::Propose)),
+                    (Some(member), _) => Err(format!("{} is already a member, with the role {}", member.name, member.role.name())),
                     (None, Some(voter)) => Err(format!("{} does not host it", voter.name)),
                     (None, None) if !is_unrestricted => Err(RESTRICTED_REASON.into()),
                     (None, None) => Ok(Some(NamespaceAction::Propose)),
@@ -132,14 +135,25 @@ pub(super) fn note_unchanged(connector: &Connector, namespace: &str, reason: &st
 }
 
 fn find_added_member<'n>(view: &'n GroupView, newcomer: &Newcomer) -> Option<&'n Member> {
-    view.configuration.member_by_name(&newcomer.name).filter(|member| member.peer == newcomer.peer)
+    view.configuration
+        .member_by_name(&newcomer.name)
+        .filter(|member| member.peer == newcomer.peer && is_same_machine(newcomer, &member.client, &member.region))
 }
 
-/// Collects the namespaces other than `default` from every member that responds.
+/// Whether a new member has this client address and this region, as far as both sides name them.
+pub(super) fn is_same_machine(newcomer: &Newcomer, client: &str, region: &str) -> bool {
+    let is_same_region = concur::regions::canonical_name(region) == concur::regions::canonical_name(&newcomer.region);
+    // A node may report its host under another name than the operator's.
+    let is_same_port = client.rsplit(':').next() == newcomer.client.rsplit(':').next();
+    (client.is_empty() || newcomer.client.is_empty() || is_same_port) && (region.is_empty() || newcomer.region.is_empty() || is_same_region)
+}
+
+/// Collects the namespaces other than `default` from every member that responds, and warns about the other voters, except `changed_member`.
 async fn survey_namespaces(
     connector: &Connector,
     connection: &Connection,
     default_view: &GroupView,
+    changed_member: Option<&str>,
 ) -> Result<BTreeMap<String, NamespaceSurvey>> {
     let first_reply = connection.call(RequestKind::Read, client!(ConcurClient, connection).status(StatusRequest {})).await?;
     let listed_urls =
@@ -152,6 +166,13 @@ async fn survey_namespaces(
     for (endpoint, request) in endpoints.into_iter().zip(requests) {
         let cluster = replies[0].1.cluster;
         replies.extend(request.await.ok().flatten().filter(|reply| reply.cluster == cluster).map(|reply| (endpoint, reply)));
+    }
+    let changed_member = changed_member.and_then(|name| default_view.find_member(name).ok());
+    for voter in default_view.configuration.members.iter().filter(|member| member.role.votes() && Some(*member) != changed_member) {
+        let id = default_view.group.members.iter().find(|status| status.name == voter.name).map(|status| status.node);
+        if !replies.iter().any(|(_, reply)| reply.name == voter.name || Some(reply.node) == id) {
+            connector.warn(&format!("{} did not respond; a namespace that no responding member hosts is not changed", voter.name));
+        }
     }
     let mut surveys: BTreeMap<String, NamespaceSurvey> = BTreeMap::new();
     for (endpoint, reply) in replies {

@@ -69,9 +69,15 @@ impl NamespaceTarget {
                 warn_about_quorums(&self.connector, &view_before, &change, &configuration);
                 configuration
             }
-            NamespaceAction::AwaitCompletion => view_before.configuration,
+            NamespaceAction::AwaitCompletion => {
+                self.connector.note(&format!("namespace {} already has this change", self.namespace));
+                view_before.configuration
+            }
         };
         let pause = self.wait_for_epoch(&connection, configuration.epoch.0).await;
+        if let Reconfiguration::MoveLeader(name) = change {
+            self.wait_for_leader(&connection, name).await?;
+        }
         Ok((ChangeResult { namespace: self.namespace.clone(), configuration, endpoint: connection.endpoint.clone(), pause }, connection))
     }
 
@@ -123,6 +129,21 @@ impl NamespaceTarget {
         None
     }
 
+    /// Waits until a member leads. A transfer only lets it campaign first.
+    async fn wait_for_leader(&self, connection: &Connection, name: &str) -> Result {
+        let deadline = Instant::now() + self.connector.options.timeout;
+        while Instant::now() < deadline {
+            if let Ok(view) = GroupView::fetch(connection, &self.namespace).await
+                && let Ok(member) = view.find_member(name)
+                && view.group.members.iter().any(|status| status.name == member.name && status.node == view.group.leader)
+            {
+                return Ok(());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Err(Error::failed(format!("the transfer was committed, but {name} does not lead {}: see `concur status`", self.namespace)))
+    }
+
     /// Waits until a new member is a voter. If the polled member leaves meanwhile, switches to another.
     pub(super) async fn wait_for_promotion(
         &self,
@@ -132,7 +153,7 @@ impl NamespaceTarget {
         started_at: Instant,
         last_message: &mut String,
     ) -> Result<ChangeResult> {
-        let PendingVoter { name, timeout, .. } = pending_voter;
+        let PendingVoter { name, timeout, withdrawal, .. } = pending_voter;
         let mut endpoints: Vec<String> = self.connector.endpoints();
         loop {
             match GroupView::fetch(&connection, &self.namespace).await {
@@ -161,12 +182,13 @@ impl NamespaceTarget {
                             endpoints.push(member.client.clone());
                         }
                     }
-                    self.report_progress(&view, name, last_message);
+                    self.report_progress(promotion_obstacle(&view, name), last_message);
                     if is_stale {
                         connection = self.find_voter(&endpoints).await.unwrap_or(connection);
                     }
                 }
                 Err(_) => {
+                    self.report_progress(format!("the member at {} does not respond", connection.endpoint), last_message);
                     endpoints.sort_by_key(|endpoint| *endpoint == connection.endpoint);
                     let target = Self { namespace: self.namespace.clone(), connector: self.connector.with_renewed_token().await };
                     connection = target.find_voter(&endpoints).await.unwrap_or(connection);
@@ -174,8 +196,7 @@ impl NamespaceTarget {
             }
             if timeout.is_some_and(|timeout| started_at.elapsed() > timeout) {
                 return Err(Error::unreachable(format!(
-                    "{name} is not a voter yet. The change is still in progress, and completes once the member has caught up: see `concur \
-                         members --namespace {}`",
+                    "{name} is not a voter of {} yet: {last_message}. The change is still in progress. {withdrawal}",
                     self.namespace
                 )));
             }
@@ -184,12 +205,7 @@ impl NamespaceTarget {
     }
 
     /// Reports a new member's progress when it changes.
-    fn report_progress(&self, view: &GroupView, name: &str, last_message: &mut String) {
-        let Some(status) = view.group.members.iter().find(|member| member.name == name && member.heard) else { return };
-        let message = match status.lag {
-            Some(_) => format!("{name} is catching up"),
-            None => format!("{name} is connected"),
-        };
+    fn report_progress(&self, message: String, last_message: &mut String) {
         if *last_message != message {
             self.connector.note(&message);
             *last_message = message;
@@ -218,6 +234,16 @@ impl NamespaceTarget {
             }
         }
         None
+    }
+}
+
+/// Why a new member does not vote yet.
+fn promotion_obstacle(view: &GroupView, name: &str) -> String {
+    match view.group.members.iter().find(|member| member.name == name) {
+        Some(member) if !member.heard => format!("{name} has not started, or cannot be reached at {}", member.peer),
+        _ if view.group.leader == 0 => format!("{} has no leader at the moment", view.group.namespace),
+        Some(member) if member.lag.is_some() => format!("{name} is catching up"),
+        _ => format!("{name} is connected"),
     }
 }
 
