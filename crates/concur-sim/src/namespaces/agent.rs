@@ -254,6 +254,7 @@ impl World<'_> {
                 match **command {
                     Command::Create { .. } => Some("namespace created"),
                     Command::Remove { .. } => Some("namespace removed"),
+                    Command::CancelRemoval { .. } => Some("removal withdrawn"),
                     Command::Place { .. } => Some("move planned"),
                     _ => None,
                 },
@@ -311,7 +312,7 @@ impl World<'_> {
                     format!("creates {}#{} on {}", group.name, group.id.0, names.join(", "))
                 }
                 Command::Register { incarnation, .. } => format!("registers disk {incarnation}"),
-                Command::Update { id, spec, target } => {
+                Command::Update { id, spec, target } | Command::ChangePlacement { id, spec, target } => {
                     format!("sets {} to {} in {}, with the target {target:?}", self.describe(*id), spec.placement, spec.regions)
                 }
                 command => format!("executes {command:?}"),

@@ -147,7 +147,9 @@ impl Ledger {
         if self.directory.version == version {
             return Ok(());
         }
-        if let (_, _, Command::Update { id, target, .. }) = <(Option<u64>, String, Command)>::from_bytes(command).expect("it was applied") {
+        if let (_, _, Command::Update { id, target, .. } | Command::ChangePlacement { id, target, .. }) =
+            <(Option<u64>, String, Command)>::from_bytes(command).expect("it was applied")
+        {
             self.group_mut(id).pinned_members = target;
         }
         for (&id, namespace) in &self.directory.namespaces {

@@ -41,9 +41,24 @@ impl World<'_> {
         {
             self.run.ledger.group_mut(group).is_removal_forced = true;
         }
-        if let Ok(Some(command)) = directory.prepare(request, &environment) {
+        if let Ok(Some(command)) = directory.prepare(request.clone(), &environment) {
             job.duties = [[Operation::Execute(Box::new(command))].into()].into();
             job.fingerprint = Some(directory.fingerprint());
+            self.coverage.extend(matches!(request, AdminRequest::CancelNamespaceChange(_)).then_some("placement withdrawn"));
+            self.maybe_withdraw(request);
+        }
+    }
+
+    /// In every third run, withdraws half of the orders while they are carried out. The other runs let all orders take their course.
+    fn maybe_withdraw(&mut self, order: AdminRequest) {
+        let withdrawal = match order {
+            AdminRequest::DrainNode(name) | AdminRequest::RemoveNode { name, .. } => AdminRequest::CancelNodeChange(name),
+            AdminRequest::UpdateNamespace { name, .. } => AdminRequest::CancelNamespaceChange(name),
+            _ => return,
+        };
+        if self.schedule.seed % 3 == 2 && !self.is_healed && self.rng.chance(500_000) {
+            let delay = self.random_millis(20, 800);
+            self.schedule_after(delay, Event::Request(Box::new(withdrawal)));
         }
     }
 

@@ -30,6 +30,8 @@ pub(crate) const SUITE: Suite = Suite {
         "snapshot installed",
         "voter rebuilt",
         "rule changed",
+        "placement withdrawn",
+        "removal withdrawn",
         "mislabelled member added",
         "copy erased",
         "files scrubbed",

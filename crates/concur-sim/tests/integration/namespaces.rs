@@ -33,6 +33,11 @@ fn namespace_that_is_removed_during_its_creation_stays_hidden() {
 }
 
 #[test]
+fn orders_are_withdrawn_under_faults() {
+    assert_valid_and_covers(namespaces::run, &options("raft"), 2, &["placement withdrawn", "removal withdrawn"]);
+}
+
+#[test]
 fn member_catches_up_after_all_others_were_replaced() {
     assert_valid_and_covers(namespaces::run, &options("raft"), 115, &["all other members unknown"]);
 }
