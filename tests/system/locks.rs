@@ -2,6 +2,7 @@
 
 mod faults;
 mod fencing;
+mod listing;
 mod loss;
 mod service;
 mod terminal;

@@ -28,6 +28,7 @@ mod gallery;
 #[cfg(target_os = "linux")]
 mod group_threads;
 mod identity;
+mod json_output;
 mod lab;
 mod large_requests;
 #[cfg(target_os = "linux")]

@@ -49,7 +49,8 @@ pub struct LoadArgs {
     /// Use ZooKeeper's protocol instead of etcd's API: each client has its own connection and session, and a key is the path of a node.
     #[arg(long, env = "CONCUR_BENCH_ZOOKEEPER")]
     pub zookeeper: bool,
-    /// Servers to benchmark, as comma-separated host:port; connections are distributed across them. With --zookeeper, the default port is 2181.
+    /// Servers to benchmark, as comma-separated host:port; connections are distributed across them. CONCUR_ENDPOINTS replaces the
+    /// default, except with --zookeeper, whose default port is 2181.
     #[arg(default_value_if("zookeeper", "true", "127.0.0.1:2181"))]
     #[arg(long, env = "CONCUR_BENCH_ENDPOINTS", value_delimiter = ',', default_value = "127.0.0.1:2379", value_name = "HOST:PORT,…")]
     pub endpoints: Vec<Endpoint>,
@@ -157,7 +158,7 @@ pub struct RegionsArgs {
     #[arg(long, env = "CONCUR_BENCH_REGIONS_READS", value_parser = clap::value_parser!(u32).range(1..=1_000_000), default_value = "200", value_name = "N")]
     pub reads: u32,
     /// Also write the JSON report to this file.
-    #[arg(long, env = "CONCUR_BENCH_REGIONS_JSON_FILE", value_name = "FILE")]
+    #[arg(long = "out", alias = "json-file", env = "CONCUR_BENCH_REGIONS_JSON_FILE", value_name = "FILE")]
     pub json_file: Option<PathBuf>,
     /// Output format.
     #[arg(long, short = 'o', env = "CONCUR_BENCH_REGIONS_OUTPUT", value_enum, default_value = "table")]
@@ -201,7 +202,7 @@ pub struct ScaleArgs {
     #[arg(long, env = "CONCUR_BENCH_SCALE_KEEP")]
     pub keep: bool,
     /// Also write the JSON report to this file.
-    #[arg(long, env = "CONCUR_BENCH_SCALE_JSON_FILE", value_name = "FILE")]
+    #[arg(long = "out", alias = "json-file", env = "CONCUR_BENCH_SCALE_JSON_FILE", value_name = "FILE")]
     pub json_file: Option<PathBuf>,
     /// Output format.
     #[arg(long, short = 'o', env = "CONCUR_BENCH_SCALE_OUTPUT", value_enum, default_value = "table")]
@@ -251,7 +252,7 @@ pub struct PausesArgs {
     #[arg(long, env = "CONCUR_BENCH_PAUSES_KEEP")]
     pub keep: bool,
     /// Also write the JSON report to this file.
-    #[arg(long, env = "CONCUR_BENCH_PAUSES_JSON_FILE", value_name = "FILE")]
+    #[arg(long = "out", alias = "json-file", env = "CONCUR_BENCH_PAUSES_JSON_FILE", value_name = "FILE")]
     pub json_file: Option<PathBuf>,
     /// Output format.
     #[arg(long, short = 'o', env = "CONCUR_BENCH_PAUSES_OUTPUT", value_enum, default_value = "table")]
@@ -286,7 +287,7 @@ pub struct LargeArgs {
     #[arg(long, env = "CONCUR_BENCH_LARGE_KEEP")]
     pub keep: bool,
     /// Also write the JSON report to this file.
-    #[arg(long, env = "CONCUR_BENCH_LARGE_JSON_FILE", value_name = "FILE")]
+    #[arg(long = "out", alias = "json-file", env = "CONCUR_BENCH_LARGE_JSON_FILE", value_name = "FILE")]
     pub json_file: Option<PathBuf>,
     /// Output format.
     #[arg(long, short = 'o', env = "CONCUR_BENCH_LARGE_OUTPUT", value_enum, default_value = "table")]
@@ -340,7 +341,7 @@ pub struct FloodArgs {
     #[arg(long, env = "CONCUR_BENCH_FLOOD_SVG_FILE", value_name = "FILE")]
     pub svg_file: Option<PathBuf>,
     /// Also write the JSON report to this file.
-    #[arg(long, env = "CONCUR_BENCH_FLOOD_JSON_FILE", value_name = "FILE")]
+    #[arg(long = "out", alias = "json-file", env = "CONCUR_BENCH_FLOOD_JSON_FILE", value_name = "FILE")]
     pub json_file: Option<PathBuf>,
     /// Output format.
     #[arg(long, short = 'o', env = "CONCUR_BENCH_FLOOD_OUTPUT", value_enum, default_value = "table")]
@@ -400,7 +401,7 @@ pub struct CompareArgs {
     #[arg(long, env = "CONCUR_BENCH_COMPARE_KEEP")]
     pub keep: bool,
     /// Also write the JSON report to this file.
-    #[arg(long, env = "CONCUR_BENCH_COMPARE_JSON_FILE", value_name = "FILE")]
+    #[arg(long = "out", alias = "json-file", env = "CONCUR_BENCH_COMPARE_JSON_FILE", value_name = "FILE")]
     pub json_file: Option<PathBuf>,
     /// Output format.
     #[arg(long, short = 'o', env = "CONCUR_BENCH_COMPARE_OUTPUT", value_enum, default_value = "table")]

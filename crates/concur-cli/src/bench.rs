@@ -1,11 +1,32 @@
 //! `concur bench`: runs a benchmark, and draws the chart of `concur bench flood`.
 
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, from_exit_code, print_message};
+use crate::flag_sources::FlagSources;
+use clap::Args;
 use concur_bench::{BenchArgs, FloodPhase, FloodReport, PhaseResult, SystemFlood};
 use concur_viz::{FaultTimeline, Line, Palette, Picture, Span, Unit};
 
-/// Runs the benchmark and returns the exit code.
-pub(crate) fn run(args: BenchArgs) -> i32 {
-    concur_bench::run_with_chart(args, Some(|report| concur_viz::svg(&GoodputChart(report))))
+#[derive(Debug, Args)]
+pub(crate) struct BenchCommand {
+    #[command(flatten)]
+    sources: FlagSources,
+    #[command(flatten)]
+    args: BenchArgs,
+}
+
+impl BenchCommand {
+    pub(crate) fn run(self) -> CliResult {
+        let Self { sources, mut args } = self;
+        let has_endpoints = sources.is_from_command_line("endpoints") || sources.is_from_environment("endpoints");
+        // The suites start their own clusters, and ZooKeeper's protocol has other ports.
+        let needs_endpoints = !has_endpoints && args.command.is_none() && !args.load.zookeeper;
+        if let Some(endpoints) = std::env::var("CONCUR_ENDPOINTS").ok().filter(|text| needs_endpoints && !text.is_empty()) {
+            let parsed: Result<_, String> = endpoints.split(',').map(str::parse).collect();
+            args.load.endpoints = parsed.map_err(|error| Failure::new(ExitStatus::UsageError, format!("CONCUR_ENDPOINTS: {error}")))?;
+            print_message(MessageKind::Note, &format!("benchmarking {endpoints}, from CONCUR_ENDPOINTS"));
+        }
+        from_exit_code(concur_bench::run_with_chart(args, Some(|report| concur_viz::svg(&GoodputChart(report)))))
+    }
 }
 
 /// The goodput of each system over time, with the flood shaded.

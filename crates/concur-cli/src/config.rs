@@ -154,15 +154,17 @@ fn wrap_text(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Show the configuration
+/// Validate a configuration file, and list the settings
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    Explain(ConfigExplainArgs),
+    Validate(ValidateArgs),
+    #[command(aliases = ["explain", "show"])]
+    List(ListArgs),
 }
 
 /// Print every setting with its source (file location or default), and every CONCUR_* variable that is set
 #[derive(Debug, Args)]
-pub(crate) struct ConfigExplainArgs {
+pub(crate) struct ListArgs {
     /// System file (TOML); `-` reads standard input
     #[arg(long, env = "CONCUR_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -182,12 +184,13 @@ impl ConfigCommand {
     /// `root_command` provides the flags whose variables are reported.
     pub(crate) fn run(self, root_command: &clap::Command) -> CliResult {
         match self {
-            Self::Explain(explain) => explain.run(root_command),
+            Self::Validate(validate) => validate.run(),
+            Self::List(list) => list.run(root_command),
         }
     }
 }
 
-impl ConfigExplainArgs {
+impl ListArgs {
     fn run(self, root_command: &clap::Command) -> CliResult {
         let mut settings = match &self.config {
             Some(file) => settings_from_file(file)?,

@@ -15,7 +15,7 @@ mod views;
 
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, MessageKind, print_message};
-use crate::output::write_stdout;
+use crate::output::{OutputArgs, own_variable};
 use clap::Args;
 use concur_client::admin::Admin;
 use std::net::SocketAddr;
@@ -23,12 +23,15 @@ use std::time::Duration;
 
 /// Serve a live, read-only page that shows the cluster
 #[derive(Debug, Args)]
+#[command(mut_arg("format", own_variable("CONCUR_CONSOLE_OUTPUT")))]
 pub(crate) struct ConsoleArgs {
     /// Loopback address to serve the page on; port 0 chooses a free one
     #[arg(long, env = "CONCUR_CONSOLE_LISTEN", value_parser = parse_loopback, default_value = "127.0.0.1:0", value_name = "IP:PORT")]
     listen: SocketAddr,
     #[command(flatten)]
     connect_args: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 impl ConsoleArgs {
@@ -37,7 +40,8 @@ impl ConsoleArgs {
             let admin = self.connect_args.admin()?;
             // Wrong endpoints or credentials are reported in the terminal.
             admin.measure(Duration::from_secs(1), None).await?;
-            write_stdout(format!("{}\n", start(self.listen, &admin).await?))?;
+            let url = start(self.listen, &admin).await?;
+            self.output.print_stream_item(&serde_json::json!({ "url": url }), |_| format!("{url}\n"))?;
             print_message(
                 MessageKind::Note,
                 "open this address in a browser; anybody on this machine who has it can read the page. Ctrl-C stops",

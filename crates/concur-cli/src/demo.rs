@@ -21,11 +21,12 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use tokio::signal::unix::{SignalKind, signal};
 
-pub(crate) use control::{KillArgs, StartArgs};
-
 /// Run a demo cluster, kill a node, and check that no acknowledged write is lost
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct DemoArgs {
+    #[command(subcommand)]
+    control: Option<control::ControlCommand>,
     /// Strategy to run (see `concur strategies`)
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME")]
     strategy: Option<String>,
@@ -48,6 +49,9 @@ pub(crate) struct DemoArgs {
 
 impl DemoArgs {
     pub(crate) fn run(self) -> CliResult {
+        if let Some(control) = self.control {
+            return control.run();
+        }
         let strategy = parse_strategy(self.strategy.as_deref())?.0;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot start the async runtime: {error}")))?;

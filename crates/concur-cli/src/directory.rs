@@ -5,6 +5,7 @@
 
 mod args;
 mod audit;
+mod audit_list;
 pub(crate) mod audit_report;
 mod erase;
 pub(crate) mod evidence;
@@ -14,6 +15,7 @@ mod node;
 mod region;
 
 pub(crate) use audit::AuditCommand;
+pub(crate) use audit_list::AuditListArgs;
 pub(crate) use erase::EraseArgs;
 pub(crate) use holders::WhereArgs;
 pub(crate) use namespace::{NamespaceCommand, namespaces_text};

@@ -2,9 +2,8 @@
 
 mod command_reference;
 
-use crate::Cli;
+use crate::syntax;
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser};
 use concur::{Document, System};
 use concur_testkit::golden;
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,7 +87,7 @@ fn documented_commands_parse() {
                 lines.lines().filter_map(|line| line.strip_prefix("$ ")).flat_map(split_shell_commands).filter_map(concur_arguments)
             {
                 command_count += 1;
-                if let Err(error) = Cli::try_parse_from(&command) {
+                if let Err(error) = syntax::parse(&command) {
                     failures.push(format!("{name}: {}\n{error}", command.join(" ")));
                 }
             }
@@ -98,7 +97,7 @@ fn documented_commands_parse() {
         for span in spans.filter(|span| span.starts_with("concur ") && !span.contains('…')) {
             let command = split_shell_commands(span).swap_remove(0);
             command_count += 1;
-            if let Err(error) = Cli::try_parse_from(&command)
+            if let Err(error) = syntax::parse(&command)
                 && matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand)
             {
                 failures.push(format!("{name}: {span}\n{error}"));
@@ -165,5 +164,5 @@ fn every_key_and_default_is_documented() {
 
 #[test]
 fn golden_reference_describes_every_command_and_flag() {
-    golden::assert_all([golden::check(&repository_path("docs/commands.md"), &command_reference::render(Cli::command()))]);
+    golden::assert_all([golden::check(&repository_path("docs/commands.md"), &command_reference::render(syntax::definition()))]);
 }

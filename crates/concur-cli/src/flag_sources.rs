@@ -2,9 +2,23 @@
 //!
 //! One variable sets a flag for every command that has it, so a variable that was exported for one command can reach another by accident.
 
+use crate::exit::{MessageKind, print_message};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use std::collections::BTreeMap;
+
+/// Warns if a variable that several commands share widens a deletion or a permission, or overrides a safety check.
+pub(crate) fn warn_of_risky_variables(matches: &ArgMatches) {
+    let Some((command, matches)) = matches.subcommand().filter(|(command, _)| !["get", "watch"].contains(command)) else { return };
+    for field in ["prefix", "from_key", "force", "accept_loss"] {
+        if matches!(matches.try_get_one(field), Ok(Some(true))) && matches.value_source(field) == Some(ValueSource::EnvVariable) {
+            let (variable, flag) = (field.to_uppercase(), field.replace('_', "-"));
+            let warning = format!("CONCUR_{variable} is set, so `{command}` runs with --{flag}; pass the flag, or unset the variable");
+            print_message(MessageKind::Warning, &warning);
+        }
+    }
+    warn_of_risky_variables(matches);
+}
 
 /// The source of each flag's value, by field name. Flatten it before the other fields, because parsing a field consumes its source.
 #[derive(Debug)]

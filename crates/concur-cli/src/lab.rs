@@ -2,7 +2,7 @@
 //! report.
 
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
-use crate::output::{OutputArgs, Table, write_stdout};
+use crate::output::{OutputArgs, Table, own_variable, write_stdout};
 use crate::text_file;
 use clap::{Args, ValueEnum};
 use concur::{Document, Quorums, Scenario};
@@ -25,7 +25,7 @@ pub(crate) struct LabArgs {
     #[arg(long, env = "CONCUR_EXAMPLE")]
     example: bool,
     /// Output directory for report.html, results.csv and system.toml
-    #[arg(long, env = "CONCUR_LAB_DIR", default_value = "lab", value_name = "DIRECTORY")]
+    #[arg(long = "out", alias = "dir", env = "CONCUR_LAB_DIR", default_value = "lab", value_name = "DIRECTORY")]
     dir: PathBuf,
     /// Also print the commands that apply the recommendation to a running cluster
     #[arg(long, env = "CONCUR_LAB_COMMANDS")]
@@ -38,16 +38,19 @@ pub(crate) struct LabArgs {
 
 /// Write one figure of the lab report to a file
 #[derive(Debug, Args)]
+#[command(mut_arg("format", own_variable("CONCUR_VIZ_OUTPUT")))]
 pub(crate) struct VizArgs {
     /// Figure to draw
     picture: Figure,
     /// Scenario file [default: the example]
     file: Option<PathBuf>,
     /// Output file; SVG if it ends in `.svg`, otherwise HTML [default: the figure's name, with `.svg`]
-    #[arg(long, env = "CONCUR_VIZ_TO", value_name = "FILE")]
+    #[arg(long = "out", alias = "to", env = "CONCUR_VIZ_TO", value_name = "FILE")]
     to: Option<PathBuf>,
     #[command(flatten)]
     search: SearchArgs,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -192,7 +195,8 @@ impl VizArgs {
         let is_svg = output_file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("svg"));
         let text = if is_svg { concur_viz::svg(figure.as_ref()) } else { concur_viz::html(figure.as_ref()) };
         std::fs::write(&output_file, text).map_err(|error| io_failure("write", &output_file, &error))?;
-        write_stdout(format!("{} {}\nWrote {}.\n", figure.question(), figure.answer(), output_file.display()))
+        let value = json!({ "file": output_file.display().to_string(), "question": figure.question(), "answer": figure.answer() });
+        self.output.print(&value, |_| format!("{} {}\nWrote {}.\n", figure.question(), figure.answer(), output_file.display()))
     }
 }
 

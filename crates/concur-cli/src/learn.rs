@@ -13,7 +13,7 @@ pub(crate) struct LearnArgs {
     /// Strategy to cover (see `concur strategies`) [default: all]
     strategy: Option<String>,
     /// Output directory
-    #[arg(long, env = "CONCUR_LEARN_DIR", default_value = "learn", value_name = "DIRECTORY")]
+    #[arg(long = "out", alias = "dir", env = "CONCUR_LEARN_DIR", default_value = "learn", value_name = "DIRECTORY")]
     dir: PathBuf,
     #[command(flatten)]
     output: OutputArgs,

@@ -2,7 +2,8 @@
 //!
 //! This crate is internal: only the items that public crates such as `concur` re-export are stable.
 //!
-//! Each family of subcommands has its own module. A command prints data to standard output, in the format that `-o` selects, and messages
+//! Each family of subcommands has its own module, and a line in `help::GROUPS`. `syntax/tests.rs` enforces their conventions.
+//! A command prints data to standard output, in the format that `-o` selects, and messages
 //! to standard error. It exits with one of the codes in `exit::ExitStatus`. A flag's value comes from the command line, then its `CONCUR_*`
 //! variable, then its default.
 //!
@@ -24,6 +25,7 @@ mod docs_tests;
 mod etcd;
 mod exit;
 mod flag_sources;
+mod help;
 mod import;
 mod kv;
 mod lab;
@@ -39,6 +41,7 @@ mod shell;
 mod snapshot;
 mod store;
 mod strategies;
+mod syntax;
 mod text_file;
 mod tree;
 mod txn;
@@ -46,7 +49,7 @@ mod version;
 mod watch;
 mod zookeeper;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{FromArgMatches, Parser, Subcommand};
 use exit::{CliResult, ExitStatus};
 use std::process::ExitCode;
 
@@ -56,37 +59,37 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Run and operate replicated systems with a choice of consensus protocols.
 #[derive(Debug, Parser)]
-#[command(name = "concur", version = version::VERSION, propagate_version = true, after_help = EXIT_CODES)]
+#[command(name = "concur", version = version::VERSION, propagate_version = true, after_help = CONVENTIONS)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,
 }
 
-const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 unreachable or outcome unknown, 3 invalid input, 4 no quorum, 5 unhealthy, 64 usage error.\n\
-                          Each flag can also be set by its CONCUR_* variable; the command line takes precedence.";
+const CONVENTIONS: &str = "\
+`concur help COMMAND` describes a command, and `concur NOUN list` lists objects.
+`-o json` prints a result as JSON, and `--out` names the path to write.
+A flag that is absent takes the value of its CONCUR_* variable.
+
+Exit codes: 0 ok, 1 failure, 2 unreachable or outcome unknown, 3 invalid input,
+4 no quorum, 5 unhealthy, 64 usage error.";
 
 #[derive(Debug, Subcommand)]
 enum Command {
     Demo(demo::DemoArgs),
-    Kill(demo::KillArgs),
-    Start(demo::StartArgs),
     Serve(Box<serve::ServeArgs>),
     Zookeeper(zookeeper::ZookeeperArgs),
-    Validate(config::ValidateArgs),
     Explain(config::ExplainArgs),
-    Strategies(strategies::StrategiesArgs),
     Get(kv::GetArgs),
     Put(kv::PutArgs),
     Del(kv::DelArgs),
     Erase(directory::EraseArgs),
     Watch(watch::WatchArgs),
     Txn(txn::TxnArgs),
-    Ls(tree::LsArgs),
     #[command(subcommand)]
     Tree(Box<tree::TreeCommand>),
     #[command(subcommand)]
     Lease(lease::LeaseCommand),
-    Lock(lock::LockArgs),
+    Lock(Box<lock::LockCommand>),
     Elect(lock::ElectArgs),
     /// Internal: ends the command of `concur lock` in time
     #[command(hide = true)]
@@ -100,7 +103,6 @@ enum Command {
     Role(auth::RoleCommand),
     #[command(subcommand)]
     Auth(auth::AuthCommand),
-    Members(cluster::MembersArgs),
     #[command(subcommand)]
     Member(member::MemberCommand),
     #[command(subcommand)]
@@ -128,7 +130,7 @@ enum Command {
     #[command(subcommand)]
     Config(config::ConfigCommand),
     /// Benchmark a Concur, etcd or ZooKeeper cluster
-    Bench(Box<concur_bench::BenchArgs>),
+    Bench(Box<bench::BenchCommand>),
     Advise(advise::AdviseArgs),
     Lab(lab::LabArgs),
     Viz(lab::VizArgs),
@@ -142,20 +144,15 @@ impl Command {
     fn run(self) -> CliResult {
         match self {
             Self::Demo(command) => command.run(),
-            Self::Kill(command) => command.run(),
-            Self::Start(command) => command.run(),
             Self::Serve(command) => logs::validate_filter().and_then(|()| command.run()),
             Self::Zookeeper(command) => command.run(),
-            Self::Validate(command) => command.run(),
             Self::Explain(command) => command.run(),
-            Self::Strategies(command) => command.run(),
             Self::Get(command) => command.run(),
             Self::Put(command) => command.run(),
             Self::Del(command) => command.run(),
             Self::Erase(command) => command.run(),
             Self::Watch(command) => command.run(),
             Self::Txn(command) => command.run(),
-            Self::Ls(command) => command.run(),
             Self::Tree(command) => command.run(),
             Self::Lease(command) => command.run(),
             Self::Lock(command) => command.run(),
@@ -166,7 +163,6 @@ impl Command {
             Self::User(command) => command.run(),
             Self::Role(command) => command.run(),
             Self::Auth(command) => command.run(),
-            Self::Members(command) => command.run(),
             Self::Member(command) => command.run(),
             Self::Strategy(command) => command.run(),
             Self::Quorums(command) => command.run(),
@@ -181,22 +177,23 @@ impl Command {
             Self::Backup(command) => command.run(),
             Self::Recover(command) => command.run(),
             Self::Import(command) => command.run(),
-            Self::Config(command) => command.run(&Cli::command()),
-            Self::Bench(args) => exit::from_exit_code(bench::run(*args)),
+            Self::Config(command) => command.run(&syntax::definition()),
+            Self::Bench(command) => command.run(),
             Self::Advise(command) => command.run(),
             Self::Lab(command) => command.run(),
             Self::Viz(command) => command.run(),
             Self::Check(command) => command.run(),
             Self::Learn(command) => command.run(),
-            Self::Completions(command) => command.run(Cli::command()),
-            Self::Man(command) => command.run(Cli::command()),
+            Self::Completions(command) => command.run(syntax::definition()),
+            Self::Man(command) => command.run(syntax::definition()),
         }
     }
 }
 
 /// Runs `concur` with the arguments of this process.
 pub fn concur() -> ExitCode {
-    match Cli::try_parse() {
+    let matches = syntax::parse(std::env::args_os()).inspect(flag_sources::warn_of_risky_variables);
+    match matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {
         Ok(cli) => cli.command.run().map_or_else(|failure| failure.print_and_exit_code(), |()| ExitStatus::Ok.to_exit_code()),
         Err(error) => {
             // clap reports --help and --version as errors too, but prints them to standard output.
@@ -210,34 +207,4 @@ pub fn concur() -> ExitCode {
 /// Runs `etcd` with the arguments of this process.
 pub fn etcd() -> ExitCode {
     etcd::main()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use clap::CommandFactory;
-
-    fn collect_flags_without_variable(command: &clap::Command, path: &str, flags_without_variable: &mut Vec<String>) {
-        let path = format!("{path} {}", command.get_name());
-        for argument in command.get_arguments() {
-            let is_flag = argument.get_long().is_some_and(|long| !["help", "version"].contains(&long));
-            let has_variable = argument.get_env().is_some_and(|name| name.to_string_lossy().starts_with("CONCUR_"));
-            if is_flag && !has_variable {
-                flags_without_variable.push(format!("{path} --{}", argument.get_id()));
-            }
-        }
-        command.get_subcommands().for_each(|command| collect_flags_without_variable(command, &path, flags_without_variable));
-    }
-
-    #[test]
-    fn every_flag_has_a_variable() {
-        let mut flags_without_variable = Vec::new();
-        collect_flags_without_variable(&Cli::command(), "", &mut flags_without_variable);
-        assert!(flags_without_variable.is_empty(), "{flags_without_variable:?}");
-    }
-
-    #[test]
-    fn command_tree_is_valid() {
-        Cli::command().debug_assert();
-    }
 }

@@ -1,6 +1,7 @@
 //! `concur lock` and `concur elect`: run a command while holding a lock.
 
 mod job_control;
+mod list;
 mod signals;
 mod supervisor;
 mod watchdog;
@@ -9,10 +10,11 @@ pub(crate) use watchdog::run as run_watchdog;
 
 use crate::connection::{ConnectArgs, block_on, parse_seconds, parse_timeout};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, from_exit_code, print_message};
-use crate::output::escape_bytes;
-use crate::store::NamespaceArgs;
-use clap::Args;
-use concur_client::{Lock, LockError, LockMode, LockOptions, Sequencer, Store};
+use crate::output::{OutputArgs, escape_bytes, insert_bytes, own_variable};
+use crate::store::{NamespaceArgs, format_lease_id};
+use clap::{Args, Subcommand};
+use concur_client::{Leader, Lock, LockError, LockMode, LockOptions, Sequencer, Store};
+use serde_json::{Map, Value, json};
 use signals::{FORWARDED, Signals};
 use std::ffi::OsString;
 use std::io::{ErrorKind, Write};
@@ -33,9 +35,28 @@ const COMMAND_HELP: &str = "The command gets CONCUR_LOCK_TOKEN and CONCUR_LOCK_S
     without a renewal, and SIGKILL before --lock-delay has passed too, or at once if the lease is revoked or a key is deleted.\n\
     The exit code is the command's, or 75 if --wait-time passed, or 76 if the lock may have been lost.";
 
+/// Run a command while holding a lock, or list holders and waiters
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true, disable_help_subcommand = true)]
+#[command(override_usage = "concur lock [OPTIONS] <NAME> -- <COMMAND>...\n       \
+                            concur lock [OPTIONS] --check <SEQUENCER>\n       \
+                            concur lock list [OPTIONS] [NAME]")]
+pub(crate) struct LockCommand {
+    #[command(subcommand)]
+    verb: Option<LockVerb>,
+    #[command(flatten)]
+    args: LockArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum LockVerb {
+    List(list::ListArgs),
+}
+
 /// Run a command while holding a lock
 #[derive(Debug, Args)]
 #[command(after_help = COMMAND_HELP)]
+#[command(mut_arg("format", |flag| own_variable("CONCUR_LOCK_OUTPUT")(flag).help("Output format of --check")))]
 pub(crate) struct LockArgs {
     /// Name of the lock
     #[arg(required_unless_present = "check", requires = "command")]
@@ -50,21 +71,28 @@ pub(crate) struct LockArgs {
     #[arg(long, env = "CONCUR_LOCK_CHECK", value_name = "SEQUENCER", conflicts_with_all = ["name", "command"])]
     check: Option<Sequencer>,
     #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
     holder: HolderArgs,
 }
 
 /// Run a command while leading an election
+///
+/// `concur lock list NAME` lists the leader and the other candidates.
 #[derive(Debug, Args)]
 #[command(after_help = COMMAND_HELP)]
+#[command(mut_arg("format", |flag| own_variable("CONCUR_ELECT_OUTPUT")(flag).help("Output format of --observe")))]
 pub(crate) struct ElectArgs {
     /// Name of the election
     name: String,
     /// Value that observers see, such as the leader's address
-    #[arg(long, env = "CONCUR_ELECT_VALUE", default_value = "")]
+    #[arg(long, env = "CONCUR_ELECT_VALUE", default_value = "", hide_default_value = true)]
     value: String,
     /// Only print the leader's value at each change, or "(no leader)"
     #[arg(long, env = "CONCUR_ELECT_OBSERVE", conflicts_with = "command", required_unless_present = "command")]
     observe: bool,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     holder: HolderArgs,
 }
@@ -93,12 +121,22 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     parse_seconds(text).ok_or_else(|| "expected seconds or a duration with a unit: 0, 500ms, 2min".into())
 }
 
-impl LockArgs {
+impl LockCommand {
     pub(crate) fn run(self) -> CliResult {
+        match self.verb {
+            Some(LockVerb::List(list)) => block_on(list.run()),
+            None => self.args.run(),
+        }
+    }
+}
+
+impl LockArgs {
+    fn run(self) -> CliResult {
         block_on(async {
             let store = self.holder.open().await?;
             if let Some(sequencer) = &self.check {
                 let is_held = store.client().diagnose(store.check(sequencer).await).await?;
+                self.output.print(&json!({ "held": is_held }), |_| String::new())?;
                 return if is_held { Ok(()) } else { Err(Failure::new(ExitStatus::Failure, "the sequencer no longer holds its lock")) };
             }
             let mode = self.limit.map_or(if self.shared { LockMode::Shared } else { LockMode::Exclusive }, LockMode::Counted);
@@ -119,7 +157,9 @@ impl ElectArgs {
             let mut observer = store.observe(self.name.clone());
             let mut leader = store.client().diagnose(observer.next().await).await?;
             loop {
-                if writeln!(std::io::stdout(), "{}", leader.map_or("(no leader)".into(), |leader| escape_bytes(&leader.value))).is_err() {
+                let text = leader.as_ref().map_or("(no leader)".into(), |leader| escape_bytes(&leader.value));
+                let item = self.output.format_stream_item(&json!({ "leader": leader.as_ref().map(leader_json) }), |_| text + "\n")?;
+                if std::io::stdout().write_all(item.as_bytes()).is_err() {
                     return Ok(());
                 }
                 let mut result = observer.next().await;
@@ -178,6 +218,13 @@ impl HolderArgs {
             }
         }
     }
+}
+
+fn leader_json(leader: &Leader) -> Value {
+    let mut fields = Map::new();
+    insert_bytes(&mut fields, "value", &leader.value);
+    fields.insert("lease".into(), format_lease_id(leader.lease.0).into());
+    fields.into()
 }
 
 fn fail(code: i32, message: &str) -> CliResult {

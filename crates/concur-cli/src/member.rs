@@ -14,9 +14,10 @@ use concur_client::admin::{ChangeResult, Configuration, Newcomer, Reconfiguratio
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Add, remove and update members of a running cluster
+/// List, add, remove and update members of a running cluster
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
+    List(crate::cluster::MembersArgs),
     /// Add a member; it becomes a voter once it has caught up
     Add(AddArgs),
     /// Remove a member
@@ -30,14 +31,16 @@ pub(crate) enum MemberCommand {
     /// Transfer leadership to a member
     MoveLeader(MoveLeaderArgs),
     /// Update a member's addresses
+    #[command(alias = "update")]
     Move(UpdateAddressArgs),
 }
 
-/// Change the strategy (consensus protocol) of a cluster
+/// List the strategies (consensus protocols), and switch between them
 #[derive(Debug, Subcommand)]
 pub(crate) enum StrategyCommand {
+    List(crate::strategies::StrategiesArgs),
     /// Switch a running cluster to another strategy
-    Switch(SwitchArgs),
+    Switch(Box<SwitchArgs>),
 }
 
 /// The flags shared by all reconfiguration commands.
@@ -176,6 +179,7 @@ pub(crate) struct SwitchArgs {
 impl MemberCommand {
     pub(crate) fn run(self) -> CliResult {
         let (summary, change, common) = match self {
+            Self::List(list) => return list.run(),
             Self::Add(add) => return add.run(),
             Self::Replace(replace) => return replace.run(),
             Self::Remove(RemoveArgs { name, wait_args, common }) => {
@@ -199,7 +203,9 @@ impl MemberCommand {
 impl StrategyCommand {
     pub(crate) fn run(self) -> CliResult {
         match self {
-            Self::Switch(SwitchArgs { name, if_different, common }) => {
+            Self::List(list) => list.run(),
+            Self::Switch(switch) => {
+                let SwitchArgs { name, if_different, common } = *switch;
                 // The cluster may support strategies that this binary does not know.
                 let name = crate::strategies::find(&name).map_or(name, |strategy| strategy.traits.name.to_owned());
                 let summary = format!("the strategy is {name}");

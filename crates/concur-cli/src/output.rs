@@ -4,7 +4,7 @@
 
 use crate::exit::{CliResult, ExitStatus, Failure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use clap::{Args, ValueEnum};
+use clap::{Arg, Args, ValueEnum};
 use serde_json::{Map, Value};
 use std::fmt::Write as _;
 use std::io::{ErrorKind, Write};
@@ -39,12 +39,21 @@ impl OutputArgs {
 
     /// Prints one item of a stream: one line per item in JSON, one document per item in YAML.
     pub(crate) fn print_stream_item(&self, value: &Value, text: impl FnOnce(bool) -> String) -> CliResult {
-        match self.format {
-            Format::Json => write_stdout(format!("{value}\n")),
-            Format::Yaml => write_stdout(format!("---\n{}", to_yaml(value)?)),
-            _ => self.print(value, text),
-        }
+        write_stdout(self.format_stream_item(value, text)?)
     }
+
+    pub(crate) fn format_stream_item(&self, value: &Value, text: impl FnOnce(bool) -> String) -> CliResult<String> {
+        Ok(match self.format {
+            Format::Json => format!("{value}\n"),
+            Format::Yaml => format!("---\n{}", to_yaml(value)?),
+            format => text(format == Format::Wide),
+        })
+    }
+}
+
+/// Gives `--output` another variable, for a command that was released without it. Scripts may set `CONCUR_OUTPUT` and parse its text.
+pub(crate) fn own_variable(name: &'static str) -> impl FnOnce(Arg) -> Arg {
+    move |flag| flag.env(name).help("Output format; CONCUR_OUTPUT does not apply")
 }
 
 /// Writes to standard output. A broken pipe is not an error.
@@ -86,6 +95,28 @@ impl Table {
         }
         text
     }
+}
+
+/// Renders fields of JSON objects as a table, under their names in capitals.
+pub(crate) fn records_table(records: &[Value], fields: &[&str]) -> String {
+    let mut table = Table::default();
+    table.add_row(fields.iter().map(|field| field.replace('_', " ").to_uppercase()));
+    for record in records {
+        table.add_row(fields.iter().map(|field| match record[format!("{field}_base64")].as_str() {
+            Some(encoded) => escape_bytes(&BASE64_STANDARD.decode(encoded).unwrap_or_default()),
+            None => cell_text(&record[field]),
+        }));
+    }
+    table.render()
+}
+
+pub(crate) fn cell_text(value: &Value) -> String {
+    or_dash(&match value {
+        Value::Null => String::new(),
+        Value::String(text) => escape_bytes(text.as_bytes()),
+        Value::Array(items) => Vec::from_iter(items.iter().map(cell_text)).join(","),
+        other => escape_bytes(other.to_string().as_bytes()),
+    })
 }
 
 pub(crate) fn or_dash(text: &str) -> String {

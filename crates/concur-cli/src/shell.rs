@@ -15,7 +15,10 @@ pub(crate) struct CompletionsArgs {
 
 impl CompletionsArgs {
     /// Prints the completion script for `root_command`.
-    pub(crate) fn run(self, mut root_command: Command) -> CliResult {
+    pub(crate) fn run(self, root_command: Command) -> CliResult {
+        // The generator would offer hidden commands too.
+        let visible = root_command.get_subcommands().filter(|command| !command.is_hide_set()).cloned();
+        let mut root_command = Command::new("concur").version(crate::version::VERSION).propagate_version(true).subcommands(visible);
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut root_command, "concur", &mut script);
         output::write_stdout(script)

@@ -10,7 +10,7 @@ mod summary;
 
 pub(crate) use backup::BackupCommand;
 
-use crate::connection::parse_endpoint;
+use crate::connection::{block_on, parse_endpoint};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::serve;
@@ -27,7 +27,10 @@ use summary::{concur_details, concur_headline, concur_json, namespace_of, recove
 pub(crate) enum SnapshotCommand {
     /// Save a snapshot of a member's state
     Save(SaveArgs),
+    /// List the snapshots that were saved, alone or in a backup, according to the audit log
+    List(crate::directory::AuditListArgs),
     /// Verify a snapshot and show its contents
+    #[command(alias = "verify")]
     Status(SnapshotStatusArgs),
     /// Create a new cluster member's data directory from snapshots
     ///
@@ -169,6 +172,7 @@ impl SnapshotCommand {
     pub(crate) fn run(self) -> CliResult {
         match self {
             Self::Save(save) => save.run(),
+            Self::List(list) => block_on(list.list_backups()),
             Self::Status(status) => status.run(),
             Self::Restore(restore) => restore.run(),
         }

@@ -1,9 +1,7 @@
-//! `concur ls` and `concur tree …`: the nodes of a tree namespace, over the native API.
+//! `concur tree …`: the nodes of a tree namespace, over the native API.
 
 mod list;
 mod multi;
-
-pub(crate) use list::LsArgs;
 
 use crate::connection::{ConnectArgs, block_on};
 use crate::directory::evidence::timestamp;
@@ -30,9 +28,10 @@ const PERMISSION_LETTERS: [(char, Permissions); 5] = [
     ('a', Permissions::ADMIN),
 ];
 
-/// Create, read, change, delete and watch the nodes of a tree
+/// List, create, read, change, delete and watch the nodes of a tree
 #[derive(Debug, Subcommand)]
 pub(crate) enum TreeCommand {
+    List(list::ListArgs),
     /// Create a node, and print its path
     Create(CreateArgs),
     /// Print a node's data
@@ -40,7 +39,7 @@ pub(crate) enum TreeCommand {
     /// Replace a node's data
     Set(SetArgs),
     /// Delete a node
-    Rm(RemoveArgs),
+    Remove(RemoveArgs),
     /// Print a node's metadata and ACL
     Stat(ReadArgs),
     Multi(multi::MultiArgs),
@@ -158,10 +157,11 @@ impl TreeCommand {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
             match self {
+                Self::List(args) => args.run().await,
                 Self::Create(args) => args.run().await,
                 Self::Get(args) => args.get().await,
                 Self::Set(args) => args.run().await,
-                Self::Rm(args) => args.run().await,
+                Self::Remove(args) => args.run().await,
                 Self::Stat(args) => args.stat().await,
                 Self::Multi(args) => args.run().await,
                 Self::Watch(args) => args.run().await,

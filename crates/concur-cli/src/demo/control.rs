@@ -2,7 +2,9 @@
 
 use super::nodes::{DemoCluster, demo_directories, is_alive};
 use crate::exit::{CliResult, ExitStatus, Failure};
-use clap::Args;
+use crate::output::{OutputArgs, own_variable};
+use clap::{Args, Subcommand};
+use serde_json::json;
 use std::cell::RefCell;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
@@ -16,29 +18,29 @@ use tokio::net::UnixListener;
 const SOCKET_FILE: &str = "control";
 const COMMAND_BYTES_MAX: u64 = 256;
 
-/// Kill a node of the running demo with SIGKILL
+#[derive(Debug, Subcommand)]
+pub(super) enum ControlCommand {
+    /// Kill a node of the running demo with SIGKILL
+    Kill(NodeArgs),
+    /// Restart a killed node of the running demo
+    Start(NodeArgs),
+}
+
 #[derive(Debug, Args)]
-pub(crate) struct KillArgs {
+#[command(mut_arg("format", own_variable("CONCUR_DEMO_OUTPUT")))]
+pub(super) struct NodeArgs {
     /// Node name, such as n3
     node: String,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
-/// Restart a killed node of the running demo
-#[derive(Debug, Args)]
-pub(crate) struct StartArgs {
-    /// Node name, such as n3
-    node: String,
-}
-
-impl KillArgs {
-    pub(crate) fn run(self) -> CliResult {
-        run_command("kill", &self.node)
-    }
-}
-
-impl StartArgs {
-    pub(crate) fn run(self) -> CliResult {
-        run_command("start", &self.node)
+impl ControlCommand {
+    pub(super) fn run(self) -> CliResult {
+        match self {
+            Self::Kill(args) => run_command("kill", args),
+            Self::Start(args) => run_command("start", args),
+        }
     }
 }
 
@@ -59,14 +61,14 @@ fn find_running_demo() -> Option<PathBuf> {
 }
 
 /// Sends a command to the running demo and prints the result.
-fn run_command(verb: &str, node: &str) -> CliResult {
+fn run_command(verb: &str, NodeArgs { node, output }: NodeArgs) -> CliResult {
     let Some(directory) = find_running_demo() else {
         return Err(Failure::new(ExitStatus::Unreachable, "no demo is running: start one with `concur demo`"));
     };
     let io_failure = |error: std::io::Error| Failure::new(ExitStatus::Unreachable, format!("the demo is not responding: {error}"));
     let reply = send_command(&directory, &format!("{verb} {node}")).map_err(io_failure)?;
     match reply.trim_end().split_once(' ') {
-        Some(("ok", text)) => crate::output::write_stdout(format!("{text}\n")),
+        Some(("ok", text)) => output.print(&json!({ "node": node, "done": text }), |_| format!("{text}\n")),
         Some((_, text)) => Err(Failure::new(ExitStatus::InvalidInput, text)),
         None => Err(Failure::new(ExitStatus::Unreachable, "the demo has exited")),
     }

@@ -5,18 +5,22 @@ use super::evidence::{date, findings, sorted_namespaces};
 use super::holders::select_namespaces;
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
-use crate::output::{OutputArgs, write_stdout};
+use crate::output::{OutputArgs, own_variable, write_stdout};
 use clap::{Args, Subcommand};
 use concur_client::directory::{AuditChain, VerifiedLog};
 use concur_core::internal::pluralise;
 use serde_json::{Value, json};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 const FILE_BYTES_MAX: u64 = 1 << 30;
+pub(super) const NO_AUDIT_LOG: &str = "the cluster has no audit log yet; it begins with the directory, which `concur region add` founds";
 
-/// Export, verify and report the audit log of rules, holders, backups and erasures
+/// List, export, verify and report the audit log of rules, holders, backups and erasures
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditCommand {
+    /// List the entries of the audit log, oldest first
+    List(super::AuditListArgs),
     /// Print the audit log as a hash chain of JSON lines
     Export(ExportArgs),
     /// Verify an exported file offline, and check it against its rules
@@ -26,7 +30,13 @@ pub(crate) enum AuditCommand {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_arg("format", own_variable("CONCUR_AUDIT_OUTPUT")))]
 pub(crate) struct ExportArgs {
+    /// Write the log to this new file, and print a summary in the format of --output
+    #[arg(long, env = "CONCUR_AUDIT_EXPORT_OUT", value_name = "FILE")]
+    out: Option<PathBuf>,
+    #[command(flatten)]
+    output: OutputArgs,
     #[command(flatten)]
     connect_args: ConnectArgs,
 }
@@ -42,10 +52,16 @@ pub(crate) struct VerifyArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_arg("format", own_variable("CONCUR_AUDIT_OUTPUT")))]
 pub(crate) struct ReportArgs {
     /// HTML file to write; - for standard output
     #[arg(default_value = "audit.html")]
     page: PathBuf,
+    /// The same as PAGE
+    #[arg(long, env = "CONCUR_AUDIT_REPORT_OUT", conflicts_with = "page", value_name = "FILE")]
+    out: Option<PathBuf>,
+    #[command(flatten)]
+    output: OutputArgs,
     /// Verify and read this exported file instead of the cluster
     #[arg(long, env = "CONCUR_AUDIT_FILE", value_name = "FILE")]
     from: Option<PathBuf>,
@@ -68,6 +84,7 @@ struct AnchorArgs {
 impl AuditCommand {
     pub(crate) fn run(self) -> CliResult {
         match self {
+            Self::List(args) => block_on(args.list_all()),
             Self::Export(args) => block_on(args.run()),
             Self::Verify(args) => args.run(),
             Self::Report(args) => block_on(args.run()),
@@ -78,18 +95,23 @@ impl AuditCommand {
 impl ExportArgs {
     async fn run(self) -> CliResult {
         let mut chain = AuditChain::default();
-        write_stdout(fetch_text(&self.connect_args, &mut chain).await?)?;
+        let text = fetch_text(&self.connect_args, &mut chain).await?;
         let summary = format!("exported {} entries. Keep the last hash apart from the file: {}", chain.count(), chain.last_hash());
-        print_message(MessageKind::Note, &summary);
-        Ok(())
+        let Some(path) = self.out.filter(|path| path != Path::new("-")) else {
+            return write_stdout(text).map(|()| print_message(MessageKind::Note, &summary));
+        };
+        // An earlier export is evidence, so it is never replaced.
+        let written = std::fs::File::create_new(&path).and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
+        written.map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot write {}: {error}", path.display())))?;
+        let value = json!({ "file": path.display().to_string(), "entries": chain.count(), "last_hash": chain.last_hash() });
+        self.output.print(&value, |_| summary + "\n")
     }
 }
 
 async fn fetch_text(connect_args: &ConnectArgs, chain: &mut AuditChain) -> CliResult<String> {
     let (entries, view) = connect_args.admin()?.audit_entries().await?;
     if !view.has_directory {
-        let message = "the cluster has no audit log yet; it begins with the directory, which `concur region add` founds";
-        return Err(Failure::new(ExitStatus::Failure, message));
+        return Err(Failure::new(ExitStatus::Failure, NO_AUDIT_LOG));
     }
     Ok(entries.into_iter().map(|entry| chain.write(entry) + "\n").collect())
 }
@@ -125,18 +147,18 @@ impl ReportArgs {
             None => self.anchor.verify(&fetch_text(&self.connect_args, &mut AuditChain::default()).await?)?,
         };
         let html = audit_report::page(&log, &select_namespaces(&log.history, self.namespace.as_deref())?).html();
-        if self.page == Path::new("-") {
+        let page = self.out.as_ref().unwrap_or(&self.page);
+        if page == Path::new("-") {
             return write_stdout(html);
         }
         // `concur audit report audit.jsonl` must not destroy the evidence.
-        if !self.page.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("html") || extension.eq_ignore_ascii_case("htm")) {
-            let message =
-                format!("{} does not end in .html; name the page to write, and an exported file with --from", self.page.display());
+        if !page.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("html") || extension.eq_ignore_ascii_case("htm")) {
+            let message = format!("{} does not end in .html; name the page to write, and an exported file with --from", page.display());
             return Err(Failure::new(ExitStatus::InvalidInput, message));
         }
-        std::fs::write(&self.page, html)
-            .map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot write {}: {error}", self.page.display())))?;
-        write_stdout(format!("wrote {}\n", self.page.display()))
+        std::fs::write(page, html)
+            .map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot write {}: {error}", page.display())))?;
+        self.output.print(&json!({ "file": page.display().to_string() }), |_| format!("wrote {}\n", page.display()))
     }
 }
 

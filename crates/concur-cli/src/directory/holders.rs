@@ -42,9 +42,13 @@ pub(super) fn select_namespaces<'a>(history: &'a History, name: Option<&str>) ->
     let mut namespaces = sorted_namespaces(history);
     namespaces.retain(|(_, namespace)| name.is_none_or(|name| namespace.name == name));
     match name.filter(|_| namespaces.is_empty()) {
-        Some(name) => Err(Failure::new(ExitStatus::InvalidInput, format!("the audit log has no namespace `{}`", name.escape_debug()))),
+        Some(name) => Err(unknown_namespace(name)),
         None => Ok(namespaces),
     }
+}
+
+pub(super) fn unknown_namespace(name: &str) -> Failure {
+    Failure::new(ExitStatus::InvalidInput, format!("the audit log has no namespace `{}`", name.escape_debug()))
 }
 
 fn holders_text(history: &History, namespaces: &[(u64, &NamespaceHistory)], view: &ClusterView) -> String {

@@ -2,12 +2,16 @@
 //!
 //! Most commands share ten flags, which a general-purpose generator would repeat for each. This one describes shared flags once.
 
+use crate::help;
 use clap::{Arg, Command};
 
 const INTRODUCTION: &str = "\
 # Commands
 
 <!-- `cargo xtask bless` generates this page from the program's help. -->
+
+A noun's `list` command lists its objects, and so does its plural, as in `concur nodes`. The usual synonyms work too, such as `ls`, `create` for `add`, and `delete` or `rm` for `remove`.
+`-o json` prints a result as JSON, or a stream as JSON lines; messages go to standard error. `--out` names the file or directory to write.
 
 Each flag can also be set by a variable, such as `CONCUR_DATA_DIR` for `--data-dir`; a flag's description names any other variable.
 [Configuration](configuration.md) has the formats of values, and the [exit codes](configuration.md#exit-codes).
@@ -37,7 +41,7 @@ pub(super) fn render(root: Command) -> String {
     let page = format!("{INTRODUCTION}{}\n## Connection flags\n{}\n## Output\n{}", index(&root), table(&connection), table(&output));
     let common_flags = [("the [connection flags](#connection-flags)", connection), ("[`--output`](#output)", output)];
     let mut reference = Reference { page, common_flags, tables: Vec::new() };
-    subcommands(&root).for_each(|command| reference.add_command(command, "##"));
+    help::command_names().for_each(|name| reference.add_command(root.find_subcommand(name).unwrap(), "##"));
     reference.page
 }
 
@@ -92,8 +96,13 @@ fn link(command: &Command) -> String {
 }
 
 fn index(root: &Command) -> String {
-    let lines: Vec<_> = subcommands(root).map(|command| format!("| {} | {} |\n", link(command), command.get_about().unwrap())).collect();
-    format!("\n| command | purpose |\n| --- | --- |\n{}", lines.concat())
+    let mut table = String::from("\n| task | command | purpose |\n| --- | --- | --- |\n");
+    for (task, commands) in help::GROUPS {
+        for (index, (name, summary)) in commands.iter().enumerate() {
+            table += &format!("| {} | {} | {summary} |\n", if index == 0 { task } else { "" }, link(root.find_subcommand(name).unwrap()));
+        }
+    }
+    table
 }
 
 fn table(rows: &[Row]) -> String {

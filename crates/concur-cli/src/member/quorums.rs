@@ -2,16 +2,21 @@
 
 use super::ChangeArgs;
 use crate::connection::block_on;
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::output::{cell_text, records_table};
 use clap::{Args, Subcommand, ValueEnum};
-use concur_client::admin::{QuorumSetting, Reconfiguration};
+use concur_client::admin::{Admin, QuorumSetting, Reconfiguration};
 use concur_core::{Family, Phase, QuorumRule};
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Show or change which voters form a quorum
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuorumsCommand {
+    /// List the quorums of all namespaces
+    #[command(mut_arg("namespace", |flag| flag.help("Show only this namespace [default: all]")))]
+    List(ShowArgs),
     /// Show the quorums of a namespace
+    #[command(mut_arg("namespace", |flag| flag.help("Namespace [default: default]")))]
     Show(ShowArgs),
     /// Change the quorums of a running namespace
     Set(SetArgs),
@@ -54,7 +59,8 @@ enum QuorumBasis {
 impl QuorumsCommand {
     pub(crate) fn run(self) -> CliResult {
         match self {
-            Self::Show(ShowArgs { common }) => show(common),
+            Self::Show(ShowArgs { common }) => block_on(show(common)),
+            Self::List(ShowArgs { common }) => block_on(list(common)),
             Self::Set(set) => set.run(),
         }
     }
@@ -77,27 +83,50 @@ impl SetArgs {
     }
 }
 
-fn show(common: ChangeArgs) -> CliResult {
-    block_on(async {
-        let (namespace, configuration) = (common.namespace_or_default(), common.configuration().await?);
-        let unknown = format!("this binary does not know the strategy `{}`: upgrade it", configuration.strategy);
-        let strategy = concur::find(&configuration.strategy).ok_or(Failure::new(ExitStatus::Failure, unknown))?;
-        let quorums = configuration.quorums(&strategy);
-        let by = match quorums.rule {
-            QuorumRule::Majority => "majority",
-            QuorumRule::Counts { .. } => "size",
-            QuorumRule::Weighted { .. } => "weight",
-            QuorumRule::Regions { .. } => "region",
-        };
-        let (voters, failures) = (quorums.voters.len(), quorums.tolerated_failures());
-        let [prepare, accept] = [Phase::Prepare, Phase::Accept].map(|phase| quorums.size(phase));
-        let fast = (strategy.traits.family == Family::Optimistic).then(|| quorums.size(Phase::Fast));
-        let value = json!({
-            "namespace": namespace, "by": by, "voters": voters, "prepare": prepare, "accept": accept, "fast": fast, "failures_survived": failures,
-        });
-        let fast = fast.map_or_else(String::new, |size| format!(", fast {size}"));
-        common.output.print(&value, |_| {
-            format!("by {by}: prepare {prepare}, accept {accept}{fast} of {voters} voters; failures tolerated: {failures}\n")
-        })
-    })
+async fn list(common: ChangeArgs) -> CliResult {
+    let (admin, mut rows, mut result) = (common.connect_args.admin()?, Vec::new(), Ok(()));
+    let names = match common.namespace.as_str() {
+        "" => admin.list().await?.namespaces.into_iter().map(|namespace| namespace.name).collect(),
+        name => vec![name.to_owned()],
+    };
+    for name in &names {
+        match quorums_json(&admin, name).await {
+            Ok(row) => rows.push(row),
+            Err(failure) if names.len() == 1 => return Err(failure),
+            Err(failure) => {
+                print_message(MessageKind::Error, &failure.with_context(name).into_message());
+                result = Err(Failure::without_message(ExitStatus::Unhealthy));
+            }
+        }
+    }
+    let fields = ["namespace", "by", "voters", "prepare", "accept", "fast", "failures_survived"];
+    common.output.print(&json!(rows), |_| records_table(&rows, &fields)).and(result)
+}
+
+async fn show(common: ChangeArgs) -> CliResult {
+    let value = quorums_json(&common.connect_args.admin()?, common.namespace_or_default()).await?;
+    let [by, voters, prepare, accept, failures] =
+        ["by", "voters", "prepare", "accept", "failures_survived"].map(|field| cell_text(&value[field]));
+    let fast = value["fast"].as_u64().map_or_else(String::new, |size| format!(", fast {size}"));
+    let text = format!("by {by}: prepare {prepare}, accept {accept}{fast} of {voters} voters; failures tolerated: {failures}\n");
+    common.output.print(&value, |_| text)
+}
+
+async fn quorums_json(admin: &Admin, namespace: &str) -> CliResult<Value> {
+    let configuration = admin.configuration(namespace).await?;
+    let unknown = format!("this binary does not know the strategy `{}`: upgrade it", configuration.strategy);
+    let strategy = concur::find(&configuration.strategy).ok_or(Failure::new(ExitStatus::Failure, unknown))?;
+    let quorums = configuration.quorums(&strategy);
+    let by = match quorums.rule {
+        QuorumRule::Majority => "majority",
+        QuorumRule::Counts { .. } => "size",
+        QuorumRule::Weighted { .. } => "weight",
+        QuorumRule::Regions { .. } => "region",
+    };
+    let (voters, failures) = (quorums.voters.len(), quorums.tolerated_failures());
+    let [prepare, accept] = [Phase::Prepare, Phase::Accept].map(|phase| quorums.size(phase));
+    let fast = (strategy.traits.family == Family::Optimistic).then(|| quorums.size(Phase::Fast));
+    Ok(json!({
+        "namespace": namespace, "by": by, "voters": voters, "prepare": prepare, "accept": accept, "fast": fast, "failures_survived": failures,
+    }))
 }

@@ -18,6 +18,8 @@ pub(crate) enum BackupCommand {
     ///
     /// The snapshots are taken one after another, so they are not one point in time across namespaces.
     Save(BackupSaveArgs),
+    /// List the snapshots that were saved, alone or in a backup, according to the audit log
+    List(crate::directory::AuditListArgs),
     /// Create a new cluster member's data directory from a backup
     ///
     /// Restore every member of the new cluster from the same backup, each with its own name and directory, then start them with `concur
@@ -29,8 +31,11 @@ pub(crate) enum BackupCommand {
 #[derive(Debug, Args)]
 pub(crate) struct BackupSaveArgs {
     /// Output directory, which must be empty or absent
-    #[arg(value_name = "DIR")]
-    directory: PathBuf,
+    #[arg(value_name = "DIR", required_unless_present = "out")]
+    directory: Option<PathBuf>,
+    /// The same as DIR
+    #[arg(long, env = "CONCUR_BACKUP_OUT", conflicts_with = "directory", value_name = "DIR")]
+    out: Option<PathBuf>,
     /// Region in which the backup is stored; namespaces that may not be there are skipped [default: skip all with a residency rule]
     #[arg(long, env = "CONCUR_BACKUP_REGION", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
     region: Option<String>,
@@ -62,6 +67,7 @@ impl BackupCommand {
     pub(crate) fn run(self) -> CliResult {
         match self {
             Self::Save(save) => block_on(save.run()),
+            Self::List(list) => block_on(list.list_backups()),
             Self::Restore(restore) => restore.run(),
         }
     }
@@ -69,9 +75,10 @@ impl BackupCommand {
 
 impl BackupSaveArgs {
     async fn run(self) -> CliResult {
+        let directory = self.directory.or(self.out).unwrap_or_default();
         let options = BackupOptions { region: self.region.clone(), allow_stale: self.allow_stale };
-        let Manifest { namespaces: entries, skipped, .. } = self.connect_args.admin()?.save_backup(&self.directory, &options).await?;
-        let (directory, skipped_names) = (self.directory.display(), skipped.keys().map(String::as_str).collect::<Vec<_>>().join(", "));
+        let Manifest { namespaces: entries, skipped, .. } = self.connect_args.admin()?.save_backup(&directory, &options).await?;
+        let (directory, skipped_names) = (directory.display(), skipped.keys().map(String::as_str).collect::<Vec<_>>().join(", "));
         let value = json!({ "directory": directory.to_string(), "region": self.region, "namespaces": entries, "skipped": skipped });
         self.output.print(&value, |_| {
             let mut table = Table::new(&["NAMESPACE", "STRATEGY", "ORDER", "REVISION", "BYTES"]);

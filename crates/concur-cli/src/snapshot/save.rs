@@ -12,7 +12,11 @@ use std::path::PathBuf;
 #[derive(Debug, Args)]
 pub(crate) struct SaveArgs {
     /// Output file
-    file: PathBuf,
+    #[arg(required_unless_present = "out")]
+    file: Option<PathBuf>,
+    /// The same as FILE
+    #[arg(long, env = "CONCUR_SNAPSHOT_OUT", conflicts_with = "file", value_name = "FILE")]
+    out: Option<PathBuf>,
     /// Snapshot format; etcd can restore from the `etcd` format
     #[arg(long = "format", env = "CONCUR_SNAPSHOT_FORMAT", value_enum, default_value = "concur", value_name = "FORMAT")]
     file_format: SnapshotFormat,
@@ -37,7 +41,8 @@ enum SnapshotFormat {
 
 impl SaveArgs {
     pub(super) fn run(self) -> CliResult {
-        let Self { file, file_format, namespace, region, connect_args, output } = self;
+        let Self { file, out, file_format, namespace, region, connect_args, output } = self;
+        let file = file.or(out).unwrap_or_default();
         let format = if file_format == SnapshotFormat::Etcd { admin::SnapshotFormat::Etcd } else { admin::SnapshotFormat::Concur };
         let options = SnapshotOptions { namespace, format, region, allow_stale: true };
         block_on(async {

@@ -1,7 +1,6 @@
 //! `concur ls`, and the walk over a subtree. A walk reads page by page, so it is not a snapshot.
 
 use super::{LevelArgs, TreeArgs, TreeClient, parse_path, stat_json, unexpected_reply};
-use crate::connection::block_on;
 use crate::directory::evidence::timestamp;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::Table;
@@ -11,7 +10,7 @@ use serde_json::{Value, json};
 
 /// List the children of a node in a tree
 #[derive(Debug, Args)]
-pub(crate) struct LsArgs {
+pub(crate) struct ListArgs {
     /// Path of the node
     #[arg(default_value = "/", value_parser = parse_path)]
     path: String,
@@ -36,23 +35,21 @@ pub(crate) struct LsArgs {
     tree_args: TreeArgs,
 }
 
-impl LsArgs {
-    pub(crate) fn run(self) -> CliResult {
-        block_on(async {
-            let client = self.tree_args.open().await?;
-            let mut walk = Walk::new(&client, &self.path, &self.level_args).recursive(self.recursive).including_hidden(self.all);
-            walk.stack[0].next_after = Some(self.after.clone());
-            let (mut nodes, mut has_more) = (Vec::new(), false);
-            while !has_more && let Some(node) = walk.next().await? {
-                has_more = self.limit.is_some_and(|limit| nodes.len() >= limit as usize);
-                nodes.extend((!has_more).then_some(node));
-            }
-            let is_text = matches!(self.tree_args.output.format, crate::output::Format::Table | crate::output::Format::Wide);
-            let nodes_json: Vec<Value> = nodes.iter().filter(|_| !is_text).map(entry_json).collect();
-            let value = json!({ "nodes": nodes_json, "more": has_more, "stamp": walk.last_stamp });
-            self.tree_args.output.print(&value, |is_wide| self.to_text(&nodes, is_wide || self.long))?;
-            walk.finish()
-        })
+impl ListArgs {
+    pub(super) async fn run(self) -> CliResult {
+        let client = self.tree_args.open().await?;
+        let mut walk = Walk::new(&client, &self.path, &self.level_args).recursive(self.recursive).including_hidden(self.all);
+        walk.stack[0].next_after = Some(self.after.clone());
+        let (mut nodes, mut has_more) = (Vec::new(), false);
+        while !has_more && let Some(node) = walk.next().await? {
+            has_more = self.limit.is_some_and(|limit| nodes.len() >= limit as usize);
+            nodes.extend((!has_more).then_some(node));
+        }
+        let is_text = matches!(self.tree_args.output.format, crate::output::Format::Table | crate::output::Format::Wide);
+        let nodes_json: Vec<Value> = nodes.iter().filter(|_| !is_text).map(entry_json).collect();
+        let value = json!({ "nodes": nodes_json, "more": has_more, "stamp": walk.last_stamp });
+        self.tree_args.output.print(&value, |is_wide| self.to_text(&nodes, is_wide || self.long))?;
+        walk.finish()
     }
 
     fn to_text(&self, nodes: &[(String, ListEntry)], is_long: bool) -> String {

@@ -1,0 +1,82 @@
+//! Parses the command line. Each command has one documented spelling; the released ones and the usual guesses work too, but are hidden.
+
+#[cfg(test)]
+mod tests;
+
+use crate::{Cli, help, lock};
+use clap::error::{ContextKind, ContextValue};
+use clap::{ArgMatches, Args, Command, CommandFactory};
+use std::ffi::OsString;
+
+/// Released top-level commands, and guesses, with their documented spellings. They are not hidden subcommands, which completion scripts
+/// would offer.
+const OTHER_SPELLINGS: &[(&str, &str)] = &[
+    ("kill", "demo kill"),
+    ("start", "demo start"),
+    ("ls", "tree list"),
+    ("validate", "config validate"),
+    ("delete", "del"),
+    ("set", "put"),
+    ("quorum", "quorums"),
+    ("version", "--version"),
+];
+
+/// Verbs, and the synonyms that each of them accepts unless its noun has that word already.
+const SYNONYMS: &[(&[&str], &[&str])] = &[
+    (&["list"], &["ls"]),
+    (&["add", "create", "grant", "save"], &["add", "create"]),
+    (&["remove", "revoke"], &["remove", "delete", "del", "rm"]),
+    (&["describe", "get", "show", "status", "timetolive"], &["describe", "get", "show"]),
+    (&["set", "switch"], &["set", "update"]),
+    (&["timetolive"], &["ttl"]),
+];
+
+/// The definition of all commands.
+pub(crate) fn definition() -> Command {
+    help::group_commands(Cli::command()).mut_subcommands(add_synonyms)
+}
+
+/// Parses the arguments, of which the first is the program's name.
+pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Result<ArgMatches, clap::Error> {
+    let (mut root, mut arguments) = (definition(), Vec::from_iter(arguments.into_iter().map(Into::into)));
+    let is_command = |name: &str| arguments.get(1).is_some_and(|word| word == name);
+    let has_word = |word: &str| arguments.iter().any(|argument| argument == word);
+    // `concur lock list -- COMMAND` takes the lock named "list".
+    if is_command("lock") && has_word("--") {
+        root = root.mut_subcommand("lock", |_| lock::LockArgs::augment_args(Command::new("lock")));
+    }
+    let may_want_listing = (is_command("lock") || is_command("elect")) && !has_word("--");
+    respell(&root, &mut arguments);
+    root.try_get_matches_from(arguments).map_err(|mut error| {
+        if may_want_listing {
+            let tip = "`concur lock list [NAME]` lists the holders and waiters of locks and elections";
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        }
+        error
+    })
+}
+
+/// Gives the top-level command its documented spelling. A plural without a verb means `list`, as in `concur members`.
+fn respell(root: &Command, arguments: &mut Vec<OsString>) {
+    let index = if arguments.get(1).is_some_and(|word| word == "help") { 2 } else { 1 };
+    let Some(word) = arguments.get(index).and_then(|word| word.to_str()) else { return };
+    let singular = word.strip_suffix("ies").map(|stem| format!("{stem}y")).or_else(|| word.strip_suffix('s').map(String::from));
+    let noun = singular.and_then(|name| root.find_subcommand(name)).filter(|noun| noun.find_subcommand("list").is_some());
+    let words = match (OTHER_SPELLINGS.iter().find(|(other, _)| *other == word), noun) {
+        (Some((_, documented)), _) => documented.split(' ').collect(),
+        (None, Some(noun)) if arguments.get(index + 1).is_some_and(|verb| noun.find_subcommand(verb).is_some()) => vec![noun.get_name()],
+        (None, Some(noun)) => vec![noun.get_name(), "list"],
+        (None, None) => return,
+    };
+    arguments.splice(index..=index, words.into_iter().map(OsString::from));
+}
+
+fn add_synonyms(mut noun: Command) -> Command {
+    for (verbs, synonyms) in SYNONYMS {
+        let unused: Vec<&str> = synonyms.iter().copied().filter(|synonym| noun.find_subcommand(synonym).is_none()).collect();
+        if let Some(verb) = noun.get_subcommands_mut().find(|verb| verbs.contains(&verb.get_name())) {
+            *verb = std::mem::take(verb).aliases(unused);
+        }
+    }
+    noun
+}

@@ -1,0 +1,150 @@
+//! The conventions that make the command line predictable, and its compatibility with releases.
+
+use super::*;
+use clap::{Arg, FromArgMatches};
+use std::collections::BTreeSet;
+
+/// Every visible command below the root, with its path.
+fn all_commands() -> Vec<(String, Command)> {
+    fn collect(parent: &Command, prefix: &str, commands: &mut Vec<(String, Command)>) {
+        for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
+            commands.push((format!("{prefix}{command}"), command.clone()));
+            collect(command, &format!("{prefix}{command} "), commands);
+        }
+    }
+    let mut commands = Vec::new();
+    collect(&definition(), "", &mut commands);
+    commands
+}
+
+fn paths_where(predicate: impl Fn(&Command) -> bool) -> Vec<String> {
+    let paths = all_commands().into_iter().filter(|(_, command)| predicate(command)).map(|(path, _)| path);
+    Vec::from_iter(BTreeSet::from_iter(paths))
+}
+
+fn find_flag<'c>(command: &'c Command, flag: &str) -> Option<&'c Arg> {
+    command.get_arguments().find(|argument| {
+        let longs = argument.get_all_aliases().into_iter().flatten().chain(argument.get_long()).map(|long| format!("--{long}"));
+        let shorts = argument.get_all_short_aliases().into_iter().flatten().chain(argument.get_short()).map(|short| format!("-{short}"));
+        longs.chain(shorts).any(|name| name == flag)
+    })
+}
+
+fn parse_line(line: &str) -> Result<ArgMatches, clap::Error> {
+    parse(format!("concur {line}").split(' '))
+}
+
+/// The path of the command that a line runs.
+fn resolve(line: &str) -> String {
+    let matches = parse_line(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+    Cli::from_arg_matches(&matches).unwrap();
+    Vec::from_iter(std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand()).map(|(name, _)| name)).join(" ")
+}
+
+#[test]
+fn command_tree_is_valid() {
+    definition().debug_assert();
+}
+
+#[test]
+fn every_command_is_in_one_group() {
+    let mut grouped = Vec::from_iter(help::command_names());
+    grouped.sort_unstable();
+    assert_eq!(Vec::from_iter(paths_where(|_| true).into_iter().filter(|path| !path.contains(' '))), grouped);
+}
+
+#[test]
+fn top_level_help_fits_in_80_columns() {
+    let help = definition().term_width(0).render_help().to_string();
+    assert_eq!(help.lines().find(|line| line.chars().count() > 80), None);
+}
+
+#[test]
+fn every_noun_has_list() {
+    // `auth` is one switch, and the others are verbs.
+    let exceptions = ["auth", "bench", "demo", "import"];
+    assert_eq!(paths_where(|command| command.has_subcommands() && command.find_subcommand("list").is_none()), exceptions);
+}
+
+#[test]
+fn every_command_with_a_result_has_json_output() {
+    let has_json = |flag: &Arg| flag.get_long() == Some("output") && flag.get_possible_values().iter().any(|it| it.get_name() == "json");
+    // They print a script, a guided tour, a manual page and logs.
+    let exceptions = ["completions", "demo", "man", "serve"];
+    assert_eq!(paths_where(|command| !command.is_subcommand_required_set() && !find_flag(command, "-o").is_some_and(has_json)), exceptions);
+}
+
+#[test]
+fn every_output_path_is_named_out() {
+    let is_output_path = |argument: &Arg| {
+        let help = argument.get_help().map(ToString::to_string).unwrap_or_default().to_lowercase();
+        argument.get_value_parser().type_id() == std::any::TypeId::of::<std::path::PathBuf>()
+            && help.split(|c: char| !c.is_alphabetic()).any(|word| ["write", "output"].contains(&word))
+    };
+    assert_eq!(
+        paths_where(|command| command.get_arguments().any(is_output_path)),
+        paths_where(|command| find_flag(command, "--out").is_some())
+    );
+}
+
+#[test]
+fn every_flag_has_a_variable() {
+    let lacks_variable =
+        |flag: &Arg| flag.get_long().is_some() && !flag.get_env().is_some_and(|name| name.to_string_lossy().starts_with("CONCUR_"));
+    assert_eq!(paths_where(|command| command.get_arguments().any(lacks_variable)), [""; 0]);
+}
+
+#[test]
+fn guesses_reach_their_commands() {
+    for (line, path) in [
+        ("nodes -o json", "node list"),
+        ("members ls", "member list"),
+        ("strategies set raft", "strategy switch"),
+        ("namespace add a", "namespace create"),
+        ("namespace show a", "namespace describe"),
+        ("node delete n1", "node remove"),
+        ("lease rm a", "lease revoke"),
+        ("quorum get", "quorums show"),
+        ("kill n1", "demo kill"),
+        ("locks report", "lock list"),
+        ("lock list", "lock list"),
+    ] {
+        assert_eq!(resolve(line), path);
+    }
+    for line in ["lock report", "lock holders report", "lock -n a list report", "elect list"] {
+        assert!(parse_line(line).unwrap_err().to_string().contains("concur lock list [NAME]"), "{line}");
+    }
+}
+
+#[test]
+fn locks_and_elections_may_have_the_names_of_verbs() {
+    for line in ["lock list -- true", "lock ls --shared -- true", "lock -n a list -- true", "lock help -- true", "elect list --observe"] {
+        assert_eq!(resolve(line), line.split(' ').next().unwrap());
+    }
+}
+
+#[test]
+fn released_commands_flags_and_variables_remain() {
+    let root = definition();
+    for line in include_str!("../../../../tests/released/commands/87b69355.txt").lines() {
+        let (path, items) = line.split_once(": ").unwrap();
+        assert_eq!(parse_line(&format!("{path} -V")).unwrap_err().kind(), clap::error::ErrorKind::DisplayVersion, "{path}");
+        let mut words = format!("concur {path}").split(' ').map(OsString::from).collect();
+        respell(&root, &mut words);
+        let command = words[1..].iter().fold(&root, |command, word| command.find_subcommand(word).unwrap());
+        let (positionals, flags): (Vec<_>, Vec<_>) = items.split(' ').partition(|item| *item == "ARGUMENT");
+        assert!(command.get_positionals().count() >= positionals.len(), "{path}");
+        for item in &flags {
+            let (spelling, variable) = item.split_once('$').unwrap_or((item, ""));
+            let name = spelling.trim_end_matches('=');
+            let flag = find_flag(command, name).unwrap_or_else(|| panic!("`{path}` lacks {name}"));
+            assert_eq!(flag.get_action().takes_values(), spelling.ends_with('='), "{path} {name}");
+            if let Some(long) = name.strip_prefix("--") {
+                let usual_variable = format!("CONCUR_{}", long.to_uppercase().replace('-', "_"));
+                assert_eq!(flag.get_env().unwrap(), if variable.is_empty() { &*usual_variable } else { variable }, "{path} {name}");
+            }
+        }
+        let reads_output = command.get_arguments().any(|flag| flag.get_env().is_some_and(|name| name == "CONCUR_OUTPUT"));
+        assert_eq!(reads_output, flags.contains(&"--output="), "CONCUR_OUTPUT would change the released output of `{path}`");
+    }
+}
