@@ -20,7 +20,7 @@ use std::path::PathBuf;
 /// (the replay command is printed) or the sweep missed a coverage goal, and 2 if a checker ran out of budget.
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// Strategy to test (see `concur strategies`) [default: the default strategy]
+    /// Strategy to test (see `concur strategy list`) [default: the default strategy]
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME")]
     strategy: Option<String>,
     /// Number of seeds to run

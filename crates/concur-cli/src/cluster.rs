@@ -1,4 +1,4 @@
-//! `concur members` and `concur status`: the membership, and the status of each member.
+//! `concur member list` and `concur status`: the membership, and the status of each member.
 
 use crate::connection::{ConnectArgs, block_on};
 use crate::directory::namespaces_text;

@@ -1,4 +1,4 @@
-//! Commands that inspect system files: `concur validate`, `concur explain` and `concur config explain`.
+//! Commands that inspect configuration files: `concur config validate`, `concur explain` and `concur config list`.
 
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table};
@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-/// Validate a system file, and predict its latencies and fault tolerance
+/// Validate a configuration file, and predict its latencies and fault tolerance
 #[derive(Debug, Args)]
 pub(crate) struct ValidateArgs {
-    /// System file (TOML); `-` reads standard input
+    /// Configuration file (TOML); `-` reads standard input
     file: PathBuf,
     #[command(flatten)]
     output: OutputArgs,
@@ -165,7 +165,7 @@ pub(crate) enum ConfigCommand {
 /// Print every setting with its source (file location or default), and every CONCUR_* variable that is set
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// System file (TOML); `-` reads standard input
+    /// Configuration file (TOML); `-` reads standard input
     #[arg(long, env = "CONCUR_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]

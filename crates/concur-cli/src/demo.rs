@@ -27,7 +27,7 @@ use tokio::signal::unix::{SignalKind, signal};
 pub(crate) struct DemoArgs {
     #[command(subcommand)]
     control: Option<control::ControlCommand>,
-    /// Strategy to run (see `concur strategies`)
+    /// Strategy to run (see `concur strategy list`)
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME")]
     strategy: Option<String>,
     /// Transport between the nodes

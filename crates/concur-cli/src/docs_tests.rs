@@ -1,4 +1,4 @@
-//! Tests that the commands, keys, flags and system files in the documentation match the code.
+//! Tests that the commands, keys, flags and configuration files in the documentation match the code.
 
 mod command_reference;
 
@@ -119,7 +119,7 @@ fn documented_systems_are_valid() {
             assert!(errors.is_empty(), "{name}: {errors:?}\n{block}");
         }
     }
-    assert!(system_count >= 3, "expected at least 3 documented system files, found {system_count}");
+    assert!(system_count >= 3, "expected at least 3 documented configuration files, found {system_count}");
 }
 
 /// Returns each key in the reference tables as `table.key`, with its default if that is a literal value.

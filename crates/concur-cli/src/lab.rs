@@ -1,5 +1,5 @@
-//! `concur lab` searches for the best system for a scenario, and writes a report and a system file. `concur viz` draws one figure of the
-//! report.
+//! `concur lab` searches for the best system for a scenario, and writes a report and a configuration file. `concur viz` draws one figure
+//! of the report.
 
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, own_variable, write_stdout};
@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 /// Find the best strategy, placement and leader for your workload
 ///
 /// The scenario file describes the client regions, the workload and the failures to survive. `concur lab --example` prints an example,
-/// which is also the default. The command writes a report, a table of all candidates, and a system file for `concur serve`.
+/// which is also the default. The command writes a report, a table of all candidates, and a configuration file for `concur serve`.
 #[derive(Debug, Args)]
 pub(crate) struct LabArgs {
-    /// Scenario file: a system file with `[clients]`, `[workload]` and `[[failure]]`; `-` reads standard input
+    /// Scenario file: a configuration file with `[clients]`, `[workload]` and `[[failure]]`; `-` reads standard input
     file: Option<PathBuf>,
     /// Print the example scenario and exit
     #[arg(long, env = "CONCUR_EXAMPLE")]

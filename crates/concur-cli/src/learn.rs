@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// Write interactive lessons that replay the real protocols step by step
 #[derive(Debug, Args)]
 pub(crate) struct LearnArgs {
-    /// Strategy to cover (see `concur strategies`) [default: all]
+    /// Strategy to cover (see `concur strategy list`) [default: all]
     strategy: Option<String>,
     /// Output directory
     #[arg(long = "out", alias = "dir", env = "CONCUR_LEARN_DIR", default_value = "learn", value_name = "DIRECTORY")]

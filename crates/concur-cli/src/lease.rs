@@ -40,7 +40,7 @@ impl LeaseCommand {
 #[derive(Debug, Args)]
 struct TargetArgs {
     // Released scripts may set `CONCUR_NAMESPACE` and expect leases of the primary namespace.
-    /// Namespace; CONCUR_NAMESPACE does not apply [default: the etcd API's namespace]
+    /// Namespace; CONCUR_NAMESPACE does not apply [default: the primary namespace]
     #[arg(long, short = 'n', env = "CONCUR_LEASE_NAMESPACE", value_name = "NAME")]
     namespace: Option<String>,
     #[command(flatten)]

@@ -167,7 +167,7 @@ pub(crate) struct UpdateAddressArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct SwitchArgs {
-    /// Strategy to switch to (see `concur strategies`)
+    /// Strategy to switch to (see `concur strategy list`)
     name: String,
     /// Succeed without a change if the namespace has this setting already
     #[arg(long, env = "CONCUR_IF_DIFFERENT")]

@@ -1,4 +1,4 @@
-//! `concur serve`: runs one node, configured by a system file or by etcd-style flags.
+//! `concur serve`: runs one node, configured by a configuration file or by etcd-style flags.
 
 mod consensus;
 mod frontend;
@@ -24,11 +24,11 @@ pub(crate) use transport::TransportArg;
 
 /// Run a cluster node
 ///
-/// Describe the cluster with a system file or with etcd-style flags. Without --name, a file whose members all have loopback addresses runs
-/// every member in this process. Logs go to standard error; set CONCUR_LOG to filter them.
+/// Describe the cluster with a configuration file or with etcd-style flags. Without --name, a file whose members all have loopback
+/// addresses runs every member in this process. Logs go to standard error; set CONCUR_LOG to filter them.
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
-    /// System file (TOML)
+    /// Configuration file (TOML)
     #[arg(long, env = "CONCUR_CONFIG", value_name = "FILE", conflicts_with_all = ["initial_cluster", "initial_advertise_peer_urls"])]
     config: Option<PathBuf>,
     /// Name of this member
@@ -61,7 +61,7 @@ pub(crate) struct ServeArgs {
     /// Token that distinguishes clusters with the same members
     #[arg(long, env = "CONCUR_INITIAL_CLUSTER_TOKEN", value_name = "TEXT")]
     initial_cluster_token: Option<String>,
-    /// Consensus strategy (see `concur strategies`); with --config, set it in the file
+    /// Consensus strategy (see `concur strategy list`); with --config, set it in the file
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME", conflicts_with = "config")]
     strategy: Option<String>,
     /// Transport of the connections to other members; use grpc if an HTTP/2 proxy is in between [default: the file's network.protocol, or tcp]
@@ -331,12 +331,12 @@ pub(crate) fn parse_retention(is_revision_mode: bool, text: &str) -> CliResult<R
     })
 }
 
-/// Reads and validates a system file.
+/// Reads and validates a configuration file.
 pub(crate) fn system_from_file(file: &Path) -> CliResult<System> {
     system_with_overrides(file, |_| Ok(()))
 }
 
-/// Reads a system file, applies `overrides` and validates the result.
+/// Reads a configuration file, applies `overrides` and validates the result.
 fn system_with_overrides(file: &Path, overrides: impl FnOnce(&mut System) -> CliResult) -> CliResult<System> {
     let mut override_result = Ok(());
     let document = Document::read_with_overrides(&config::read(file)?, |system| override_result = overrides(system));

@@ -78,7 +78,7 @@ pub(crate) struct NewMemberArgs {
     /// Member name
     #[arg(long, env = "CONCUR_NAME", value_name = "NAME")]
     name: Option<String>,
-    /// System file (TOML), the same as for `concur serve`
+    /// Configuration file (TOML), the same as for `concur serve`
     #[arg(long, env = "CONCUR_CONFIG", value_name = "FILE", conflicts_with_all = ["initial_cluster", "initial_advertise_peer_urls"])]
     config: Option<PathBuf>,
     /// Initial members and their peer URLs
@@ -90,7 +90,7 @@ pub(crate) struct NewMemberArgs {
     /// Token that distinguishes clusters with the same members
     #[arg(long, env = "CONCUR_INITIAL_CLUSTER_TOKEN", value_name = "TEXT")]
     initial_cluster_token: Option<String>,
-    /// Consensus strategy (see `concur strategies`); with --config, set it in the file
+    /// Consensus strategy (see `concur strategy list`); with --config, set it in the file
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME", conflicts_with = "config")]
     strategy: Option<String>,
 }

@@ -85,7 +85,7 @@ impl Stamp {
 /// The `--namespace` flag.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct NamespaceArgs {
-    /// Namespace [default: the etcd API's namespace]
+    /// Namespace [default: the primary namespace]
     #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
     pub(crate) namespace: Option<String>,
 }

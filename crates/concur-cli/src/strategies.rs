@@ -1,4 +1,4 @@
-//! `concur strategies`: lists the registered strategies.
+//! `concur strategy list`: lists the registered strategies.
 
 use crate::exit::CliResult;
 use crate::output::{OutputArgs, Table};

@@ -30,7 +30,7 @@ pub(crate) struct TxnArgs {
     #[arg(long = "else", env = "CONCUR_ELSE", value_parser = parse_operation, value_name = "OPERATION")]
     failure: Vec<pb::RequestOp>,
     // Released scripts may set `CONCUR_NAMESPACE` and expect a transaction in the primary namespace.
-    /// Namespace; CONCUR_NAMESPACE does not apply [default: the etcd API's namespace]
+    /// Namespace; CONCUR_NAMESPACE does not apply [default: the primary namespace]
     #[arg(long, short = 'n', env = "CONCUR_TXN_NAMESPACE", value_name = "NAME")]
     namespace: Option<String>,
     #[command(flatten)]

@@ -69,10 +69,10 @@ pub(crate) struct ZooConfigArgs {
     /// Set a system property, such as -Dzookeeper.extendedTypesEnabled=true
     #[arg(short = 'D', value_name = "NAME=VALUE")]
     properties: Vec<String>,
-    /// Consensus strategy of a new ensemble (see `concur strategies`) [default: the key concur.strategy, or the default strategy]
+    /// Consensus strategy of a new ensemble (see `concur strategy list`) [default: the key concur.strategy, or the default strategy]
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME")]
     strategy: Option<String>,
-    /// Address for `concur status`, `member`, `backup` and `ls`; a bare port is on 127.0.0.1 [default: the key concur.nativeAddress, or none]
+    /// Address for `concur status`, `member`, `backup` and `tree`; a bare port is on 127.0.0.1 [default: the key concur.nativeAddress, or none]
     #[arg(long, env = "CONCUR_NATIVE_ADDRESS", value_name = "[[https://]HOST:]PORT")]
     native_address: Option<String>,
     /// Allow a native address beyond loopback although there is no super user

@@ -135,7 +135,8 @@ fn limits(recommendation: &Recommendation) -> Vec<String> {
         limits.push(format!("{namespace} is ordered {order}, and an existing namespace cannot change its order"));
     }
     if (*volume, *execution) != ("broadcast", "on-commit") {
-        limits.push(format!("the volume ({volume}) and the execution ({execution}) of {namespace} come from the nodes' system file"));
+        limits
+            .push(format!("the volume ({volume}) and the execution ({execution}) of {namespace} come from the nodes' configuration file"));
     }
     limits
 }

@@ -9,7 +9,7 @@ use concur::{Link, Member, Namespace, Network, Quorums, RoundTripSource, Scenari
 
 /// The comment at the top of `system.toml`.
 const FILE_HEADER: &str = "\
-# Written by `concur lab`. `concur validate` checks this file, and `concur lab` reads it again.
+# Written by `concur lab`. `concur config validate` checks this file, and `concur lab` reads it again.
 #
 # Members with an address of 127.0.0.1 run on this machine: concur serve --config system.toml
 #
@@ -18,7 +18,7 @@ const FILE_HEADER: &str = "\
 #  2. Name certificates under [security.peer] and [security.client]. On a trusted network, `insecure = true` under [security] allows
 #     addresses without TLS.
 #  3. Set `data_dir` to a directory on a durable disk, and `cluster_token` to a name that no other cluster has.
-#  4. Replace each `round_trip` by your own measurement, and run `concur validate` again.
+#  4. Replace each `round_trip` by your own measurement, and run `concur config validate` again.
 #  5. Copy this file to every machine, and start its member there: concur serve --config system.toml --name NAME
 
 ";

@@ -47,7 +47,7 @@ const EXPLANATIONS: &[Explanation] = &[
     entry(
         "C005",
         "unknown strategy",
-        "`decision_making` must name a registered strategy. `concur strategies` lists them, with their ordering, quorums, message delays \
+        "`decision_making` must name a registered strategy. `concur strategy list` lists them, with their ordering, quorums, message delays \
          and read paths.",
     ),
     entry("C006", "missing key", "The key is required and has no default. For example, a member needs a name and a peer address."),
@@ -121,7 +121,7 @@ const EXPLANATIONS: &[Explanation] = &[
         "C022",
         "quorum size unsupported by the strategy",
         "A strategy that commits in one round trip must be able to determine, from the voters that survive a crash, which commands may \
-         have been committed. That requires larger quorums: ⌈3N/4⌉ in Fast Paxos, or 4 of 5. `concur strategies` shows the sizes for each \
+         have been committed. That requires larger quorums: ⌈3N/4⌉ in Fast Paxos, or 4 of 5. `concur strategy list` shows the sizes for each \
          strategy. The quorum sizes of EPaxos are proved together for each number of voters, and are not configurable.",
     ),
     entry(

@@ -1,7 +1,7 @@
 //! Scenarios: a system's clients, their workload, and the failures that it must survive.
 //!
-//! The scenario tables are part of the system file. A running system ignores them; `concur lab` searches for the system that serves them
-//! best.
+//! The scenario tables are part of the configuration file. A running system ignores them; `concur lab` searches for the system that
+//! serves them best.
 
 use crate::{Document, Freshness, Level, Order, Quorums, System, ValidationError};
 use concur_decision::DecisionMaking;

@@ -1,4 +1,4 @@
-//! The keys of a system file, as tables with one row per key.
+//! The keys of a configuration file, as tables with one row per key.
 //!
 //! The TOML reader with its spelling suggestions, the writer, `Serialize`, [`System::set`] and [`System::settings`] all iterate over these
 //! rows. A new limit or timeout needs a struct field, its default and a row. Diagnostics and output list the keys in row order.

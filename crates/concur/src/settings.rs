@@ -3,7 +3,7 @@
 use crate::schema::{self, Key, Table, Value};
 use crate::{Namespace, System};
 
-/// One key of a system file, with its effective value.
+/// One key of a configuration file, with its effective value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Setting {

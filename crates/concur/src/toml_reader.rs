@@ -16,7 +16,7 @@ use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// A parsed system file, with its findings and source locations.
+/// A parsed configuration file, with its findings and source locations.
 #[derive(Debug, Clone)]
 pub struct Document {
     system: System,
@@ -358,7 +358,7 @@ impl<'t> TomlReader<'t> {
     }
 }
 
-/// The maximum number of unknown keys reported per table. A file with more is probably not a system file.
+/// The maximum number of unknown keys reported per table. A file with more is probably not a configuration file.
 const UNKNOWN_KEYS_MAX: usize = 50;
 
 /// Names that other software and Concur's own flags use for a key, paired with the key. Used for suggestions.

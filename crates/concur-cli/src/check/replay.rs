@@ -1,4 +1,4 @@
-//! `concur check --replay`: writes the run of one seed as an HTML page.
+//! `concur check --out`: writes the run of one seed as an HTML page.
 
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use concur_replay::Replay;

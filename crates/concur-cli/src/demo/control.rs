@@ -1,4 +1,4 @@
-//! `concur kill` and `concur start`: control a running demo through a Unix socket in its directory.
+//! `concur demo kill` and `concur demo start`: control a running demo through a Unix socket in its directory.
 
 use super::nodes::{DemoCluster, demo_directories, is_alive};
 use crate::exit::{CliResult, ExitStatus, Failure};
@@ -119,7 +119,7 @@ fn handle_command(nodes: &mut DemoCluster, command: &str) -> Result<String, Stri
             let pid = nodes.kill(node_index).ok_or("the process could not be killed")?;
             Ok(format!("killed {name} (pid {pid})"))
         }
-        ("kill", false) => Err(format!("{name} is not running: start it with `concur start {name}`")),
+        ("kill", false) => Err(format!("{name} is not running: start it with `concur demo start {name}`")),
         ("start", true) => Err(format!("{name} is already running")),
         ("start", false) => match nodes.spawn(node_index) {
             Ok(()) => Ok(format!("started {name}")),

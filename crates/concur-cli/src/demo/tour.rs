@@ -68,7 +68,7 @@ pub(super) fn print_next_steps(nodes: &DemoCluster) {
     let endpoint = if port == 2379 { String::new() } else { format!(" --endpoints 127.0.0.1:{port}") };
     let last_node_name = nodes.nodes.last().map_or("n3", |node| node.name.as_str());
     let text = format!(
-        "  try it now:   etcdctl{endpoint} get hello   ·   concur get hello{endpoint}   ·   concur kill {last_node_name}      (Ctrl-C stops the demo)\n"
+        "  try it now:   etcdctl{endpoint} get hello   ·   concur get hello{endpoint}   ·   concur demo kill {last_node_name}      (Ctrl-C stops the demo)\n"
     );
     drop(write_stdout(text));
 }

@@ -43,7 +43,7 @@ pub(crate) struct CreateArgs {
     /// Whether the namespace is a key-value store, or a tree with ZooKeeper's semantics
     #[arg(long, env = "CONCUR_KIND", value_enum, default_value = "store", value_name = "KIND")]
     kind: KindArg,
-    /// Consensus strategy (see `concur strategies`) [default: Raft]
+    /// Consensus strategy (see `concur strategy list`) [default: Raft]
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME")]
     strategy: Option<String>,
     /// Whether all writes are ordered, or only those of each key

@@ -1,4 +1,4 @@
-//! Runs all members in one process, to try out a system file whose addresses are all local.
+//! Runs all members in one process, to try out a configuration file whose addresses are all local.
 
 use super::{process, run_failure, shutdown_signal};
 use crate::exit::{CliResult, ExitStatus, Failure};

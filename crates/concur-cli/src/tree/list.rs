@@ -1,4 +1,4 @@
-//! `concur ls`, and the walk over a subtree. A walk reads page by page, so it is not a snapshot.
+//! `concur tree list`, and the walk over a subtree. A walk reads page by page, so it is not a snapshot.
 
 use super::{LevelArgs, TreeArgs, TreeClient, parse_path, stat_json, unexpected_reply};
 use crate::directory::evidence::timestamp;

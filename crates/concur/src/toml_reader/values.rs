@@ -126,7 +126,7 @@ impl<'t> TomlReader<'t> {
             let names: Vec<&str> = concur_decision::registry().iter().map(|s| s.traits.name).collect();
             let suggestion = closest_match(name, names.iter().copied()).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
             let what = format!("unknown strategy `{name}`{suggestion}");
-            let fix = format!("choose one of {}; `concur strategies` describes them", format_choices(names));
+            let fix = format!("choose one of {}; `concur strategy list` describes them", format_choices(names));
             let why = "the strategy selects the consensus protocol, so there is no fallback to the default";
             self.findings.push(Finding::error("C005", field, what, why, fix));
         }

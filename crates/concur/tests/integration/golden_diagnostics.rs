@@ -48,7 +48,7 @@ fn diagnostics_match_golden_files() {
         let actual = render_diagnostics(&std::fs::read_to_string(&path).unwrap());
         results.push(golden::check(&path.with_extension("txt"), &actual));
     }
-    assert!(file_count >= 16, "expected at least 16 system files, found {file_count}");
+    assert!(file_count >= 16, "expected at least 16 configuration files, found {file_count}");
     golden::assert_all(results);
 }
 

@@ -65,7 +65,7 @@ pub(in crate::demo) async fn run(nodes: &Rc<RefCell<DemoCluster>>, strategy: Str
 /// Prints commands to try on the running ensemble.
 pub(in crate::demo) fn print_next_steps(nodes: &DemoCluster) {
     let (port, last_name) = (nodes.zookeeper_ports()[0], nodes.nodes.last().map_or("", |node| node.name.as_str()));
-    let commands = format!("zkCli.sh -server 127.0.0.1:{port} get /hello   ·   concur ls -l /   ·   concur kill {last_name}");
+    let commands = format!("zkCli.sh -server 127.0.0.1:{port} get /hello   ·   concur tree list -l /   ·   concur demo kill {last_name}");
     drop(write_stdout(format!("  try it now:   {commands}      (Ctrl-C stops the demo)\n")));
 }
 
