@@ -1,4 +1,5 @@
-//! The *audit log* records where each namespace may be and where it has been: rules, holders, backups, erasures and scrubs.
+//! The *audit log* records where each namespace may be and where it has been: rules, holders, backups, erasures and scrubs. It also
+//! records the operators, and their access to data.
 //!
 //! The directory appends to it while it applies a command (`recorder`), so the log is replicated with the directory and cannot miss a
 //! change. [`History`] replays it. `file` writes it as a hash chain of JSON lines, and verifies such a file. The log holds no key or value,
@@ -38,7 +39,7 @@ pub struct AuditEntry {
     pub time_ms: u64,
     /// The operator who caused it; empty if the cluster acted by itself.
     pub operator: String,
-    /// The name of the namespace; empty for an event of a region.
+    /// The name of the namespace; empty for an event of a region or an operator.
     pub namespace: String,
     /// The id of the namespace, which differs if the name is used again.
     #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
@@ -102,6 +103,19 @@ pub enum AuditEvent {
         #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
         erasure: u64,
     },
+    /// An operator was added, or got another role or credential.
+    OperatorSet { name: String, role: String },
+    /// An operator was removed.
+    OperatorRemoved { name: String },
+    /// An operator began to access the namespace's data through this node. One entry covers many requests.
+    DataAccessed { node: String },
+}
+
+impl AuditEvent {
+    /// Whether clients from before feature level 5 can decode it.
+    fn is_level_4(&self) -> bool {
+        !matches!(self, Self::OperatorSet { .. } | Self::OperatorRemoved { .. } | Self::DataAccessed { .. })
+    }
 }
 
 /// How a namespace came to be listed.
@@ -148,6 +162,9 @@ wire_enum!(AuditEvent {
     13 => ScrubConfirmed { erasure, node },
     14 => ErasureCompleted { erasure },
     15 => HolderLocated { node, region },
+    40 => OperatorSet { name, role },
+    41 => OperatorRemoved { name },
+    42 => DataAccessed { node },
 });
 wire_enum!(Origin { 0 => Created, 1 => Adopted, 2 => Restored });
 wire_enum!(HolderCause { 0 => Placed, 1 => Existing, 2 => NewDisk });

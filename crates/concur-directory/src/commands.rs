@@ -5,7 +5,7 @@
 
 use crate::{
     AuditEvent, Author, Directory, DirectoryError, Holder, HolderCause, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node,
-    NodeState, Placement, Region, RegionRule,
+    NodeState, OperatorChange, Placement, Region, RegionRule,
 };
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, Wire, wire_enum, wire_struct};
@@ -60,6 +60,10 @@ pub enum Command {
     ReportScrubError { node: String, reason: String },
     /// A node is about to send a snapshot of a namespace to a client in this region.
     RecordBackup { id: GroupId, region: String },
+    /// Changes the operators.
+    ChangeOperators(OperatorChange),
+    /// An operator accesses a namespace's data through this node.
+    RecordAccess { id: GroupId, node: String },
     /// A node runs a replica whose membership had ended by this reported epoch, and has no order to erase it.
     ReportOrphan { id: GroupId, node: String, epoch: Epoch },
 }
@@ -77,6 +81,7 @@ impl Command {
             | Self::AdoptPlacement { id, .. }
             | Self::ReportProtection { id, .. }
             | Self::Erase { id, .. }
+            | Self::RecordAccess { id, .. }
             | Self::ReportOrphan { id, .. }
             | Self::RecordBackup { id, .. } => Some(*id),
             _ => None,
@@ -180,6 +185,11 @@ impl Directory {
             Command::ConfirmScrub { node, version, erasures } => self.confirm_scrub(&node, version, &erasures, author),
             Command::ReportScrubError { node, reason } => {
                 self.nodes.get_mut(&node).ok_or(DirectoryError::Conflict)?.scrub_error = Some(reason)
+            }
+            Command::ChangeOperators(change) => self.change_operators(change, author)?,
+            Command::RecordAccess { id, node } => {
+                let name = self.namespaces.get(&id).ok_or(DirectoryError::Conflict)?.name.clone();
+                self.record(author, id, &name, AuditEvent::DataAccessed { node });
             }
             Command::RecordBackup { id, region } => {
                 let name = self.namespaces.get(&id).ok_or(DirectoryError::Conflict)?.name.clone();
@@ -527,6 +537,8 @@ wire_enum!(Command {
     17 => ReportScrubError { node, reason },
     18 => RecordBackup { id, region },
     19 => ReportOrphan { id, node, epoch },
+    40 => ChangeOperators(change),
+    41 => RecordAccess { id, node },
     50 => ChangePlacement { id, spec, target },
     51 => CancelRemoval { name },
 });

@@ -22,6 +22,7 @@
 //! - [`hosting_action`] tells a node when to start or erase its copy of a namespace.
 //! - [`next_change`] and [`next_directory_change`] tell a leader how to bring its group closer to the target.
 //! - [`Erasure`] and [`UnscrubbedCopy`] tell a node when to scrub its files.
+//! - [`Operators`] lists who may administer the cluster.
 //! - [`AuditLog`] records rules, holders, backups and receipts, and [`History`] replays it.
 //! - [`Agent`] applies these rules for one node, and returns the [`Operation`]s that the node or the simulator performs.
 //!
@@ -37,9 +38,12 @@ mod hosting;
 mod leader;
 mod machine;
 mod operation;
+mod operator_changes;
+mod operators;
 mod outage;
 mod planner;
 mod reconcile;
+mod redaction;
 mod request;
 mod scrub;
 mod spec;
@@ -62,6 +66,10 @@ pub use goal::{Goal, Progress};
 pub use hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action, may_join_with_empty_disk};
 pub use leader::LeaderView;
 pub use operation::{Operation, RunningGroup};
+pub use operator_changes::OperatorChange;
+pub use operators::{
+    AuthVersion, Credential, OPERATOR_LEVEL, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, Operator, OperatorRole, Operators, RootHash, Secret,
+};
 pub use outage::Outage;
 pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
 pub use reconcile::{next_change, next_directory_change};

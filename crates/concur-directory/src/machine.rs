@@ -1,12 +1,14 @@
 //! The directory as a replicated state machine.
 
-use crate::{AuditLog, Author, Command, Directory, DirectoryError};
+use crate::{AuditLog, Author, Command, Directory, DirectoryError, Operators};
 use bytes::Bytes;
 use concur_core::internal::fnv1a;
 use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, Wire};
 
 /// The key of the state without the audit log. Its number is the version of the encoding.
 const STATE_KEY: Bytes = Bytes::from_static(b"directory/2");
+/// The key of the operators. It is absent until there are any, because earlier releases reject it.
+const OPERATORS_KEY: Bytes = Bytes::from_static(b"operators/1");
 /// The key of the previous placements. It exists only while there are any.
 const PLACEMENTS_KEY: Bytes = Bytes::from_static(b"placements/1");
 
@@ -57,7 +59,7 @@ impl StateMachine for Directory {
     fn changes(&mut self) -> Vec<Change> {
         let blocks = self.audit.take_changed_blocks().into_iter().map(|(number, block)| (block_key(number), block));
         let placements = (self.version > 0).then(|| Change { key: PLACEMENTS_KEY, value: self.placements_entry().map(|(_, value)| value) });
-        blocks.chain(self.state_entry()).map(|(key, value)| Change { key, value: Some(value) }).chain(placements).collect()
+        blocks.chain(self.state_entries()).map(|(key, value)| Change { key, value: Some(value) }).chain(placements).collect()
     }
 
     fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
@@ -65,25 +67,27 @@ impl StateMachine for Directory {
             self.audit
                 .blocks_from(0)
                 .map(|(number, block)| (block_key(number), block))
-                .chain(self.state_entry())
+                .chain(self.state_entries())
                 .chain(self.placements_entry()),
         )
     }
 
     fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
-        let (mut directory, mut blocks) = (Self::default(), Vec::new());
+        let (mut directory, mut blocks, mut operators) = (Self::default(), Vec::new(), Operators::default());
         for (key, value) in entries {
             if key == block_key(blocks.len()) {
                 blocks.push(value);
             } else if key == STATE_KEY {
                 directory = Self::from_bytes(&value)?;
+            } else if key == OPERATORS_KEY {
+                operators = Operators::from_bytes(&value)?;
             } else if key == PLACEMENTS_KEY {
                 directory.previous_placements = Wire::from_bytes(&value)?;
             } else {
                 return Err(Corrupt::new("the directory's state has unknown entries"));
             }
         }
-        *self = Self { audit: AuditLog::from_blocks(blocks)?, ..directory };
+        *self = Self { audit: AuditLog::from_blocks(blocks)?, operators, ..directory };
         Ok(())
     }
 }
@@ -93,8 +97,9 @@ impl Directory {
         (!self.previous_placements.is_empty()).then(|| (PLACEMENTS_KEY, self.previous_placements.to_bytes()))
     }
 
-    fn state_entry(&self) -> Option<(Bytes, Bytes)> {
-        (self.version > 0).then(|| (STATE_KEY, self.to_bytes()))
+    fn state_entries(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let state = (self.version > 0).then(|| (STATE_KEY, self.to_bytes()));
+        state.into_iter().chain((self.operators.change_count > 0).then(|| (OPERATORS_KEY, self.operators.to_bytes())))
     }
 }
 

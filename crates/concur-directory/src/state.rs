@@ -1,6 +1,6 @@
 //! The directory's replicated state.
 
-use crate::{AuditLog, NamespaceSpec, Placement, RegionRule};
+use crate::{AuditLog, NamespaceSpec, Operators, Placement, RegionRule};
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, Malformed, Reader, Wire, wire_enum, wire_struct};
 use concur_peers::{Configuration, Newcomer, Role};
@@ -25,6 +25,8 @@ pub struct Directory {
     pub(crate) previous_placements: BTreeMap<GroupId, (NamespaceSpec, BTreeSet<String>)>,
     /// The erasures of keys that wait for nodes, by id.
     pub erasures: BTreeMap<u64, Erasure>,
+    /// The operators. The directory's encoding omits them, because clients receive it.
+    pub operators: Operators,
     /// The audit log. The directory's encoding omits it, because it is stored in blocks and read in pages.
     pub audit: AuditLog,
 }
@@ -308,7 +310,7 @@ impl NodeState {
 
 impl Wire for Directory {
     fn put(&self, out: &mut Vec<u8>) {
-        let Self { version, regions, nodes, namespaces, removed_ids, erasures, audit: _, previous_placements: _ } = self;
+        let Self { version, regions, nodes, namespaces, removed_ids, erasures, operators: _, audit: _, previous_placements: _ } = self;
         version.put(out);
         regions.put(out);
         nodes.put(out);

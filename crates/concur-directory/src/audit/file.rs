@@ -86,11 +86,21 @@ impl VerifiedLog {
             anchor = anchor.or((kept_hash == Some(chain.last_hash())).then_some(chain.count()));
         }
         let (first, last) = entries.first().zip(entries.last()).ok_or(AuditLogError::Empty)?;
+        let anchor = anchor.or_else(|| find_level_4_anchor(&entries, kept_hash?));
         if kept_hash.is_some() && anchor.is_none() {
             return Err(AuditLogError::HashNotFound(chain.count()));
         }
         Ok(Self { period_ms: (first.time_ms, last.time_ms), history: History::replay(entries), chain, anchor })
     }
+}
+
+/// Finds a hash from an export by an earlier release, whose chain omits the entries that it cannot decode.
+fn find_level_4_anchor(entries: &[AuditEntry], hash: &str) -> Option<u64> {
+    let mut chain = AuditChain::default();
+    (1..).zip(entries).filter(|(_, entry)| entry.event.is_level_4()).find_map(|(number, entry)| {
+        chain.write(entry.clone());
+        (chain.last_hash() == hash).then_some(number)
+    })
 }
 
 #[derive(Serialize, Deserialize)]

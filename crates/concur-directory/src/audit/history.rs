@@ -157,6 +157,7 @@ impl History {
             AuditEvent::NamespaceAdded { origin } => {
                 self.namespaces.entry(namespace_id).or_insert_with(|| NamespaceHistory::new(name, origin, time_ms));
             }
+            AuditEvent::OperatorSet { .. } | AuditEvent::OperatorRemoved { .. } => {}
             event => {
                 let is_outside = match (&event, self.namespaces.get(&namespace_id)) {
                     (AuditEvent::HolderAdded { region, .. } | AuditEvent::BackupSaved { region }, Some(namespace)) => {
@@ -187,6 +188,7 @@ impl NamespaceHistory {
     fn apply(&mut self, event: AuditEvent, time_ms: u64, operator: String, is_outside: bool) {
         match event {
             AuditEvent::RegionSet { .. } | AuditEvent::NamespaceAdded { .. } => {}
+            AuditEvent::OperatorSet { .. } | AuditEvent::OperatorRemoved { .. } | AuditEvent::DataAccessed { .. } => {}
             AuditEvent::RuleSet { rule } => {
                 // The first rule directly follows the namespace's first entry.
                 if self.stays.is_empty() {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 const BLOCK_ENTRIES: usize = 256;
 /// The maximum number of blocks in a page.
 const PAGE_BLOCKS_MAX: usize = 32;
-/// The length from which repeated backups are not recorded. They are the only entries that a client other than the operator can cause.
+/// The length from which repeated backups are not recorded. Clients other than operators can cause them.
 const REPEATED_BACKUPS_LEN_MAX: usize = 1 << 19;
 /// The number of recent entries among which a repetition is recognised.
 const REPETITION_WINDOW: usize = 8192;
@@ -58,13 +58,31 @@ impl AuditLog {
         AuditPage { entries: entries.collect(), total_count: self.len() as u64 }
     }
 
+    /// Like [`page`](Self::page), as if the log had only the entries that clients from before feature level 5 can decode.
+    pub fn level_4_page(&self, index: u64) -> AuditPage {
+        let mut page = AuditPage::default();
+        for entry in self.entries_from(0).filter(|entry| entry.event.is_level_4()) {
+            if page.total_count >= index && page.entries.len() < PAGE_BLOCKS_MAX * BLOCK_ENTRIES {
+                page.entries.push(entry);
+            }
+            page.total_count += 1;
+        }
+        page
+    }
+
+    /// Whether it is so long that repeated events are recorded less often.
+    pub fn is_long(&self) -> bool {
+        self.len() >= REPEATED_BACKUPS_LEN_MAX
+    }
+
     /// Whether the log is long, and has recorded this backup with only other backups since.
     pub(crate) fn omits_backup(&self, namespace_id: u64, region: &str) -> bool {
         let is_recorded = |was_recorded, entry: AuditEntry| match entry.event {
             AuditEvent::BackupSaved { region: recorded } => was_recorded || (entry.namespace_id == namespace_id && recorded == region),
+            AuditEvent::DataAccessed { .. } => was_recorded,
             _ => false,
         };
-        self.len() >= REPEATED_BACKUPS_LEN_MAX && self.entries_from(self.len() - REPETITION_WINDOW).fold(false, is_recorded)
+        self.is_long() && self.entries_from(self.len() - REPETITION_WINDOW).fold(false, is_recorded)
     }
 
     pub(crate) fn push(&mut self, entry: AuditEntry) {

@@ -3,6 +3,7 @@
 mod audit;
 mod life_cycle;
 mod model;
+mod operators;
 mod pending_orders;
 mod planner;
 mod validation;

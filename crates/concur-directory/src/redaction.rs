@@ -1,0 +1,44 @@
+//! Removes from an [`AdminReply`] what its recipient may not see.
+
+use crate::{AdminReply, AuditEvent, Lifecycle};
+use concur_core::GroupId;
+
+impl AdminReply {
+    /// Removes the credentials. The initial commands of a new namespace may hold a password hash.
+    pub fn remove_credentials(&mut self) {
+        self.directory.operators = Default::default();
+        for namespace in self.directory.namespaces.values_mut() {
+            if let Lifecycle::Creating(commands) = &mut namespace.lifecycle {
+                commands.clear();
+            }
+        }
+    }
+
+    /// Keeps only one namespace, and the nodes that may have its data. With `audit_index`, the reply has that page of its audit entries.
+    pub fn restrict_to(&mut self, id: GroupId, audit_index: Option<u64>) {
+        let Self { directory, directory_members, availability, plan, is_stale: _, configured_settings, outages, audit } = self;
+        let mut log = crate::AuditLog::default();
+        let entries = audit_index.into_iter().flat_map(|_| directory.audit.entries_from(0));
+        entries
+            .filter(|entry| entry.namespace_id == id.0 || matches!(entry.event, AuditEvent::RegionSet { .. }))
+            .for_each(|entry| log.push(entry));
+        (*audit, directory.audit) = (log.page(audit_index.unwrap_or(0)), log);
+        directory.namespaces.retain(|other, _| *other == id);
+        directory.erasures.retain(|_, erasure| erasure.group == id);
+        directory.removed_ids.clear();
+        directory.nodes.retain(|name, node| {
+            node.unscrubbed_copies.retain(|other, _| *other == id);
+            !node.unscrubbed_copies.is_empty()
+                || directory.namespaces.values().any(|namespace| namespace.holders.contains_key(name))
+                || directory.erasures.values().any(|erasure| erasure.awaited.contains_key(name))
+        });
+        let is_visible = |name: &String| directory.nodes.contains_key(name);
+        directory_members.members.retain(|member| is_visible(&member.name));
+        directory_members.removed_members.clear();
+        availability.unreachable.retain(is_visible);
+        availability.absent.retain(is_visible);
+        *plan = Default::default();
+        configured_settings.retain(|other, _| *other == id);
+        outages.retain(|other, _| *other == id);
+    }
+}
