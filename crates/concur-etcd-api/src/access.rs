@@ -4,9 +4,9 @@
 //! the store (membership, leadership, disk maintenance) are checked here against this node's applied state, as in etcd. The match is
 //! exhaustive, so a new call must be classified, and a handler cannot reach the store without a [`RequestContext`].
 //!
-//! Administrative calls also follow the cluster's rules, which may demand the `root` of the primary namespace ([`AdminScope`]).
+//! Administrative calls also follow the cluster's rules, which may demand an operator ([`AdminScope`]).
 
-use concur_kv_grpc::{AdminScope, auth_status};
+use concur_kv_grpc::{AdminScope, Caller, StoreAccess, auth_status};
 use std::future::Future;
 use std::time::Instant;
 
@@ -15,8 +15,11 @@ use tonic::{Request, Status};
 
 use super::{Etcd, RequestContext, full_read_footprint, kv_error_status};
 use crate::metrics::Call;
-use concur_kv_service::auth::Credentials;
+use concur_kv_service::auth::{Credentials, TokenScope};
 use concur_node::handle::Level;
+
+/// The scope of the tokens of a store that no node hosts.
+pub(crate) const UNHOSTED_SCOPE: TokenScope = TokenScope { group: concur_core::GroupId(0), is_primary: true };
 
 /// The permission that a call requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,10 +66,15 @@ fn admin_scope_of(call: Call) -> Option<AdminScope> {
     match call {
         Call::MemberAdd | Call::MemberRemove | Call::MemberUpdate | Call::MemberPromote | Call::Defragment => Some(AdminScope::Node),
         Call::MoveLeader => Some(AdminScope::Consensus),
+        Call::Snapshot => Some(AdminScope::Backup),
         // These change nothing, so an open namespace serves them to all clients.
         Call::UserList | Call::RoleList | Call::Downgrade => None,
         call => (requirement_of(call) == Requirement::Root).then_some(AdminScope::Data),
     }
+}
+
+fn store_access_of(call: Call) -> StoreAccess {
+    if matches!(call, Call::Status | Call::MemberList | Call::AuthStatus) { StoreAccess::Status } else { StoreAccess::Data }
 }
 
 impl Etcd {
@@ -90,6 +98,14 @@ impl Etcd {
                 Some(credentials) => Box::pin(self.authorize_with_scope(call, admin_scope, &credentials, deadline)).await,
             }
         }
+    }
+
+    /// Like [`authorize_request`](Self::authorize_request), and returns the caller for the audit log.
+    pub(super) async fn authorize_snapshot<R: Sync>(&self, request: &Request<R>) -> Result<Caller, Status> {
+        let Some(hosting) = &self.hosting else { return self.authorize_request(Call::Snapshot, request).await.map(|_| Caller::Anonymous) };
+        self.deadline(request.metadata())?;
+        let credentials = concur_kv_grpc::credentials_from(request.metadata(), request.extensions());
+        hosting.access.authorize_admin(&hosting.group, &credentials, AdminScope::Backup).await
     }
 
     async fn authorize_with_scope(
@@ -125,7 +141,12 @@ impl Etcd {
     }
 
     async fn authorize(&self, call: Call, credentials: &Credentials, deadline: Instant) -> Result<RequestContext, Status> {
-        let account = self.authenticator.identify(&self.store, self.token_scope(), credentials, deadline).await.map_err(auth_status)?;
+        let account = match &self.hosting {
+            Some(hosting) => {
+                hosting.access.identify_in_store(&hosting.group, &self.store, credentials, store_access_of(call), deadline).await?
+            }
+            None => self.authenticator.identify(&self.store, UNHOSTED_SCOPE, credentials, deadline).await.map_err(auth_status)?,
+        };
         let context = RequestContext::new(deadline, account);
         let user = context.account.clone();
         match requirement_of(call) {

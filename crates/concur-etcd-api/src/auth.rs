@@ -1,9 +1,9 @@
 //! The Auth service: users, roles and authentication.
 //!
 //! The node hashes a password before it proposes the command, and verifies it before it issues a token, so neither passwords nor tokens
-//! enter the log. If users or roles change between verification and issuing, the node verifies the password again.
+//! enter the log.
 
-use concur_kv_grpc::auth_status;
+use concur_kv_grpc::{Grant, Login, auth_status};
 use std::time::Instant;
 
 use base64::Engine;
@@ -14,12 +14,17 @@ use concur_proto::authpb::Permission as PbPermission;
 use concur_proto::authpb::permission::Type;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::auth_server::Auth;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::{Etcd, RequestContext, errors, kv_error_status, unexpected_reply};
+use crate::access::UNHOSTED_SCOPE;
 use crate::metrics::Call;
-use concur_kv_service::auth::IssuedToken;
+use concur_kv_service::ROOT;
 use concur_node::handle::Level;
+
+/// The response metadata that is `pending` if a change has not reached the operators in the directory yet.
+const OPERATORS_HEADER: &str = "concur-operators";
 
 macro_rules! service {
     ($($method:ident $call:ident $request:ident $response:ident $handler:ident;)*) => {
@@ -59,8 +64,7 @@ macro_rules! command_handlers {
             $(async fn $handler(&self, request: Request<pb::$request>) -> Result<Response<pb::$response>, Status> {
                 let context = self.authorize_request(Call::$call, &request).await?;
                 let $message = request.into_inner();
-                let header = self.execute_auth_command($command, &context).await?;
-                Ok(context.response(pb::$response { header }))
+                Ok(self.execute_auth_command($command, &context).await?.map(|header| pb::$response { header }))
             })*
         }
     };
@@ -83,11 +87,28 @@ command_handlers! {
 }
 
 impl Etcd {
-    async fn execute_auth_command(&self, command: AuthCommand, context: &RequestContext) -> Result<Option<pb::ResponseHeader>, Status> {
-        match self.execute(Command::Auth(command), context).await? {
-            Reply::Done { revision } => Ok(self.header(revision)),
-            _ => Err(unexpected_reply()),
+    async fn execute_auth_command(
+        &self,
+        command: AuthCommand,
+        context: &RequestContext,
+    ) -> Result<Response<Option<pb::ResponseHeader>>, Status> {
+        let may_change_operators = match &command {
+            AuthCommand::UserGrantRole { role, .. } | AuthCommand::UserRevokeRole { role, .. } => role == ROOT,
+            AuthCommand::Enable | AuthCommand::Disable | AuthCommand::UserDelete { .. } | AuthCommand::UserChangePassword { .. } => true,
+            _ => false,
+        };
+        let Reply::Done { revision } = self.execute(Command::Auth(command), context).await? else { return Err(unexpected_reply()) };
+        let mut response = context.response(self.header(revision));
+        if let Some(hosting) =
+            self.hosting.as_ref().filter(|hosting| may_change_operators && hosting.access.namespaces.is_primary(hosting.group.id))
+        {
+            // The change is applied, so the client must get its response in time.
+            let timeout = context.deadline.saturating_duration_since(Instant::now()) / 2;
+            if tokio::time::timeout(timeout, hosting.access.mirror_operators()).await != Ok(true) {
+                response.metadata_mut().insert(OPERATORS_HEADER, MetadataValue::from_static("pending"));
+            }
         }
+        Ok(response)
     }
 
     async fn handle_user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Result<Response<pb::AuthUserAddResponse>, Status> {
@@ -96,8 +117,10 @@ impl Etcd {
         let no_password = options.is_some_and(|options| options.no_password);
         let password =
             if no_password { Bytes::new() } else { self.authenticator.password_hasher().hash(password).await.map_err(auth_status)? };
-        let header = self.execute_auth_command(AuthCommand::UserAdd { name, password, no_password }, &context).await?;
-        Ok(context.response(pb::AuthUserAddResponse { header }))
+        Ok(self
+            .execute_auth_command(AuthCommand::UserAdd { name, password, no_password }, &context)
+            .await?
+            .map(|header| pb::AuthUserAddResponse { header }))
     }
 
     async fn handle_user_change_password(
@@ -111,35 +134,24 @@ impl Etcd {
             password if password.is_empty() => decode_password_hash(&hashed_password)?,
             password => self.authenticator.password_hasher().hash(password).await.map_err(auth_status)?,
         };
-        let header = self.execute_auth_command(AuthCommand::UserChangePassword { name, password }, &context).await?;
-        Ok(context.response(pb::AuthUserChangePasswordResponse { header }))
+        Ok(self
+            .execute_auth_command(AuthCommand::UserChangePassword { name, password }, &context)
+            .await?
+            .map(|header| pb::AuthUserChangePasswordResponse { header }))
     }
 
     async fn handle_authenticate(&self, request: Request<pb::AuthenticateRequest>) -> Result<Response<pb::AuthenticateResponse>, Status> {
         let context = self.authorize_request(Call::Authenticate, &request).await?;
         let pb::AuthenticateRequest { name, password } = request.into_inner();
-        loop {
-            let user = name.clone();
-            let read_password = move |kv: &concur_kv::Kv| (kv.auth().password_of(&user), kv.revision());
-            let (stored_hash, mut revision) = self.read(Level::Strong, self.store.metadata_footprint(), &context, read_password).await?;
-            let (hash, auth_revision) = stored_hash.map_err(kv_error_status)?;
-            if !self.authenticator.password_hasher().verify_password(password.clone(), hash).await.map_err(auth_status)? {
-                return Err(errors::AUTH_FAILED.into());
-            }
-            let IssuedToken { token, token_digest } =
-                self.authenticator.issue_token(&name, auth_revision, self.token_scope().group).await.map_err(auth_status)?;
-            if let Some(digest) = token_digest {
-                let assign_token =
-                    AuthCommand::Authenticate { user: name.clone(), token: Bytes::copy_from_slice(&digest), revision: auth_revision };
-                match self.execute(Command::Auth(assign_token).by_node(), &context).await {
-                    Ok(Reply::Done { revision: auth_revision }) => revision = auth_revision,
-                    Ok(_) => return Err(unexpected_reply()),
-                    Err(status) if is_stale_auth_revision(&status) && Instant::now() < context.deadline => continue,
-                    Err(status) => return Err(status),
-                }
-            }
-            return Ok(Response::new(pb::AuthenticateResponse { header: self.header(revision), token }));
+        let login = Login { name: &name, password: &password, deadline: context.deadline };
+        let Grant { token, revision, .. } = match &self.hosting {
+            Some(hosting) => hosting.access.authenticate(&hosting.group, &self.store, login).await?,
+            None => login.issue_store_token(&self.authenticator, &self.store, UNHOSTED_SCOPE.group, None).await?,
+        };
+        if token.is_empty() {
+            return Err(kv_error_status(KvError::AuthNotEnabled));
         }
+        Ok(Response::new(pb::AuthenticateResponse { header: self.header(revision), token }))
     }
 
     async fn handle_auth_status(&self, request: Request<pb::AuthStatusRequest>) -> Result<Response<pb::AuthStatusResponse>, Status> {
@@ -187,10 +199,6 @@ impl Etcd {
             _ => Err(unexpected_reply()),
         }
     }
-}
-
-fn is_stale_auth_revision(status: &Status) -> bool {
-    status.message() == errors::AUTH_OLD_REVISION.text
 }
 
 fn decode_password_hash(hash: &str) -> Result<Bytes, Status> {

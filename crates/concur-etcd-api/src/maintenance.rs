@@ -69,16 +69,16 @@ impl Maintenance for Etcd {
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let snapshot = async {
             let was_protected = self.store.serving_state().auth().is_enabled();
-            self.authorize_request(Call::Snapshot, &request).await?;
+            let mut caller = self.authorize_snapshot(&request).await?;
             let destination = concur_kv_grpc::BackupDestination::from_metadata(request.metadata())?;
             // No byte reaches the client before the response is returned.
-            let response = self.handle_snapshot().await?;
+            let response = self.handle_snapshot(request.metadata()).await?;
             // The member may have learnt only while it caught up that auth is enabled.
             if !was_protected && self.store.serving_state().auth().is_enabled() {
-                self.authorize_request(Call::Snapshot, &request).await?;
+                caller = self.authorize_snapshot(&request).await?;
             }
             if let Some(hosting) = &self.hosting {
-                hosting.access.admit_backup(&hosting.group, &destination).await?;
+                hosting.access.admit_backup(&hosting.group, &destination, &caller).await?;
             }
             Ok(destination.confirm(response))
         };
@@ -101,7 +101,8 @@ impl Maintenance for Etcd {
 
 impl Etcd {
     async fn handle_alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
-        let context = self.authorize_request(Call::Alarm, &request).await?;
+        let call = if request.get_ref().action == AlarmAction::Get as i32 { Call::Status } else { Call::Alarm };
+        let context = self.authorize_request(call, &request).await?;
         let request = request.into_inner();
         let kind = match pb::AlarmType::try_from(request.alarm) {
             Ok(pb::AlarmType::None) => None,

@@ -6,9 +6,11 @@
 
 use super::{ETCD_VERSION, Etcd, full_read_footprint, kv_error_status, rejection_status};
 use crate::storage_format::{ExportError, ExportMetadata, Exporter};
+use bytes::Bytes;
 use concur_bolt::BoltError;
 use concur_http::chunked_response::{self, ProducerError};
-use concur_kv::{KvError, Ordering};
+use concur_kv::{Kv, KvError, Ordering};
+use concur_kv_service::{ROOT, ROOT_REFERENCE};
 use concur_node::handle::Level;
 use concur_proto::etcdserverpb as pb;
 use std::io::Write;
@@ -16,15 +18,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering as AtomicOrdering};
 use std::time::{Duration, Instant, SystemTime};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
 /// How long the node waits for a read index.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);
+/// The request metadata with the password that `root` gets in the file, if it has the operator's by reference.
+const ROOT_PASSWORD_HEADER: &str = "concur-root-password-bin";
 
 type Stream = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
 
 impl Etcd {
-    pub(super) async fn handle_snapshot(&self) -> Result<Response<Stream>, Status> {
+    pub(super) async fn handle_snapshot(&self, request_metadata: &MetadataMap) -> Result<Response<Stream>, Status> {
         let busy_status = || {
             Status::resource_exhausted(
                 "concur: this member is sending other snapshots; retry when they have finished, or use another member",
@@ -44,11 +49,12 @@ impl Etcd {
             applied_index: status.applied_index(),
             members: status.members,
             term: status.term,
+            root_hash: self.exported_root_hash(request_metadata).await?,
             now_ms: u64::try_from(now_ms).unwrap_or(u64::MAX),
         };
         let remaining_counter = Arc::new(AtomicU64::new(0));
         let producer_counter = remaining_counter.clone();
-        let to_response = move |blob: bytes::Bytes| {
+        let to_response = move |blob: Bytes| {
             let remaining_before = remaining_counter.load(AtomicOrdering::Relaxed);
             let remaining_bytes = remaining_before.saturating_sub(blob.len() as u64);
             remaining_counter.store(remaining_bytes, AtomicOrdering::Relaxed);
@@ -64,6 +70,26 @@ impl Etcd {
             out.write_all(&hash)?;
             Ok(())
         })))
+    }
+
+    /// The hash that replaces a reference to the operator's password, which etcd could not resolve.
+    async fn exported_root_hash(&self, metadata: &MetadataMap) -> Result<Bytes, Status> {
+        if let Some(value) = metadata.get_bin(ROOT_PASSWORD_HEADER) {
+            let password = value.to_bytes().ok().and_then(|bytes| String::from_utf8(bytes.into()).ok()).filter(|text| !text.is_empty());
+            let password =
+                password.ok_or_else(|| Status::invalid_argument(format!("{ROOT_PASSWORD_HEADER} must be a password in UTF-8")))?;
+            return self.authenticator.password_hasher().hash(password).await.map_err(concur_kv_grpc::auth_status);
+        }
+        let has_reference = |kv: &Kv| kv.auth().password_of(ROOT).is_ok_and(|(hash, _)| hash == ROOT_REFERENCE);
+        let deadline = Instant::now() + READ_INDEX_TIMEOUT;
+        if self.store.read(Level::Eventual, full_read_footprint(), deadline, has_reference).await.map_err(rejection_status)? {
+            return Err(Status::invalid_argument(format!(
+                "concur: `root` of `{0}` has the operator's password by reference, which etcd cannot resolve. Pass --root-password to `concur \
+                 snapshot save --format etcd`, or first run `concur user passwd root --namespace {0}`",
+                self.namespace
+            )));
+        }
+        Ok(Bytes::new())
     }
 }
 

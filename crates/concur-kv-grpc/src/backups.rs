@@ -3,7 +3,7 @@
 //! A client declares the region in which it stores the snapshot in the request's metadata. Without that the backup is *undeclared*, and
 //! allowed, because etcd's clients know no regions.
 
-use crate::{AccessControl, is_auth_enabled};
+use crate::{AccessControl, Caller};
 use concur_directory::RegionRule;
 use concur_node::{AdminError, GroupEntry};
 use std::time::Duration;
@@ -61,8 +61,9 @@ impl AccessControl {
     ///
     /// # Errors
     ///
-    /// `PermissionDenied` if the rule forbids it, and `Unavailable` if the namespace is restricted and the directory has no quorum.
-    pub async fn admit_backup(&self, group: &GroupEntry, destination: &BackupDestination) -> Result<(), Status> {
+    /// `PermissionDenied` if the rule forbids it, and `Unavailable` if the namespace is restricted, the directory has no quorum, and the
+    /// caller is not an operator.
+    pub async fn admit_backup(&self, group: &GroupEntry, destination: &BackupDestination, caller: &Caller) -> Result<(), Status> {
         let (name, region, directory) = (&group.name, &destination.region, &self.namespaces.directory);
         let status = group.any_handle().status().await.map_err(|rejection| Status::unavailable(rejection.to_string()))?;
         let listed_rule = directory.local_copy().and_then(|copy| Some(copy.namespaces.get(&group.id)?.spec.regions.clone()));
@@ -72,16 +73,19 @@ impl AccessControl {
         if is_restricted && region.is_empty() && destination.is_unrestricted_only {
             return Err(refusal(format!("the namespace `{name}` has a residency rule, and the backup declares no region")));
         }
-        if let Some(regions) = own_regions.filter(|regions| listed_rule.is_none() && !region.is_empty() && !regions.contains(region)) {
-            return Err(refusal(format!(
-                "the region {region} may not hold the namespace `{name}`, which must stay in {}",
-                regions.join(", ")
-            )));
+        let check_own_regions = || match own_regions.filter(|regions| !region.is_empty() && !regions.contains(region)) {
+            Some(regions) => {
+                Err(refusal(format!("the region {region} may not hold the namespace `{name}`, which must stay in {}", regions.join(", "))))
+            }
+            None => Ok(()),
+        };
+        if listed_rule.is_none() {
+            check_own_regions()?;
         }
-        // The audit log must not learn the names of a namespace's users.
-        let is_authenticated = is_auth_enabled(group) || self.namespaces.primary().is_some_and(|primary| is_auth_enabled(&primary));
-        let record = directory.record_backup(group.id, region, if is_authenticated { "root" } else { "" });
-        let result = match is_restricted {
+        // Operators need backups most in an outage.
+        let needs_record = is_restricted && !matches!(caller, Caller::Operator(_));
+        let record = directory.record_backup(group.id, region, caller.audit_name());
+        let result = match needs_record {
             true => record.await,
             false => {
                 tokio::time::timeout(OPTIONAL_RECORD_TIMEOUT, record).await.unwrap_or(Err(concur_node::handle::Refused::Unknown.into()))
@@ -90,11 +94,24 @@ impl AccessControl {
         match result {
             Ok(()) => Ok(()),
             Err(AdminError::Rejected(error)) if error != concur_directory::DirectoryError::Conflict => Err(refusal(error.to_string())),
-            Err(error) if is_restricted => Err(Status::unavailable(format!(
+            Err(error) if needs_record => Err(Status::unavailable(format!(
                 "the namespace `{name}` has a residency rule, so the audit log must record its backup, but {error}"
             ))),
             Err(error) => {
-                tracing::warn!(namespace = name, "sending a snapshot that the audit log may lack: {error}");
+                if is_restricted {
+                    // The copy may be old, so the namespace's own configuration must allow the region too.
+                    directory
+                        .local_copy()
+                        .map_or(Ok(None), |copy| copy.prepare_backup(group.id, region))
+                        .map_err(|error| refusal(error.to_string()))?;
+                    check_own_regions()?;
+                }
+                tracing::warn!(
+                    namespace = name,
+                    operator = caller.audit_name(),
+                    region,
+                    "sending a snapshot that the audit log may lack: {error}"
+                );
                 Ok(())
             }
         }

@@ -4,19 +4,31 @@
 //! This crate is internal: only the items that public crates such as `concur` re-export are stable.
 
 mod access_control;
+mod access_log;
+mod authorization;
 mod backups;
 pub mod chunked_body;
 mod credentials;
+mod identification;
+mod login;
 mod namespaces;
+mod operator_mirror;
+mod protection;
 mod range_budget;
 mod range_reader;
 mod request_meter;
 mod status;
 
-pub use access_control::{AccessControl, AdminScope, ConfiguredSuperusers, Protection, Requirement, is_auth_enabled};
+pub use access_control::{AccessControl, ConfiguredSuperusers, is_auth_enabled};
+pub use access_log::AccessLog;
+pub use authorization::{AdminScope, Caller};
 pub use backups::BackupDestination;
 pub use credentials::credentials_from;
+pub use identification::{StoreAccess, VerifiedOperator};
+pub use login::{Grant, Login};
 pub use namespaces::{NamespaceCache, Namespaces, planned_members_message};
+pub use operator_mirror::new_credential;
+pub use protection::{Protection, QuorumCheck};
 pub use range_reader::RangeReader;
 pub use request_meter::{ReadSummary, RequestMeter, WriteSummary, range_fingerprint};
 pub use status::{auth_status, kv_error_status, oversized_status, paced, rejection_status, token_rejection_status};

@@ -1,7 +1,7 @@
 //! `Namespaces` finds a namespace on this node, or the nodes that have it. Its results follow the groups as they start, stop and move.
 
 use concur_core::GroupId;
-use concur_directory::{Directory, Holder, Namespace};
+use concur_directory::{Directory, Holder, Namespace, RegionRule};
 use concur_node::{DirectoryHandle, GroupEntry, Groups, NodeConfig};
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -48,6 +48,23 @@ impl Namespaces {
     /// Whether this is the primary namespace's group.
     pub fn is_primary(&self, group: GroupId) -> bool {
         self.primary().is_some_and(|primary| primary.id == group)
+    }
+
+    /// Whether this node holds a namespace, unless the directory denies it. A former member that restarts with an empty disk and its original
+    /// flags bootstraps an empty copy, which has no users.
+    pub fn is_listed_holder(&self, group: GroupId) -> bool {
+        let copy = self.directory.local_copy();
+        let namespace = copy.as_ref().and_then(|directory| directory.namespaces.get(&group));
+        namespace.is_none_or(|namespace| namespace.holders.contains_key(self.directory.node_name()))
+    }
+
+    /// Whether a namespace has a residency rule, or this node cannot tell.
+    pub(crate) fn may_be_restricted(&self, group: GroupId) -> bool {
+        let copy = self.directory.local_copy();
+        copy.as_ref().and_then(|directory| directory.namespaces.get(&group)).is_none_or(|namespace| {
+            let awaits_rule = !namespace.has_adopted_placement && self.configured_regions.contains_key(&group);
+            awaits_rule || namespace.spec.regions != RegionRule::Anywhere
+        })
     }
 
     /// The members of a namespace, as a list for a message; `None` if there is no such namespace.

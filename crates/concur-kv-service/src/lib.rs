@@ -25,6 +25,7 @@ pub mod watch;
 pub use auth_cache::{AuthCache, TOKEN_TTL};
 pub use handle::{StoreHandle, StoreRequestError, WatchRequests, full_read_footprint};
 pub use kind::{StoreOptions, store_kinds};
+pub use root_inheritance::{PASSWORD_HASH_BYTES, ROOT, ROOT_REFERENCE, reference_commands, root_hash};
 pub use serving_state::ServingState;
 pub use status::{Member, Status, alarm_name};
 

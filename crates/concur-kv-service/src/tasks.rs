@@ -9,6 +9,7 @@
 use crate::handle::{WatchRequests, needs_space};
 use crate::lease_expiry::{ExpiryPacer, LEASES_PER_COMMAND_MAX};
 use crate::per_key_maintenance::PerKeyMaintenance;
+use crate::root_inheritance::root_hash;
 use crate::serving_state::ServingState;
 use crate::status::alarm_name;
 use crate::watch::{WatchHub, WatchRequest};
@@ -199,6 +200,7 @@ impl GroupTasks<Kv> for StoreTasks {
         status.gauges.extend([("revision", status.revision), ("keys", store.keys), ("leases", store.leases)]);
         status.is_auth_enabled = machine.auth().is_enabled();
         status.gauges.insert(GroupStatus::AUTH_ENABLED_GAUGE, u64::from(status.is_auth_enabled));
+        status.root_hash = root_hash(machine.auth());
         status.warnings.extend(self.options.serving_state.port_error());
         // Applied changes may not have reached the file yet.
         status.storage_bytes = std::fs::metadata(&self.options.state_file).map_or(0, |metadata| metadata.len()).max(store.used_bytes);

@@ -14,8 +14,8 @@ use tonic::{Request, Status};
 
 use super::NativeFrontend;
 use crate::tree_access::tree_of;
-use concur_kv_grpc::{AdminScope, Protection};
-pub(super) use concur_kv_grpc::{Requirement, is_auth_enabled};
+pub(super) use concur_kv_grpc::is_auth_enabled;
+use concur_kv_grpc::{AdminScope, Protection, QuorumCheck};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
@@ -38,16 +38,21 @@ pub(super) fn scope_of(change: &Change) -> AdminScope {
 }
 
 impl NativeFrontend {
-    /// Checks the permission for a call that the store does not check itself.
-    pub(super) async fn authorize(&self, group: &GroupEntry, credentials: &Credentials, requirement: Requirement) -> Result<(), Status> {
-        self.shared.access.authorize(group, credentials, requirement).await
+    /// The namespaces whose status the client may see, and the cluster's protection. An operator sees all.
+    pub(super) async fn visible_groups(&self, credentials: &Credentials) -> Result<(Vec<Arc<GroupEntry>>, Protection), Status> {
+        let access = &self.shared.access;
+        if access.identify_operator(credentials).await?.is_some() {
+            return Ok((access.namespaces.groups.all(), Protection::Remote));
+        }
+        let protection = access.protection(QuorumCheck::Skip).await;
+        Ok((self.groups_visible_to_user(&protection, credentials).await?, protection))
     }
 
-    /// The namespaces whose status the client may see. The users of a protected primary namespace see all. Other clients see the protected
+    /// The users of a protected primary namespace see all. Other clients see the protected
     /// namespaces of which they are users, and the open ones unless the cluster is known to be protected.
-    pub(super) async fn visible_groups(&self, protection: &Protection, credentials: &Credentials) -> Result<Vec<Arc<GroupEntry>>, Status> {
+    async fn groups_visible_to_user(&self, protection: &Protection, credentials: &Credentials) -> Result<Vec<Arc<GroupEntry>>, Status> {
         let (access, entries) = (&self.shared.access, self.shared.access.namespaces.groups.all());
-        let is_user = async |group: &GroupEntry| self.authorize(group, credentials, Requirement::User).await;
+        let is_user = async |group: &GroupEntry| access.authorize_user(group, credentials).await;
         let has_known_user = entries.iter().any(|group| access.recognizes(group, credentials));
         // Checking an unknown token takes a quorum, so it is skipped if the token is another namespace's.
         let may_be_user = |group: &GroupEntry| !has_known_user || access.recognizes(group, credentials);
@@ -64,7 +69,8 @@ impl NativeFrontend {
         let mut visible_groups = Vec::new();
         for group in &entries {
             if !is_auth_enabled(group) {
-                visible_groups.extend((!is_protected_cluster).then(|| group.clone()));
+                let is_visible = !is_protected_cluster || access.is_tenant_root(group, credentials).await;
+                visible_groups.extend(is_visible.then(|| group.clone()));
             } else if may_be_user(group) && !(first_error.is_some() && access.namespaces.is_primary(group.id)) {
                 match is_user(group).await {
                     Ok(()) => visible_groups.push(group.clone()),
@@ -74,10 +80,7 @@ impl NativeFrontend {
         }
         match (protection, first_error) {
             _ if !visible_groups.is_empty() => Ok(visible_groups),
-            (Protection::Remote, _) => Err(Status::failed_precondition(format!(
-                "this node cannot verify the caller, because it is not a member of the primary namespace; use one of {}",
-                access.namespaces.primary_members()
-            ))),
+            (Protection::Remote, _) => Err(access.unidentified_status(credentials).await),
             (_, Some(status)) => Err(status),
             (_, None) => Ok(visible_groups),
         }
@@ -91,7 +94,7 @@ impl NativeFrontend {
         command: Bytes,
     ) -> Result<Bytes, Status> {
         if let Some(tree) = tree_of(group) {
-            return Box::pin(self.tree_command(tree, credentials, &command)).await;
+            return Box::pin(self.tree_command(group, tree, credentials, &command)).await;
         }
         if store_of(group).is_none() {
             return Ok(command);
@@ -109,13 +112,17 @@ impl NativeFrontend {
             self.shared.access.authorize_auth_switch(group, credentials, matches!(switch, AuthCommand::Enable)).await?;
         }
         // An open store accepts these commands from all clients.
-        if is_auth_enabled(group) { Ok(()) } else { self.shared.access.authorize_admin(group, credentials, AdminScope::Data).await }
+        if is_auth_enabled(group) {
+            Ok(())
+        } else {
+            self.shared.access.authorize_admin(group, credentials, AdminScope::Data).await.map(drop)
+        }
     }
 
     /// Attaches the user's identity to a client's query.
     pub(super) async fn authenticated_query(&self, group: &GroupEntry, credentials: &Credentials, query: Bytes) -> Result<Bytes, Status> {
         if let Some(tree) = tree_of(group) {
-            return Box::pin(self.tree_query(tree, credentials, &query)).await;
+            return Box::pin(self.tree_query(group, tree, credentials, &query)).await;
         }
         if store_of(group).is_none() {
             return Ok(query);

@@ -1,14 +1,15 @@
 //! The `Directory` service: operators' requests, and the lookup of a namespace's members.
 //!
-//! The directory has no users of its own. Its requests need `root` of the primary namespace, so only a member of that namespace can verify
-//! them. In a protected cluster, a new namespace begins with auth enabled and with the same `root` password.
+//! A tenant's `root` may erase its keys and read its own part of the directory, at a member. Every other request needs an operator.
 
 use crate::NativeFrontend;
-use crate::access::{self, Requirement, is_auth_enabled, store_of};
+use crate::access::{credentials_of, store_of};
 use bytes::Bytes;
 use concur_core::Wire;
-use concur_directory::{AdminRequest, Lifecycle, Namespace, PRIMARY_ALIAS, RegionRule};
-use concur_kv::Account;
+use concur_directory::{AdminReply, AdminRequest, DirectoryError, Lifecycle, Namespace, PRIMARY_ALIAS};
+use concur_kv_grpc::{AdminScope, Caller};
+use concur_kv_service::auth::Credentials;
+use concur_kv_service::reference_commands;
 use concur_node::handle::{MemberState, Refused};
 use concur_node::{AdminError, GroupEntry};
 use concur_proto::concur::v1 as pb;
@@ -17,44 +18,39 @@ use std::sync::Arc;
 use std::time::Instant;
 use tonic::{Request, Response, Status};
 
-/// The longest name of an operator in the audit log.
-const OPERATOR_CHARS_MAX: usize = 64;
+/// The number of its waiting erasures from which a tenant cannot order another. All namespaces share the directory's limit.
+const TENANT_ERASURES_MAX: usize = 32;
+
+/// The sender of a request to the directory.
+pub(crate) struct Sender {
+    pub(crate) credentials: Credentials,
+    /// The namespace whose `root` it claims to be, or empty.
+    pub(crate) namespace: String,
+}
+
+impl Sender {
+    pub(crate) fn of<R>(request: &Request<R>) -> Self {
+        let namespace = request.metadata().get("concur-namespace").and_then(|name| name.to_str().ok());
+        Self { credentials: credentials_of(request), namespace: namespace.unwrap_or_default().to_owned() }
+    }
+}
 
 #[tonic::async_trait]
 impl Directory for NativeFrontend {
     async fn administer(&self, request: Request<pb::AdministerRequest>) -> Result<Response<pb::AdministerReply>, Status> {
-        let credentials = access::credentials_of(&request);
+        let sender = Sender::of(&request);
         let pb::AdministerRequest { request, dry_run } = request.into_inner();
         let request =
             AdminRequest::from_bytes(&request).map_err(|_| Status::invalid_argument("cannot decode the request; upgrade this node"))?;
-        let primary = self.primary_member().await?;
-        self.authorize(&primary, &credentials, Requirement::Root).await?;
-        let mut initial_commands = Vec::new();
-        let is_creation = matches!(request, AdminRequest::CreateNamespace { .. });
-        let is_unverified_change = !request.is_read_only() && !is_auth_enabled(&primary);
-        // A member that lags may not know yet that auth is enabled.
-        if let Some(store) = store_of(&primary).filter(|_| is_creation || is_unverified_change) {
-            let commands = store.protection_commands(Instant::now() + self.shared.request_timeout).await;
-            initial_commands = commands.map_err(|error| Status::unavailable(format!("cannot verify the caller: {error}")))?;
-            if is_unverified_change && !initial_commands.is_empty() {
-                return Err(Status::unavailable("auth was enabled meanwhile; retry"));
-            }
-        }
-        if is_unverified_change && !dry_run {
-            self.shared.access.authorize_in_open_cluster(&credentials).await?;
-        }
-        let operator = match self.shared.access.identify(&primary, &credentials).await? {
-            // The audit log is on every node, and the users of a restricted namespace must not be.
-            Account::User { .. } if self.is_primary_restricted() => "root".into(),
-            Account::User { name, .. } => name.chars().take(OPERATOR_CHARS_MAX).collect(),
-            _ => String::new(),
+        let audit_index = audit_index_of(&request);
+        let mut reply = match self.send_to_directory(&sender, request, dry_run).await? {
+            Ok(reply) => reply,
+            Err(error) => return Ok(Response::new(pb::AdministerReply { reply: Bytes::new(), rejection: error.to_bytes() })),
         };
-        Ok(Response::new(match self.shared.directory.request(request, dry_run, initial_commands, &operator).await {
-            Ok(reply) => pb::AdministerReply { reply: reply.to_bytes(), rejection: Bytes::new() },
-            Err(AdminError::Rejected(error)) => pb::AdministerReply { reply: Bytes::new(), rejection: error.to_bytes() },
-            Err(error @ AdminError::Unavailable(Refused::Unknown)) => return Err(Status::deadline_exceeded(error.to_string())),
-            Err(error) => return Err(Status::unavailable(error.to_string())),
-        }))
+        if let Some(index) = audit_index {
+            reply = filter_reply(reply, move |reply| reply.audit = reply.directory.audit.level_4_page(index)).await?;
+        }
+        Ok(Response::new(pb::AdministerReply { reply: reply.to_bytes(), rejection: Bytes::new() }))
     }
 
     async fn locate(&self, request: Request<pb::LocateRequest>) -> Result<Response<pb::LocateReply>, Status> {
@@ -74,31 +70,122 @@ impl Directory for NativeFrontend {
 }
 
 impl NativeFrontend {
-    /// Whether the primary namespace has a rule for regions, or this node cannot tell.
-    fn is_primary_restricted(&self) -> bool {
-        let copy = self.shared.directory.local_copy();
-        copy.as_ref()
-            .and_then(|directory| directory.primary_namespace())
-            .is_none_or(|(_, primary)| primary.spec.regions != RegionRule::Anywhere)
+    /// Authorises a request and carries it out. The reply has only what the sender may see.
+    pub(crate) async fn send_to_directory(
+        &self,
+        sender: &Sender,
+        request: AdminRequest,
+        dry_run: bool,
+    ) -> Result<Result<AdminReply, DirectoryError>, Status> {
+        let scope = match () {
+            () if request.is_read_only() => AdminScope::View,
+            () if dry_run => AdminScope::DryRun,
+            () => AdminScope::Cluster,
+        };
+        let (tenant, audit_index) = (self.identify_tenant(sender, &request).await, audit_index_of(&request));
+        let caller = if tenant.is_some() { Caller::NamespaceRoot } else { self.authorize_directory(&sender.credentials, scope).await? };
+        let send = async {
+            if let Some(tenant) = &tenant {
+                self.check_tenant_erasure(tenant, &request).await?;
+            }
+            let is_protected_change = scope == AdminScope::Cluster && matches!(caller, Caller::Operator(_));
+            let initial_commands = if is_protected_change { self.prepare_protection(&request).await? } else { Vec::new() };
+            self.shared.directory.request(request, dry_run, initial_commands, caller.audit_name()).await
+        };
+        let mut reply = match split_rejection(send.await)? {
+            Ok(reply) => reply,
+            Err(error) => return Ok(Err(error)),
+        };
+        reply.remove_credentials();
+        match tenant {
+            Some(tenant) => filter_reply(reply, move |reply| reply.restrict_to(tenant.id, audit_index)).await.map(Ok),
+            None => Ok(Ok(reply)),
+        }
     }
 
-    /// The primary group, if this node is a member that has its state, and therefore knows whether auth is enabled.
-    pub(crate) async fn primary_member(&self) -> Result<Arc<GroupEntry>, Status> {
-        // A former member that restarts with an empty disk and its original flags bootstraps an empty copy, which has no users.
-        let is_former_member = self.shared.directory.local_copy().is_some_and(|directory| {
-            directory.primary_namespace().is_some_and(|(_, namespace)| !namespace.holders.contains_key(&self.shared.name))
-        });
-        if let Some(primary) = self.shared.directory.primary_entry().filter(|_| !is_former_member) {
-            let state = primary.any_handle().status().await.map(|status| status.state);
-            if matches!(state, Ok(MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch)) {
-                return Ok(primary);
+    /// Authorises a call to the directory. Until that supports operators, only members of the primary namespace serve one: only they can
+    /// found it, and earlier releases call a cluster open without a quorum.
+    pub(crate) async fn authorize_directory(&self, credentials: &Credentials, scope: AdminScope) -> Result<Caller, Status> {
+        let (access, directory) = (&self.shared.access, &self.shared.directory);
+        if directory.local_copy().is_none() || !directory.supports_operators().await {
+            let primary = directory.primary_entry().filter(|primary| access.namespaces.is_listed_holder(primary.id));
+            let state = primary.ok_or_else(|| access.referral_status())?.any_handle().status().await.map(|status| status.state);
+            if !matches!(state, Ok(MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch)) {
+                return Err(access.referral_status());
             }
         }
-        let members = self.shared.access.namespaces.primary_members();
-        Err(Status::failed_precondition(format!(
-            "this node cannot verify the caller, because it is not a member of the primary namespace; use one of {members}"
-        )))
+        access.authorize_cluster(credentials, scope).await
     }
+
+    /// The namespace whose `root` has sent a request that a tenant may send.
+    async fn identify_tenant(&self, sender: &Sender, request: &AdminRequest) -> Option<Arc<GroupEntry>> {
+        let name = match request {
+            AdminRequest::Erase { name, .. } => name,
+            AdminRequest::List | AdminRequest::ReadAudit(_) => &sender.namespace,
+            _ => return None,
+        };
+        let group = self.shared.access.namespaces.groups.get(name)?;
+        // The name may have passed to another namespace.
+        let is_current = self.shared.directory.local_copy()?.namespace(name)?.0 == group.id;
+        (is_current && self.shared.access.is_tenant_root(&group, &sender.credentials).await).then_some(group)
+    }
+
+    /// Keeps a tenant from filling the directory with erasures, or from ordering one that cannot complete.
+    async fn check_tenant_erasure(&self, tenant: &GroupEntry, request: &AdminRequest) -> Result<(), AdminError> {
+        let AdminRequest::Erase { id, epoch, .. } = request else { return Ok(()) };
+        tenant.any_handle().probe_quorum(self.shared.request_timeout).await.map_err(|_| Refused::Expired)?;
+        if *epoch > tenant.any_handle().status().await?.epoch {
+            return Err(DirectoryError::Invalid(format!("the namespace `{}` has not reached epoch {epoch}", tenant.name)).into());
+        }
+        let directory = self.shared.directory.local_copy().unwrap_or_default();
+        if directory.erasures.iter().filter(|(other, erasure)| erasure.group == tenant.id && *other != id).count() >= TENANT_ERASURES_MAX {
+            let reason =
+                format!("{TENANT_ERASURES_MAX} erasures of `{}` are waiting for nodes, which is the limit; retry later", tenant.name);
+            return Err(DirectoryError::NotReady(reason).into());
+        }
+        Ok(())
+    }
+
+    /// Gives a new directory its operators, and returns the commands that protect a new namespace.
+    async fn prepare_protection(&self, request: &AdminRequest) -> Result<Vec<Bytes>, AdminError> {
+        let (directory, is_creation) = (&self.shared.directory, matches!(request, AdminRequest::CreateNamespace { .. }));
+        if (is_creation || directory.local_copy().is_none()) && directory.prepare_operators(request).await? {
+            self.shared.access.mirror_operators().await;
+            return Ok(reference_commands());
+        }
+        if !is_creation {
+            return Ok(Vec::new());
+        }
+        let primary = directory.primary_entry();
+        let store = primary.as_deref().and_then(store_of).ok_or(Refused::Expired)?;
+        Ok(store.protection_commands(Instant::now() + self.shared.request_timeout).await.map_err(|_| Refused::Expired)?)
+    }
+}
+
+/// Separates the directory's rejection of a request from a failure to reach it.
+pub(crate) fn split_rejection<T>(result: Result<T, AdminError>) -> Result<Result<T, DirectoryError>, Status> {
+    match result {
+        Ok(value) => Ok(Ok(value)),
+        Err(AdminError::Rejected(error)) => Ok(Err(error)),
+        Err(error @ AdminError::Unavailable(Refused::Unknown)) => Err(Status::deadline_exceeded(error.to_string())),
+        Err(error) => Err(Status::unavailable(error.to_string())),
+    }
+}
+
+fn audit_index_of(request: &AdminRequest) -> Option<u64> {
+    if let AdminRequest::ReadAudit(index) = request { Some(*index) } else { None }
+}
+
+/// Runs a filter on another thread, because it may decode the whole audit log. One runs at a time.
+async fn filter_reply(mut reply: AdminReply, filter: impl FnOnce(&mut AdminReply) + Send + 'static) -> Result<AdminReply, Status> {
+    static WORKER: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
+    let permit = WORKER.acquire().await;
+    let task = tokio::task::spawn_blocking(move || {
+        filter(&mut reply);
+        drop(permit);
+        reply
+    });
+    task.await.map_err(|error| Status::internal(error.to_string()))
 }
 
 /// The client addresses of a configuration's members.

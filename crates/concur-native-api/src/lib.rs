@@ -17,7 +17,7 @@
 //!
 //! If a store has auth enabled, a request carries a token from etcd's API, and its command or query runs with that user's permissions.
 //! Membership changes and snapshots require the role `root`, and everything else requires a user. Namespaces share a node's network and
-//! disk, so in a protected cluster some calls require the `root` of the primary namespace ([`AdminScope`]).
+//! disk, so in a protected cluster some calls require an operator ([`AdminScope`]).
 //!
 //! A tree takes no raw commands or queries: this frontend builds them, with the identities that it has verified (`tree_access`).
 //!
@@ -32,6 +32,8 @@ mod directory;
 mod frontend;
 mod large_range;
 mod measurements;
+#[allow(dead_code)]
+mod operators;
 mod probe;
 
 mod service;
@@ -45,7 +47,7 @@ pub use frontend::NativeContext;
 pub use service::NativeService;
 pub use tree_access::{ConfiguredTrees, is_tree_superuser};
 
-use access::{Requirement, is_auth_enabled, store_of};
+use access::{is_auth_enabled, store_of};
 use frontend::{NativeFrontend, Shared};
 
 use concur_http::overload::{OverloadCause, overload_status};
@@ -171,7 +173,8 @@ impl Concur for NativeFrontend {
         let request = request.into_inner();
         let group = self.find_group(&request.namespace)?;
         let (handle, was_protected) = (group.any_handle(), is_auth_enabled(&group));
-        self.shared.access.authorize_admin(&group, &credentials, AdminScope::Data).await?;
+        let authorize = || self.shared.access.authorize_admin(&group, &credentials, AdminScope::Backup);
+        let mut caller = authorize().await?;
         let status = handle.status().await.map_err(rejection_status)?;
         let busy_status =
             || Status::resource_exhausted("this node is sending another snapshot; retry when it has finished, or use another member");
@@ -179,9 +182,9 @@ impl Concur for NativeFrontend {
         let source = handle.snapshot_source(CATCH_UP_TIMEOUT).await.map_err(rejection_status)?;
         // The member may have learnt only while it caught up that auth is enabled.
         if !was_protected && is_auth_enabled(&group) {
-            self.authorize(&group, &credentials, Requirement::Root).await?;
+            caller = authorize().await?;
         }
-        self.shared.access.admit_backup(&group, &destination).await?;
+        self.shared.access.admit_backup(&group, &destination, &caller).await?;
         let origin = snapshot::SnapshotOrigin { cluster: self.identity().cluster, node: self.identity().member, group: status.group };
         Ok(destination.confirm(Response::new(snapshot::stream(origin, source, permit))))
     }
@@ -191,7 +194,7 @@ impl Concur for NativeFrontend {
         let request = request.into_inner();
         let group = self.find_group(&request.namespace)?;
         let (name, handle) = (group.name.as_str(), group.any_handle());
-        self.authorize(&group, &credentials, Requirement::User).await?;
+        self.shared.access.authorize_user(&group, &credentials).await?;
         if request.session == 0 {
             return Err(Status::invalid_argument("the session id must not be 0"));
         }
@@ -319,16 +322,16 @@ impl Concur for NativeFrontend {
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
         let credentials = access::credentials_of(&request);
-        let (namespaces, protection) = (&self.shared.access.namespaces, self.shared.access.protection().await);
+        let (namespaces, (visible_groups, protection)) = (&self.shared.access.namespaces, self.visible_groups(&credentials).await?);
         let mut groups = Vec::new();
-        for group in &self.visible_groups(&protection, &credentials).await? {
+        for group in &visible_groups {
             match group.any_handle().status().await {
                 Ok(mut status) => {
                     let is_open = store_of(group).is_some_and(|store| store.serving_state().is_member()) && !is_auth_enabled(group);
-                    if is_open && matches!(protection, Protection::Local(_)) {
+                    if is_open && matches!(protection, Protection::Local(_) | Protection::Remote) {
                         status.warnings.push(open_namespace_warning(&group.name));
                     }
-                    if is_auth_enabled(group) && matches!(protection, Protection::Open) {
+                    if is_auth_enabled(group) && matches!(protection, Protection::Open | Protection::Unconfirmed) {
                         status.warnings.push(open_cluster_warning(&group.name));
                     }
                     groups.push(status);

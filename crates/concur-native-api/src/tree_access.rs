@@ -1,21 +1,20 @@
 //! Turns a client's request to a tree into a command or a query with the identities that this node has verified.
 //!
 //! A request has no place for identities or sessions ([`concur_tree::native`]), and a tree accepts nothing else. The client's identities
-//! are those that it would have on the ZooKeeper port: its IP address, its certificate's subject, and its credential. The operator of a
+//! are those that it would have on the ZooKeeper port: its IP address, its certificate's subject, and its credential. An `admin` of a
 //! protected cluster is the superuser of every tree.
 
 use crate::NativeFrontend;
-use crate::access::Requirement;
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_http::scheduling::{ClientOrigin, client_origin};
-use concur_kv_grpc::{ConfiguredSuperusers, Protection};
+use concur_kv_grpc::ConfiguredSuperusers;
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
 use concur_tree::native::{decode_request, parse_digest_token};
 use concur_tree::{Command, Identity, Operation, Query};
 use concur_tree_service::{ServerConfig, TreeHandle, TreeKind, certificate_identities};
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// The longest credential. Its user name is copied into every command.
 const CREDENTIAL_BYTES_MAX: usize = 1024;
@@ -51,24 +50,43 @@ fn is_superuser_under(config: &ServerConfig, credentials: &Credentials) -> Optio
 }
 
 impl NativeFrontend {
-    pub(crate) async fn tree_command(&self, tree: &TreeHandle, credentials: &Credentials, request: &Bytes) -> Result<Bytes, Status> {
+    pub(crate) async fn tree_command(
+        &self,
+        group: &GroupEntry,
+        tree: &TreeHandle,
+        credentials: &Credentials,
+        request: &Bytes,
+    ) -> Result<Bytes, Status> {
         let Some(operation @ (Operation::Write(_) | Operation::Multi(_))) = decode_request(request) else {
             return Err(wrong_request_error());
         };
         check_size(tree, request)?;
-        Ok(Command::Native { identities: self.identify_in_tree(tree, credentials).await?, operation }.to_bytes())
+        Ok(Command::Native { identities: self.identify_in_tree(group, tree, credentials).await?, operation }.to_bytes())
     }
 
-    pub(crate) async fn tree_query(&self, tree: &TreeHandle, credentials: &Credentials, request: &Bytes) -> Result<Bytes, Status> {
+    pub(crate) async fn tree_query(
+        &self,
+        group: &GroupEntry,
+        tree: &TreeHandle,
+        credentials: &Credentials,
+        request: &Bytes,
+    ) -> Result<Bytes, Status> {
         let Some(Operation::Read(read)) = decode_request(request) else { return Err(wrong_request_error()) };
-        Ok(Query { identities: self.identify_in_tree(tree, credentials).await?, read }.to_bytes())
+        Ok(Query { identities: self.identify_in_tree(group, tree, credentials).await?, read }.to_bytes())
     }
 
     /// Returns the client's identities, once this member serves the tree.
-    pub(crate) async fn identify_in_tree(&self, tree: &TreeHandle, credentials: &Credentials) -> Result<Vec<Identity>, Status> {
+    pub(crate) async fn identify_in_tree(
+        &self,
+        group: &GroupEntry,
+        tree: &TreeHandle,
+        credentials: &Credentials,
+    ) -> Result<Vec<Identity>, Status> {
         let config = &tree.options().server;
         let mut identities = verify_identities(config, tree.feature_level(), client_origin(), credentials);
-        if self.is_operator(credentials).await? {
+        let may_be_operator =
+            credentials.token.as_deref().map_or(credentials.common_name.is_some(), |token| parse_digest_token(token).is_none());
+        if may_be_operator && self.shared.access.admit_as_superuser(group, credentials).await? {
             identities.push(Identity::superuser());
         }
         let schemes = &config.required_auth_schemes;
@@ -78,23 +96,6 @@ impl NativeFrontend {
         let wait_result = tokio::time::timeout(self.shared.request_timeout, tree.wait_until_serving()).await;
         wait_result.map_err(|_| Status::unavailable("this member does not serve the tree yet: it is joining, or has no quorum"))?;
         Ok(identities)
-    }
-
-    async fn is_operator(&self, credentials: &Credentials) -> Result<bool, Status> {
-        let names_store_user = match &credentials.token {
-            Some(token) => parse_digest_token(token).is_none(),
-            None => credentials.common_name.is_some(),
-        };
-        if !names_store_user {
-            return Ok(false);
-        }
-        let Protection::Local(primary) = self.shared.access.protection().await else { return Ok(false) };
-        match self.authorize(&primary, credentials, Requirement::Root).await {
-            Ok(()) => Ok(true),
-            // Without a token, the certificate may be meant for the tree alone.
-            Err(status) if status.code() == Code::PermissionDenied || credentials.token.is_none() => Ok(false),
-            Err(status) => Err(status),
-        }
     }
 }
 
@@ -131,5 +132,5 @@ fn check_size(tree: &TreeHandle, request: &Bytes) -> Result<(), Status> {
 }
 
 fn wrong_request_error() -> Status {
-    Status::invalid_argument("the namespace is a tree, and this is not a request of a tree's client; use `concur ls` and `concur tree`")
+    Status::invalid_argument("the namespace is a tree, and this is not a request of a tree's client; use `concur tree`")
 }

@@ -117,7 +117,7 @@ impl WatchSession {
             return Err(EndReason::Final(format!("the namespace `{}` {problem}", group.name)));
         }
         if let Some(tree) = tree_of(&group) {
-            let identities = self.frontend.identify_in_tree(tree, &self.credentials).await?;
+            let identities = self.frontend.identify_in_tree(&group, tree, &self.credentials).await?;
             let watch = TreeWatch::new(&create, group.id, tree.clone(), identities, self.frontend.shared.request_timeout)?;
             self.spawn_watch(create.id, group, watch.run(self.replies.clone()));
             return Ok(());

@@ -13,6 +13,7 @@ mod agent;
 mod hosted_groups;
 mod kind;
 mod leader_duties;
+mod operators;
 mod restore_planner;
 
 pub use crate::ids::directory_id;

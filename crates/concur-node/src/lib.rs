@@ -51,7 +51,7 @@ mod surveyor;
 mod sync_observer;
 
 pub use concur_directory::NamespaceSettings;
-pub use concur_directory::RegionRule;
+pub use concur_directory::{RegionRule, RootHash};
 pub use config::{GroupOptions, NodeConfig, NodeMember};
 pub use control::{GroupError, NodeControl};
 pub use directory::{
@@ -73,7 +73,7 @@ pub use peers::StreamProtocol;
 pub use peers::read_frames;
 pub use peers::{InProcessTransport, PeerTransport};
 #[cfg(feature = "serve")]
-pub use protection_query::ProtectionSurvey;
+pub use protection_query::{ProtectionSurvey, ReportedProtection};
 #[cfg(feature = "serve")]
 pub use recorders::{RequestRecorder, measurement_time};
 #[cfg(feature = "serve")]

@@ -6,12 +6,12 @@
 
 use crate::directory::DirectoryHandle;
 use crate::group_table::GroupEntry;
-use crate::handle::{Level, MemberState};
+use crate::handle::{GroupStatus, Level, MemberState};
 use crate::peer_queries::respond;
 use concur_core::{GroupId, wire_struct};
 use concur_directory::{Command, Directory, Lifecycle};
 use concur_http::ResponseFuture;
-use futures_util::future::{join_all, select_ok};
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::Response;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,12 +19,25 @@ use std::time::Duration;
 
 const QUERY: &str = "Protection";
 const PROTECTION_HEADER: &str = "concur-protected";
+/// Marks an answer that no quorum has confirmed, in a cluster with a directory.
+const UNCONFIRMED_HEADER: &str = "concur-unconfirmed";
 /// How long a member tries to catch up before it responds from its applied state.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(750);
 /// How long a member tries to catch up for a survey.
 const SURVEY_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1500);
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const SURVEY_REPLY_BYTES_MAX: usize = 1 << 20;
+
+/// What a member of the primary namespace says about the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReportedProtection {
+    /// It is protected.
+    Protected,
+    /// It is open.
+    Open,
+    /// It is open in the member's applied state, which no quorum has confirmed.
+    Unconfirmed,
+}
 
 /// The namespaces, besides the primary one, that are not known to be open.
 #[derive(Debug, Default)]
@@ -57,16 +70,20 @@ impl ProtectionSurvey {
 
 impl DirectoryHandle {
     /// Asks the members of the primary namespace whether the cluster is protected. Returns `None` if none responds within `timeout`.
-    pub async fn query_protection(&self, timeout: Duration) -> Option<bool> {
-        let query_member = async |address: &str| {
-            let response = self.query_peer::<()>(address, &self.query_path(QUERY), 0).await.ok_or(())?;
-            response.headers().get(PROTECTION_HEADER).map(|value| value != "false").ok_or(())
-        };
+    pub async fn query_protection(&self, timeout: Duration) -> Option<ReportedProtection> {
+        let mut answer = None;
         let query = async {
-            let addresses = Some(self.primary_peer_addresses().await).filter(|addresses| !addresses.is_empty())?;
-            select_ok(addresses.iter().map(|address| Box::pin(query_member(address)))).await.ok().map(|(is_protected, _)| is_protected)
+            let addresses = self.primary_peer_addresses().await;
+            let mut replies: FuturesUnordered<_> = addresses.iter().map(|address| self.fetch_protection(address)).collect();
+            // A member on the majority's side of a partition knows better.
+            while matches!(answer, None | Some(ReportedProtection::Unconfirmed))
+                && let Some(reply) = replies.next().await
+            {
+                answer = reply.or(answer);
+            }
         };
-        tokio::time::timeout(timeout, query).await.ok().flatten()
+        let _ = tokio::time::timeout(timeout, query).await;
+        answer
     }
 
     /// Finds the protected namespaces besides the primary one, and waits up to `timeout` for other nodes. At [`Level::Strong`], a namespace
@@ -157,6 +174,16 @@ impl DirectoryHandle {
         addresses.filter(|address| !address.is_empty() && **address != self.0.node.local_identity.peer_address).cloned().collect()
     }
 
+    async fn fetch_protection(&self, address: &str) -> Option<ReportedProtection> {
+        let response = self.query_peer::<()>(address, &self.query_path(QUERY), 0).await?;
+        let is_set = |header| response.headers().get(header).map(|value| value != "false");
+        Some(match (is_set(PROTECTION_HEADER)?, is_set(UNCONFIRMED_HEADER)) {
+            (true, _) => ReportedProtection::Protected,
+            (false, Some(true)) => ReportedProtection::Unconfirmed,
+            (false, _) => ReportedProtection::Open,
+        })
+    }
+
     async fn fetch_reports(&self, address: &str, level: Level) -> Option<Vec<ProtectionReport>> {
         self.query_peer(address, &self.survey_path(level), SURVEY_REPLY_BYTES_MAX).await.map(Response::into_body)
     }
@@ -168,8 +195,9 @@ impl DirectoryHandle {
             return Some(respond(async move { Some(Response::new(directory.local_reports(level).await)) }));
         }
         let reply = async move {
-            let is_protected = directory.local_protection().await?;
-            Response::builder().header(PROTECTION_HEADER, is_protected.to_string()).body(()).ok()
+            let protection = directory.local_protection().await?;
+            let response = Response::builder().header(PROTECTION_HEADER, (protection == ReportedProtection::Protected).to_string());
+            response.header(UNCONFIRMED_HEADER, (protection == ReportedProtection::Unconfirmed).to_string()).body(()).ok()
         };
         (path == self.query_path(QUERY)).then(|| respond(reply))
     }
@@ -179,10 +207,16 @@ impl DirectoryHandle {
     }
 
     /// Whether the cluster is protected, if this node is a member of the primary namespace.
-    async fn local_protection(&self) -> Option<bool> {
+    async fn local_protection(&self) -> Option<ReportedProtection> {
         let primary = self.primary_entry()?;
-        let _ = primary.any_handle().probe_quorum(CATCH_UP_TIMEOUT).await;
-        applied_protection(&primary).await
+        let has_quorum = primary.any_handle().probe_quorum(CATCH_UP_TIMEOUT).await.is_ok();
+        let can_have_users = primary.any_handle().status().await.ok()?.gauges.contains_key(GroupStatus::AUTH_ENABLED_GAUGE);
+        Some(match applied_protection(&primary).await? {
+            true => ReportedProtection::Protected,
+            false if has_quorum || !can_have_users || !self.exists().await => ReportedProtection::Open,
+            false if self.local_copy().is_some_and(|copy| copy.operators.primary.is_enabled) => ReportedProtection::Protected,
+            false => ReportedProtection::Unconfirmed,
+        })
     }
 
     /// The reports for this node's namespaces, except the primary one.

@@ -84,7 +84,21 @@ impl Frontend for ClientFrontend {
         let (etcd_limits, request_budget) = (self.etcd_limits(config), RequestMemoryBudget::new(&self.limits));
         let configured_superusers = self.trees.map(|trees| Box::new(trees) as Box<dyn ConfiguredSuperusers>);
         let timeout = config.request_timeout;
-        let access = Arc::new(AccessControl { namespaces, authenticator, timeout, is_superuser, configured_superusers });
+        let access = Arc::new(AccessControl {
+            namespaces,
+            authenticator,
+            timeout,
+            is_superuser,
+            configured_superusers,
+            access_log: Default::default(),
+        });
+        let (mirror_access, mut mirror_close_signal) = (access.clone(), close_signal.clone());
+        tasks.spawn(async move {
+            tokio::select! {
+                () = mirror_access.maintain_operator_mirror() => {}
+                _ = mirror_close_signal.wait_for(|is_closing| *is_closing) => {}
+            }
+        });
         let etcd =
             Arc::new(EtcdNamespaces::new(access.clone(), identity, etcd_limits, monitor.clone(), self.rules, request_budget.clone()));
         for (listeners, purpose) in [(&self.client_listeners, "clients"), (&self.admin_listeners, "metrics and health checks")] {

@@ -2,7 +2,7 @@
 
 use crate::RunningMember;
 use concur_directory::AdminRequest;
-use concur_kv_service::StoreHandle;
+use concur_kv_service::{StoreHandle, reference_commands};
 use concur_node::DirectoryHandle;
 use concur_node::handle::Refused;
 use std::time::Instant;
@@ -53,6 +53,9 @@ impl Directory {
             if let Some(store) = self.0.primary_entry().ok_or_else(not_a_member)?.service::<StoreHandle>() {
                 let deadline = Instant::now() + crate::store::REQUEST_TIMEOUT;
                 initial_commands = store.protection_commands(deadline).await.map_err(|_| Refused::Expired)?;
+            }
+            if !initial_commands.is_empty() && !is_dry_run && self.0.prepare_operators(&request).await? {
+                initial_commands = reference_commands();
             }
         }
         Ok(self.0.request(request, is_dry_run, initial_commands, "embedding program").await?.into_view())

@@ -6,13 +6,14 @@ use super::{
     ALARM, AUTH, AUTH_ROLES, AUTH_USERS, CLUSTER, FINISHED_COMPACTION, KEY, LEASE, MEMBERS, MEMBERS_REMOVED, META, SCHEDULED_COMPACTION,
     TOMBSTONE, revision_key,
 };
+use bytes::Bytes;
 use concur_bolt::trailer::{HASH_BYTES, HashingWriter};
 use concur_bolt::{BoltError, Layout, Writer};
 use concur_core::Corrupt;
 use concur_kv::{
     Access, AlarmKind, AuthRevision, Permission, PortableAuth, PortableEntry, PortableLease, PortableSummary, PortableVersion,
 };
-use concur_kv_service::Member;
+use concur_kv_service::{Member, ROOT, ROOT_REFERENCE};
 use concur_proto::{authpb, etcdserverpb, leasepb, mvccpb};
 use concur_replica::machine_key;
 use concur_store::engine::{EngineError, StateView};
@@ -33,6 +34,8 @@ pub(crate) struct ExportMetadata {
     pub(crate) applied_index: u64,
     /// The time from which remaining lease TTLs are computed.
     pub(crate) now_ms: u64,
+    /// The password hash of a `root` that refers to the operator's.
+    pub(crate) root_hash: Bytes,
 }
 
 /// An error in exporting a store.
@@ -98,7 +101,7 @@ fn write_buckets<W: Write>(mut writer: Writer<W>, view: &StateView, metadata: &E
     put_meta(&mut writer, &summary, metadata)?;
     put_alarms(&mut writer, &summary)?;
     put_members(&mut writer, metadata)?;
-    put_auth(&mut writer, &auth)?;
+    put_auth(&mut writer, &auth, &metadata.root_hash)?;
     Ok(writer.finish()?)
 }
 
@@ -187,7 +190,7 @@ fn put_members<W: Write>(writer: &mut Writer<W>, metadata: &ExportMetadata) -> R
 }
 
 /// Writes users, roles and the enabled flag. The entries must be sorted by name.
-fn put_auth<W: Write>(writer: &mut Writer<W>, entries: &[PortableAuth]) -> Result<(), BoltError> {
+fn put_auth<W: Write>(writer: &mut Writer<W>, entries: &[PortableAuth], root_hash: &Bytes) -> Result<(), BoltError> {
     let summary = entries.iter().find_map(|entry| match entry {
         PortableAuth::Summary { enabled, revision } => Some((*enabled, revision.0)),
         _ => None,
@@ -210,7 +213,7 @@ fn put_auth<W: Write>(writer: &mut Writer<W>, entries: &[PortableAuth]) -> Resul
         if let PortableAuth::User { name, password, no_password, roles } = entry {
             let user = authpb::User {
                 name: name.clone().into_bytes().into(),
-                password: password.clone(),
+                password: if name == ROOT && password == ROOT_REFERENCE { root_hash.clone() } else { password.clone() },
                 roles: roles.iter().cloned().collect(),
                 options: Some(authpb::UserAddOptions { no_password: *no_password }),
             };

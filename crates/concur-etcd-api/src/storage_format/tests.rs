@@ -42,7 +42,7 @@ fn engine_view(entries: impl Iterator<Item = (Bytes, Bytes)>) -> StateView {
 
 fn export_file(entries: impl Iterator<Item = (Bytes, Bytes)>) -> Vec<u8> {
     let member = concur_kv_service::Member { id: 7, name: "n\"1".into(), peer_urls: vec!["http://a:1".into()], ..Default::default() };
-    let metadata = ExportMetadata { members: vec![member], term: 5, applied_index: 9, now_ms: NOW_MS };
+    let metadata = ExportMetadata { members: vec![member], term: 5, applied_index: 9, now_ms: NOW_MS, root_hash: Default::default() };
     let exporter = Exporter::measure(engine_view(entries), metadata).unwrap();
     let mut file = Vec::new();
     let hash = exporter.write(&mut file).unwrap();

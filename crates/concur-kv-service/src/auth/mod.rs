@@ -22,6 +22,7 @@ mod jwt;
 mod options;
 mod passwords;
 mod ring_provider;
+mod signed_tokens;
 
 pub use error::AuthError;
 pub use options::{AuthOptions, AuthOptionsError};
@@ -38,7 +39,8 @@ use crate::handle::StoreHandle;
 use concur_core::GroupId;
 use concur_node::handle::Level;
 use jwt::Jwt;
-pub use passwords::PasswordHasher;
+pub use passwords::{PasswordHasher, reproducible_hash};
+pub use signed_tokens::{Claims, SignedToken, TokenSigner};
 
 /// The number of random characters before the number in a simple token.
 const TOKEN_PREFIX_LEN: usize = 16;
@@ -73,11 +75,16 @@ enum TokenProvider {
 pub struct Authenticator {
     token_provider: TokenProvider,
     password_hasher: PasswordHasher,
+    token_signer: TokenSigner,
 }
 
 impl Default for Authenticator {
     fn default() -> Self {
-        Self { token_provider: TokenProvider::Simple, password_hasher: PasswordHasher::new(options::BCRYPT_COST) }
+        Self {
+            token_provider: TokenProvider::Simple,
+            password_hasher: PasswordHasher::new(options::BCRYPT_COST),
+            token_signer: TokenSigner::new(crate::TOKEN_TTL),
+        }
     }
 }
 
@@ -97,7 +104,11 @@ impl Authenticator {
     /// Fails if the options are malformed or a key is unreadable or invalid.
     pub fn new(options: &AuthOptions) -> Result<Self, AuthOptionsError> {
         let token_provider = options.load_jwt()?.map_or(TokenProvider::Simple, |jwt| TokenProvider::Jwt(Box::new(jwt)));
-        Ok(Self { token_provider, password_hasher: PasswordHasher::new(options.bcrypt_cost) })
+        Ok(Self {
+            token_provider,
+            password_hasher: PasswordHasher::new(options.bcrypt_cost),
+            token_signer: TokenSigner::new(options.token_ttl),
+        })
     }
 
     /// Resolves credentials to a user. Called only while auth is enabled on this node.
@@ -140,6 +151,11 @@ impl Authenticator {
                 Ok(IssuedToken { token, token_digest: Some(digest) })
             }
         }
+    }
+
+    /// Issues and verifies the tokens of operators.
+    pub fn token_signer(&self) -> &TokenSigner {
+        &self.token_signer
     }
 
     /// Hashes and verifies passwords.

@@ -62,6 +62,12 @@ impl PasswordHasher {
     }
 }
 
+/// Hashes a password on this thread, with a salt that follows from `seed`. Returns `None` if the password is too long.
+pub fn reproducible_hash(password: &str, seed: u64) -> Option<Bytes> {
+    let password = Some(password).filter(|password| password.len() <= PASSWORD_BYTES_MAX)?;
+    Some(bcrypt::hash_with_salt(password, super::options::BCRYPT_COST, u128::from(seed).to_le_bytes()).ok()?.to_string().into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -134,6 +134,10 @@ pub struct GroupStatus {
     /// Whether the state machine requires credentials.
     #[serde(skip)]
     pub is_auth_enabled: bool,
+    /// Describes the password hash of the store's `root`, if it has one.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub root_hash: Option<concur_directory::RootHash>,
     /// The size of the storage on disk, or 0 if the group has no store.
     pub storage_bytes: u64,
     /// The part of [`GroupStatus::storage_bytes`] that is in use.

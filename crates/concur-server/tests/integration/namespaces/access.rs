@@ -41,7 +41,7 @@ async fn every_rpc_refuses_a_caller_without_a_right() {
     cluster.move_to("default", &["n1"]).await;
     cluster.create("tenant", &["n1", "n2"]).await;
     cluster.create("rival", &["n1", "n2"]).await;
-    // Only n1 can verify the operator, and n3 hosts nothing.
+    // Only n1 has the primary namespace, and n3 hosts nothing.
     await_error("does not host", async || cluster.get(2, anonymous(""), "k").await).await;
     let operator_token = cluster.protect(0, anonymous("")).await;
     let tenant_token = cluster.protect(0, Caller { namespace: "tenant", token: &operator_token }).await;
@@ -91,11 +91,9 @@ async fn every_rpc_refuses_a_caller_without_a_right() {
     // A namespace's own root manages its consensus at any member, but not the links that all namespaces share.
     let tenant = Caller { namespace: "tenant", token: &tenant_token };
     change(&cluster, 1, tenant, Change::Lead { id: ReplicaId(1) }).await.unwrap();
-    assert_refused(change(&cluster, 0, tenant, relocation()).await, "invalid auth token");
-    assert_refused(
-        change(&cluster, 1, tenant, relocation()).await,
-        "cannot verify the caller, because it is not a member of the primary namespace; use one of n1",
-    );
+    for i in 0..2 {
+        assert_refused(change(&cluster, i, tenant, relocation()).await, "permission denied");
+    }
     let operator = Caller { namespace: "tenant", token: &operator_token };
     change(&cluster, 0, operator, relocation()).await.unwrap();
     assert_refused(cluster.get(0, operator, "k").await, "invalid auth token");
@@ -187,7 +185,7 @@ async fn root_of_a_protected_namespace_stands_in_for_the_operator_of_an_open_clu
     await_error("does not host", async || cluster.get(2, anonymous(""), "k").await).await;
     for (i, refusal) in refusals.into_iter().enumerate() {
         for request in directory_changes("tenant") {
-            assert_refused(administer(&cluster, i, "", request).await, refusal);
+            assert_refused(administer(&cluster, i, "", request).await, if i == 1 { refusal } else { refusals[0] });
         }
         assert_refused(change(&cluster, i, anonymous("default"), relocation()).await, refusal);
         assert_refused(cluster.switch_auth(i, anonymous(""), true).await, refusal);

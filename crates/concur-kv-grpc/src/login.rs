@@ -1,0 +1,236 @@
+//! Logins: verifies the password of an operator or of a store's user, and issues a token.
+//!
+//! An operator gets a signed token, which needs no quorum. That includes a tenant's `root` with the operator's password, so its token ends
+//! when that password changes.
+
+use crate::access_control::{AccessControl, is_auth_enabled, read_auth};
+use crate::protection::{Protection, QuorumCheck, catch_up_briefly};
+use crate::status::{auth_status, kv_error_status, paced, rejection_status};
+use bytes::Bytes;
+use concur_core::{GroupId, Wire};
+use concur_directory::{Operator, OperatorRole};
+use concur_http::scheduling::connection_id;
+use concur_kv::{Auth, AuthCommand, Command, Kv, KvError, Reply, Revision};
+use concur_kv_service::auth::{Authenticator, Claims, IssuedToken};
+use concur_kv_service::{ROOT, ROOT_REFERENCE, StoreHandle};
+use concur_node::GroupEntry;
+use concur_node::handle::{ClientId, Level};
+use std::time::Instant;
+use tonic::Status;
+
+/// A client's attempt to log in.
+#[derive(Clone, Copy)]
+pub struct Login<'a> {
+    /// The name of the operator or user.
+    pub name: &'a str,
+    /// Its password.
+    pub password: &'a str,
+    /// When to stop waiting for a quorum.
+    pub deadline: Instant,
+}
+
+/// The result of a login.
+#[derive(Default)]
+pub struct Grant {
+    /// The token; empty if the client needs none.
+    pub token: String,
+    /// The role, if the token is an operator's.
+    pub role: Option<OperatorRole>,
+    /// The revision of the store, if that has issued the token.
+    pub revision: Revision,
+}
+
+impl AccessControl {
+    /// Logs a client in to a namespace, or without one to the cluster. An `admin` takes precedence over a user of the same name.
+    pub async fn log_in(&self, group: Option<&GroupEntry>, login: Login<'_>) -> Result<Grant, Status> {
+        let store = group.and_then(|group| Some((group, group.service::<StoreHandle>()?)));
+        if let Some(grant) = self.log_in_operator(login).await? {
+            match store {
+                Some((_, store)) if grant.role != Some(OperatorRole::Admin) && self.has_own_password(store, login.name).await? => {}
+                _ => return Ok(grant),
+            }
+        }
+        let user_result = match store.filter(|(group, _)| !self.namespaces.is_primary(group.id)) {
+            Some((group, store)) => {
+                self.refresh_if_open(group).await;
+                match is_auth_enabled(group) {
+                    true => self.log_in_user(group, store, login).await,
+                    false => self.log_in_to_open_store(group, store, login).await,
+                }
+            }
+            None => self.log_in_to_primary(login).await,
+        };
+        self.or_operator(user_result, login).await
+    }
+
+    /// Like [`log_in`](Self::log_in), but as in etcd a store's own user takes precedence, and only a quorum can tell that auth is disabled.
+    pub async fn authenticate(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Status> {
+        if self.find_operator(login.name).await?.is_some()
+            && !self.has_own_password(store, login.name).await?
+            && let Some(grant) = self.log_in_operator(login).await?
+        {
+            return Ok(grant);
+        }
+        self.or_operator(self.log_in_user(group, store, login).await, login).await
+    }
+
+    /// Whether this is the password of an operator of any role, without a quorum. An open cluster has none.
+    pub async fn is_operator_password(&self, name: &str, password: &str) -> bool {
+        let login = Login { name, password, deadline: Instant::now() };
+        if let Ok(Some(operator)) = self.find_operator(name).await {
+            return login.matches(&self.authenticator, operator.credential.password_hash.0).await.unwrap_or(false);
+        }
+        let primary = self.namespaces.primary().filter(|primary| is_auth_enabled(primary));
+        let Some(store) = primary.as_ref().and_then(|primary| primary.service()) else { return false };
+        let Ok(Some(hash)) = self.administrator_hash(store, name).await else { return false };
+        login.matches(&self.authenticator, hash).await.unwrap_or(false)
+    }
+
+    /// Unless a user has logged in, tries the operators of a fresh copy of the directory.
+    async fn or_operator(&self, user_result: Result<Grant, Status>, login: Login<'_>) -> Result<Grant, Status> {
+        let is_final = |grant: &Grant| !grant.token.is_empty() || !self.mirrored_version().is_enabled;
+        if user_result.as_ref().is_ok_and(is_final) {
+            return user_result;
+        }
+        self.namespaces.directory.catch_up().await;
+        self.log_in_operator(login).await?.map_or(user_result, Ok)
+    }
+
+    async fn log_in_operator(&self, login: Login<'_>) -> Result<Option<Grant>, Status> {
+        let Some(Operator { role, credential, version, .. }) = self.find_operator(login.name).await? else { return Ok(None) };
+        if !login.matches(&self.authenticator, credential.password_hash.0).await? {
+            return Ok(None);
+        }
+        let token =
+            self.authenticator.token_signer().sign(Claims { name: login.name.into(), group: None, version }, &credential.signing_key.0);
+        Ok(Some(Grant { token, role: Some(role), ..Grant::default() }))
+    }
+
+    async fn log_in_to_primary(&self, login: Login<'_>) -> Result<Grant, Status> {
+        if let Some(primary) = self.namespaces.primary() {
+            self.refresh_if_open(&primary).await;
+        }
+        match self.protection(QuorumCheck::Skip).await {
+            Protection::Open | Protection::Unconfirmed => Ok(Grant::default()),
+            Protection::Local(primary) => self.log_in_user(&primary, primary.service().ok_or_else(|| self.referral_status())?, login).await,
+            Protection::Remote if self.find_operator(login.name).await?.is_some() => Err(kv_error_status(KvError::AuthFailed)),
+            Protection::Remote | Protection::Unknown => Err(self.referral_status()),
+        }
+    }
+
+    async fn log_in_user(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Status> {
+        let referenced_hash = if login.name == ROOT { self.referenced_hash().await? } else { None };
+        let grant = login.issue_store_token(&self.authenticator, store, group.id, referenced_hash).await?;
+        if grant.token.is_empty() && !self.namespaces.is_primary(group.id) {
+            self.log_in_to_open_store(group, store, login).await
+        } else {
+            Ok(grant)
+        }
+    }
+
+    async fn log_in_to_open_store(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Status> {
+        match self.open_store_secrets(store, login.name).await {
+            Some((hash, key)) if login.matches(&self.authenticator, hash.clone()).await? => {
+                let claims = Claims { name: login.name.into(), group: Some(group.id), version: 0 };
+                Ok(Grant { token: self.authenticator.token_signer().sign(claims, &key), ..Grant::default() })
+            }
+            _ => Ok(Grant::default()),
+        }
+    }
+
+    /// The hash that a reference stands for while the operator `root` cannot log in, as after a restore; `None` if this node lacks it.
+    async fn referenced_hash(&self) -> Result<Option<Bytes>, Status> {
+        if self.find_operator(ROOT).await?.is_some() {
+            // No password matches this, so the client gets an operator's token.
+            return Ok(Some(Bytes::new()));
+        }
+        match self.primary_ahead_of(self.mirrored_version()).filter(|primary| primary.serving_state().auth().is_enabled()) {
+            Some(primary) => self.administrator_hash(&primary, ROOT).await,
+            // Anybody can change the users of an open cluster, so the last password of the protected one counts.
+            None => {
+                let copy = self.namespaces.directory.local_copy();
+                Ok(copy.and_then(|copy| Some(copy.operators.by_name.get(ROOT)?.credential.password_hash.0.clone())))
+            }
+        }
+    }
+
+    /// Auth may have been enabled a moment ago, through another member.
+    async fn refresh_if_open(&self, group: &GroupEntry) {
+        if let (None, Some(store)) = (self.store_with_auth(group).await, group.service()) {
+            catch_up_briefly(store).await;
+        }
+    }
+
+    /// Whether a protected store has a user of this name whose password is not a reference.
+    async fn has_own_password(&self, store: &StoreHandle, name: &str) -> Result<bool, Status> {
+        let name = name.to_owned();
+        let read = move |auth: &Auth| auth.password_of(&name).is_ok_and(|(hash, _)| hash != ROOT_REFERENCE);
+        read_auth(store, Level::Eventual, self.timeout, read).await
+    }
+}
+
+impl Login<'_> {
+    /// Logs one of a store's users in. If users or roles change before the token is issued, this verifies the password again.
+    pub async fn issue_store_token(
+        self,
+        authenticator: &Authenticator,
+        store: &StoreHandle,
+        group: GroupId,
+        referenced_hash: Option<Bytes>,
+    ) -> Result<Grant, Status> {
+        loop {
+            let name = self.name.to_owned();
+            let read_password = move |kv: &Kv| (kv.auth().password_of(&name), kv.revision());
+            let (password, revision) =
+                store.read(Level::Strong, store.metadata_footprint(), self.deadline, read_password).await.map_err(rejection_status)?;
+            let (mut hash, auth_revision) = match password {
+                Err(KvError::AuthNotEnabled) => return Ok(Grant::default()),
+                password => password.map_err(kv_error_status)?,
+            };
+            if self.name == ROOT && hash == ROOT_REFERENCE {
+                hash = referenced_hash.clone().ok_or_else(unresolved_reference_status)?;
+            }
+            if !self.matches(authenticator, hash).await? {
+                return Err(kv_error_status(KvError::AuthFailed));
+            }
+            let IssuedToken { token, token_digest } =
+                authenticator.issue_token(self.name, auth_revision, group).await.map_err(auth_status)?;
+            let Some(digest) = token_digest else { return Ok(Grant { token, role: None, revision }) };
+            let assignment = AuthCommand::Authenticate { user: self.name.into(), token: digest.to_vec().into(), revision: auth_revision };
+            match execute_as_node(store, assignment, self.deadline).await? {
+                Err(KvError::AuthOldRevision) if Instant::now() < self.deadline => {}
+                result => return result.map(|revision| Grant { token, role: None, revision }).map_err(kv_error_status),
+            }
+        }
+    }
+
+    async fn matches(self, authenticator: &Authenticator, hash: Bytes) -> Result<bool, Status> {
+        authenticator.password_hasher().verify_password(self.password.to_owned(), hash).await.map_err(auth_status)
+    }
+}
+
+/// Executes an auth command with every permission, and returns the store's revision.
+pub(crate) async fn execute_as_node(
+    store: &StoreHandle,
+    command: AuthCommand,
+    deadline: Instant,
+) -> Result<Result<Revision, KvError>, Status> {
+    let reply = match store.execute(ClientId(connection_id()), Command::Auth(command).by_node().to_bytes(), deadline).await {
+        Ok((reply, _)) => reply,
+        Err(rejection) => return Err(paced(rejection_status(rejection), deadline).await),
+    };
+    // This updates the auth cache before the client's next request. The command is applied even if the read fails.
+    let _ = read_auth(store, Level::Eventual, deadline.saturating_duration_since(Instant::now()), |_| ()).await;
+    match Reply::from_bytes(&reply) {
+        Ok(Reply::Done { revision }) => Ok(Ok(revision)),
+        Ok(Reply::Refused(error)) => Ok(Err(error)),
+        _ => Err(Status::internal("concur: the store returned an unexpected type of reply")),
+    }
+}
+
+fn unresolved_reference_status() -> Status {
+    Status::unavailable(
+        "concur: this namespace's `root` has the operator's password, which this node has not received yet. Start every node. If the \
+         cluster has no directory, `concur operator add` or any other change creates it",
+    )
+}

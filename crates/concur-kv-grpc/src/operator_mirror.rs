@@ -1,0 +1,119 @@
+//! Mirrors into the directory whether the primary namespace has auth enabled, and its users with the `root` role.
+//!
+//! The member that serves a change mirrors it before it responds, and the leader repairs any omission. Applied state suffices, because the
+//! directory rejects an older version than it has. A user that is not mirrored is an `admin` only at the primary namespace's members.
+
+use crate::access_control::{AccessControl, applied_version, read_auth};
+use crate::authorization::Caller;
+use crate::login::execute_as_node;
+use crate::status::{auth_status, kv_error_status};
+use bytes::Bytes;
+use concur_directory::{AuthVersion, Credential, DirectoryError, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, OperatorChange, Secret};
+use concur_kv::{Auth, AuthCommand};
+use concur_kv_service::auth::TokenSigner;
+use concur_kv_service::{PASSWORD_HASH_BYTES, ROOT, ROOT_REFERENCE, StoreHandle, root_hash};
+use concur_node::handle::Level;
+use concur_node::{AdminError, GroupEntry};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use tonic::Status;
+
+/// How often the leader compares the primary namespace with the directory.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long one attempt waits for the directory.
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A credential with this password hash, and a new signing key.
+pub fn new_credential(password_hash: Bytes) -> Result<Credential, Status> {
+    Ok(Credential { password_hash: Secret(password_hash), signing_key: Secret(TokenSigner::generate_key().map_err(auth_status)?) })
+}
+
+impl AccessControl {
+    /// Keeps the mirror current while this node leads the primary namespace. It never returns while the node runs.
+    pub async fn maintain_operator_mirror(&self) {
+        if self.namespaces.directory.subscribe().wait_for(Option::is_some).await.is_err() {
+            return;
+        }
+        let mut checked_inputs = None;
+        loop {
+            let inputs = self.namespaces.primary().and_then(|primary| {
+                let store: &StoreHandle = primary.service()?;
+                let is_leader = store.serving_state().identity()?.member == store.serving_state().leader();
+                Some((applied_version(store), self.namespaces.directory.local_copy()?.version)).filter(|_| is_leader)
+            });
+            if inputs.is_some()
+                && inputs != checked_inputs
+                && self.namespaces.directory.supports_operators().await
+                && self.mirror_operators().await
+            {
+                checked_inputs = inputs;
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Mirrors this member's state of the primary namespace. Returns `false` if the directory still lacks a change.
+    pub async fn mirror_operators(&self) -> bool {
+        let directory = &self.namespaces.directory;
+        let mirror = async {
+            let Some(change) = self.pending_mirror().await? else { return Ok(true) };
+            // A conflict means that another member has mirrored a later version.
+            Ok::<_, Status>(matches!(
+                directory.change_operators(change, "").await,
+                Ok(()) | Err(AdminError::Rejected(DirectoryError::Conflict))
+            ))
+        };
+        !directory.supports_operators().await || matches!(tokio::time::timeout(MIRROR_TIMEOUT, mirror).await, Ok(Ok(true)))
+    }
+
+    /// The users with the `root` role in this node's replica of the primary namespace, and whether each lacks a password. The directory may
+    /// not list them all.
+    pub async fn primary_administrators(&self) -> Result<Vec<(String, bool)>, Status> {
+        let primary = self.namespaces.primary();
+        let Some(store) = primary.as_ref().and_then(|primary| primary.service()) else { return Ok(Vec::new()) };
+        let (version, hashes) = read_auth(store, Level::Eventual, self.timeout, |auth| administrators(auth, false)).await?;
+        Ok(hashes.into_iter().filter(|_| version >= self.mirrored_version()).map(|(name, hash)| (name, hash.is_empty())).collect())
+    }
+
+    /// Replaces a store's copy of the operator's password hash with a reference. Returns whether it had one.
+    pub async fn convert_root_password(&self, group: &GroupEntry, caller: &Caller) -> Result<bool, Status> {
+        let (Some(store), Some(directory)) = (group.service(), self.namespaces.directory.local_copy()) else { return Ok(false) };
+        let is_copy = directory.has_copied_root_hash(group.id, read_auth(store, Level::Strong, self.timeout, root_hash).await?);
+        if is_copy {
+            self.access_log.record(&self.namespaces, group, caller.audit_name()).await;
+            let change = AuthCommand::UserChangePassword { name: ROOT.into(), password: Bytes::from_static(ROOT_REFERENCE) };
+            execute_as_node(store, change, Instant::now() + self.timeout).await?.map_err(kv_error_status)?;
+        }
+        Ok(is_copy)
+    }
+
+    async fn pending_mirror(&self) -> Result<Option<OperatorChange>, Status> {
+        let (primary, directory) = (self.namespaces.primary(), self.namespaces.directory.local_copy());
+        let Some((primary, directory)) = primary.zip(directory).filter(|(primary, _)| self.namespaces.is_listed_holder(primary.id)) else {
+            return Err(self.referral_status());
+        };
+        let Some(store) = primary.service() else { return Ok(None) };
+        let (operators, is_restricted) = (&directory.operators, self.namespaces.may_be_restricted(primary.id));
+        let (version, mut hashes) =
+            read_auth(store, Level::Eventual, self.timeout, move |auth| administrators(auth, is_restricted)).await?;
+        hashes.retain(|name, _| operators.by_name.get(name).is_none_or(|operator| operator.is_mirrored));
+        // At one version the users still differ if the primary namespace's rule has changed, or an added operator has freed a name.
+        let mirrored_names = operators.by_name.iter().filter(|(_, operator)| operator.is_mirrored).map(|(name, _)| name);
+        let is_current = version < operators.primary || (version == operators.primary && mirrored_names.eq(hashes.keys()));
+        if is_current || !(version.is_enabled || operators.primary.is_enabled) {
+            return Ok(None);
+        }
+        let users = hashes.into_iter().map(|(name, hash)| Ok((name, new_credential(hash)?))).collect::<Result<_, Status>>()?;
+        Ok(Some(OperatorChange::Mirror { version, users }))
+    }
+}
+
+/// The password hashes of the users to mirror. Those of a restricted namespace must stay in its regions, except for the cluster's `root`.
+fn administrators(auth: &Auth, is_restricted: bool) -> (AuthVersion, BTreeMap<String, Bytes>) {
+    let fits = |name: &str| name.len() <= OPERATOR_NAME_BYTES_MAX && !name.contains(char::is_control);
+    let others = auth.users().filter(|(name, user)| !is_restricted && *name != ROOT && fits(name) && user.roles.contains(ROOT));
+    let users = auth.user(ROOT).map(|root| (ROOT, root)).into_iter().chain(others);
+    let users = users.filter(|(_, user)| auth.is_enabled() && user.password.len() <= PASSWORD_HASH_BYTES).take(OPERATORS_MAX);
+    let version = AuthVersion { revision: auth.revision().0, is_enabled: auth.is_enabled() };
+    (version, users.map(|(name, user)| (name.to_owned(), user.password.clone())).collect())
+}

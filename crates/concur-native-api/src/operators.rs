@@ -1,0 +1,150 @@
+//! The calls of the `Admin` service that log clients in and manage operators.
+
+use crate::NativeFrontend;
+use crate::access::credentials_of;
+use crate::directory::split_rejection;
+use bytes::Bytes;
+use concur_directory::{AdminRequest, Command, Credential, DirectoryError, OperatorChange, OperatorRole, PRIMARY_ALIAS};
+use concur_kv_grpc::{AdminScope, Caller, Grant, Login, auth_status, new_credential};
+use concur_kv_service::auth::AuthError;
+use concur_proto::concur::admin::v1 as pb;
+use std::sync::Arc;
+use std::time::Instant;
+use tonic::{Request, Response, Status};
+
+type Reply<T> = Result<Response<T>, Status>;
+
+const ROLES: [(OperatorRole, pb::OperatorRole); 3] = [
+    (OperatorRole::Viewer, pb::OperatorRole::Viewer),
+    (OperatorRole::Backup, pb::OperatorRole::Backup),
+    (OperatorRole::Admin, pb::OperatorRole::Admin),
+];
+
+impl NativeFrontend {
+    pub(crate) async fn handle_login(&self, request: Request<pb::LoginRequest>) -> Reply<pb::LoginResponse> {
+        let pb::LoginRequest { name, password, namespace } = request.into_inner();
+        let group = if ["", PRIMARY_ALIAS].contains(&namespace.as_str()) { None } else { Some(self.find_group(&namespace)?) };
+        let login = Login { name: &name, password: &password, deadline: Instant::now() + self.shared.request_timeout };
+        let Grant { token, role, .. } = self.shared.access.log_in(group.as_deref(), login).await?;
+        Ok(Response::new(pb::LoginResponse { token, role: role.map_or(0, role_to_proto) }))
+    }
+
+    pub(crate) async fn handle_list_operators(&self, request: Request<pb::ListOperatorsRequest>) -> Reply<pb::ListOperatorsResponse> {
+        let protected = self.authorize_directory(&credentials_of(&request), AdminScope::View).await? != Caller::Anonymous;
+        self.shared.directory.catch_up().await;
+        let directory = self.shared.directory.local_copy().unwrap_or_default();
+        let listed = directory.operators.by_name.iter().filter(|(_, operator)| protected || !operator.is_mirrored);
+        let mut operators = Vec::from_iter(listed.map(|(name, operator)| pb::Operator {
+            name: name.clone(),
+            role: role_to_proto(operator.role),
+            certificate_only: operator.is_certificate_only(),
+            mirrored: operator.is_mirrored,
+        }));
+        for (name, certificate_only) in self.shared.access.primary_administrators().await? {
+            if let Err(index) = operators.binary_search_by(|operator| operator.name.cmp(&name)) {
+                operators.insert(index, pb::Operator { name, role: role_to_proto(OperatorRole::Admin), certificate_only, mirrored: true });
+            }
+        }
+        Ok(Response::new(pb::ListOperatorsResponse { operators, protected, primary_auth_revision: directory.operators.primary.revision }))
+    }
+
+    pub(crate) async fn handle_add_operator(&self, request: Request<pb::AddOperatorRequest>) -> Reply<pb::AddOperatorResponse> {
+        let caller = self.authorize_directory(&credentials_of(&request), AdminScope::Cluster).await?;
+        let pb::AddOperatorRequest { name, role, password, certificate_only } = request.into_inner();
+        let (role, credential) = (role_from_proto(role)?, self.create_credential(&password, certificate_only).await?);
+        let credential = credential.ok_or_else(|| invalid("an operator needs a password, unless only a certificate identifies it"))?;
+        match self.change_operators(OperatorChange::Add { name: name.clone(), role, credential }, &caller).await? {
+            Err(DirectoryError::AlreadyExists(_)) if self.has_operator(&name, role, password).await? => {}
+            result => result.map_err(rejection_status)?,
+        }
+        Ok(Response::new(pb::AddOperatorResponse {}))
+    }
+
+    pub(crate) async fn handle_update_operator(&self, request: Request<pb::UpdateOperatorRequest>) -> Reply<pb::UpdateOperatorResponse> {
+        let caller = self.authorize_directory(&credentials_of(&request), AdminScope::Cluster).await?;
+        let pb::UpdateOperatorRequest { name, role, password, certificate_only } = request.into_inner();
+        let role = (role != 0).then(|| role_from_proto(role)).transpose()?;
+        let credential = self.create_credential(&password, certificate_only).await?;
+        if role.is_none() && credential.is_none() {
+            return Err(invalid("the request changes nothing; set a role, a password or `certificate_only`"));
+        }
+        self.change_operators(OperatorChange::Update { name, role, credential }, &caller).await?.map_err(rejection_status)?;
+        Ok(Response::new(pb::UpdateOperatorResponse {}))
+    }
+
+    pub(crate) async fn handle_remove_operator(&self, request: Request<pb::RemoveOperatorRequest>) -> Reply<pb::RemoveOperatorResponse> {
+        let caller = self.authorize_directory(&credentials_of(&request), AdminScope::Cluster).await?;
+        self.change_operators(OperatorChange::Remove { name: request.into_inner().name }, &caller).await?.map_err(rejection_status)?;
+        Ok(Response::new(pb::RemoveOperatorResponse {}))
+    }
+
+    pub(crate) async fn handle_convert_root_password(
+        &self,
+        request: Request<pb::ConvertRootPasswordRequest>,
+    ) -> Reply<pb::ConvertRootPasswordResponse> {
+        let (group, access) = (self.find_group(&request.get_ref().namespace)?, &self.shared.access);
+        let caller = access.authorize_admin(&group, &credentials_of(&request), AdminScope::Node).await?;
+        if self.shared.directory.local_copy().is_some() {
+            self.shared.directory.require_operators().await.map_err(rejection_status)?;
+        }
+        Ok(Response::new(pb::ConvertRootPasswordResponse { converted: access.convert_root_password(&group, &caller).await? }))
+    }
+
+    async fn change_operators(&self, change: OperatorChange, caller: &Caller) -> Result<Result<(), DirectoryError>, Status> {
+        let directory = &self.shared.directory;
+        let execute = async {
+            // An invalid request must neither found the directory nor reach its log.
+            directory.catch_up().await;
+            Arc::unwrap_or_clone(directory.local_copy().unwrap_or_default()).execute(Command::ChangeOperators(change.clone()))?;
+            directory.prepare_operators(&AdminRequest::Bootstrap).await?;
+            self.shared.access.mirror_operators().await;
+            directory.change_operators(change, caller.audit_name()).await
+        };
+        split_rejection(execute.await)
+    }
+
+    async fn create_credential(&self, password: &str, certificate_only: bool) -> Result<Option<Credential>, Status> {
+        let hash = match (password, certificate_only) {
+            ("", false) => return Ok(None),
+            ("", true) => Bytes::new(),
+            (_, true) => return Err(invalid("an operator that only a certificate identifies cannot have a password")),
+            (_, false) => match self.shared.access.authenticator.password_hasher().hash(password.to_owned()).await {
+                Err(error @ AuthError::PasswordTooLong) => return Err(invalid(&error.to_string())),
+                result => result.map_err(auth_status)?,
+            },
+        };
+        new_credential(hash).map(Some)
+    }
+
+    /// Whether an earlier attempt has added this operator.
+    async fn has_operator(&self, name: &str, role: OperatorRole, password: String) -> Result<bool, Status> {
+        let directory = self.shared.directory.local_copy().unwrap_or_default();
+        let Some(operator) = directory.operators.by_name.get(name).filter(|operator| operator.role == role) else { return Ok(false) };
+        if operator.is_certificate_only() {
+            return Ok(password.is_empty());
+        }
+        let hasher = self.shared.access.authenticator.password_hasher();
+        hasher.verify_password(password, operator.credential.password_hash.0.clone()).await.map_err(auth_status)
+    }
+}
+
+fn role_to_proto(role: OperatorRole) -> i32 {
+    ROLES.into_iter().find(|(known, _)| *known == role).map_or(0, |(_, role)| role as i32)
+}
+
+fn role_from_proto(number: i32) -> Result<OperatorRole, Status> {
+    let role = ROLES.into_iter().find(|(_, known)| *known as i32 == number);
+    role.map(|(role, _)| role).ok_or_else(|| invalid("an operator's role must be ADMIN, BACKUP or VIEWER"))
+}
+
+fn invalid(reason: &str) -> Status {
+    rejection_status(DirectoryError::Invalid(reason.into()))
+}
+
+fn rejection_status(error: DirectoryError) -> Status {
+    match error {
+        DirectoryError::NotFound(reason) => Status::not_found(reason),
+        DirectoryError::AlreadyExists(reason) => Status::already_exists(reason),
+        error => Status::invalid_argument(error.to_string()),
+    }
+}

@@ -1,0 +1,95 @@
+//! The requests with which frontends keep the directory's operators, and their copy of them, current.
+
+use super::{AdminError, DirectoryHandle};
+use crate::handle::{GroupStatus, Level};
+use concur_core::{Footprint, GroupId};
+use concur_directory::{AdminRequest, Command, Directory, DirectoryError, OPERATOR_LEVEL, OperatorChange};
+use std::time::Duration;
+
+/// How long a node tries to update its copy before it rejects a caller.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(750);
+
+impl DirectoryHandle {
+    /// This node's name.
+    pub fn node_name(&self) -> &str {
+        self.0.name()
+    }
+
+    /// Whether this node knows that the cluster has a directory. It may not have a copy yet.
+    pub async fn exists(&self) -> bool {
+        self.0.handle().is_ok() || self.primary_status().await.is_some_and(|status| !status.configuration.directory_founders.is_empty())
+    }
+
+    /// Whether the directory has the feature level for operators, so that every node can verify them.
+    pub async fn supports_operators(&self) -> bool {
+        self.replica_status().await.is_some_and(|status| status.configuration.level >= OPERATOR_LEVEL)
+    }
+
+    /// Like [`supports_operators`](Self::supports_operators).
+    ///
+    /// # Errors
+    ///
+    /// Names the remedy if the level is too low.
+    pub async fn require_operators(&self) -> Result<(), DirectoryError> {
+        let reason = || format!("operators need feature level {OPERATOR_LEVEL} in the directory; upgrade and start every node first");
+        if self.supports_operators().await { Ok(()) } else { Err(DirectoryError::NotReady(reason())) }
+    }
+
+    /// Bootstraps the directory ahead of a request, and returns whether it [supports operators](Self::supports_operators).
+    ///
+    /// # Errors
+    ///
+    /// As for [`request`](Self::request).
+    pub async fn prepare_operators(&self, request: &AdminRequest) -> Result<bool, AdminError> {
+        if self.local_copy().is_none() {
+            // An invalid request must not found the directory.
+            self.request(request.clone(), true, Vec::new(), "").await?;
+            self.request(AdminRequest::Bootstrap, false, Vec::new(), "").await?;
+        }
+        Ok(self.supports_operators().await)
+    }
+
+    /// Briefly tries to bring this node's [copy](Self::local_copy) up to date.
+    pub async fn catch_up(&self) {
+        let catch_up = async {
+            self.replica_status().await.filter(|status| status.leader != 0)?;
+            let (handle, read_version) = (self.0.handle().ok()?, |directory: &Directory| directory.version);
+            let (version, _) = handle.read_with(Level::Strong, Footprint::Everything, CATCH_UP_TIMEOUT, read_version).await.ok()?;
+            self.subscribe().wait_for(|copy| copy.as_ref().is_some_and(|copy| copy.version >= version)).await.ok().map(drop)
+        };
+        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, catch_up).await;
+    }
+
+    /// Changes the operators in the name of `author`, and updates this node's copy.
+    ///
+    /// # Errors
+    ///
+    /// As for [`request`](Self::request).
+    pub async fn change_operators(&self, change: OperatorChange, author: &str) -> Result<(), AdminError> {
+        let result = self.execute_at_operator_level(Command::ChangeOperators(change), author).await;
+        self.catch_up().await;
+        result
+    }
+
+    /// Records in the audit log that an operator accesses a namespace's data through this node.
+    ///
+    /// # Errors
+    ///
+    /// As for [`request`](Self::request).
+    pub async fn record_access(&self, id: GroupId, operator: &str) -> Result<(), AdminError> {
+        self.execute_at_operator_level(Command::RecordAccess { id, node: self.node_name().to_owned() }, operator).await
+    }
+
+    async fn execute_at_operator_level(&self, command: Command, author: &str) -> Result<(), AdminError> {
+        self.require_operators().await?;
+        self.0.execute_for(author, command, None).await
+    }
+
+    async fn replica_status(&self) -> Option<GroupStatus> {
+        self.0.handle().ok()?.status().await.ok()
+    }
+
+    async fn primary_status(&self) -> Option<GroupStatus> {
+        self.primary_entry()?.any_handle().status().await.ok()
+    }
+}
