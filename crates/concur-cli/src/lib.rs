@@ -36,6 +36,7 @@ mod logs;
 mod maintenance;
 mod member;
 mod output;
+mod root_password;
 mod serve;
 mod shell;
 mod snapshot;

@@ -13,9 +13,10 @@ pub(crate) use backup::BackupCommand;
 use crate::connection::{block_on, parse_endpoint};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
+use crate::root_password::RootPasswordArgs;
 use crate::serve;
 use clap::{Args, Subcommand};
-use concur::offline::{self, FileOptions, OfflineError, RestoredNamespace, RuleOverrides, SnapshotInfo};
+use concur::offline::{self, FileOptions, OfflineError, RecoveryOptions, RestoredNamespace, RootPassword, RuleOverrides, SnapshotInfo};
 use concur::{Member, RunError, System};
 use save::SaveArgs;
 use serde_json::{Value, json};
@@ -122,7 +123,7 @@ impl BumpRevisionArgs {
     }
 }
 
-// The flags that change the residency rules of the restored namespaces.
+// The flags that change the residency and access rules of the restored namespaces.
 #[derive(Debug, Args)]
 struct RuleOverrideArgs {
     /// Replace a region's name in the residency rules; pass the same flags for every member
@@ -131,14 +132,17 @@ struct RuleOverrideArgs {
     /// Remove the residency rule of these namespaces, so that they may be in any region
     #[arg(long, env = "CONCUR_LIFT_RESIDENCY_RULE", value_delimiter = ',', value_name = "NAMESPACE,…")]
     lift_residency_rule: Vec<String>,
+    #[command(flatten)]
+    password_args: RootPasswordArgs,
 }
 
 impl RuleOverrideArgs {
-    fn to_overrides(&self) -> RuleOverrides {
+    fn to_overrides(&self) -> CliResult<RuleOverrides> {
         let mut overrides = RuleOverrides::default();
         overrides.renamed_regions.extend(self.rename_region.iter().cloned());
         overrides.lifted_namespaces.extend(self.lift_residency_rule.iter().cloned());
-        overrides
+        overrides.root_password = self.password_args.read()?.map(RootPassword::new);
+        Ok(overrides)
     }
 }
 
@@ -164,6 +168,8 @@ pub(crate) struct RecoverArgs {
     /// Recover even if a namespace has a quorum on other nodes; they will exit, and their latest writes are lost
     #[arg(long, env = "CONCUR_IGNORE_QUORUM")]
     ignore_quorum: bool,
+    #[command(flatten)]
+    password_args: RootPasswordArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -201,7 +207,7 @@ impl SnapshotStatusArgs {
 impl RestoreArgs {
     fn run(self) -> CliResult {
         let file_options = FileOptions { skip_hash: self.skip_hash_check, ..self.bump_args.file_options() };
-        let overrides = self.rule_args.to_overrides();
+        let overrides = self.rule_args.to_overrides()?;
         let member = self
             .new_member
             .restore_with(|system, name, data_dir| system.restore_with_overrides(name, data_dir, &self.files, file_options, &overrides))?;
@@ -294,8 +300,9 @@ impl RecoverArgs {
             return Err(Failure::new(ExitStatus::UsageError, message));
         }
         print_message(MessageKind::Note, DATA_LOSS_WARNING);
-        let recover = if self.ignore_quorum { offline::recover_as_sole_member } else { offline::recover_after_quorum_loss };
-        let recovered = recover(&self.data_dir, concur::find).map_err(|error| offline_failure(error.into()))?;
+        let mut options = RecoveryOptions::default();
+        (options.ignore_quorum, options.root_password) = (self.ignore_quorum, self.password_args.read()?.map(RootPassword::new));
+        let recovered = offline::recover(&self.data_dir, concur::find, &options).map_err(|error| offline_failure(error.into()))?;
         for warning in recovered.iter().filter_map(|recovered| summary::residency_warning(&self.data_dir, recovered)) {
             print_message(MessageKind::Warning, &warning);
         }

@@ -9,6 +9,7 @@
 mod etcd;
 mod force_new_cluster;
 mod residency;
+mod root_password;
 mod snapshot;
 mod staging;
 mod tree;
@@ -19,8 +20,9 @@ pub use concur_etcd_api::storage_format::{
 pub use concur_etcd_api::storage_format::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
 pub use concur_node::etcd_guard::{EtcdDirectory, reject_etcd_directory};
 pub use concur_node::{SavedPlacement, group_id};
-pub use force_new_cluster::{RecoveredGroup, force_new_cluster, recover_after_quorum_loss, recover_as_sole_member};
+pub use force_new_cluster::{RecoveredGroup, RecoveryOptions, force_new_cluster, recover, recover_as_sole_member};
 pub use residency::RuleOverrides;
+pub use root_password::RootPassword;
 pub use snapshot::{
     Backup, NamespaceBackup, RestoredBackup, RestoredNamespace, SnapshotInfo, SnapshotOutline, Summary, inspect_file, inspect_snapshot,
     restore, restore_backup, restore_with_overrides,

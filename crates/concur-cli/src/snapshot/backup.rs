@@ -100,7 +100,7 @@ impl BackupSaveArgs {
 impl BackupRestoreArgs {
     fn run(self) -> CliResult {
         let (_, mut backup) = Manifest::read(&self.directory).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
-        backup.rule_overrides = self.rule_args.to_overrides();
+        backup.rule_overrides = self.rule_args.to_overrides()?;
         let file_options = self.bump_args.file_options();
         let member = self.new_member.restore_with(|system, name, data_dir| {
             let restored = system.restore_backup(name, data_dir, &backup, file_options)?;

@@ -11,6 +11,7 @@
 //! Every group is checked before the first is rewritten. From then until the end, a marker file keeps the node from starting, and each step
 //! may be repeated.
 
+use super::root_password::{RootPassword, RootState, check_no_references, replace_reference};
 use super::{CACHE_BYTES, FORCED_EPOCH_GAP, OfflineError, state_summary};
 use bytes::Bytes;
 use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, Rng, StateMachine, Strategy, Time};
@@ -60,10 +61,20 @@ pub struct RecoveredGroup {
 ///
 /// # Errors
 ///
-/// Returns [`OfflineError::Nothing`] if the directory has no applied state, and [`OfflineError::Node`] if it cannot be opened or its data
-/// is corrupt.
+/// Returns [`OfflineError::Nothing`] if the directory has no applied state, and [`OfflineError::Node`] if it cannot be opened, its data
+/// is corrupt, or a `root` needs a [new password](RecoveryOptions::root_password).
 pub fn recover_as_sole_member(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    recover_groups(data_dir, find_strategy, Mode::Unconditional)
+    recover_groups(data_dir, find_strategy, Mode::Unconditional, None)
+}
+
+/// Options of [`recover`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct RecoveryOptions {
+    /// Whether to recover without contacting the other members.
+    pub ignore_quorum: bool,
+    /// Replaces references to the operator's password. They need it unless the node also has the protected primary namespace.
+    pub root_password: Option<RootPassword>,
 }
 
 /// Like [`recover_as_sole_member`], but first contacts the other members. The recovery would stop those that run, and lose their writes.
@@ -71,11 +82,13 @@ pub fn recover_as_sole_member(data_dir: &Path, find_strategy: fn(&str) -> Option
 /// # Errors
 ///
 /// Also returns [`OfflineError::Node`], and recovers nothing, if the running voters of one of the node's namespaces are a quorum.
-pub fn recover_after_quorum_loss(
+pub fn recover(
     data_dir: &Path,
     find_strategy: fn(&str) -> Option<Strategy>,
+    options: &RecoveryOptions,
 ) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    recover_groups(data_dir, find_strategy, Mode::RequireQuorumLoss)
+    let root_hash = options.root_password.as_ref().map(|password| password.hash(random_id())).transpose()?;
+    recover_groups(data_dir, find_strategy, if options.ignore_quorum { Mode::Unconditional } else { Mode::RequireQuorumLoss }, root_hash)
 }
 
 /// Like [`recover_as_sole_member`], for a start with etcd's `--force-new-cluster`. That flag may remain set across many starts, so this
@@ -85,7 +98,11 @@ pub fn recover_after_quorum_loss(
 ///
 /// Returns [`OfflineError::Node`] if the directory cannot be opened or its data is corrupt.
 pub fn force_new_cluster(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    if DataDir::peek_identity(data_dir)?.is_none() { Ok(Vec::new()) } else { recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter) }
+    if DataDir::peek_identity(data_dir)?.is_none() {
+        Ok(Vec::new())
+    } else {
+        recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter, None)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,7 +112,12 @@ enum Mode {
     SkipSoleVoter,
 }
 
-fn recover_groups(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>, mode: Mode) -> Result<Vec<RecoveredGroup>, OfflineError> {
+fn recover_groups(
+    data_dir: &Path,
+    find_strategy: fn(&str) -> Option<Strategy>,
+    mode: Mode,
+    root_hash: Option<Bytes>,
+) -> Result<Vec<RecoveredGroup>, OfflineError> {
     let skip_if_sole_voter = mode == Mode::SkipSoleVoter;
     let last_alive_ms = last_alive_ms(data_dir);
     let mut dir = DataDir::open_existing(data_dir)?;
@@ -109,6 +131,7 @@ fn recover_groups(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>, 
     let (mut kept_groups, mut dropped_groups, mut last_replayed) = (BTreeMap::new(), Vec::new(), None);
     // The replay gives this node all voting weight, so only these configurations have the real quorums.
     let mut stored_configurations = BTreeMap::new();
+    let (mut has_operator, mut referring_namespaces) = (false, Vec::new());
     for group in node.namespace_groups()? {
         // Hold only one state in memory.
         drop(last_replayed.take());
@@ -116,6 +139,10 @@ fn recover_groups(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>, 
             Some(replayed) => {
                 kept_groups.insert(group, replayed.configuration.clone());
                 stored_configurations.insert(group, replayed.result.before.clone());
+                let mut root = RootState::default();
+                replayed.entries.iter().for_each(|(key, value)| root.observe(key, value));
+                has_operator |= root.provides_operator() && !replayed.configuration.directory_founders.is_empty();
+                referring_namespaces.extend(root.needs_operator().then(|| super::namespace_name(data_dir, group)));
                 last_replayed = Some(replayed);
             }
             None => dropped_groups.push(group),
@@ -133,6 +160,13 @@ fn recover_groups(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>, 
     if mode == Mode::RequireQuorumLoss {
         check_quorum_loss(&dir, stored_configurations, find_strategy)?;
     }
+    // The operators are lost with the directory. An interrupted recovery has passed this check, and no longer knows the primary namespace.
+    if directory.is_some() && !has_operator && !is_interrupted && root_hash.is_none() {
+        check_no_references(
+            &referring_namespaces,
+            "Run `concur recover` with a new password, in --root-password or --root-password-stdin",
+        )?;
+    }
 
     begin_recovery(&dir)?;
     let mut recovered_groups = Vec::new();
@@ -143,7 +177,8 @@ fn recover_groups(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>, 
             continue;
         }
         let Some(replayed) = replayed.map_or_else(|| node.replay_group(group), |replayed| Ok(Some(replayed)))? else { continue };
-        install_state(&mut node.engine, group, replayed.entries, replayed.changed_entries)?;
+        let entries = replayed.entries.into_iter().map(|(key, value)| (key.clone(), replace_reference(&key, value, root_hash.as_ref())));
+        install_state(&mut node.engine, group, entries.collect(), replayed.changed_entries)?;
         recovered_groups.push(replayed.result);
     }
     recovered_groups.reverse();

@@ -1,6 +1,6 @@
 //! The residency rule of a restored namespace: the regions that its snapshot allows, unless the operator overrides them.
 
-use super::OfflineError;
+use super::{OfflineError, RootPassword};
 use concur_core::ReplicaSet;
 use concur_node::{GroupOptions, NodeConfig, RegionRule};
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use std::path::Path;
 /// The jurisdictions of each region.
 pub(super) type Regions = BTreeMap<String, BTreeSet<String>>;
 
-/// Deliberate changes to the residency rules of restored namespaces. Members form one cluster only if their rules are the same.
+/// Deliberate changes to the residency and access rules of restored namespaces. Members form one cluster only if their rules are the same.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RuleOverrides {
@@ -17,6 +17,8 @@ pub struct RuleOverrides {
     pub renamed_regions: BTreeMap<String, String>,
     /// The namespaces that lose their rule, and may be in any region.
     pub lifted_namespaces: BTreeSet<String>,
+    /// Replaces references to the operator's password. They need it unless a protected primary namespace is restored too.
+    pub root_password: Option<RootPassword>,
 }
 
 impl RuleOverrides {

@@ -9,6 +9,7 @@
 //! A namespace keeps its [residency rule](super::residency). All rules are checked before anything is written.
 
 use super::residency::{RuleOverrides, check_voters, members_in, override_hint, regions_of};
+use super::root_password::{RootPassword, RootState, check_no_references, replace_reference};
 use super::staging::Staging;
 use super::{
     CACHE_BYTES, EtcdSummary, FORCED_EPOCH_GAP, FileOptions, OfflineError, bumped_revision, etcd, ordering_name, reject_etcd_directory,
@@ -69,6 +70,8 @@ pub struct Summary {
     replica_entries: Vec<(Bytes, Bytes)>,
     /// Whether the revision was raised.
     is_bumped: bool,
+    /// `None` if this member has only the snapshot's outline.
+    root: Option<RootState>,
 }
 
 /// A summary of a snapshot file in either format.
@@ -245,6 +248,7 @@ impl NamespaceBackup {
                     hash: expected_hash(is_bumped),
                     replica_entries: Vec::new(),
                     is_bumped,
+                    root: None,
                 };
                 Ok((summary, Some(error)))
             }
@@ -292,8 +296,10 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
     let header = reader.header().clone();
     let (mut entry_count, mut bytes, mut hash, mut replica_entries) = (0, 0, FNV_OFFSET_BASIS, Vec::new());
     let mut summaries = ["store", concur_tree::KIND].map(|kind| (kind, Ok(None)));
+    let mut root = RootState::default();
     for entry in reader.by_ref() {
         let (key, value) = entry?;
+        root.observe(&key, &value);
         entry_count += 1;
         bytes += (key.len() + value.len()) as u64;
         hash = hash_field(hash_field(hash, &key), &value);
@@ -332,6 +338,7 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
         hash,
         replica_entries,
         is_bumped: false,
+        root: Some(root),
     })
 }
 
@@ -341,7 +348,8 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
 /// # Errors
 ///
 /// Fails if the directory is not empty or belongs to etcd, if a snapshot is corrupt or does not match a configured namespace and its
-/// ordering, if two snapshots belong to the same namespace, if a voter is outside a snapshot's residency rule, or on an I/O error.
+/// ordering, if two snapshots belong to the same namespace, if a voter is outside a snapshot's residency rule, if a `root` needs a
+/// [new password](RuleOverrides::root_password), or on an I/O error.
 pub fn restore(options: &NodeOptions, snapshots: &[PathBuf], file_options: FileOptions) -> Result<Vec<RestoredNamespace>, OfflineError> {
     restore_with_overrides(options, snapshots, file_options, &RuleOverrides::default())
 }
@@ -371,7 +379,7 @@ pub fn restore_with_overrides(
         let allowed_regions = overrides.allowed_regions(namespace, info.allowed_regions());
         add_file(&mut files, config, InspectedFile { id, path, info, allowed_regions })?;
     }
-    restore_files(config, files, file_options, HostedGroups::default(), &PendingPlacements::default())
+    restore_files(config, files, file_options, HostedGroups::default(), &PendingPlacements::default(), overrides.root_password.as_ref())
 }
 
 /// Like [`restore`], for files whose namespaces are named. A namespace that the configuration lists gets the configured voters and
@@ -428,7 +436,8 @@ pub fn restore_backup(options: &NodeOptions, backup: &Backup, file_options: File
     }
     let (placements, mut warnings) = planner.finish();
     warnings.append(&mut omissions);
-    Ok(RestoredBackup { namespaces: restore_files(&config, files, file_options, hosted, &placements)?, warnings })
+    let namespaces = restore_files(&config, files, file_options, hosted, &placements, overrides.root_password.as_ref())?;
+    Ok(RestoredBackup { namespaces, warnings })
 }
 
 /// The options of a namespace that only a backup describes.
@@ -505,6 +514,7 @@ fn restore_files(
     file_options: FileOptions,
     mut hosted: HostedGroups,
     placements: &PendingPlacements,
+    root_password: Option<&RootPassword>,
 ) -> Result<Vec<RestoredNamespace>, OfflineError> {
     files.sort_by_key(|file| file.id);
     let has_revision = files.iter().any(|file| file.info.has_revision());
@@ -514,9 +524,15 @@ fn restore_files(
     let fingerprint = files.iter().fold(config.link_cluster_id(), |id, file| id.rotate_left(7) ^ file.fingerprint());
     // Members that were restored with different minimum epochs belong to different clusters, and so reject each other.
     let fingerprint = if file_options.epoch_min > 0 { hash_field(fingerprint, &file_options.epoch_min.to_le_bytes()) } else { fingerprint };
+    let root_hash = root_password.map(|password| password.hash(fingerprint)).transpose()?;
+    // So do members with different passwords.
+    let fingerprint = root_hash.as_ref().map_or(fingerprint, |hash| hash_field(fingerprint, hash));
+    if root_hash.is_none() {
+        check_references(config, &files)?;
+    }
     let staging = Staging::begin(&config.data_dir)?;
     let cluster = restored_cluster_id(fingerprint);
-    let restored_namespaces = build_directory(config, staging.path(), cluster, &files, Epoch(file_options.epoch_min))?;
+    let restored_namespaces = build_directory(config, staging.path(), cluster, &files, Epoch(file_options.epoch_min), root_hash.as_ref())?;
     for restored in &restored_namespaces {
         if let Some(record) = hosted.groups.get_mut(&group_id(&restored.namespace)) {
             record.configuration = restored.after.clone();
@@ -530,6 +546,19 @@ fn restore_files(
     Ok(restored_namespaces)
 }
 
+/// Checks that the restored cluster has an operator if a namespace refers to its password.
+fn check_references(config: &NodeConfig, files: &[InspectedFile<'_>]) -> Result<(), OfflineError> {
+    let info_of = |id| files.iter().find(|file| file.id == id).map(|file| &file.info);
+    let has_operator = info_of(config.primary_group).is_some_and(|info| match info {
+        SnapshotInfo::Concur(summary) => summary.root.is_none_or(RootState::provides_operator),
+        SnapshotInfo::Etcd(_) => false,
+    });
+    let needs_operator = |id| matches!(info_of(id), Some(SnapshotInfo::Concur(Summary { root: Some(root), .. })) if root.needs_operator());
+    let names: Vec<_> =
+        config.groups.iter().filter(|group| !has_operator && needs_operator(group.id)).map(|group| group.name.clone()).collect();
+    check_no_references(&names, "Restore every member with the same new password, in --root-password or --root-password-stdin")
+}
+
 /// Writes the restored data into `root`.
 fn build_directory(
     config: &NodeConfig,
@@ -537,6 +566,7 @@ fn build_directory(
     cluster: u64,
     files: &[InspectedFile<'_>],
     epoch_min: Epoch,
+    root_hash: Option<&Bytes>,
 ) -> Result<Vec<RestoredNamespace>, OfflineError> {
     let name = &config.members[usize::from(config.me.0)].name;
     let wall_ms = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64;
@@ -571,7 +601,7 @@ fn build_directory(
                 let (new_configuration, changed_entries) =
                     rebase_to_epoch(&summary.replica_entries, next_configuration).map_err(corruption_error)?;
                 let bump = summary.is_bumped.then(|| plan_bump(path, summary.revision)).transpose()?;
-                install_snapshot(&mut engine, group.id, path, bump.as_ref(), changed_entries)?;
+                install_snapshot(&mut engine, group.id, path, bump.as_ref(), root_hash, changed_entries)?;
                 new_configuration
             }
             SnapshotInfo::Etcd(summary) => {
@@ -604,6 +634,7 @@ fn install_snapshot(
     group: GroupId,
     path: &Path,
     bump: Option<&RevisionBump>,
+    root_hash: Option<&Bytes>,
     changed_entries: Vec<(Bytes, Bytes)>,
 ) -> Result<(), OfflineError> {
     let to_error = |error| OfflineError::Snapshot { path: path.to_owned(), error };
@@ -615,7 +646,7 @@ fn install_snapshot(
             (Some(bump), Some(key)) => bump.rewrite(&key, value).map_err(|_| to_error(damaged_error("a record cannot be read")))?,
             _ => Some(value),
         };
-        let Some(value) = value else { continue };
+        let Some(value) = value.map(|value| replace_reference(&key, value, root_hash)) else { continue };
         bytes += key.len() + value.len();
         chunk.push((key, Some(value)));
         if bytes >= INSTALL_CHUNK_BYTES {

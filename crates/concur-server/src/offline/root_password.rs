@@ -1,0 +1,94 @@
+//! Gives a `root` that refers to the operator's password a password of its own, for a cluster that lacks that operator.
+
+use super::OfflineError;
+use bytes::Bytes;
+use concur_kv::{PortableAuth, PortableEntry};
+use concur_kv_service::auth::reproducible_hash;
+use concur_kv_service::{ROOT, ROOT_REFERENCE};
+use concur_replica::machine_key;
+use std::fmt;
+
+/// The new password of every `root` that has the operator's password by reference.
+#[derive(Clone, PartialEq, Eq)]
+pub struct RootPassword(String);
+
+impl RootPassword {
+    /// Wraps a password of 1 to 72 bytes, so that debug output omits it.
+    pub fn new(password: impl Into<String>) -> Self {
+        Self(password.into())
+    }
+
+    /// Members that are restored separately need the same hash, so its salt comes from `seed`.
+    pub(super) fn hash(&self, seed: u64) -> Result<Bytes, OfflineError> {
+        let hash = reproducible_hash(&self.0, seed).filter(|_| !self.0.is_empty());
+        hash.ok_or_else(|| refusal("the password of `root` must have 1 to 72 bytes".into()))
+    }
+}
+
+impl fmt::Debug for RootPassword {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("RootPassword(..)")
+    }
+}
+
+/// What a store's entries say about its `root`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct RootState {
+    is_auth_enabled: bool,
+    is_reference: bool,
+}
+
+impl RootState {
+    pub(super) fn observe(&mut self, key: &Bytes, value: &Bytes) {
+        match auth_entry(key, value) {
+            Some(PortableAuth::Summary { enabled, .. }) => self.is_auth_enabled = enabled,
+            Some(PortableAuth::User { name, password, .. }) if name == ROOT => self.is_reference = password == ROOT_REFERENCE,
+            _ => {}
+        }
+    }
+
+    /// Whether its `root` can log in only if the cluster has an operator.
+    pub(super) fn needs_operator(self) -> bool {
+        self.is_auth_enabled && self.is_reference
+    }
+
+    /// Whether its `root` is an operator if it is the primary namespace.
+    pub(super) fn provides_operator(self) -> bool {
+        self.is_auth_enabled && !self.is_reference
+    }
+}
+
+/// The value of a stored entry, with `hash` in place of a reference.
+pub(super) fn replace_reference(key: &Bytes, value: Bytes, hash: Option<&Bytes>) -> Bytes {
+    match hash.and_then(|hash| Some((hash, auth_entry(key, &value)?))) {
+        Some((hash, PortableAuth::User { name, password, no_password, roles })) if name == ROOT && password == ROOT_REFERENCE => {
+            let user = PortableAuth::User { name, password: hash.clone(), no_password, roles };
+            PortableEntry::Auth(user).to_entry().map_or(value, |(_, value)| value)
+        }
+        _ => value,
+    }
+}
+
+/// Fails unless no namespace needs a new password.
+pub(super) fn check_no_references(namespaces: &[String], remedy: &str) -> Result<(), OfflineError> {
+    if namespaces.is_empty() {
+        return Ok(());
+    }
+    Err(refusal(format!(
+        "`root` of {} has the operator's password by reference, but the new cluster would have no protected primary namespace with that \
+         password. {remedy}",
+        namespaces.join(", ")
+    )))
+}
+
+fn auth_entry(key: &Bytes, value: &Bytes) -> Option<PortableAuth> {
+    // Only these keys hold users, and decoding the others would take long.
+    match PortableEntry::read(&machine_key(key).filter(|key| key.starts_with(b"a"))?, value) {
+        Ok(PortableEntry::Auth(entry)) => Some(entry),
+        _ => None,
+    }
+}
+
+fn refusal(reason: String) -> OfflineError {
+    concur_node::io("nothing was changed")(std::io::Error::new(std::io::ErrorKind::InvalidInput, reason)).into()
+}
