@@ -15,11 +15,8 @@ use tonic::{Request, Status};
 
 use super::{Etcd, RequestContext, full_read_footprint, kv_error_status};
 use crate::metrics::Call;
-use concur_kv_service::auth::{Credentials, TokenScope};
+use concur_kv_service::auth::Credentials;
 use concur_node::handle::Level;
-
-/// The scope of the tokens of a store that no node hosts.
-pub(crate) const UNHOSTED_SCOPE: TokenScope = TokenScope { group: concur_core::GroupId(0), is_primary: true };
 
 /// The permission that a call requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,7 +142,7 @@ impl Etcd {
             Some(hosting) => {
                 hosting.access.identify_in_store(&hosting.group, &self.store, credentials, store_access_of(call), deadline).await?
             }
-            None => self.authenticator.identify(&self.store, UNHOSTED_SCOPE, credentials, deadline).await.map_err(auth_status)?,
+            None => self.authenticator.identify(&self.store, self.token_scope(), credentials, deadline).await.map_err(auth_status)?,
         };
         let context = RequestContext::new(deadline, account);
         let user = context.account.clone();

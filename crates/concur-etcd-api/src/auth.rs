@@ -18,7 +18,6 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::{Etcd, RequestContext, errors, kv_error_status, unexpected_reply};
-use crate::access::UNHOSTED_SCOPE;
 use crate::metrics::Call;
 use concur_kv_service::ROOT;
 use concur_node::handle::Level;
@@ -146,7 +145,7 @@ impl Etcd {
         let login = Login { name: &name, password: &password, deadline: context.deadline };
         let Grant { token, revision, .. } = match &self.hosting {
             Some(hosting) => hosting.access.authenticate(&hosting.group, &self.store, login).await?,
-            None => login.issue_store_token(&self.authenticator, &self.store, UNHOSTED_SCOPE.group, None).await?,
+            None => login.issue_store_token(&self.authenticator, &self.store, self.token_scope().group, None).await?,
         };
         if token.is_empty() {
             return Err(kv_error_status(KvError::AuthNotEnabled));

@@ -63,11 +63,11 @@ pub(crate) use watch::serve_watch;
 
 use crate::metrics::Metrics;
 use bytes::Bytes;
-use concur_core::{Footprint, Wire};
+use concur_core::{Footprint, GroupId, Wire};
 use concur_http::scheduling::connection_id;
 use concur_kv::{Answer, Command, Oversized, Query, RESPONSE_BYTES_MAX, Reply, Revision};
 use concur_kv_service::StoreHandle;
-use concur_kv_service::auth::Authenticator;
+use concur_kv_service::auth::{Authenticator, TokenScope};
 use concur_node::handle::{ClientId, Level};
 use concur_proto::etcdserverpb::ResponseHeader;
 use http::{HeaderMap, HeaderValue};
@@ -171,6 +171,11 @@ impl Etcd {
     /// The ids of the cluster and of this member.
     pub(crate) fn identity(&self) -> Identity {
         self.store.serving_state().identity().unwrap_or(self.identity)
+    }
+
+    fn token_scope(&self) -> TokenScope {
+        let unhosted_scope = TokenScope { group: GroupId(0), is_primary: true };
+        self.hosting.as_ref().map_or(unhosted_scope, |hosting| hosting.access.token_scope(&hosting.group))
     }
 
     /// Starts to measure a request, if a node hosts this store.
