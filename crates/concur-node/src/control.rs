@@ -81,6 +81,8 @@ pub(crate) struct NodeSnapshot {
     pub(crate) connected_nodes: BTreeSet<u64>,
     /// The incarnation of the disk with which each peer last connected.
     pub(crate) peer_incarnations: BTreeMap<u64, u64>,
+    /// The region that each peer last announced.
+    pub(crate) peer_regions: BTreeMap<u64, String>,
     /// The directory's configuration as a peer reported it, if this node has no replica of the directory.
     pub(crate) discovered_directory: Option<Configuration>,
     /// The node's first client address, or empty.

@@ -1,11 +1,17 @@
 //! Commands that cannot finish say why, and the commands that they name withdraw them.
 
 use super::{Fleet, names};
+use crate::{SHORT_TIMEOUTS, cluster};
 use concur_testkit::{CommandExt, text};
 
 #[test]
 fn stalled_orders_are_explained_and_withdrawn() {
-    let mut fleet = Fleet::start("directory-pending", 4, [0, 1, 2]);
+    let mut fleet = Fleet::of(cluster("directory-pending", 4).with_args(&SHORT_TIMEOUTS));
+    fleet.cluster.set_initial_members(0..3);
+    (0..3).for_each(|i| fleet.cluster.start_with(i, &["--region", ["a", "b", "c"][i]]));
+    // The regions of the nodes' flags count before there is a directory.
+    fleet.retry("namespace create spread --survive region --regions a,b,c --dry-run");
+    fleet.retry("status");
     for (name, node) in [("orders", "n0"), ("single", "n2")] {
         fleet.run(&format!("namespace create {name} --members {node}"));
     }

@@ -226,7 +226,15 @@ impl DirectoryHandle {
             let _ = directory.execute(command);
         }
         let unreachable = unreachable_nodes(&self.0, &directory, snapshot);
-        directory.nodes.iter_mut().for_each(|(name, node)| node.incarnation = u64::from(!unreachable.contains(name)));
+        for (name, node) in &mut directory.nodes {
+            node.incarnation = u64::from(!unreachable.contains(name));
+            // The groups do not list a region that a node has only in its own flags.
+            let announced = snapshot.peer_regions.get(&member_id(self.0.node.local_identity.link_cluster_id, name));
+            if let Some(region) = announced.filter(|region| !region.is_empty()) {
+                node.region.clone_from(region);
+                directory.regions.entry(region.clone()).or_default();
+            }
+        }
         directory
     }
 

@@ -61,6 +61,7 @@ impl Host {
             groups: self.membership.listings.iter().filter_map(local_group).collect(),
             connected_nodes: self.connected_nodes.clone(),
             peer_incarnations: self.peer_info.iter().map(|(&node, info)| (node, info.identity.incarnation)).collect(),
+            peer_regions: self.peer_info.iter().filter_map(|(&node, info)| Some((node, info.identity.region.clone()?))).collect(),
             discovered_directory: self.membership.discovered_directory.clone(),
             client_address: self
                 .resources
