@@ -31,7 +31,6 @@ pub(crate) const SUITE: Suite = Suite {
         "voter rebuilt",
         "rule changed",
         "placement withdrawn",
-        "removal withdrawn",
         "mislabelled member added",
         "copy erased",
         "files scrubbed",
@@ -42,6 +41,7 @@ pub(crate) const SUITE: Suite = Suite {
         "name used again while a node has the old copy",
     ],
     rare_situations: &[
+        "removal withdrawn",
         "removed during creation",
         "all other members unknown",
         "forgotten node still a member",
