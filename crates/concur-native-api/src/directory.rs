@@ -6,7 +6,7 @@ use crate::NativeFrontend;
 use crate::access::{credentials_of, store_of};
 use bytes::Bytes;
 use concur_core::Wire;
-use concur_directory::{AdminReply, AdminRequest, DirectoryError, Lifecycle, Namespace, PRIMARY_ALIAS};
+use concur_directory::{AdminReply, AdminRequest, DirectoryError, Lifecycle, Namespace, NodeState, PRIMARY_ALIAS};
 use concur_kv_grpc::{AdminScope, Caller};
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::reference_commands;
@@ -107,7 +107,9 @@ impl NativeFrontend {
     /// found it, and earlier releases call a cluster open without a quorum.
     pub(crate) async fn authorize_directory(&self, credentials: &Credentials, scope: AdminScope) -> Result<Caller, Status> {
         let (access, directory) = (&self.shared.access, &self.shared.directory);
-        if directory.local_copy().is_none() || !directory.supports_operators().await {
+        // A client whose only endpoint leaves the cluster must learn of the other nodes in time.
+        let state = directory.local_copy().and_then(|copy| Some(copy.nodes.get(&self.shared.name)?.state));
+        if state.is_none_or(|state| state == NodeState::Leaving) || !directory.supports_operators().await {
             let primary = directory.primary_entry().filter(|primary| access.namespaces.is_listed_holder(primary.id));
             let state = primary.ok_or_else(|| access.referral_status())?.any_handle().status().await.map(|status| status.state);
             if !matches!(state, Ok(MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch)) {
