@@ -1,16 +1,21 @@
 //! `concur member list` and `concur status`: the membership, and the status of each member.
 
 use crate::connection::{ConnectArgs, block_on};
-use crate::directory::namespaces_text;
+use crate::directory::namespaces_table;
 use crate::exit::{CliResult, ExitStatus, Failure};
-use crate::output::{OutputArgs, Table};
+use crate::output::{OutputArgs, Table, or_dash};
 use clap::Args;
 use concur_client::GroupStatus;
-use concur_client::admin::{ListedMember, MemberList, NodeStatus};
+use concur_client::admin::{ClusterStatus, ListedMember, MemberList, NodeStatus};
+use concur_client::directory::{NamespaceState, NamespaceView};
 use concur_core::MemberState;
+use concur_proto::concur::admin::v1::{NamespaceHealth, NamespaceStatus, NodeHealth, Problem, problem};
 use concur_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+
+/// The name under which the status lists the directory.
+pub(crate) const DIRECTORY_NAME: &str = "@directory";
 
 /// List the members with their roles, lag and addresses
 #[derive(Debug, Args)]
@@ -79,7 +84,7 @@ fn members_text(rows: &[ListedMember], is_wide: bool) -> String {
     table.render() + &faults.collect::<String>()
 }
 
-/// Show the status of each member: role, epoch, lag, disk usage and alarms
+/// Show the health of each node, and the namespaces that need attention
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
@@ -92,10 +97,8 @@ impl StatusArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
             let status = self.connect_args.admin()?.status().await?;
-            self.output.print(&status.nodes.iter().map(|node| status_json(node, &status.nodes)).collect(), |is_wide| {
-                let namespaces = status.directory.as_ref().map(|cluster| format!("\n{}", namespaces_text(cluster, is_wide)));
-                status_text(&status.nodes, is_wide) + &namespaces.unwrap_or_default()
-            })?;
+            let value = status.nodes.iter().map(|node| status_json(node, &status)).collect();
+            self.output.print(&value, |is_wide| status_text(&status.nodes, is_wide) + &namespaces_text(&status, is_wide))?;
             status.check_namespaces()?;
             let is_healthy = status.nodes.iter().all(|node| node.errors().is_empty());
             if is_healthy { Ok(()) } else { Err(Failure::without_message(ExitStatus::Unhealthy)) }
@@ -123,12 +126,14 @@ fn leader_transfer_blocker(report: &NodeStatus) -> Option<&str> {
     report.primary_group().map(|group| group.lead_waits.as_str()).filter(|blocker| !blocker.is_empty())
 }
 
-fn status_json(report: &NodeStatus, reports: &[NodeStatus]) -> Value {
-    let status = report.primary_status();
+fn status_json(report: &NodeStatus, cluster: &ClusterStatus) -> Value {
+    let (status, reports) = (report.primary_status(), &cluster.nodes);
     json!({
         "name": report.name,
         "id": format!("{:x}", report.id),
         "endpoint": report.endpoint,
+        "region": report.region,
+        "health": node_health_name(report.health),
         "reachable": report.is_reachable(),
         "role": role_name(report),
         "leader": status.map(|status| format!("{:x}", status.leader)),
@@ -145,7 +150,54 @@ fn status_json(report: &NodeStatus, reports: &[NodeStatus]) -> Value {
         "quota_bytes": status.map(|status| status.db_size_quota),
         "groups": report.groups().iter().map(group_json).collect::<Vec<_>>(),
         "alarms": report.errors(),
+        "namespaces": cluster.namespaces_on(report).map(namespace_json).collect::<Vec<_>>(),
     })
+}
+
+fn namespace_json(namespace: &NamespaceStatus) -> Value {
+    let problem_json =
+        |it: &Problem| json!({ "kind": it.kind().as_str_name().to_lowercase(), "is_error": it.is_error, "message": it.message });
+    json!({
+        "name": namespace.name,
+        "id": format!("{:x}", namespace.id),
+        "health": namespace.health().as_str_name().trim_start_matches("NAMESPACE_HEALTH_").to_lowercase(),
+        "problems": namespace.problems.iter().map(problem_json).collect::<Vec<_>>(),
+    })
+}
+
+fn node_health_name(health: NodeHealth) -> String {
+    health.as_str_name().trim_start_matches("NODE_HEALTH_").to_lowercase()
+}
+
+/// A namespace's health or, if that is good or does not apply, its stage of life.
+pub(crate) fn state_name(state: NamespaceState, health: NamespaceHealth) -> &'static str {
+    match health {
+        _ if !matches!(state, NamespaceState::Ready | NamespaceState::Moving) => state.as_str(),
+        NamespaceHealth::Available => state.as_str(),
+        NamespaceHealth::Full => "full",
+        NamespaceHealth::Corrupt => "corrupt",
+        NamespaceHealth::NoQuorum => "unavailable",
+        NamespaceHealth::Lost => "lost",
+        _ => "unknown",
+    }
+}
+
+/// Formats the directory's namespaces, and the problems of all namespaces.
+fn namespaces_text(status: &ClusterStatus, is_wide: bool) -> String {
+    let healths: BTreeMap<_, _> = status.health.namespaces.iter().map(|namespace| (&namespace.name, namespace.health())).collect();
+    let state_of = |namespace: &NamespaceView| state_name(namespace.state, healths.get(&namespace.name).copied().unwrap_or_default());
+    let mut text = status.directory.as_ref().map(|view| format!("\n{}", namespaces_table(view, is_wide, state_of))).unwrap_or_default();
+    for NamespaceStatus { name, problems, .. } in &status.health.namespaces {
+        // A node that is down has a row, and may vote in hundreds of namespaces.
+        for Problem { is_error, message, .. } in problems.iter().filter(|it| is_wide || it.kind() != problem::Kind::VoterUnreachable) {
+            text += &match name.as_str() {
+                _ if *is_error => format!("{message}\n"),
+                DIRECTORY_NAME => format!("warning in the directory: {message}\n"),
+                _ => format!("warning in namespace {name}: {message}\n"),
+            };
+        }
+    }
+    text
 }
 
 fn group_json(group: &GroupStatus) -> Value {
@@ -169,14 +221,14 @@ fn group_json(group: &GroupStatus) -> Value {
 }
 
 fn status_text(reports: &[NodeStatus], is_wide: bool) -> String {
-    let mut table = Table::new(&["NAME", "ENDPOINT", "ROLE", "EPOCH", "TERM", "REVISION", "APPLIED", "LAG", "DISK", "STRATEGY", "ALARMS"]);
+    let mut table = Table::new(&[
+        "NAME", "ENDPOINT", "ROLE", "EPOCH", "TERM", "REVISION", "APPLIED", "LAG", "DISK", "STRATEGY", "REGION", "HEALTH", "ALARMS",
+    ]);
     for report in reports {
-        let errors = report.errors();
-        let alarms = if errors.is_empty() { "-".to_owned() } else { errors.join("; ") };
         let cell = |f: &dyn Fn(&pb::StatusResponse) -> String| report.primary_status().map_or("-".to_owned(), f);
         table.add_row([
             report.name.clone(),
-            report.endpoint.clone(),
+            or_dash(&report.endpoint),
             role_name(report).into(),
             cell(&|_| report.epoch().to_string()),
             cell(&|status| status.raft_term.to_string()),
@@ -185,17 +237,14 @@ fn status_text(reports: &[NodeStatus], is_wide: bool) -> String {
             cell(&|_| report.lag(reports).map_or("earlier epoch".into(), |lag| lag.to_string())),
             cell(&|status| format_size(status.db_size)),
             report.primary_group().map_or("-", |group| &group.strategy).to_owned(),
-            alarms,
+            or_dash(&report.region),
+            node_health_name(report.health),
+            or_dash(&report.errors().join("; ")),
         ]);
     }
     let mut text = table.render();
     for (report, change) in reports.iter().filter_map(|report| Some((report, pending_change(report)?))) {
         text += &format!("in progress at {}: {change}\n", report.name);
-    }
-    let groups = reports.iter().flat_map(NodeStatus::groups);
-    let warnings: BTreeSet<_> = groups.flat_map(|group| group.warnings.iter().map(|warning| (&group.namespace, warning))).collect();
-    for (namespace, warning) in warnings {
-        text += &format!("warning in namespace {namespace}: {warning}\n");
     }
     for (report, blocker) in reports.iter().filter_map(|report| Some((report, leader_transfer_blocker(report)?))) {
         text += &format!("{} remains the leader: {blocker}\n", report.name);

@@ -18,6 +18,6 @@ pub(crate) use audit::AuditCommand;
 pub(crate) use audit_list::AuditListArgs;
 pub(crate) use erase::EraseArgs;
 pub(crate) use holders::WhereArgs;
-pub(crate) use namespace::{NamespaceCommand, namespaces_text};
+pub(crate) use namespace::{NamespaceCommand, namespaces_table};
 pub(crate) use node::NodeCommand;
 pub(crate) use region::RegionCommand;

@@ -231,6 +231,7 @@ impl ServeArgs {
             || self.initial_cluster_state == ClusterState::Existing
             || !self.distance.is_empty()
             || self.frontend.threads > 1
+            || self.frontend.private_metrics
             || self.group_threads > 1
             || self.trees.is_set()
     }

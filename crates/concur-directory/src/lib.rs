@@ -34,6 +34,8 @@ mod audit;
 mod commands;
 mod error;
 mod goal;
+#[cfg(feature = "proto")]
+pub mod health;
 mod hosting;
 mod leader;
 mod machine;

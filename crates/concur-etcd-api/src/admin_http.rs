@@ -15,6 +15,7 @@ use concur_kv::{AlarmKind, Answer, Query, Status as StoreStatus};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use tonic::body::Body;
 
+use crate::private_metrics::with_caller_monitor;
 use crate::{ETCD_VERSION, Etcd, alarm_name, full_read_footprint};
 use concur_kv_service::StoreRequestError;
 use concur_node::handle::Level;
@@ -25,6 +26,11 @@ const JSON: &str = "application/json";
 
 /// Handles a request that is not a gRPC call. The body is ignored.
 pub(crate) fn handle_request<B>(etcd: Etcd, request: Request<B>) -> ResponseFuture {
+    let access = etcd.hosting.as_ref().map(|hosting| hosting.access.clone());
+    with_caller_monitor(etcd.monitor.clone(), access, request, move |monitor, request| respond(Etcd { monitor, ..etcd }, request))
+}
+
+fn respond(etcd: Etcd, request: Request<()>) -> ResponseFuture {
     let is_get = request.method() == Method::GET;
     let (path, params) = (request.uri().path().to_owned(), HealthQuery::parse(request.uri().query().unwrap_or("")));
     if params.namespace.is_some() && ["/health", "/livez", "/readyz"].iter().any(|endpoint| path.starts_with(endpoint)) {
@@ -83,7 +89,7 @@ async fn other_namespace_alarm(etcd: &Etcd, params: &HealthQuery) -> Option<Stri
     }
     for group in etcd.monitor.groups().all().iter().filter(|group| group.name != *etcd.namespace && !params.excludes("NOSPACE")) {
         if group.any_handle().status().await.is_ok_and(|status| status.alarms.contains(&alarm_name(AlarmKind::NoSpace))) {
-            return Some(format!("ALARM NOSPACE in namespace {}", group.name));
+            return Some(format!("ALARM NOSPACE in namespace {}", etcd.monitor.label(group.id, &group.name)));
         }
     }
     None
@@ -154,7 +160,8 @@ async fn run_readiness_checks(etcd: &Etcd, params: &HealthQuery) -> Vec<CheckRes
         checks.push(("non_learner".into(), if is_learner { Err("not supported for learner".into()) } else { Ok(()) }));
     }
     if etcd.store.serving_state().is_removed() {
-        checks.push(("membership".into(), Err(format!("this node was removed from the etcd API's namespace, `{}`", etcd.namespace))));
+        let label = etcd.monitor.label(etcd.token_scope().group, &etcd.namespace);
+        checks.push(("membership".into(), Err(format!("this node was removed from the etcd API's namespace, `{label}`"))));
     }
     checks.retain(|(name, _)| !params.excludes(name));
     checks
@@ -207,12 +214,13 @@ fn debug_vars_response() -> Response<Body> {
 
 async fn metrics_response(etcd: &Etcd, headers: &HeaderMap) -> Response<Body> {
     let deadline = Instant::now() + etcd.limits.request_timeout;
-    let (node_status, store) = (etcd.store.status().await, store_status(etcd, deadline).await);
-    match (node_status, store) {
-        (Ok(node_status), Ok(store)) => {
-            etcd.monitor.metrics_response(etcd.metrics.render(&etcd.store, etcd.identity(), &node_status, &store), headers).await
+    let store_metrics = match (etcd.store.status().await, store_status(etcd, deadline).await) {
+        (Err(rejection), _) => return text_response(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, format!("{rejection}\n")),
+        (Ok(node_status), Ok(store)) if !etcd.monitor.redacts(etcd.token_scope().group) => {
+            etcd.metrics.render(&etcd.store, etcd.identity(), &node_status, &store)
         }
-        (Err(rejection), _) => text_response(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, format!("{rejection}\n")),
-        (_, Err(reason)) => text_response(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, format!("{reason}\n")),
-    }
+        // A store that cannot be read must not hide the other namespaces.
+        _ => String::new(),
+    };
+    etcd.monitor.metrics_response(store_metrics, headers).await
 }

@@ -28,6 +28,7 @@ use tower_service::Service;
 
 use super::{admin_http, gateway, per_key};
 use crate::errors::translate_decode_error;
+use crate::health::HealthService;
 use crate::{Etcd, LargeRange, serve_watch};
 use concur_http::HttpRules;
 use concur_http::scheduling::mark_bulk;
@@ -52,7 +53,7 @@ struct Services {
     lock: LockServer<Etcd>,
     locks: LocksServer<Etcd>,
     election: ElectionServer<Etcd>,
-    health: HealthServer<Etcd>,
+    health: HealthServer<HealthService>,
 }
 
 impl EtcdFrontend {
@@ -68,7 +69,9 @@ impl EtcdFrontend {
             lock: LockServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             locks: LocksServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             election: ElectionServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
-            health: HealthServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
+            health: HealthServer::new(HealthService::Store(Box::new(etcd.clone())))
+                .max_decoding_message_size(bytes_max)
+                .accept_compressed(Gzip),
             etcd,
         };
         Self { services: Arc::new(services), rules: Arc::default(), request_budget: RequestMemoryBudget::default() }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use concur_node::monitor::Monitor;
 use concur_proto::grpc::health::v1::health_check_response::ServingStatus;
 use concur_proto::grpc::health::v1::health_server::Health;
 use concur_proto::grpc::health::v1::{HealthCheckRequest, HealthCheckResponse};
@@ -15,35 +16,55 @@ use crate::metrics::Call;
 /// How often a health watch polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The subject of a health check.
+#[derive(Debug, Clone)]
+pub(crate) enum HealthService {
+    Store(Box<Etcd>),
+    /// A node without a primary store.
+    Node(Monitor),
+}
+
 #[tonic::async_trait]
-impl Health for Etcd {
+impl Health for HealthService {
     type WatchStream = ReceiverStream<Result<HealthCheckResponse, Status>>;
 
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
-        let response = async {
-            match self.serving_status(&request.get_ref().service) {
-                ServingStatus::ServiceUnknown => Err(Status::not_found("unknown service")),
-                status => Ok(Response::new(HealthCheckResponse { status: status as i32 })),
-            }
+        let response = match self.serving_status(&request.get_ref().service).await {
+            ServingStatus::ServiceUnknown => Err(Status::not_found("unknown service")),
+            status => Ok(Response::new(HealthCheckResponse { status: status as i32 })),
         };
-        self.metrics.record_call(Call::HealthCheck, response).await
+        self.record(Call::HealthCheck, response)
     }
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (sender, stream) = mpsc::channel(1);
         let service = request.into_inner().service;
         tokio::spawn(self.clone().send_status_changes(service, sender));
-        self.metrics.record_call(Call::HealthWatch, async { Ok(Response::new(ReceiverStream::new(stream))) }).await
+        self.record(Call::HealthWatch, Ok(Response::new(ReceiverStream::new(stream))))
     }
 }
 
-impl Etcd {
-    fn serving_status(&self, service: &str) -> ServingStatus {
+impl HealthService {
+    fn record<T>(&self, call: Call, response: Result<T, Status>) -> Result<T, Status> {
+        if let Self::Store(etcd) = self {
+            etcd.metrics.record_response(call, etcd.metrics.record_start(call), &response);
+        }
+        response
+    }
+
+    async fn serving_status(&self, service: &str) -> ServingStatus {
         if !service.is_empty() && !service.starts_with("etcdserverpb.") {
             return ServingStatus::ServiceUnknown;
         }
-        let state = self.store.serving_state();
-        if state.leader() == 0 || state.is_stopping() || state.is_removed() { ServingStatus::NotServing } else { ServingStatus::Serving }
+        let is_serving = match self {
+            Self::Store(etcd) => {
+                let state = etcd.store.serving_state();
+                state.leader() != 0 && !state.is_stopping() && !state.is_removed()
+            }
+            // etcd's services stand for the primary namespace.
+            Self::Node(monitor) => service.is_empty() && monitor.is_serving().await,
+        };
+        if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing }
     }
 
     async fn send_status_changes(self, service: String, sender: mpsc::Sender<Result<HealthCheckResponse, Status>>) {
@@ -54,7 +75,7 @@ impl Etcd {
                 _ = sender.closed() => return,
                 _ = interval.tick() => {}
             }
-            let status = self.serving_status(&service);
+            let status = self.serving_status(&service).await;
             if last_status.replace(status) != Some(status) && sender.send(Ok(HealthCheckResponse { status: status as i32 })).await.is_err()
             {
                 return;

@@ -38,6 +38,7 @@ mod maintenance;
 pub mod metrics;
 mod namespaces;
 mod per_key;
+mod private_metrics;
 mod read_levels;
 mod request_context;
 mod snapshot;

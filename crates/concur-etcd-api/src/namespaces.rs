@@ -4,7 +4,9 @@
 //! own port serves only that namespace ([`PortFrontend`]). Each namespace gets its frontend at its first request, and loses it with its group.
 
 use crate::frontend::EtcdFrontend;
+use crate::health::HealthService;
 use crate::metrics::Metrics;
+use crate::private_metrics::with_caller_monitor;
 use crate::{Etcd, EtcdLimits, Hosting, SNAPSHOTS_MAX, admin_http, gateway, unary};
 use concur_http::{
     CallFuture, Http2Service, HttpRules, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, TrafficCounters, is_grpc,
@@ -13,6 +15,7 @@ use concur_kv_grpc::{AccessControl, NamespaceCache};
 use concur_kv_service::StoreHandle;
 use concur_node::monitor::Monitor;
 use concur_node::{GroupEntry, Identity};
+use concur_proto::grpc::health::v1::health_server::HealthServer;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::body::Incoming;
 use std::collections::BTreeMap;
@@ -68,11 +71,15 @@ impl EtcdNamespaces {
     pub fn route(&self, request: Request<Body>) -> ResponseFuture {
         match self.select(request.headers()) {
             Ok(frontend) => frontend.route(request),
+            Err(_) if is_node_health_check(&request) => {
+                let mut server = HealthServer::new(HealthService::Node(self.monitor.clone())).max_decoding_message_size(1024);
+                server.call(request)
+            }
             Err(status) if is_grpc(&request) => respond(status.into_http()),
             Err(status) => match self.rules.early_response(&request) {
                 Some(response) => respond(response),
                 None if self.rules.gateway && gateway::is_gateway_path(request.uri().path()) => respond(gateway::error_response(&status)),
-                None => self.respond_without_store(request, &status),
+                None => self.respond_without_store(self.monitor.clone(), request, &status),
             },
         }
     }
@@ -88,11 +95,12 @@ impl EtcdNamespaces {
         }
     }
 
-    /// Handles a request to a listener that serves only the admin endpoints.
+    /// Handles a request to a listener that serves only the admin endpoints. It is never redacted.
     pub fn handle_admin_request<B>(&self, request: Request<B>) -> ResponseFuture {
+        let monitor = self.monitor.with_redaction(false);
         match self.select(request.headers()) {
-            Ok(frontend) => admin_http::handle_request(frontend.etcd().clone(), request),
-            Err(status) => self.respond_without_store(request, &status),
+            Ok(frontend) => admin_http::handle_request(Etcd { monitor, ..frontend.etcd().clone() }, request),
+            Err(status) => self.respond_without_store(monitor, request, &status),
         }
     }
 
@@ -109,11 +117,11 @@ impl EtcdNamespaces {
     }
 
     /// Without a primary store, the node's monitor serves the admin endpoints.
-    fn respond_without_store<B>(&self, request: Request<B>, status: &Status) -> ResponseFuture {
+    fn respond_without_store<B>(&self, monitor: Monitor, request: Request<B>, status: &Status) -> ResponseFuture {
         if requested_namespaces(request.headers()).next().is_some() {
             return respond(gateway::error_response(status));
         }
-        self.monitor.handle_request(request)
+        with_caller_monitor(monitor, Some(self.access.clone()), request, |monitor, request| monitor.handle_request(request))
     }
 
     fn select(&self, headers: &HeaderMap) -> Result<Arc<EtcdFrontend>, Status> {
@@ -191,6 +199,7 @@ impl PortFrontend {
     fn refusal<B>(&self, request: &Request<B>) -> Option<ResponseFuture> {
         let namespace = &self.0.etcd().namespace;
         requested_namespaces(request.headers()).find(|name| name.as_bytes() != namespace.as_bytes())?;
+        let namespace = self.0.etcd().monitor.label(self.0.etcd().token_scope().group, namespace);
         let status =
             Status::invalid_argument(format!("concur: this port serves only the namespace `{namespace}`; omit {NAMESPACE_HEADER}"));
         Some(respond(if is_grpc(request) { status.into_http() } else { gateway::error_response(&status) }))
@@ -217,6 +226,12 @@ impl Service<Request<Incoming>> for PortFrontend {
     fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
         self.refusal(&request).unwrap_or_else(|| self.0.route(request.map(Body::new)))
     }
+}
+
+fn is_node_health_check<B>(request: &Request<B>) -> bool {
+    is_grpc(request)
+        && request.uri().path().starts_with("/grpc.health.v1.Health/")
+        && requested_namespaces(request.headers()).next().is_none()
 }
 
 /// The namespaces that a request names. An empty name counts as none.

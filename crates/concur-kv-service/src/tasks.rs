@@ -194,7 +194,8 @@ impl GroupTasks<Kv> for StoreTasks {
     fn fill_status(&self, machine: &Kv, status: &mut GroupStatus) {
         let store = machine.status();
         status.revision = u64::try_from(store.revision.0).unwrap_or(0);
-        status.storage_used_bytes = store.used_bytes;
+        (status.storage_used_bytes, status.quota_bytes) = (store.used_bytes, store.quota_bytes);
+        status.gauges.extend(self.options.watch_hub.gauges());
         let is_active = |kind: &AlarmKind| store.alarms.iter().any(|alarm| alarm.kind == *kind);
         status.alarms = [AlarmKind::NoSpace, AlarmKind::Corrupt].into_iter().filter(is_active).map(alarm_name).collect();
         status.gauges.extend([("revision", status.revision), ("keys", store.keys), ("leases", store.leases)]);

@@ -56,6 +56,7 @@ use concur_kv_grpc::{AdminScope, Protection, RequestMeter, paced, planned_member
 
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, SessionId, Wire};
+use concur_directory::health::{open_cluster_warning, open_namespace_warning};
 use concur_kv::Command;
 use concur_node::handle::{ClientId, GroupStatus, MemberStatus, ReadOptions, TokenRequest};
 use concur_node::{GroupEntry, Identity};
@@ -356,20 +357,6 @@ impl Concur for NativeFrontend {
             errors,
         }))
     }
-}
-
-fn open_namespace_warning(name: &str) -> String {
-    format!(
-        "the namespace `{name}` is open to all clients, although the cluster is protected; add its `root` user and run `concur auth enable \
-         --namespace {name}`"
-    )
-}
-
-fn open_cluster_warning(name: &str) -> String {
-    format!(
-        "the namespace `{name}` is protected, but the primary namespace is open; add its `root` user, check its other users, and run `concur \
-         auth enable` as `root` of `{name}`"
-    )
 }
 
 /// A node that was added to several namespaces has an id in each. Reports the id from the primary namespace, or else from the first namespace

@@ -44,6 +44,11 @@ impl Groups {
         self.changes.send_replace(());
     }
 
+    /// All running groups, followed by the directory.
+    pub(crate) fn all_with_directory(&self) -> Vec<Arc<GroupEntry>> {
+        self.all().into_iter().chain(self.get_including_hidden(concur_directory::DIRECTORY_NAME)).collect()
+    }
+
     pub(crate) fn get_including_hidden(&self, namespace: &str) -> Option<Arc<GroupEntry>> {
         self.entries.read().unwrap_or_else(PoisonError::into_inner).get(namespace).cloned()
     }

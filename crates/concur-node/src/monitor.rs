@@ -1,53 +1,80 @@
 //! `Monitor` serves `/metrics`, `/health`, `/livez` and `/readyz` for groups of any kind, and a page at `/` that names them.
 //!
-//! A group is *live* if its driver responds. It is *healthy* if it also has no alarm or storage error, knows a leader and serves a
-//! linearizable read, and *ready* if this node is also one of its voters. The node passes a check if all its groups do, and
-//! `?namespace=NAME` checks one group.
+//! A *redacted* monitor shows every namespace but the primary one under its id, and without its counts and sizes.
 
-use crate::config::NodeConfig;
+mod probes;
+
+use crate::directory::DirectoryHandle;
 use crate::group_table::{GroupEntry, Groups};
 use crate::handle::{GroupStatus, InFlightBudget, MemberState};
-use crate::metrics::{NodeMetrics, PeerMetrics, from_open_metrics};
-use crate::recorders::ResourceRecorder;
+use crate::ids::{directory_id, member_id};
+use crate::metrics::{GroupSample, NodeMetrics, PeerMetrics, Scrape, from_open_metrics};
+use crate::recorders::{ResourceRecorder, measurement_time};
 use crate::sync_observer::SyncObserver;
-use concur_http::probe::{self, CheckResult, HealthQuery, PLAIN_TEXT};
+use concur_core::{GroupId, Phase};
+use concur_directory::Availability;
+use concur_http::probe::{self, HealthQuery, PLAIN_TEXT};
 use concur_http::{ResponseFuture, text_response};
-use futures_util::future::join_all;
+use concur_measure::Window;
+use futures_util::future::{join, join_all};
 use http::header::ACCEPT;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
+use probes::Probe;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tonic::body::Body;
 
 const OPEN_METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// The period that `concur_failed_request_ratio` covers.
+const FAILURE_WINDOW: Duration = Duration::from_secs(60);
 
 /// The metrics and health of one node. Clones share the metrics.
 #[derive(Debug, Clone)]
 pub struct Monitor {
     groups: Groups,
+    directory: Option<DirectoryHandle>,
     metrics: Arc<NodeMetrics>,
     budget: Arc<InFlightBudget>,
     region: Arc<str>,
     check_timeout: Duration,
-}
-
-/// The conditions that an endpoint checks. Each includes the ones before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Probe {
-    Liveness,
-    Health,
-    Readiness,
+    is_redacted: bool,
+    last_serving_result: Arc<tokio::sync::Mutex<Option<(Instant, bool)>>>,
 }
 
 impl Monitor {
-    pub(crate) fn new(groups: Groups, config: &NodeConfig, budget: Arc<InFlightBudget>) -> Self {
-        Self { groups, metrics: Arc::default(), budget, region: config.region().into(), check_timeout: config.request_timeout }
+    pub(crate) fn new(directory: DirectoryHandle) -> Self {
+        let node = &directory.0.node;
+        let monitor = Self::for_groups(directory.0.groups.clone(), node.config.request_timeout);
+        Self { budget: node.budget.clone(), region: node.config.region().into(), directory: Some(directory), ..monitor }
     }
 
     /// Monitors groups that no node runs, for testing a frontend.
     pub fn for_groups(groups: Groups, check_timeout: Duration) -> Self {
-        Self { groups, metrics: Arc::default(), budget: Arc::default(), region: "".into(), check_timeout }
+        let (metrics, budget, last_serving_result) = Default::default();
+        Self { groups, directory: None, metrics, budget, region: "".into(), check_timeout, is_redacted: false, last_serving_result }
+    }
+
+    /// This monitor, redacted or not.
+    #[must_use]
+    pub fn with_redaction(&self, is_redacted: bool) -> Self {
+        Self { is_redacted, ..self.clone() }
+    }
+
+    /// Whether this monitor is redacted.
+    pub fn is_redacted(&self) -> bool {
+        self.is_redacted
+    }
+
+    /// The name under which responses show a namespace.
+    pub fn label(&self, id: GroupId, name: &str) -> String {
+        if self.redacts(id) { format!("id:{:x}", id.0) } else { name.into() }
+    }
+
+    /// Whether a namespace's name, counts and sizes are hidden.
+    pub fn redacts(&self, id: GroupId) -> bool {
+        self.is_redacted && id != directory_id() && self.directory.as_ref().is_some_and(|directory| directory.primary_group() != id)
     }
 
     /// The monitored groups.
@@ -75,11 +102,9 @@ impl Monitor {
             let probe = match head.uri.path() {
                 "/metrics" => return Ok(monitor.metrics_response(String::new(), &head.headers).await),
                 "/" if head.method == Method::GET => return Ok(probe::index()),
-                "/livez" => Probe::Liveness,
-                "/health" => Probe::Health,
-                "/readyz" => Probe::Readiness,
-                _ => return Ok(probe::not_found()),
+                path => Probe::of(path),
             };
+            let Some(probe) = probe else { return Ok(probe::not_found()) };
             if head.method != Method::GET {
                 return Ok(probe::method_not_allowed());
             }
@@ -90,9 +115,11 @@ impl Monitor {
     /// Responds with a frontend's metrics followed by the node's. `frontend_metrics` is OpenMetrics text without its end marker, and
     /// `headers` are the request's.
     pub async fn metrics_response(&self, mut frontend_metrics: String, headers: &HeaderMap) -> Response<Body> {
-        let groups = self.groups.all();
-        let statuses: Vec<_> = join_all(groups.iter().map(|group| self.group_status(group))).await.into_iter().flatten().collect();
-        if self.metrics.encode(&mut frontend_metrics, &statuses, &self.region, self.budget.used_bytes()).is_err() {
+        let entries = self.groups.all_with_directory();
+        let (samples, unreachable) = join(join_all(entries.iter().map(|group| self.sample(group))), self.unreachable_namespaces()).await;
+        let groups = samples.into_iter().flatten().collect();
+        let scrape = Scrape { region: &self.region, groups, unreachable: unreachable.unwrap_or_default() };
+        if self.metrics.encode(&mut frontend_metrics, &scrape, self.budget.used_bytes()).is_err() {
             return text_response(StatusCode::INTERNAL_SERVER_ERROR, PLAIN_TEXT, "cannot encode the metrics\n");
         }
         if headers.get(ACCEPT).is_some_and(|accept| accept.to_str().is_ok_and(|accept| accept.contains("openmetrics-text"))) {
@@ -102,49 +129,42 @@ impl Monitor {
         }
     }
 
-    async fn probe_response(&self, probe: Probe, query: &HealthQuery) -> Response<Body> {
-        let groups = match query.namespace.as_ref().map(|namespace| self.groups.get(namespace)) {
-            None => self.groups.all(),
-            Some(Some(group)) => vec![group],
-            Some(None) => return text_response(StatusCode::NOT_FOUND, PLAIN_TEXT, "the namespace is not on this node\n"),
-        };
-        let run_check = async |group: &GroupEntry| (group.name.clone().into(), self.check_group(group, probe, query).await);
-        let checks: Vec<CheckResult> =
-            join_all(groups.iter().filter(|group| !query.excludes(&group.name)).map(|group| run_check(group))).await;
-        if probe != Probe::Health {
-            return probe::checks_response(&checks, query);
-        }
-        let failure = checks.iter().find_map(|(name, result)| Some(format!("{} in namespace {name}", result.as_ref().err()?)));
-        probe::health_response(failure.is_none(), &failure.unwrap_or_default())
+    /// A removed member has no sample, because it would seem to lag and to lack a leader.
+    async fn sample(&self, group: &GroupEntry) -> Option<GroupSample> {
+        let status = self.group_status(group).await.ok().filter(|status| status.state != MemberState::Removed)?;
+        let traffic = group.requests().lock().total(Window::ending_at(measurement_time(Instant::now()), FAILURE_WINDOW));
+        let failure_count = traffic.failed + traffic.refused;
+        let failed_request_ratio = failure_count as f64 / (failure_count + traffic.request_count()).max(1) as f64;
+        Some(GroupSample { label: self.label(group.id, &group.name), is_redacted: self.redacts(group.id), status, failed_request_ratio })
     }
 
-    async fn check_group(&self, group: &GroupEntry, probe: Probe, query: &HealthQuery) -> Result<(), String> {
-        let status = self.group_status(group).await?;
-        if probe == Probe::Liveness {
-            return Ok(());
+    /// The labels of the namespaces that have no quorum among the nodes to which this one is connected. A namespace whose members are
+    /// all down has no other metric.
+    async fn unreachable_namespaces(&self) -> Option<Vec<String>> {
+        let handle = self.directory.as_ref()?;
+        let snapshot = tokio::time::timeout(self.check_timeout, handle.0.control.snapshot()).await.ok()?.ok()?;
+        let (config, identity) = (&handle.0.node.config, &handle.0.node.local_identity);
+        let is_connected =
+            |name: &str| name == identity.name || snapshot.connected_nodes.contains(&member_id(identity.link_cluster_id, name));
+        let mut namespaces = BTreeMap::new();
+        if let Some(directory) = handle.local_copy() {
+            let unreachable = directory.nodes.keys().filter(|name| !is_connected(name)).cloned().collect();
+            let outages = directory.outages(&Availability { unreachable, ..Default::default() }, config.find_strategy);
+            namespaces.extend(outages.keys().map(|id| (*id, directory.namespaces[id].name.clone())));
+        } else {
+            for group in config.groups.iter().filter(|group| !snapshot.groups.contains_key(&group.id)) {
+                let voters = group.quorums.voters.iter();
+                let connected = voters.filter(|id| config.members.get(usize::from(id.0)).is_some_and(|member| is_connected(&member.name)));
+                namespaces.extend((!group.quorums.is_quorum(Phase::Accept, connected.collect())).then(|| (group.id, group.name.clone())));
+            }
         }
-        if status.state == MemberState::Removed {
-            return Err("this node was removed".into());
+        for (id, group) in snapshot.groups.iter().filter(|(_, group)| !group.is_removed) {
+            let connected = group.configuration.members.iter().filter(|member| is_connected(&member.name)).map(|member| member.id);
+            let strategy = (config.find_strategy)(&group.configuration.strategy);
+            let error = strategy.and_then(|strategy| group.configuration.quorum_error(&strategy, connected.collect()));
+            namespaces.extend(error.map(|_| (*id, group.entry.name.clone())));
         }
-        if let Some(alarm) = status.alarms.iter().find(|alarm| !query.excludes(alarm)) {
-            return Err(format!("ALARM {alarm}"));
-        }
-        if let Some(error) = status.errors.first().filter(|_| !query.excludes("NOSPACE")) {
-            return Err(error.clone());
-        }
-        if probe == Probe::Readiness && !query.excludes("non_learner") && !status.voters.contains(&status.node) {
-            return Err("this node is not a voter".into());
-        }
-        if query.serializable || query.excludes("linearizable_read") {
-            return Ok(());
-        }
-        if status.leader == 0 {
-            return Err("no leader is known".into());
-        }
-        if let Some(stall) = status.write_stall {
-            return Err(stall);
-        }
-        group.any_handle().probe_quorum(self.check_timeout).await.map_err(|error| format!("a linearizable read failed: {error}"))
+        Some(namespaces.iter().map(|(id, name)| self.label(*id, name)).collect())
     }
 
     async fn group_status(&self, group: &GroupEntry) -> Result<GroupStatus, String> {

@@ -198,7 +198,7 @@ impl Node {
         let (close_sender, mut listener_tasks, context) = (watch::Sender::new(false), JoinSet::new(), self.launcher.context.clone());
         let (config, clock) = (&context.config, context.clock);
         #[cfg(feature = "serve")]
-        let monitor = Monitor::new(self.groups.clone(), config, context.budget.clone());
+        let monitor = Monitor::new(self.directory.clone());
         #[cfg(feature = "serve")]
         let surveyor = crate::surveyor::Surveyor::new(self.directory.clone(), &monitor);
         tracing::info!(directory = %self.data_dir.root().display(), "opened the data directory");
@@ -211,7 +211,12 @@ impl Node {
                     Peers::over_streams(self.local_identity.clone(), self.data_dir.root(), config, protocol, monitor.peer_metrics());
                 let (listeners, limits) = (listeners.with_interceptor(acceptor.interceptor()), crate::peers::listener_limits());
                 let (surveyor, directory) = (surveyor.clone(), self.directory.clone());
-                let queries = move |path: &str| surveyor.handle_query(path).or_else(|| directory.handle_protection_query(path));
+                let queries = move |path: &str| {
+                    surveyor
+                        .handle_query(path)
+                        .or_else(|| surveyor.handle_status_query(path))
+                        .or_else(|| directory.handle_protection_query(path))
+                };
                 let service = crate::peer_queries::QueryRouter { queries, peers: acceptor };
                 listeners
                     .serve(&mut listener_tasks, service, limits, &Default::default(), close_sender.subscribe())

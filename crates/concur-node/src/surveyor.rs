@@ -2,6 +2,8 @@
 //!
 //! Only members of the primary namespace can verify an operator, so one of them gathers for the client. The other nodes trust it as a peer.
 
+mod status;
+
 use crate::control::{LocalGroup, NodeSnapshot};
 use crate::directory::DirectoryHandle;
 use crate::handle::GroupStatus;
@@ -29,6 +31,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLY_BYTES_MAX: usize = 8 << 20;
 /// The most surveys that run at once. Further ones wait.
 const SURVEYS_MAX: usize = 2;
+/// The same for the status, which is cheaper, but waits in an outage.
+const STATUS_CALLS_MAX: usize = 16;
 const THREAD_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How many thread samples pass between two compactions of the groups' recorders.
 const COMPACTION_SAMPLES: u64 = 30;
@@ -41,6 +45,7 @@ pub struct Surveyor {
     directory: DirectoryHandle,
     resources: Arc<ResourceRecorder>,
     permits: Arc<Semaphore>,
+    status_permits: Arc<Semaphore>,
 }
 
 /// The measurements that a survey asks for.
@@ -54,7 +59,8 @@ struct Selection {
 impl Surveyor {
     /// Creates the surveyor of a node.
     pub fn new(directory: DirectoryHandle, monitor: &Monitor) -> Self {
-        Self { directory, resources: monitor.resources(), permits: Arc::new(Semaphore::new(SURVEYS_MAX)) }
+        let [permits, status_permits] = [SURVEYS_MAX, STATUS_CALLS_MAX].map(|count| Arc::new(Semaphore::new(count)));
+        Self { directory, resources: monitor.resources(), permits, status_permits }
     }
 
     /// The measurements of all nodes over the last `window`, for one namespace or for all. `None` if this node is stopping or stalled.

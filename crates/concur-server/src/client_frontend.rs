@@ -31,6 +31,8 @@ pub struct ClientFrontend {
     pub client_listeners: Listeners,
     /// The listeners that serve only metrics and health.
     pub admin_listeners: Listeners,
+    /// Whether the client listeners show the tenants' names, counts and sizes only to operators.
+    pub private_metrics: bool,
     /// The default level of native reads, by namespace. Unlisted namespaces use `strong`.
     pub default_read_levels: BTreeMap<String, Freshness>,
     /// The namespaces that are not restricted to particular members or regions. `concur member add` adds a member to these.
@@ -58,6 +60,7 @@ impl ClientFrontend {
             default_read_levels: BTreeMap::new(),
             unrestricted_namespaces: BTreeSet::new(),
             trees: None,
+            private_metrics: false,
             authenticator: Arc::new(authenticator),
             rules: options.http.clone(),
             limits: options.serve.clone(),
@@ -99,8 +102,8 @@ impl Frontend for ClientFrontend {
                 _ = mirror_close_signal.wait_for(|is_closing| *is_closing) => {}
             }
         });
-        let etcd =
-            Arc::new(EtcdNamespaces::new(access.clone(), identity, etcd_limits, monitor.clone(), self.rules, request_budget.clone()));
+        let client_monitor = monitor.with_redaction(self.private_metrics);
+        let etcd = Arc::new(EtcdNamespaces::new(access.clone(), identity, etcd_limits, client_monitor, self.rules, request_budget.clone()));
         for (listeners, purpose) in [(&self.client_listeners, "clients"), (&self.admin_listeners, "metrics and health checks")] {
             if !listeners.is_empty() {
                 tracing::info!(addresses = ?listeners.addresses(), "listening for {purpose}");

@@ -313,7 +313,7 @@ impl GroupTasks<Tree> for TreeTasks {
 
     fn fill_status(&self, machine: &Tree, status: &mut GroupStatus) {
         let (statistics, quota_bytes) = (machine.statistics(), machine.settings().quota_bytes);
-        (status.revision, status.storage_used_bytes) = (machine.zxid().0, statistics.used_bytes);
+        (status.revision, status.storage_used_bytes, status.quota_bytes) = (machine.zxid().0, statistics.used_bytes, quota_bytes);
         // Applied changes may not have reached the file yet.
         status.storage_bytes = self.member.state_file_bytes().max(status.storage_used_bytes);
         status.gauges.extend([

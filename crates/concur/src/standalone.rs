@@ -57,6 +57,8 @@ pub struct ServeOptions {
     pub log_dsync: bool,
     /// The addresses that serve only metrics and health checks.
     pub listen_metrics: Vec<String>,
+    /// Whether metrics and health checks on the client addresses show the tenants' names, counts and sizes only to operators.
+    pub private_metrics: bool,
     /// The maximum number of operations in each list of a transaction, up to 4096; if `None`, 128.
     pub txn_ops_max: Option<usize>,
     /// The interval between progress notifications to idle watchers that request them; if `None`, 10 minutes.
@@ -161,6 +163,7 @@ impl System {
         }
         let mut frontend = self.client_frontend(name, &options, clients)?;
         frontend.admin_listeners = admin_listeners;
+        frontend.private_metrics = serve_options.private_metrics;
         let config = NodeConfig {
             threads_max: serve_options.group_threads.unwrap_or(1),
             jurisdictions: self.jurisdictions_by_region(),

@@ -5,6 +5,7 @@
 mod auditor;
 mod backup_residency;
 mod growth;
+mod health;
 #[cfg(target_os = "linux")]
 mod idle_cost;
 mod jurisdiction;

@@ -6,7 +6,13 @@ use std::net::TcpStream;
 /// Sends a GET request.
 #[track_caller]
 pub fn get(address: &str, path: &str) -> String {
-    send_request(address, &format!("GET {path} HTTP/1.0\r\n\r\n"))
+    get_with_headers(address, path, "")
+}
+
+/// Sends a GET request with additional header lines.
+#[track_caller]
+pub fn get_with_headers(address: &str, path: &str, headers: &str) -> String {
+    send_request(address, &format!("GET {path} HTTP/1.0\r\n{headers}\r\n"))
 }
 
 /// Sends a POST request.

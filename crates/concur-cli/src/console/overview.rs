@@ -1,22 +1,25 @@
 //! [`Overview`] joins the nodes' measurements with the directory's listing, and finds the problems in them.
 
 use super::html::command_line;
+use crate::cluster::{DIRECTORY_NAME, state_name};
 use crate::directory::evidence::{join, rule_text};
 use concur_client::directory::{ClusterView, NamespaceState, NamespaceView, NodeState, Placement, Survival};
 use concur_core::MemberState;
 use concur_core::internal::pluralise;
 use concur_measure::{ClusterMeasurements, describe_alarm};
 use concur_measure::{Latencies, Merge, NamespaceMeasurements, NodeMeasurements};
+use concur_proto::concur::admin::v1::{NamespaceHealth, NamespaceStatus, StatusResponse, problem};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The period that rates and latencies cover.
 pub(super) const WINDOW: Duration = Duration::from_secs(10);
 
-/// What the console shows of the directory.
+/// What the console shows of the directory, and of the cluster's health.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
-    pub(super) is_stale: bool,
+    pub(super) directory_problem: Option<String>,
+    pub(super) node_errors: BTreeMap<String, String>,
     /// The nodes that are joining, draining or leaving.
     pub(super) node_states: BTreeMap<String, &'static str>,
     pub(super) namespaces: BTreeMap<String, ListedNamespace>,
@@ -30,7 +33,9 @@ pub(super) struct ListedNamespace {
     pub(super) placement: String,
     /// The present move, and the planned ones.
     pub(super) moves: Vec<String>,
-    pub(super) problem: Option<String>,
+    pub(super) health: NamespaceHealth,
+    pub(super) errors: Option<String>,
+    pub(super) warnings: Option<String>,
 }
 
 /// A cluster at one moment. Nodes and namespaces with a problem come first.
@@ -73,8 +78,9 @@ pub(super) struct Requests {
 }
 
 impl Listing {
-    pub(super) fn of(view: &ClusterView) -> Self {
-        let mut listing = Self { is_stale: view.is_stale, ..Self::default() };
+    pub(super) fn of(view: &ClusterView, health: &StatusResponse) -> Self {
+        let node_errors = health.nodes.iter().filter_map(|node| Some((node.name.clone(), node.errors.first()?.clone()))).collect();
+        let mut listing = Self { node_errors, ..Self::default() };
         for node in &view.nodes {
             let state = match node.state {
                 NodeState::Active if node.has_joined || !view.has_directory => continue,
@@ -91,8 +97,27 @@ impl Listing {
             let text = format!("planned{}{}: {}", from.unwrap_or_default(), to.unwrap_or_default(), planned.reason);
             listing.namespaces.entry(planned.namespace.clone()).and_modify(|namespace| namespace.moves.push(text));
         }
+        for namespace in &health.namespaces {
+            let [errors, warnings] = [true, false].map(|is_error| problems_text(namespace, is_error));
+            if namespace.name == DIRECTORY_NAME {
+                listing.directory_problem = errors.map(|errors| format!("{errors}, so placements and moves may be old")).or(warnings);
+                continue;
+            }
+            let listed = listing.namespaces.entry(namespace.name.clone()).or_default();
+            listed.state = state_name(view.namespace(&namespace.name).map_or(NamespaceState::Ready, |it| it.state), namespace.health());
+            (listed.health, listed.errors, listed.warnings) = (namespace.health(), errors, warnings);
+        }
         listing
     }
+}
+
+/// Joins a namespace's errors or warnings. The page names the namespace, and counts the unreachable voters, itself.
+fn problems_text(namespace: &NamespaceStatus, is_error: bool) -> Option<String> {
+    let subject =
+        if namespace.name == DIRECTORY_NAME && is_error { "the directory ".into() } else { format!("namespace {} ", namespace.name) };
+    let problems = namespace.problems.iter().filter(|it| it.is_error == is_error && it.kind() != problem::Kind::VoterUnreachable);
+    let messages: Vec<_> = problems.map(|it| it.message.strip_prefix(&subject).unwrap_or(&it.message)).collect();
+    (!messages.is_empty()).then(|| messages.join("; "))
 }
 
 impl ListedNamespace {
@@ -102,17 +127,13 @@ impl ListedNamespace {
             Placement::Planned { replicas, .. } => pluralise(replicas as usize, "replica"),
             _ => "pinned".into(),
         };
-        let outside = || (!namespace.outside.is_empty()).then(|| format!("has data outside its rule, on {}", join(&namespace.outside)));
-        let blocked = || namespace.blocked.as_ref().map(|reason| format!("cannot move: {reason}"));
-        // The page names the namespace itself.
-        let without_name = |message: &str| message.strip_prefix(&format!("namespace {} ", namespace.name)).unwrap_or(message).to_owned();
         Self {
             state: namespace.state.as_str(),
             strategy: namespace.strategy.clone(),
             voters: namespace.voters.clone(),
             placement: format!("{chooser}, in {}", rule_text(&namespace.spec.regions)),
             moves: (!namespace.target.is_empty()).then(|| format!("to {}", join(&namespace.target))).into_iter().collect(),
-            problem: namespace.outage.as_ref().map(|outage| without_name(&outage.message)).or_else(blocked).or_else(outside),
+            ..Self::default()
         }
     }
 }
@@ -133,14 +154,13 @@ impl<'a> Overview<'a> {
             state: listing.node_states.get(name).copied().unwrap_or("up"),
             measured,
             led_count: namespaces.iter().filter(|namespace| namespace.leader == name).count(),
-            problem: measured.map_or(Some("unreachable".into()), node_problem),
+            problem: measured.map_or(Some("unreachable".into()), node_problem).or_else(|| listing.node_errors.get(name).cloned()),
         };
         let unreachable = measurements.unreachable.iter().map(|node| (&node.name, &node.region, None));
         let mut nodes: Vec<_> = unreachable.chain(measurements.nodes.iter().map(|it| (&it.name, &it.region, Some(it)))).map(node).collect();
         nodes.sort_by_key(|node| (node.measured.is_some(), node.problem.is_none(), node.name.len()));
-        let directory_problem = listing_error.map(|error| format!("cannot be listed, so placements and moves may be old: {error}"));
-        let stale = || listing.is_stale.then(|| "has no quorum, so placements and moves may be old".into());
-        Self { nodes, namespaces, directory_problem: directory_problem.or_else(stale) }
+        let listing_error = listing_error.map(|error| format!("cannot be listed, so placements and moves may be old: {error}"));
+        Self { nodes, namespaces, directory_problem: listing_error.or_else(|| listing.directory_problem.clone()) }
     }
 }
 
@@ -173,17 +193,21 @@ impl<'a> Namespace<'a> {
                 requests.per_s += per_second(row.request_count(), view.window_ms);
             }
         }
-        let should_serve = listed.is_none_or(|listed| matches!(listed.state, "ready" | "moving"));
-        namespace.is_unavailable = should_serve && !newest.is_some_and(|(_, view)| has_leader(view));
+        let should_serve = listed.is_none_or(|listed| !matches!(listed.state, "creating" | "erasing"));
+        let has_outage = listed.is_some_and(|listed| matches!(listed.health, NamespaceHealth::NoQuorum | NamespaceHealth::Lost));
+        namespace.is_unavailable = has_outage || (should_serve && !newest.is_some_and(|(_, view)| has_leader(view)));
         let down_voters: Vec<&str> = namespace.voters.iter().copied().filter(|voter| is_down(voter)).collect();
         let members_command = || command_line("members --namespace", name);
         let alarm = describe_alarm(views).filter(|_| !namespace.is_unavailable);
         let alarm = alarm.map(|(alarm, words)| format!("{alarm}: `{}`", command_line(&format!("{words} --namespace"), name)));
-        namespace.problem = alarm.or_else(|| listed?.problem.clone()).or_else(|| match down_voters.len() {
+        // The measurements are newer than the listing.
+        let problem = listed.and_then(|listed| listed.errors.clone()).or(alarm).or_else(|| match down_voters.len() {
             _ if namespace.is_unavailable => Some(format!("has no leader or no quorum; see `{}`", members_command())),
             0 => (namespace.refused_per_s > 0.0).then(|| "refuses requests because of overload".into()),
             count => Some(format!("{count} of {} voters unreachable: {}", namespace.voters.len(), down_voters.join(", "))),
         });
+        let warnings = listed.and_then(|listed| listed.warnings.clone());
+        namespace.problem = problem.into_iter().chain(warnings).reduce(|problem, warnings| format!("{problem}; {warnings}"));
         namespace
     }
 

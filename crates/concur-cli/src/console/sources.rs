@@ -46,7 +46,7 @@ impl Sources {
         Self {
             measurements: Source::start(async move || Ok(measurer.measure(WINDOW, None).await?), survey_interval),
             listing: Source::start(
-                async move || Ok(Listing::of(&retry_refusal(|| lister.send(DirectoryRequest::list())).await?)),
+                async move || Ok(Listing::of(&retry_refusal(|| lister.send(DirectoryRequest::list())).await?, &lister.health().await?)),
                 |listing| Duration::from_millis(2000 + 3 * listing.namespaces.len() as u64),
             ),
             audit: Source::start(

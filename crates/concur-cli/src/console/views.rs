@@ -109,7 +109,7 @@ fn namespaces(overview: &Overview, selection: &Selection) -> String {
         let listed = namespace.listed;
         let state = match &namespace.problem {
             Some(_) if namespace.is_unavailable => element("b", "bad", "unavailable"),
-            Some(_) => element("b", "warn", "degraded"),
+            Some(_) => element("b", "warn", listed.map(|listed| listed.state).filter(|state| *state != "ready").unwrap_or("degraded")),
             None => element("span", "good", listed.map_or("ready", |listed| listed.state)),
         };
         let notes = namespace.problem.iter().chain(listed.iter().flat_map(|listed| &listed.moves));

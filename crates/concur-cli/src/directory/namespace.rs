@@ -406,14 +406,27 @@ async fn list(args: ListArgs) -> CliResult {
 }
 
 /// A table of the namespaces, and the reasons why some cannot serve or move.
-pub(crate) fn namespaces_text(view: &ClusterView, is_wide: bool) -> String {
+fn namespaces_text(view: &ClusterView, is_wide: bool) -> String {
+    let mut notes = String::new();
+    for namespace @ NamespaceView { name, .. } in &view.namespaces {
+        notes.extend(namespace.outage.iter().map(|outage| format!("{}\n", outage.message)));
+        notes.extend(namespace.blocked.iter().map(|reason| format!("{name} cannot move: {reason}\n")));
+        notes.extend(
+            (!namespace.outside.is_empty()).then(|| format!("{name} has data outside its rule, on {}\n", join(&namespace.outside))),
+        );
+    }
+    notes.extend(view.namespace_waits().into_iter().map(|line| line + "\n"));
+    namespaces_table(view, is_wide, state_name) + &notes
+}
+
+pub(crate) fn namespaces_table(view: &ClusterView, is_wide: bool, state_of: impl Fn(&NamespaceView) -> &'static str) -> String {
     let mut headers =
         vec!["NAMESPACE", "STATE", "STRATEGY", "ORDER", "VOTERS", "PLACEMENT", "REGIONS", "EPOCH", "LEARNERS", "TARGET", "LEAVERS"];
     let column_count = if is_wide { headers.len() } else { 7 };
     let shows_kind = view.namespaces.iter().any(|namespace| !namespace.kind.is_empty());
     headers.truncate(column_count);
     headers.extend(shows_kind.then_some("KIND"));
-    let (mut table, mut notes) = (Table::new(&headers), String::new());
+    let mut table = Table::new(&headers);
     for namespace in &view.namespaces {
         let NamespaceView { name, strategy, spec, epoch, .. } = namespace;
         let [voters, learners, target, leavers] =
@@ -421,7 +434,7 @@ pub(crate) fn namespaces_text(view: &ClusterView, is_wide: bool) -> String {
         let (placement, regions, epoch) = (spec.placement.to_string(), spec.regions.to_string(), epoch.to_string());
         let cells = [
             name,
-            state_name(namespace),
+            state_of(namespace),
             strategy,
             order_name(namespace),
             &voters,
@@ -433,14 +446,8 @@ pub(crate) fn namespaces_text(view: &ClusterView, is_wide: bool) -> String {
             &leavers,
         ];
         table.add_row(cells.into_iter().take(column_count).chain(shows_kind.then(|| kind_name(namespace))).map(or_dash));
-        notes.extend(namespace.outage.iter().map(|outage| format!("{}\n", outage.message)));
-        notes.extend(namespace.blocked.iter().map(|reason| format!("{name} cannot move: {reason}\n")));
-        notes.extend(
-            (!namespace.outside.is_empty()).then(|| format!("{name} has data outside its rule, on {}\n", join(&namespace.outside))),
-        );
     }
-    notes.extend(view.namespace_waits().into_iter().map(|line| line + "\n"));
-    table.render() + &notes
+    table.render()
 }
 
 impl DescribeArgs {

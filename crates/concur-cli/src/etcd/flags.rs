@@ -57,6 +57,7 @@ pub(super) const FLAGS: &[Flag] = &[
     // Concur extensions.
     supported("strategy", ""),
     supported("peer-transport", "tcp"),
+    supported_bool("private-metrics", "false"),
     // Member.
     supported("name", "default"),
     supported("data-dir", ""),
@@ -213,7 +214,8 @@ pub(super) const FLAGS: &[Flag] = &[
 const ENV_PREFIX: &str = "ETCD_";
 
 /// Concur's own flags, with the variables that also set them for `concur serve`. They apply even if a configuration file is given.
-const EXTENSIONS: [(&str, &str); 2] = [("strategy", "CONCUR_STRATEGY"), ("peer-transport", "CONCUR_PEER_TRANSPORT")];
+const EXTENSIONS: [(&str, &str); 3] =
+    [("strategy", "CONCUR_STRATEGY"), ("peer-transport", "CONCUR_PEER_TRANSPORT"), ("private-metrics", "CONCUR_PRIVATE_METRICS")];
 
 /// Whether an environment variable configures this binary.
 pub(super) fn is_config_variable(name: &str) -> bool {

@@ -57,6 +57,7 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
         listen_peer: parse_address_flag(settings, "listen-peer-urls")?,
         listen_client: client_addresses,
         listen_metrics: parse_address_flag(settings, "listen-metrics-urls")?,
+        private_metrics: settings.is_enabled("private-metrics"),
         advertise_client,
         display_name,
         force_new_cluster: settings.is_enabled("force-new-cluster"),

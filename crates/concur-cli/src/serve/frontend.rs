@@ -11,6 +11,9 @@ pub(crate) struct FrontendArgs {
     /// URLs that serve only metrics and health checks
     #[arg(long, env = "CONCUR_LISTEN_METRICS_URLS", value_name = "URL,…", value_delimiter = ',')]
     pub(super) listen_metrics_urls: Vec<String>,
+    /// Show tenants' names, counts and sizes in metrics and health checks only to operators and on --listen-metrics-urls
+    #[arg(long, env = "CONCUR_PRIVATE_METRICS")]
+    pub(super) private_metrics: bool,
     /// Allowed CORS origins; `*` allows all
     #[arg(long, env = "CONCUR_CORS", value_name = "ORIGIN,…", value_delimiter = ',', default_value = "*")]
     cors: Vec<String>,
@@ -51,6 +54,7 @@ impl FrontendArgs {
     /// Applies the flags to the node's options.
     pub(super) fn apply(&self, options: &mut ServeOptions) {
         options.http = HttpRules { cors: self.cors.clone(), hosts: self.host_whitelist.clone(), gateway: self.enable_grpc_gateway };
+        options.private_metrics = self.private_metrics;
         options.serve = ServeLimits {
             connections_max: self.max_connections,
             streams_max: self.max_concurrent_streams,

@@ -1,4 +1,7 @@
-//! The status and the health of every node.
+//! The status and the health of every node and namespace.
+//!
+//! One node assesses the cluster's health, in `Admin.Status`. The client also calls each node at its client address. That tests the
+//! address, and covers etcd, earlier releases, and the nodes that the first one cannot reach.
 
 use super::connection::{Connection, client};
 use super::connector::Connector;
@@ -8,17 +11,23 @@ use super::handle::Admin;
 use crate::directory::{ClusterView, NodeView};
 use concur_core::MemberState;
 use concur_directory::PRIMARY_ALIAS;
+use concur_directory::health::assess_health;
+use concur_proto::concur::admin::v1::admin_client::AdminClient;
+use concur_proto::concur::admin::v1::{self as admin_pb, NamespaceHealth, NamespaceStatus, NodeHealth};
 use concur_proto::concur::v1::{GroupStatus, MemberStatus, StatusReply};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 
 /// The status of a cluster.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ClusterStatus {
-    /// The directory's nodes, or else the members of the primary namespace.
+    /// The directory's nodes, or else the members of the primary namespace and the voters of the others.
     pub nodes: Vec<NodeStatus>,
+    /// The health of the nodes and the namespaces. etcd has no namespaces.
+    pub health: admin_pb::StatusResponse,
     /// The directory, if the cluster has one and the user may read it.
     pub directory: Option<ClusterView>,
 }
@@ -32,6 +41,12 @@ pub struct NodeStatus {
     pub name: String,
     /// Its client address, or empty.
     pub endpoint: String,
+    /// Its region, or empty.
+    pub region: String,
+    /// Its health, which does not depend on that of its namespaces.
+    pub health: NodeHealth,
+    /// Its name in configurations. That differs from `name` if it was added by address only.
+    member_name: String,
     /// The etcd API's status response, or the error.
     etcd_status: Result<pb::StatusResponse, String>,
     /// The status of the member's groups, if it serves the native API.
@@ -43,45 +58,55 @@ pub struct NodeStatus {
 }
 
 impl Admin {
-    /// Asks every node for its status. It also works with etcd.
+    /// Asks every node for its status. It needs no quorum, and also works with etcd.
     ///
     /// # Errors
     ///
     /// Fails if no endpoint responds, or the login fails. An unreachable node is part of the result.
     pub async fn status(&self) -> Result<ClusterStatus> {
+        let connector = self.connector.with_token(&self.connector.operator_token().await?);
+        let connection = connector.connect().await?;
+        // The assessment waits briefly for elections, so the nodes are asked after it.
+        let (health, directory) = tokio::join!(fetch_health(&connection), fetch_directory(&connector));
         let mut tasks = Vec::new();
-        let (connector, cluster) = self.fetch_directory().await?;
-        if let Some(cluster) = &cluster {
+        if let Some(cluster) = &directory {
             let primary = cluster.namespaces.iter().find(|namespace| namespace.is_primary).map(|namespace| namespace.name.clone());
             let report = |node: &NodeView| tokio::spawn(fetch_node_report(connector.clone(), node.clone(), primary.clone()));
             tasks.extend(cluster.nodes.iter().map(report));
         } else {
-            let mut members = connector.connect().await?.list_members().await?;
-            fill_missing_addresses(&connector, &mut members).await;
+            let members = list_members(&connector).await?;
             let member_ids: Vec<_> = members.iter().map(|member| member.id).collect();
+            // etcd's tokens may be valid only at the member that issued them.
+            let connector = if health.is_some() { &connector } else { &self.connector };
             tasks.extend(members.into_iter().map(|member| tokio::spawn(fetch_report(connector.clone(), member, member_ids.clone()))));
         }
-        let mut reports = Vec::new();
+        let mut status = ClusterStatus { nodes: Vec::new(), health: health.unwrap_or_default(), directory };
         for report in tasks {
-            reports.push(report.await.map_err(|error| Error::failed(error.to_string()))?);
+            status.nodes.push(report.await.map_err(|error| Error::failed(error.to_string()))?);
         }
-        if cluster.is_none() {
-            report_missing_replicas(&mut reports);
+        status.complete_health();
+        if status.directory.is_none() {
+            report_missing_replicas(&mut status.nodes);
+            status.add_other_voters();
         }
-
-        Ok(ClusterStatus { nodes: reports, directory: cluster })
+        status.nodes.iter_mut().for_each(|node| node.adopt_health(&status.health));
+        Ok(status)
     }
 
-    /// Lists the directory, if the cluster has one and the user may. Also returns a connector that reaches the primary namespace.
-    async fn fetch_directory(&self) -> Result<(Connector, Option<ClusterView>)> {
-        let Some(connector) = self.connector.at_members_of(PRIMARY_ALIAS).await? else {
-            return Ok((self.connector.clone(), None));
-        };
-        let cluster = DirectorySession::open(&connector).await?.list_with_stalls().await.map_err(|failure| {
-            let reason = failure.to_string();
-            connector.warn(&format!("only the members of the primary namespace are shown; the directory: {reason}"));
-        });
-        Ok((connector, cluster.ok()))
+    /// The [health](ClusterStatus::health) alone. After [`measure`](Self::measure), it takes one call on the same connection.
+    ///
+    /// # Errors
+    ///
+    /// As for [`status`](Self::status).
+    pub async fn health(&self) -> Result<admin_pb::StatusResponse> {
+        let connection = self.measuring_session.lock().await.as_ref().map(|session| session.0.clone());
+        if let Some(connection) = connection
+            && let Some(health) = fetch_health(&connection).await
+            && health.nodes.iter().all(|node| node.health() != NodeHealth::Unknown)
+        {
+            return Ok(health);
+        }
+        Ok(self.status().await?.health)
     }
 }
 
@@ -91,12 +116,75 @@ impl ClusterStatus {
     /// # Errors
     ///
     /// [`ErrorKind::Unreachable`] if no node responded, [`ErrorKind::NoQuorum`] if the primary namespace has no quorum, and
-    /// [`ErrorKind::Unhealthy`] if the directory or another namespace needs attention.
+    /// [`ErrorKind::Unhealthy`] if the directory or a namespace has another error.
     pub fn check_namespaces(&self) -> Result {
-        match self.nodes.iter().flat_map(|node| &node.etcd_status).map(|status| status.leader).max() {
-            None => Err(Error::unreachable("no member responded: check that the nodes are running")),
-            Some(0) => Err(Error::new(ErrorKind::NoQuorum, "there is no quorum: no member knows a leader")),
-            Some(_) => self.directory.as_ref().map_or(Ok(()), |cluster| check_directory(cluster, &self.nodes)),
+        let Some(leader) = self.nodes.iter().flat_map(|node| &node.etcd_status).map(|status| status.leader).max() else {
+            return Err(Error::unreachable("no member responded: check that the nodes are running"));
+        };
+        let problems = self.health.namespaces.iter().flat_map(|namespace| &namespace.problems);
+        let errors: Vec<&str> = problems.filter(|problem| problem.is_error).map(|problem| problem.message.as_str()).collect();
+        match self.primary().map(NamespaceStatus::health) {
+            Some(NamespaceHealth::NoQuorum | NamespaceHealth::Lost) => {
+                Err(Error::new(ErrorKind::NoQuorum, "the primary namespace has no quorum"))
+            }
+            None | Some(NamespaceHealth::Unknown) if leader == 0 => {
+                Err(Error::new(ErrorKind::NoQuorum, "there is no quorum: no member knows a leader"))
+            }
+            _ if errors.is_empty() => Ok(()),
+            _ => Err(Error::new(ErrorKind::Unhealthy, errors.join("\n"))),
+        }
+    }
+
+    /// The namespaces in which a node votes, or of which it has a copy.
+    pub fn namespaces_on<'a>(&'a self, node: &'a NodeStatus) -> impl Iterator<Item = &'a NamespaceStatus> {
+        let listed = self.directory.iter().flat_map(|directory| &directory.namespaces);
+        let left = listed.filter(|namespace| namespace.leavers.contains(&node.member_name)).map(|namespace| &namespace.name);
+        let copies: BTreeSet<_> = node.groups().iter().map(|group| &group.namespace).chain(left).collect();
+        self.health
+            .namespaces
+            .iter()
+            .filter(move |namespace| namespace.voters.contains(&node.member_name) || copies.contains(&namespace.name))
+    }
+
+    fn primary(&self) -> Option<&NamespaceStatus> {
+        self.health.namespaces.iter().find(|namespace| namespace.is_primary)
+    }
+
+    /// Repeats the assessment if this client has reports that it lacked.
+    fn complete_health(&mut self) {
+        let (health, mut has_changed) = (&mut self.health, false);
+        if health.nodes.is_empty() {
+            (health.nodes, has_changed) = (self.nodes.iter().map(NodeStatus::to_report).collect(), true);
+            let primary = self.nodes.iter().find_map(NodeStatus::primary_group).map(|group| group.namespace.clone());
+            health.namespaces.extend(primary.map(|name| NamespaceStatus { name, is_primary: true, ..Default::default() }));
+        }
+        for report in health.nodes.iter_mut().filter(|report| matches!(report.health(), NodeHealth::Unknown | NodeHealth::Unreachable)) {
+            if let Some(node) = self.nodes.iter().find(|node| node.member_name == report.name && node.native_status.is_some()) {
+                (*report, has_changed) = (node.to_report(), true);
+            }
+        }
+        if has_changed {
+            assess_health(health, self.directory.as_ref());
+        }
+    }
+
+    /// Adds the nodes that vote only in other namespaces. Without a directory, their client addresses are unknown.
+    fn add_other_voters(&mut self) {
+        let Some(primary) = self.primary().cloned() else { return };
+        for node in &mut self.nodes {
+            node.primary_namespace = node.native_status.as_ref().map(|_| primary.name.clone());
+        }
+        // A voter that was added by address has a row under another name.
+        let has_primary_rows = self.nodes.iter().any(|node| node.primary_group().is_some());
+        for report in &self.health.nodes {
+            let has_row = self.nodes.iter().any(|node| node.member_name == report.name)
+                || (has_primary_rows && primary.voters.contains(&report.name));
+            if !has_row && self.health.namespaces.iter().any(|namespace| namespace.voters.contains(&report.name)) {
+                let is_reachable = report.health() != NodeHealth::Unreachable;
+                let etcd_status = if is_reachable { Ok(Default::default()) } else { Err("it does not respond to its peers".into()) };
+                let node = NodeStatus::new(&report.name, String::new(), etcd_status, None, &[]);
+                self.nodes.push(NodeStatus { primary_namespace: Some(primary.name.clone()), ..node });
+            }
         }
     }
 }
@@ -151,6 +239,108 @@ impl NodeStatus {
         let applied_max = reports.iter().filter(|report| report.epoch() == latest_epoch).map(NodeStatus::applied_count).max().unwrap_or(0);
         (self.epoch() == latest_epoch).then(|| applied_max.saturating_sub(self.applied_count()))
     }
+
+    fn new(
+        name: &str,
+        endpoint: String,
+        etcd_status: Result<pb::StatusResponse, String>,
+        native: Option<StatusReply>,
+        listed_ids: &[u64],
+    ) -> Self {
+        let own_entry = native.iter().flat_map(|native| &native.groups).flat_map(|group| &group.members).find(|member| member.name == name);
+        Self {
+            id: native.as_ref().map_or(0, |native| native.node),
+            name: name.into(),
+            endpoint,
+            region: own_entry.map(|member| member.region.clone()).unwrap_or_default(),
+            health: if etcd_status.is_ok() { NodeHealth::Healthy } else { NodeHealth::Unreachable },
+            member_name: native.as_ref().map_or(name, |native| &native.name).into(),
+            namespace_errors: node_errors(&etcd_status, native.as_ref(), listed_ids),
+            etcd_status,
+            native_status: native,
+            primary_namespace: None,
+        }
+    }
+
+    fn adopt_health(&mut self, health: &admin_pb::StatusResponse) {
+        let Some(report) = health.nodes.iter().find(|report| report.name == self.member_name) else { return };
+        let known_errors = self.errors();
+        self.namespace_errors.extend(report.errors.iter().filter(|error| !known_errors.contains(error)).cloned());
+        if self.region.is_empty() {
+            self.region.clone_from(&report.region);
+        }
+        if self.is_reachable() && report.health() != NodeHealth::Unreachable {
+            self.health = report.health();
+        }
+    }
+
+    /// The part of a node's report that every release provides.
+    fn to_report(&self) -> admin_pb::NodeStatus {
+        let replica = |group: &GroupStatus| {
+            let name_of = |id: &u64| Some(group.members.iter().find(|member| member.node == *id)?.name.clone());
+            admin_pb::ReplicaStatus {
+                namespace: group.namespace.clone(),
+                is_voter: matches!(MemberState::from_name(&group.role), Some(MemberState::Voter | MemberState::ChangingEpoch) | None),
+                has_quorum: group.leader != 0,
+                leader: name_of(&group.leader).or((group.leader != 0).then(|| format!("{:x}", group.leader))).unwrap_or_default(),
+                voters: group.voters.iter().filter_map(name_of).collect(),
+                strategy: group.strategy.clone(),
+                epoch: group.epoch,
+                term: group.term,
+                revision: group.revision,
+                applied: group.executed,
+                feature_level: group.feature_level,
+                alarms: group.alarms.clone(),
+                warnings: group.warnings.clone(),
+                ..Default::default()
+            }
+        };
+        let groups = self.groups().iter().filter(|group| MemberState::from_name(&group.role) != Some(MemberState::Removed));
+        let (errors, version) =
+            self.native_status.as_ref().map(|native| (native.errors.clone(), native.version.clone())).unwrap_or_default();
+        let (name, region, replicas) = (self.member_name.clone(), self.region.clone(), groups.map(replica).collect());
+        admin_pb::NodeStatus { name, region, health: self.health as i32, errors, version, replicas }
+    }
+}
+
+/// `None` if the server lacks the call, or the user is not an operator.
+async fn fetch_health(connection: &Connection) -> Option<admin_pb::StatusResponse> {
+    Some(connection.attempt(client!(AdminClient, connection).status(admin_pb::StatusRequest {})).await.ok()?.into_inner())
+}
+
+/// Lists the directory, if the cluster has one and the user may.
+async fn fetch_directory(connector: &Connector) -> Option<ClusterView> {
+    connector.locate_voters(PRIMARY_ALIAS).await?;
+    let result = async { DirectorySession::open(connector).await?.list().await }.await;
+    result
+        .inspect_err(|reason| connector.warn(&format!("only the members of the primary namespace are shown; the directory: {reason}")))
+        .ok()
+}
+
+/// The members of the primary namespace. If the server has no primary store, those of its own namespaces.
+async fn list_members(connector: &Connector) -> Result<Vec<pb::Member>> {
+    let connection = connector.locate(PRIMARY_ALIAS).await.as_ref().unwrap_or(connector).connect().await?;
+    let mut members = match connection.list_members().await {
+        Ok(members) => members,
+        Err(error) => {
+            let native = connection.native_status().await.ok().filter(|native| !native.groups.is_empty()).ok_or(error)?;
+            let members = native.groups.into_iter().flat_map(|group| group.members);
+            let by_name: BTreeMap<_, _> = members.map(|member| (member.name.clone(), member)).collect();
+            let convert = |MemberStatus { node, name, client, .. }| {
+                let address = if name == native.name { connection.endpoint.clone() } else { client };
+                pb::Member { id: node, name, client_ur_ls: Vec::from_iter((!address.is_empty()).then_some(address)), ..Default::default() }
+            };
+            by_name.into_values().map(convert).collect()
+        }
+    };
+    fill_missing_addresses(connector, &mut members).await;
+    Ok(members)
+}
+
+/// The etcd API's status of a group that this API does not serve.
+fn derive_etcd_status(native: &StatusReply, group: &GroupStatus) -> pb::StatusResponse {
+    let header = pb::ResponseHeader { member_id: native.node, revision: group.revision as i64, ..Default::default() };
+    pb::StatusResponse { header: Some(header), leader: group.leader, raft_term: group.term, ..Default::default() }
 }
 
 /// Fetches the status of a node of the directory. Unless it serves the etcd API, its native status stands in for that API's.
@@ -163,48 +353,29 @@ async fn fetch_node_report(connector: Connector, node: NodeView, primary_namespa
         let connection = connector.connect_to(&node.client).await.map_err(|error| error.to_string())?;
         let native = match connection.native_status().await {
             Ok(reply) => reply,
-            // A node outside the primary namespace cannot verify the token. The directory vouches for its health.
+            // In an earlier release, a node outside the primary namespace cannot verify the token.
             Err(status) if matches!(status.code(), Code::Unauthenticated | Code::FailedPrecondition) && node.is_reachable => {
-                StatusReply::default()
+                return Ok((pb::StatusResponse::default(), None));
             }
             Err(status) => return Err(status.message().to_owned()),
         };
         let Some(group) = native.groups.iter().find(|group| Some(&group.namespace) == primary_namespace.as_ref()) else {
-            return Ok((pb::StatusResponse::default(), native));
+            return Ok((pb::StatusResponse::default(), Some(native)));
         };
-        let header = pb::ResponseHeader { member_id: native.node, revision: group.revision as i64, ..Default::default() };
-        let derived = pb::StatusResponse { header: Some(header), leader: group.leader, raft_term: group.term, ..Default::default() };
-        Ok((fetch_etcd_status(&connection).await.unwrap_or(derived), native))
+        Ok((fetch_etcd_status(&connection).await.unwrap_or_else(|_| derive_etcd_status(&native, group)), Some(native)))
     };
-    let (etcd_status, native_status) = match fetch().await {
-        Ok((etcd_status, native)) => (Ok(etcd_status), Some(native)),
+    let (etcd_status, native) = match fetch().await {
+        Ok((etcd_status, native)) => (Ok(etcd_status), native),
         Err(error) => (Err(error), None),
     };
-    let groups = || native_status.iter().flat_map(|native| &native.groups);
+    let members = || native.iter().flat_map(|native| &native.groups).flat_map(|group| &group.members);
     // Every node has a row of its own.
-    let member_ids: Vec<u64> = groups().flat_map(|group| &group.members).map(|member| member.node).collect();
-    let namespace_errors = node_errors(&etcd_status, native_status.as_ref(), &member_ids);
-    let own_entry = groups().flat_map(|group| &group.members).find(|member| member.peer == node.peer);
-    let name = own_entry.map_or(&node.name, |member| &member.name).clone();
-    let id = own_entry.map(|member| member.node).or(native_status.as_ref().map(|native| native.node)).unwrap_or(0);
-    NodeStatus { id, name, endpoint: node.client, etcd_status, native_status, namespace_errors, primary_namespace }
-}
-
-/// Fails if the directory or one of its namespaces has no quorum, a namespace has nowhere to go or has data outside its rule, or a
-/// node cannot scrub.
-fn check_directory(cluster: &ClusterView, reports: &[NodeStatus]) -> Result {
-    let groups = || reports.iter().flat_map(NodeStatus::groups);
-    let mut problems = Vec::from_iter(cluster.is_stale.then(|| "the directory has no quorum".to_owned()));
-    for namespace in cluster.serving_namespaces() {
-        let leaders = groups().filter(|group| group.namespace == namespace.name).map(|group| group.leader);
-        let leaderless = (leaders.max() == Some(0)).then(|| format!("namespace {} has no quorum", namespace.name));
-        problems.extend(namespace.outage.as_ref().map(|outage| outage.message.clone()).or(leaderless));
-        problems.extend(namespace.blocked.iter().map(|reason| format!("namespace {} cannot move: {reason}", namespace.name)));
-        let outside = Some(namespace.outside.join(", ")).filter(|nodes| !nodes.is_empty());
-        problems.extend(outside.map(|nodes| format!("namespace {} has data outside its rule, on {nodes}", namespace.name)));
-    }
-    problems.extend(cluster.nodes.iter().filter_map(|node| Some(format!("{} cannot scrub: {}", node.name, node.scrub_error.as_ref()?))));
-    if problems.is_empty() { Ok(()) } else { Err(Error::new(ErrorKind::Unhealthy, problems.join("\n"))) }
+    let member_ids: Vec<u64> = members().map(|member| member.node).collect();
+    let own_entry = members().find(|member| member.peer == node.peer).map(|member| (member.node, member.name.clone()));
+    let status = NodeStatus::new(&node.name, node.client, etcd_status, native, &member_ids);
+    let (id, name) = own_entry.unwrap_or((status.id, node.name.clone()));
+    let health = if status.is_reachable() && status.native_status.is_none() { NodeHealth::Unknown } else { status.health };
+    NodeStatus { id, name, region: node.region, health, member_name: node.name, primary_namespace, ..status }
 }
 
 /// Fills in the client addresses of members that have not contacted the others, by probing `--endpoints`.
@@ -235,8 +406,12 @@ async fn fetch_report(connector: Connector, member: pb::Member, member_ids: Vec<
         Ok(connection) => (fetch_etcd_status(&connection).await, connection.native_status().await.ok()),
         Err(failure) => (Err(failure.to_string()), None),
     };
-    let namespace_errors = node_errors(&etcd_status, native.as_ref(), &member_ids);
-    NodeStatus { id: member.id, name: member.name, endpoint, etcd_status, native_status: native, namespace_errors, primary_namespace: None }
+    let is_store = !etcd_status.as_ref().is_err_and(|error| error.contains("does not host the etcd API's namespace"));
+    let derived = native.as_ref().filter(|_| !is_store).and_then(|native| {
+        Some(derive_etcd_status(native, native.groups.iter().find(|group| group.namespace == "default").or(native.groups.first())?))
+    });
+    let etcd_status = etcd_status.or_else(|error| derived.ok_or(error));
+    NodeStatus { id: member.id, ..NodeStatus::new(&member.name, endpoint, etcd_status, native, &member_ids) }
 }
 
 /// Returns the problems of a node's storage and namespaces, except those that the etcd API has already reported.

@@ -164,6 +164,11 @@ impl Watcher {
 }
 
 impl WatchHub {
+    /// The numbers of watchers, for the namespace's metrics.
+    pub(crate) fn gauges(&self) -> [(&'static str, u64); 2] {
+        [("watchers", self.watchers.len() as u64), ("lagging_watchers", self.lagging_watchers.len() as u64)]
+    }
+
     /// Creates a hub for a store at `revision`.
     pub fn new(limits: WatchLimits, serving_state: Arc<ServingState>, stats: Arc<WatchStats>, revision: Revision) -> Self {
         Self {

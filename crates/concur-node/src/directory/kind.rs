@@ -47,7 +47,9 @@ impl GroupTasks<Directory> for DirectoryKind {
         false
     }
 
-    fn fill_status(&self, _: &Directory, _: &mut GroupStatus) {}
+    fn fill_status(&self, directory: &Directory, status: &mut GroupStatus) {
+        status.gauges.insert("directory_version", directory.version);
+    }
 
     /// An operator must be able to move and remove namespaces while a disk is full.
     fn needs_space(&self, _: &Bytes) -> bool {

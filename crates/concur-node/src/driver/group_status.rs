@@ -20,6 +20,8 @@ impl<M: StateMachine> LocalReplica<M> {
         let load = replica_status.load;
         let is_stalled = load.stalled_for >= self.write_stall_timeout();
         GroupStatus {
+            has_quorum: self.has_quorum(nodes),
+            leader_changes: self.cached_status.leader_changes,
             queue_delay: load.queue_delay,
             congestion_window_bytes: load.congestion_window_bytes,
             unchanged_for: self.cached_status.tenure.map(|(_, started_at)| started_at.elapsed()).unwrap_or_default(),
@@ -67,6 +69,17 @@ impl<M: StateMachine> LocalReplica<M> {
             sent_bytes: self.cached_status.sent_bytes,
             ..GroupStatus::default()
         }
+    }
+
+    /// Whether the reachable voters can commit, after an election if there is no leader.
+    fn has_quorum(&self, nodes: &ConnectedNodes) -> bool {
+        let (config, mut reachable) = (&self.replica.settings().config, self.member_ids.connected_replicas(nodes));
+        // A hung member keeps its connections open. Only voters hear from all other voters.
+        if matches!(self.replica.role(), MemberState::Voter | MemberState::ChangingEpoch) {
+            reachable = reachable.minus(self.replica.unresponsive_members()).with(config.me);
+        }
+        let is_quorum = |phase| config.quorums.is_quorum(phase, reachable.intersection(config.voters()));
+        is_quorum(concur_core::Phase::Accept) && (self.cached_status.leader.is_some() || is_quorum(concur_core::Phase::Prepare))
     }
 
     /// All members, as this node sees them.
@@ -176,6 +189,7 @@ impl<M: StateMachine> LocalReplica<M> {
         self.cached_status.pending_count = (status.pending_command_count + status.batches_in_flight) as u64;
         if status.role == MemberState::Voter && self.cached_status.logged_leader != leader {
             log_leader(self, nodes);
+            self.cached_status.leader_changes += u64::from(knows_leader && leader.is_some());
             self.cached_status.logged_leader = leader;
         }
         if self.cached_status.logged_transfer_delay != status.pending_leader_transfer {

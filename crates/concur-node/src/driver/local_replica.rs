@@ -116,6 +116,7 @@ pub(crate) struct CachedStatus {
     pub(crate) sent_bytes: u64,
     pub(crate) errors: Vec<String>,
     pub(crate) warnings: Vec<String>,
+    pub(super) leader_changes: u64,
     /// The leader that was last logged.
     pub(super) logged_leader: Option<ReplicaId>,
     /// The last logged reason for delaying a transfer to the preferred leader.

@@ -142,6 +142,15 @@ pub struct GroupStatus {
     pub storage_bytes: u64,
     /// The part of [`GroupStatus::storage_bytes`] that is in use.
     pub storage_used_bytes: u64,
+    /// The limit on [`GroupStatus::storage_used_bytes`], or 0 if there is none.
+    #[serde(skip)]
+    pub quota_bytes: u64,
+    /// Whether the voters that this node reaches form a quorum.
+    #[serde(skip)]
+    pub has_quorum: bool,
+    /// How often this voter has learned of a leader. A leaderless strategy has no changes.
+    #[serde(skip)]
+    pub leader_changes: u64,
     /// The names of the state machine's active alarms, such as `NOSPACE`.
     pub alarms: Vec<&'static str>,
     /// The quantities that the state machine reports, such as `keys`. Each is exported as the metric `concur_NAME`.
@@ -151,6 +160,11 @@ pub struct GroupStatus {
 impl GroupStatus {
     /// The gauge that is 1 while the state machine requires credentials.
     pub const AUTH_ENABLED_GAUGE: &str = "auth_enabled";
+
+    /// Whether this node votes. A member that has lost its disk does not, although the configuration may list it.
+    pub(crate) fn is_voter(&self) -> bool {
+        matches!(self.state, MemberState::Voter | MemberState::ChangingEpoch) && self.voters.contains(&self.node)
+    }
 }
 
 fn serialize_shared<S: Serializer>(configuration: &Arc<Configuration>, serializer: S) -> Result<S::Ok, S::Error> {

@@ -304,7 +304,7 @@ async fn metrics_and_health_cover_every_running_group() {
     cluster.wait_for_http_text(0, "/health?namespace=third", "no leader is known in namespace third");
     cluster.wait_for_http_text(0, "/health", r#""health":"true""#);
     cluster.wait_for_http_text(1, "/health?namespace=third", " 404 ");
-    cluster.wait_for_http_text(0, "/readyz/linearizable_read?namespace=third", " 404 ");
+    cluster.wait_for_http_text(0, "/readyz/linearizable_read?namespace=third", "[-]third failed: no leader");
 
     cluster.nodes[1].control.start_group(third_group).await.unwrap();
     cluster.wait_for_http_text(0, "/health?namespace=third", r#""health":"true""#);

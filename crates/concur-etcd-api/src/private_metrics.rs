@@ -1,0 +1,49 @@
+//! With `--private-metrics`, client listeners have a redacted monitor. This module lifts the redaction for operators.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use concur_http::probe::PLAIN_TEXT;
+use concur_http::{ResponseFuture, text_response};
+use concur_kv_grpc::{AccessControl, credentials_from};
+use concur_kv_service::auth::Credentials;
+use concur_node::monitor::Monitor;
+use http::header::WWW_AUTHENTICATE;
+use http::{HeaderValue, Request, StatusCode};
+use std::sync::Arc;
+use tonic::metadata::MetadataMap;
+
+/// Calls `respond` with the monitor that the request's sender may see.
+pub(crate) fn with_caller_monitor<B>(
+    monitor: Monitor,
+    access: Option<Arc<AccessControl>>,
+    request: Request<B>,
+    respond: impl FnOnce(Monitor, Request<()>) -> ResponseFuture + Send + 'static,
+) -> ResponseFuture {
+    let request = request.map(drop);
+    let Some(access) = access.filter(|_| monitor.is_redacted()) else { return respond(monitor, request) };
+    let credentials = credentials_from(&MetadataMap::from_headers(request.headers().clone()), request.extensions());
+    Box::pin(async move {
+        let has_secret = credentials.token.is_some();
+        let is_operator = is_operator(&access, credentials).await;
+        // A scraper's labels must not change silently. A probe must never fail because of its credentials.
+        if has_secret && !is_operator && request.uri().path() == "/metrics" {
+            let mut response = text_response(StatusCode::UNAUTHORIZED, PLAIN_TEXT, "the credentials are not those of an operator\n");
+            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"concur\""));
+            return Ok(response);
+        }
+        respond(monitor.with_redaction(!is_operator), request).await
+    })
+}
+
+async fn is_operator(access: &AccessControl, mut credentials: Credentials) -> bool {
+    match credentials.token.as_ref().and_then(|header| header.split_once(' ')) {
+        Some((scheme, encoded)) if scheme.eq_ignore_ascii_case("basic") => {
+            let text = STANDARD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default();
+            let Some((name, password)) = text.split_once(':') else { return false };
+            return access.is_operator_password(name, password).await;
+        }
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => credentials.token = Some(token.into()),
+        _ => {}
+    }
+    credentials != Credentials::default() && access.is_operator(&credentials).await
+}

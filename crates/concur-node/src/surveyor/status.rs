@@ -1,0 +1,141 @@
+//! The gathering of every node's report for `Admin.Status`.
+
+use super::{STATUS_TIMEOUT, Surveyor, own_region};
+use crate::control::NodeSnapshot;
+use crate::group_table::GroupEntry;
+use crate::handle::{GroupStatus, MemberState};
+use crate::ids::member_id;
+use crate::peer_queries::respond;
+use bytes::Bytes;
+use concur_directory::health::assess_health;
+use concur_directory::{AdminRequest, ClusterView, Directory};
+use concur_http::ResponseFuture;
+use concur_proto::concur::admin::v1::{NamespaceStatus, NodeHealth, NodeStatus, ReplicaStatus, StatusResponse};
+use futures_util::future::{join_all, join3};
+use http::Response;
+use prost::Message;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const QUERY: &str = "Status";
+const PEER_TIMEOUT: Duration = Duration::from_millis(2500);
+/// How long a voter without a quorum waits for one. After a pause of its process, it must first hear from its peers again.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+const REPORT_BYTES_MAX: usize = 1 << 20;
+
+impl Surveyor {
+    /// The health of all nodes and namespaces. It needs no quorum. `None` if this node is stopping.
+    pub async fn status(&self) -> Option<StatusResponse> {
+        let _permit = self.status_permits.acquire().await.ok()?;
+        let snapshot = self.directory.0.control.snapshot().await.ok()?;
+        let peers = self.peers(&snapshot).into_iter().map(|(name, (address, region))| self.fetch_report(&snapshot, name, address, region));
+        let (own, mut nodes, directory) = join3(self.report(&snapshot), join_all(peers), self.list_directory()).await;
+        nodes.push(own);
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        let mut status = StatusResponse { nodes, namespaces: self.configured_namespaces() };
+        assess_health(&mut status, directory.as_ref());
+        Some(status)
+    }
+
+    /// Responds to `path`, if it is that of a query for this node's report.
+    pub(crate) fn handle_status_query(&self, path: &str) -> Option<ResponseFuture> {
+        let surveyor = (path == self.directory.query_path(QUERY)).then(|| self.clone())?;
+        Some(respond(async move {
+            let _permit = surveyor.status_permits.acquire().await.ok()?;
+            let snapshot = surveyor.directory.0.control.snapshot().await.ok()?;
+            Some(Response::new(Bytes::from(surveyor.report(&snapshot).await.encode_to_vec())))
+        }))
+    }
+
+    async fn list_directory(&self) -> Option<ClusterView> {
+        self.directory.local_copy()?;
+        Some(self.directory.request(AdminRequest::List, false, Vec::new(), "").await.ok()?.into_view())
+    }
+
+    fn configured_namespaces(&self) -> Vec<NamespaceStatus> {
+        let config = &self.directory.0.node.config;
+        let namespaces = config.groups.iter().map(|group| {
+            let voters = group.quorums.voters.iter().filter_map(|id| Some(config.members.get(usize::from(id.0))?.name.clone())).collect();
+            let is_primary = group.id == config.primary_group;
+            NamespaceStatus { name: group.name.clone(), id: group.id.0, is_primary, voters, ..Default::default() }
+        });
+        namespaces.collect()
+    }
+
+    async fn fetch_report(&self, snapshot: &NodeSnapshot, name: String, address: String, region: String) -> NodeStatus {
+        let fetch = async {
+            let reply = self.directory.query_peer::<Bytes>(&address, &self.directory.query_path(QUERY), REPORT_BYTES_MAX).await?;
+            NodeStatus::decode(reply.into_body()).ok().filter(|report| report.name == name)
+        };
+        let id = member_id(self.directory.0.node.local_identity.link_cluster_id, &name);
+        let health = match timeout(PEER_TIMEOUT, fetch).await {
+            Ok(Some(report)) => return report,
+            Ok(None) if snapshot.connected_nodes.contains(&id) => NodeHealth::Unknown,
+            _ => NodeHealth::Unreachable,
+        };
+        NodeStatus { name, region, health: health as i32, ..Default::default() }
+    }
+
+    async fn report(&self, snapshot: &NodeSnapshot) -> NodeStatus {
+        let (context, groups) = (&self.directory.0.node, self.directory.0.groups.all_with_directory());
+        let name = context.local_identity.name.clone();
+        let region = own_region(snapshot, &name).unwrap_or(context.config.region()).into();
+        let mut report = NodeStatus { name, region, version: env!("CARGO_PKG_VERSION").into(), ..Default::default() };
+        report.set_health(NodeHealth::Healthy);
+        for result in join_all(groups.iter().map(|group| timeout(STATUS_TIMEOUT, settled_status(group)))).await {
+            match result {
+                Ok(Some(status)) => {
+                    report.errors.extend_from_slice(&status.errors);
+                    report.replicas.extend(
+                        (status.state != MemberState::Removed).then(|| replica_status(status, self.directory.local_copy().as_deref())),
+                    );
+                }
+                Ok(None) => {}
+                Err(_) => report.errors.push("one of its threads does not respond".into()),
+            }
+        }
+        report.errors.sort_unstable();
+        report.errors.dedup();
+        report
+    }
+}
+
+/// A group's status, after a short wait if it has no quorum; `None` if the group has stopped.
+async fn settled_status(group: &GroupEntry) -> Option<GroupStatus> {
+    let status = group.any_handle().status().await.ok()?;
+    if !status.is_voter() || (status.has_quorum && status.leader != 0) {
+        return Some(status);
+    }
+    let has_served_read = group.any_handle().probe_quorum(QUORUM_TIMEOUT).await.is_ok();
+    let status = group.any_handle().status().await.ok()?;
+    Some(GroupStatus { has_quorum: status.has_quorum || has_served_read, ..status })
+}
+
+fn replica_status(status: GroupStatus, directory: Option<&Directory>) -> ReplicaStatus {
+    let name_of = |id: &u64| Some(status.members.iter().find(|member| member.node == *id)?.member.name.clone());
+    ReplicaStatus {
+        namespace_id: status.group.0,
+        is_voter: status.is_voter(),
+        has_quorum: status.has_quorum,
+        leader: name_of(&status.leader).unwrap_or_default(),
+        voters: status.voters.iter().filter_map(name_of).collect(),
+        strategy: status.strategy.into(),
+        epoch: status.epoch,
+        term: status.term,
+        revision: status.revision,
+        applied: status.executed,
+        feature_level: status.configuration.level,
+        used_bytes: status.storage_used_bytes,
+        quota_bytes: status.quota_bytes,
+        alarms: status.alarms.iter().map(|&alarm| alarm.into()).collect(),
+        // A joining member has not loaded the users yet.
+        auth_enabled: status
+            .gauges
+            .get(GroupStatus::AUTH_ENABLED_GAUGE)
+            .filter(|_| status.state != MemberState::Joining)
+            .map(|on| *on != 0),
+        has_copied_root_hash: directory.is_some_and(|directory| directory.has_copied_root_hash(status.group, status.root_hash)),
+        namespace: status.namespace,
+        warnings: status.warnings,
+    }
+}

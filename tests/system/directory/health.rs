@@ -1,0 +1,58 @@
+//! The health of nodes and of namespaces, in probes, metrics and `concur status`, on nodes without the primary namespace.
+
+use super::Fleet;
+use super::protection::{ROOT, enable_auth};
+use concur_proto::grpc::health::v1::HealthCheckRequest;
+use concur_proto::grpc::health::v1::health_check_response::ServingStatus;
+use concur_proto::grpc::health::v1::health_client::HealthClient;
+use concur_testkit::{grpc, http, text, wait_until};
+use serde_json::Value;
+
+/// `root:secret`
+const BASIC_ROOT: &str = "Authorization: Basic cm9vdDpzZWNyZXQ=\r\n";
+
+#[tokio::test]
+async fn tenant_problems_are_reported_and_leave_the_node_ready() {
+    let cluster = Fleet::in_regions("health", &["virginia", "frankfurt", "paris"], "").cluster;
+    let mut fleet = Fleet::of(cluster.with_args(&["--bcrypt-cost", "4", "--private-metrics"]).start_all());
+    fleet.retry("namespace set default --members n0");
+    for namespace in ["greedy --members n1 --quota 256KiB", "split --members n0,n1 --strategy epaxos", "forest --members n0 --kind tree"] {
+        fleet.run(&format!("namespace create {namespace}"));
+    }
+    let put = format!("put key {} -n greedy", "v".repeat(100_000));
+    wait_until!(fleet.cluster, text(&fleet.command(&put).output().unwrap().stderr).contains("space exceeded"));
+    enable_auth(&fleet).await;
+
+    let address = fleet.cluster.client_address(1).to_owned();
+    let passes = |path: &str| http::get(&address, path).contains(" 200 OK");
+    let full_metrics = || http::get_with_headers(&address, "/metrics", BASIC_ROOT);
+    wait_until!(fleet.cluster, full_metrics().contains("concur_keys{namespace=\"greedy\""));
+    wait_until!(fleet.cluster, ["/readyz", "/readyz/linearizable_read", "/livez/serializable_read"].into_iter().all(passes));
+    assert!(!passes("/health") && !passes("/readyz?namespace=greedy"));
+    let reply = HealthClient::new(grpc::channel(&address)).check(HealthCheckRequest::default()).await.unwrap();
+    assert_eq!(reply.get_ref().status(), ServingStatus::Serving);
+    for (path, headers) in [("/metrics", ""), ("/metrics", "Concur-Namespace: greedy\r\n"), ("/health", ""), ("/readyz?verbose", "")] {
+        let page = http::get_with_headers(&address, path, headers);
+        assert!(page.contains("id:") && !["greedy", "split", "_keys", "used_bytes"].iter().any(|word| page.contains(word)), "{page}");
+    }
+    assert!(http::get_with_headers(&address, "/metrics", "Authorization: Basic cm9vdDp4\r\n").contains(" 401 "));
+
+    fleet.cluster.kill(0);
+    let has_sample = |prefix: &str, value: &str| full_metrics().lines().any(|line| line.starts_with(prefix) && line.ends_with(value));
+    wait_until!(fleet.cluster, has_sample("concur_has_quorum{namespace=\"split\"", " 0"));
+    wait_until!(fleet.cluster, has_sample("concur_namespace_unreachable{namespace=\"forest\"", " 1") && passes("/readyz"));
+    let output = fleet.command(&format!("status -o json {ROOT}")).output().unwrap();
+    assert_eq!(output.status.code(), Some(4), "{output:?}");
+    let nodes: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!([&nodes[0]["region"], &nodes[0]["health"], &nodes[1]["health"]], ["virginia", "unreachable", "healthy"]);
+    for (node, name, health, problem) in
+        [(0, "forest", "no_quorum", "no_quorum"), (1, "split", "no_quorum", "no_quorum"), (1, "greedy", "full", "quota_exceeded")]
+    {
+        let namespace = nodes[node]["namespaces"].as_array().unwrap().iter().find(|namespace| namespace["name"] == name).unwrap();
+        assert_eq!([&namespace["health"], &namespace["problems"][0]["kind"]], [health, problem], "{nodes:#}");
+    }
+
+    // Without the directory's quorum, n1 may itself be cut off.
+    fleet.cluster.kill(2);
+    wait_until!(fleet.cluster, !passes("/readyz") && passes("/livez"));
+}
