@@ -1,25 +1,52 @@
 # Prometheus alerting rules for a Concur cluster. docs/monitoring.md lists the action for each alert.
-# The scrape job must be named `concur`. Validate changes with: promtool check rules alerts.yml
+# The scrape job must be named `concur`. `cargo xtask ci alerts` runs the tests in alerts.test.yml.
+#
+# Under Kubernetes without `honorLabels`, the label `namespace` becomes `exported_namespace`, so the rules group by both.
 groups:
   - name: concur
     rules:
+      # Voters apply their namespace's weights and quorum rules themselves. Other nodes report a namespace whose voters are all down.
+      # A node with an old copy of the directory is ignored, because the namespace may have been removed.
       - alert: ConcurNoQuorum
-        expr: sum by (job) (up{job="concur"}) <= count by (job) (up{job="concur"}) / 2
+        expr: |
+          count by (job, namespace, exported_namespace) (
+            (concur_has_quorum{job="concur"} == 0 or concur_namespace_unreachable{job="concur"})
+              unless on (job, instance)
+                concur_directory_version{job="concur"} < on (job) group_left max by (job) (concur_directory_version{job="concur"})
+          ) unless on (job, namespace, exported_namespace) concur_has_quorum{job="concur"} == 1
+          or absent(up{job="concur"}) or sum by (job) (up{job="concur"}) == 0
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: At least half of the members are down
-          description: Only {{ $value }} members are up. Without a quorum, the cluster rejects writes and strong reads.
+          summary: "{{ with or $labels.exported_namespace $labels.namespace }}Namespace {{ . }} has no quorum{{ else }}All nodes are down{{ end }}"
+          description: Without a quorum, a namespace rejects writes and strong reads. `concur status` names the missing voters.
 
       - alert: ConcurNoLeader
-        expr: etcd_server_has_leader{job="concur"} == 0
+        expr: concur_has_leader{job="concur"} == 0
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has no leader"
+          summary: "{{ $labels.instance }} has no leader in namespace {{ or $labels.exported_namespace $labels.namespace }}"
           description: The member cannot reach a quorum, and rejects writes and strong reads.
+
+      - alert: ConcurAlarm
+        expr: max by (job, namespace, exported_namespace, alarm) (concur_alarm{job="concur"}) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "Namespace {{ or $labels.exported_namespace $labels.namespace }} has the alarm {{ $labels.alarm }}"
+          description: The namespace rejects writes until the alarm is disarmed. Other namespaces are not affected.
+
+      - alert: ConcurStorageError
+        expr: concur_storage_error{job="concur"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its disk"
+          description: The error affects all namespaces of the node. `concur status` shows it.
 
       - alert: ConcurMemberDown
         expr: up{job="concur"} == 0
@@ -30,21 +57,30 @@ groups:
           summary: "{{ $labels.instance }} is down"
           description: The cluster tolerates one failure fewer until the member returns.
 
+      # Members are scraped at different moments, so each is compared with the others' progress of a minute ago.
       - alert: ConcurMemberLags
-        expr: max by (job, namespace) (concur_revision{job="concur"}) - on (job, namespace) group_right concur_revision{job="concur"} > 10000
+        expr: |
+          max without (epoch) (
+            max by (job, namespace, exported_namespace) (concur_revision{job="concur"} offset 1m)
+              - on (job, namespace, exported_namespace) group_right concur_revision{job="concur"} > 10000
+            or max by (job, namespace, exported_namespace, epoch) (concur_applied_position{job="concur"} offset 1m)
+              - on (job, namespace, exported_namespace, epoch) group_right concur_applied_position{job="concur"} > 10000
+            or max by (job, namespace, exported_namespace) (concur_epoch{job="concur"} offset 1m)
+              - on (job, namespace, exported_namespace) group_right concur_epoch{job="concur"} > 0
+          )
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value }} revisions behind in namespace {{ $labels.namespace }}"
+          summary: "{{ $labels.instance }} is far behind in namespace {{ or $labels.exported_namespace $labels.namespace }}"
           description: The member must catch up before it can compensate for another member's failure.
 
       - alert: ConcurLeaderChanges
-        expr: increase(etcd_server_leader_changes_seen_total{job="concur"}[15m]) >= 4
+        expr: increase(concur_leader_changes_total{job="concur"}[15m]) >= 4
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} saw {{ $value }} leader changes in 15 minutes"
+          summary: "{{ $labels.instance }} saw {{ $value | humanize }} leader changes in 15 minutes in namespace {{ or $labels.exported_namespace $labels.namespace }}"
           description: Writes pause at each change. Common causes are a slow disk, an overloaded machine, or an election timeout that is too short for the network.
 
       - alert: ConcurDiskSlow
@@ -57,12 +93,12 @@ groups:
           description: Every write waits for a quorum to sync its log.
 
       - alert: ConcurSlowMember
-        expr: max by (job, namespace, member, cause) (concur_slow_member{job="concur"}) == 1
+        expr: max by (job, namespace, exported_namespace, member, cause) (concur_slow_member{job="concur"}) == 1
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "The {{ $labels.cause }} of {{ $labels.member }} is much slower than its peers' in namespace {{ $labels.namespace }}"
+          summary: "The {{ $labels.cause }} of {{ $labels.member }} is much slower than its peers' in namespace {{ or $labels.exported_namespace $labels.namespace }}"
           description: A slow leader transfers its leadership. Without a leader, a slow member can delay every write.
 
       - alert: ConcurPeerLinkSaturated
@@ -80,7 +116,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Writes queue for {{ $value | humanizeDuration }} on {{ $labels.instance }} in namespace {{ $labels.namespace }}"
+          summary: "Writes queue for {{ $value | humanizeDuration }} on {{ $labels.instance }} in namespace {{ or $labels.exported_namespace $labels.namespace }}"
           description: The member is near its capacity. In a flood, it rejects writes once they wait 100 ms.
 
       - alert: ConcurWritesRejected
@@ -91,48 +127,49 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} rejects {{ $value | humanize }} writes per second in namespace {{ $labels.namespace }} ({{ $labels.cause }})"
+          summary: "{{ $labels.instance }} rejects {{ $value | humanize }} writes per second in namespace {{ or $labels.exported_namespace $labels.namespace }} ({{ $labels.cause }})"
           description: The member is overloaded, or its disk is slow or full. docs/overload.md explains each cause.
 
       - alert: ConcurNoGoodput
         expr: |
-          sum by (job, namespace) (rate(concur_acknowledged_commands_total{job="concur"}[2m])) == 0
-            and (sum by (job, namespace) (rate(concur_rejected_commands_total{job="concur"}[2m])) > 0
-              or max by (job, namespace) (concur_queue_delay_seconds{job="concur"}) > 1)
+          sum by (job, namespace, exported_namespace) (rate(concur_acknowledged_commands_total{job="concur"}[2m])) == 0
+            and (sum by (job, namespace, exported_namespace) (rate(concur_rejected_commands_total{job="concur"}[2m])) > 0
+              or max by (job, namespace, exported_namespace) (concur_queue_delay_seconds{job="concur"}) > 1)
         for: 2m
         labels:
           severity: critical
         annotations:
-          summary: "No write succeeds in namespace {{ $labels.namespace }}"
+          summary: "No write succeeds in namespace {{ or $labels.exported_namespace $labels.namespace }}"
           description: Writes are rejected or queued, and no member acknowledges any.
 
       - alert: ConcurQuotaLow
-        expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="concur"} / etcd_server_quota_backend_bytes{job="concur"} > 0.8
+        expr: concur_quota_used_ratio{job="concur"} > 0.8
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "The store of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota"
-          description: At 100%, the cluster rejects requests that add data. Compact, delete keys or raise the quota.
+          summary: "Namespace {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota"
+          description: At 100%, the namespace rejects requests that add data. Compact, delete keys or raise the quota.
 
       - alert: ConcurRequestsFail
         expr: |
           sum by (job, instance) (rate(grpc_server_handled_total{job="concur", grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal|DataLoss"}[5m]))
             / sum by (job, instance) (rate(grpc_server_handled_total{job="concur"}[5m])) > 0.05
+          or concur_failed_request_ratio{job="concur"} > 0.05
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanizePercentage }} of requests fail on {{ $labels.instance }}"
+          summary: "{{ $value | humanizePercentage }} of requests fail on {{ $labels.instance }}{{ with or $labels.exported_namespace $labels.namespace }} in namespace {{ . }}{{ end }}"
           description: The dashboard's “Failed requests” panel shows the status codes.
 
       - alert: ConcurWatchersBehind
-        expr: etcd_debugging_mvcc_slow_watcher_total{job="concur"} > 0
+        expr: concur_lagging_watchers{job="concur"} > 0
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} watchers on {{ $labels.instance }} are lagging"
+          summary: "{{ $value }} watchers on {{ $labels.instance }} are lagging in namespace {{ or $labels.exported_namespace $labels.namespace }}"
           description: Their clients read events more slowly than the events occur.
 
       - alert: ConcurFilesLow

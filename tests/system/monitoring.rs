@@ -1,7 +1,7 @@
 //! Checks that the alert rules, the dashboard and their documentation refer only to metrics that a node exports.
 
-use crate::{cluster, repository_path};
-use concur_testkit::http;
+use crate::{SHORT_TIMEOUTS, cluster, concur, repository_path};
+use concur_testkit::{http, wait_until};
 use std::collections::BTreeSet;
 
 /// The prefixes of a node's metric names.
@@ -13,14 +13,18 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
     words.filter(|word| PREFIXES.iter().any(|prefix| word.starts_with(prefix))).collect()
 }
 
-#[test]
-fn monitoring_files_refer_only_to_exported_metrics() {
-    // Some metrics exist only for connected peers, or for trees.
-    let mut cluster = cluster("monitoring", 2).with_config("[[namespace]]\nname = \"app\"\nkind = \"tree\"\n").start_all();
+#[tokio::test]
+async fn monitoring_files_refer_only_to_exported_metrics() {
+    // Some metrics exist only for connected peers, for trees, for the directory, or in an outage.
+    let config = "[[namespace]]\nname = \"app\"\nkind = \"tree\"\n";
+    let mut cluster = cluster("monitoring", 2).with_config(config).with_args(&SHORT_TIMEOUTS).start_all();
+    let address = cluster.client_address(0).to_owned();
     cluster.process(0).wait_until_ready();
-    let has_peer_metrics = |page: &String| page.contains("concur_peer_connected{") && page.contains("concur_peer_link_delay_seconds{");
-    let scrape = || Some(http::get(cluster.client_address(0), "/metrics")).filter(has_peer_metrics);
-    let metrics = cluster.wait_for("a connection to the peer", scrape);
+    wait_until!(cluster, concur().args(["region", "add", "paris", "--endpoints", &address]).output().unwrap().status.success());
+    let scrape = |names: &[&str]| Some(http::get(&address, "/metrics")).filter(|page| names.iter().all(|name| page.contains(name)));
+    let mut metrics = cluster.wait_for("a connection", || scrape(&["concur_peer_connected{", "concur_peer_link_delay_seconds{"]));
+    cluster.kill(1);
+    metrics += &cluster.wait_for("the outage", || scrape(&["concur_namespace_unreachable{"]));
     let samples = metrics.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split(['{', ' ']).next());
     let exported_names: BTreeSet<&str> = samples.collect();
 

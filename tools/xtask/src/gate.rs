@@ -2,7 +2,7 @@
 
 use crate::shell::{CommandExt, command, command_line, repository_files, repository_root, run_parallel, script, target_path};
 use crate::summary::Summary;
-use crate::{UsageError, defects, parser_fuzz, shared_build, tools};
+use crate::{UsageError, alerts, defects, parser_fuzz, shared_build, tools};
 use anyhow::{Result, ensure};
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,10 +12,11 @@ const SWEEP_SEEDS: &str = "100";
 type Step = (&'static str, fn() -> Result<()>);
 
 /// Fast steps come first.
-const STEPS: [Step; 16] = [
+const STEPS: [Step; 17] = [
     ("tools", install_tools),
     ("format", check_format),
     ("scripts", lint_scripts),
+    ("alerts", alerts::check),
     ("defects", defects::check_snippets),
     ("features", shared_build::check),
     ("clippy", run_clippy),
@@ -76,6 +77,7 @@ fn install_tools() -> Result<()> {
     tools::require(&["etcdctl", "python3", "shellcheck", "timeout"])?;
     tools::ruff()?;
     tools::mypy()?;
+    tools::promtool()?;
     tools::debian_etcd().map(drop)
 }
 

@@ -1,5 +1,6 @@
 //! Internal: `cargo xtask`, the entry point of every check. CONTRIBUTING.md says which check a change needs.
 
+mod alerts;
 mod api;
 mod defects;
 mod full;

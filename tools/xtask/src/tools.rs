@@ -99,17 +99,30 @@ pub(crate) fn cargo_fuzz() -> Result<PathBuf> {
     Ok(dir.join("bin/cargo-fuzz"))
 }
 
-/// Debian's prebuilt etcd. It is unpacked rather than installed, because installing it would start a service.
+/// Debian's prebuilt etcd, 3.4 or later.
 pub(crate) fn debian_etcd() -> Result<PathBuf> {
-    let dir = target_path("tools/debian-etcd");
-    let program = dir.join("usr/bin/etcd");
+    debian_program("etcd", &["etcd-server"])
+}
+
+/// Prometheus's checker of rules. Newer releases of Debian have a package for it alone.
+pub(crate) fn promtool() -> Result<PathBuf> {
+    if is_on_path("promtool") { Ok("promtool".into()) } else { debian_program("promtool", &["promtool", "prometheus"]) }
+}
+
+/// A program from the first of the packages that exists. It is unpacked rather than installed, because installing would start a service.
+fn debian_program(name: &str, packages: &[&str]) -> Result<PathBuf> {
+    let dir = target_path(&format!("tools/debian-{name}"));
+    let program = dir.join("usr/bin").join(name);
     if !program.exists() {
         std::fs::create_dir_all(&dir)?;
-        let download = || command_line("apt-get download -qq -o APT::Sandbox::User=root etcd-server").current_dir(&dir).run();
-        let download_result = download().or_else(|_| command_line("apt-get update -qq").run().and_then(|()| download()));
-        download_result
-            .with_context(|| format!("cannot download Debian's etcd-server; put an etcd 3.4 or later at {}", program.display()))?;
-        command("sh").args(["-c", "dpkg-deb -x etcd-server_*.deb . && rm etcd-server_*.deb"]).current_dir(&dir).run()?;
+        let download = |package: &&str| {
+            let result = command_line("apt-get download -qq -o APT::Sandbox::User=root").arg(package).current_dir(&dir).capture();
+            matches!(result, Ok((Some(0), _)))
+        };
+        let is_downloaded =
+            packages.iter().any(download) || (command_line("apt-get update -qq").run().is_ok() && packages.iter().any(download));
+        ensure!(is_downloaded, "`apt-get download` failed for {}; put {name} at {}", packages.join(" and "), program.display());
+        command("sh").args(["-c", "dpkg-deb -x ./*.deb . && rm ./*.deb"]).current_dir(&dir).run()?;
     }
     Ok(program)
 }
