@@ -82,6 +82,15 @@ pub enum AdminRequest {
         /// Whether to free the name although some holders cannot be reached.
         force: bool,
     },
+    /// Changes a namespace, unless it has another id.
+    ChangeNamespace {
+        /// Its name.
+        name: String,
+        /// Its id.
+        id: GroupId,
+        /// The change.
+        change: crate::NamespaceChange,
+    },
     /// Bootstraps the directory, if the cluster has none.
     Bootstrap,
     /// Reads a page of the audit log, from the entry with this index.
@@ -202,6 +211,10 @@ impl Directory {
             }
             AdminRequest::UpdateNamespace { name, update } => self.prepare_update(&name, update, environment).map(Some),
             AdminRequest::RemoveNamespace { name, force } => self.prepare_removal(&name, force, environment).map(Some),
+            AdminRequest::ChangeNamespace { name, id, .. } if self.require_namespace(&name)?.0 != id => {
+                Err(crate::replaced_error(&name, id))
+            }
+            AdminRequest::ChangeNamespace { name, change, .. } => self.prepare(change.into_request(name, None), environment),
             AdminRequest::Erase { id, .. } if self.erasures.contains_key(&id) => Ok(None),
             AdminRequest::Erase { .. } if self.erasures.len() >= ERASURES_MAX => Err(NotReady(format!(
                 "{ERASURES_MAX} erasures are waiting for nodes, which is the limit; `concur where` names the nodes. Start or remove them"
@@ -617,6 +630,7 @@ wire_enum!(AdminRequest {
     11 => Erase { id, name, epoch, key_count, revision },
     50 => CancelNodeChange(name),
     51 => CancelNamespaceChange(name),
+    60 => ChangeNamespace { name, id, change },
 });
 wire_struct!(NamespaceUpdate { placement, members, regions, observers, settings });
 wire_struct!(AdminReply { directory, directory_members, availability, plan, is_stale, configured_settings, outages, audit });

@@ -39,11 +39,14 @@ pub mod health;
 mod hosting;
 mod leader;
 mod machine;
+mod namespace_change;
 mod operation;
 mod operator_changes;
 mod operators;
 mod outage;
 mod planner;
+#[cfg(feature = "proto")]
+pub mod proto;
 mod reconcile;
 mod redaction;
 mod request;
@@ -67,6 +70,7 @@ pub use error::DirectoryError;
 pub use goal::{Goal, Progress};
 pub use hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action, may_join_with_empty_disk};
 pub use leader::LeaderView;
+pub use namespace_change::{NamespaceChange, replaced_error};
 pub use operation::{Operation, RunningGroup};
 pub use operator_changes::OperatorChange;
 pub use operators::{

@@ -1,0 +1,116 @@
+//! An [`AuditEntry`]. The conversion loses nothing, because auditors keep the hashes of exported entries.
+
+use super::{name_list, pb, rule_from_proto, rule_to_proto};
+use crate::{AuditEntry, AuditEvent, HolderCause, Origin, RegionRule};
+use concur_core::Malformed;
+use pb::audit_entry::{self, Cause, Event};
+
+impl From<AuditEntry> for pb::AuditEntry {
+    fn from(AuditEntry { time_ms, operator, namespace, namespace_id, event }: AuditEntry) -> Self {
+        let base = |event: Event| Self { time_ms, operator, namespace, namespace_id, event: event.into(), ..Self::default() };
+        match event {
+            AuditEvent::RegionSet { region, jurisdictions } => {
+                Self { region: Some(region), jurisdictions: Some(name_list(jurisdictions)), ..base(Event::RegionSet) }
+            }
+            AuditEvent::NamespaceAdded { origin } => {
+                let origin = match origin {
+                    Origin::Created => audit_entry::Origin::Created,
+                    Origin::Adopted => audit_entry::Origin::Adopted,
+                    Origin::Restored => audit_entry::Origin::Restored,
+                };
+                Self { origin: Some(origin.into()), ..base(Event::NamespaceAdded) }
+            }
+            AuditEvent::RuleSet { rule: RegionRule::Regions(regions) } => {
+                Self { regions: Some(name_list(regions)), ..base(Event::RuleSet) }
+            }
+            AuditEvent::RuleSet { rule } => Self { jurisdiction: rule_to_proto(rule).0, ..base(Event::RuleSet) },
+            AuditEvent::HolderAdded { node, region, cause } => {
+                let cause = match cause {
+                    HolderCause::Placed => Cause::Placed,
+                    HolderCause::Existing => Cause::Existing,
+                    HolderCause::NewDisk => Cause::NewDisk,
+                };
+                Self { node: Some(node), region: Some(region), cause: Some(cause.into()), ..base(Event::HolderAdded) }
+            }
+            AuditEvent::HolderLocated { node, region } => Self { node: Some(node), region: Some(region), ..base(Event::HolderLocated) },
+            AuditEvent::HolderLeft { node } => Self { node: Some(node), ..base(Event::HolderLeft) },
+            AuditEvent::CopyDeleted { node } => Self { node: Some(node), ..base(Event::CopyDeleted) },
+            AuditEvent::CopyScrubbed { node } => Self { node: Some(node), ..base(Event::CopyScrubbed) },
+            AuditEvent::CopyLost { node } => Self { node: Some(node), ..base(Event::CopyLost) },
+            AuditEvent::NamespaceRecovered => base(Event::NamespaceRecovered),
+            AuditEvent::NamespaceRemoved => base(Event::NamespaceRemoved),
+            AuditEvent::BackupSaved { region } => Self { region: Some(region), ..base(Event::BackupSaved) },
+            AuditEvent::KeysErased { erasure, key_count, revision } => {
+                Self { erasure_id: Some(erasure), key_count: Some(key_count), revision: Some(revision), ..base(Event::KeysErased) }
+            }
+            AuditEvent::ScrubOrdered { erasure, node } => Self { erasure_id: Some(erasure), node: Some(node), ..base(Event::ScrubOrdered) },
+            AuditEvent::ScrubConfirmed { erasure, node } => {
+                Self { erasure_id: Some(erasure), node: Some(node), ..base(Event::ScrubConfirmed) }
+            }
+            AuditEvent::ErasureCompleted { erasure } => Self { erasure_id: Some(erasure), ..base(Event::ErasureCompleted) },
+            AuditEvent::OperatorSet { name, role } => {
+                Self { operator_name: Some(name), operator_role: Some(role), ..base(Event::OperatorSet) }
+            }
+            AuditEvent::OperatorRemoved { name } => Self { operator_name: Some(name), ..base(Event::OperatorRemoved) },
+            AuditEvent::DataAccessed { node } => Self { node: Some(node), ..base(Event::DataAccessed) },
+        }
+    }
+}
+
+impl TryFrom<pb::AuditEntry> for AuditEntry {
+    type Error = Malformed;
+
+    fn try_from(entry: pb::AuditEntry) -> Result<Self, Malformed> {
+        Ok(Self {
+            time_ms: entry.time_ms,
+            operator: entry.operator.clone(),
+            namespace: entry.namespace.clone(),
+            namespace_id: entry.namespace_id,
+            event: event_from_proto(entry).ok_or(Malformed { what: "an event of the audit log is unknown to this release" })?,
+        })
+    }
+}
+
+fn event_from_proto(entry: pb::AuditEntry) -> Option<AuditEvent> {
+    Some(match entry.event() {
+        Event::Unspecified => return None,
+        Event::RegionSet => AuditEvent::RegionSet { region: entry.region?, jurisdictions: entry.jurisdictions?.names },
+        Event::NamespaceAdded => AuditEvent::NamespaceAdded {
+            origin: match entry.origin?.try_into().ok()? {
+                audit_entry::Origin::Created => Origin::Created,
+                audit_entry::Origin::Adopted => Origin::Adopted,
+                audit_entry::Origin::Restored => Origin::Restored,
+            },
+        },
+        Event::RuleSet => AuditEvent::RuleSet {
+            rule: match entry.regions {
+                Some(regions) => RegionRule::Regions(regions.names),
+                None => rule_from_proto(entry.jurisdiction, Vec::new()).ok()?,
+            },
+        },
+        Event::HolderAdded => AuditEvent::HolderAdded {
+            node: entry.node?,
+            region: entry.region?,
+            cause: match entry.cause?.try_into().ok()? {
+                Cause::Placed => HolderCause::Placed,
+                Cause::Existing => HolderCause::Existing,
+                Cause::NewDisk => HolderCause::NewDisk,
+            },
+        },
+        Event::HolderLocated => AuditEvent::HolderLocated { node: entry.node?, region: entry.region? },
+        Event::HolderLeft => AuditEvent::HolderLeft { node: entry.node? },
+        Event::CopyDeleted => AuditEvent::CopyDeleted { node: entry.node? },
+        Event::CopyScrubbed => AuditEvent::CopyScrubbed { node: entry.node? },
+        Event::CopyLost => AuditEvent::CopyLost { node: entry.node? },
+        Event::NamespaceRecovered => AuditEvent::NamespaceRecovered,
+        Event::NamespaceRemoved => AuditEvent::NamespaceRemoved,
+        Event::BackupSaved => AuditEvent::BackupSaved { region: entry.region? },
+        Event::KeysErased => AuditEvent::KeysErased { erasure: entry.erasure_id?, key_count: entry.key_count?, revision: entry.revision? },
+        Event::ScrubOrdered => AuditEvent::ScrubOrdered { erasure: entry.erasure_id?, node: entry.node? },
+        Event::ScrubConfirmed => AuditEvent::ScrubConfirmed { erasure: entry.erasure_id?, node: entry.node? },
+        Event::ErasureCompleted => AuditEvent::ErasureCompleted { erasure: entry.erasure_id? },
+        Event::OperatorSet => AuditEvent::OperatorSet { name: entry.operator_name?, role: entry.operator_role? },
+        Event::OperatorRemoved => AuditEvent::OperatorRemoved { name: entry.operator_name? },
+        Event::DataAccessed => AuditEvent::DataAccessed { node: entry.node? },
+    })
+}

@@ -1,0 +1,208 @@
+//! A [`ClusterView`] and its parts.
+
+use super::requests::placement_to_proto;
+use super::{
+    STORE_KIND, kind_from_proto, name_list, pb, rule_from_proto, rule_to_proto, settings_from_proto, settings_to_proto,
+    survival_from_proto, url_of,
+};
+use crate::{
+    ClusterView, DirectoryError, ErasureView, NamespaceSpec, NamespaceState, NamespaceView, NodeState, NodeView, Outage, Placement,
+    PlannedMove, RegionView,
+};
+use concur_core::{GroupId, Malformed};
+
+impl From<ClusterView> for pb::Cluster {
+    fn from(view: ClusterView) -> Self {
+        let planned_move = |PlannedMove { id, namespace, from, to, reason, target }| pb::Move {
+            namespace,
+            namespace_id: id.0,
+            from_node: from,
+            to_node: to,
+            reason,
+            target: Vec::from_iter(target),
+        };
+        let erasure = |ErasureView { id, namespace, awaited }| pb::PendingErasure { id, namespace, awaited };
+        Self {
+            has_directory: view.has_directory,
+            is_stale: view.is_stale,
+            planner_pause: view.planner_pause,
+            directory_change: view.directory_change,
+            regions: view.regions.into_iter().map(Into::into).collect(),
+            nodes: view.nodes.into_iter().map(Into::into).collect(),
+            namespaces: view.namespaces.into_iter().map(Into::into).collect(),
+            moves: view.moves.into_iter().map(planned_move).collect(),
+            erasures: view.erasures.into_iter().map(erasure).collect(),
+        }
+    }
+}
+
+impl TryFrom<pb::Cluster> for ClusterView {
+    type Error = Malformed;
+
+    fn try_from(cluster: pb::Cluster) -> Result<Self, Malformed> {
+        let planned_move = |pb::Move { namespace, namespace_id, from_node, to_node, reason, target }| PlannedMove {
+            id: GroupId(namespace_id),
+            namespace,
+            from: from_node,
+            to: to_node,
+            reason,
+            target: target.into_iter().collect(),
+        };
+        let erasure = |pb::PendingErasure { id, namespace, awaited }| ErasureView { id, namespace, awaited };
+        Ok(Self {
+            has_directory: cluster.has_directory,
+            is_stale: cluster.is_stale,
+            planner_pause: cluster.planner_pause,
+            directory_change: cluster.directory_change,
+            regions: cluster.regions.into_iter().map(|pb::Region { name, jurisdictions }| RegionView { name, jurisdictions }).collect(),
+            nodes: cluster.nodes.into_iter().map(node_from_proto).collect::<Result<_, _>>()?,
+            namespaces: cluster.namespaces.into_iter().map(namespace_from_proto).collect::<Result<_, _>>()?,
+            moves: cluster.moves.into_iter().map(planned_move).collect(),
+            erasures: cluster.erasures.into_iter().map(erasure).collect(),
+        })
+    }
+}
+
+impl From<RegionView> for pb::Region {
+    fn from(RegionView { name, jurisdictions }: RegionView) -> Self {
+        Self { name, jurisdictions }
+    }
+}
+
+impl From<NodeView> for pb::Node {
+    fn from(node: NodeView) -> Self {
+        let state = match node.state {
+            NodeState::Active => pb::node::State::Active,
+            NodeState::Draining => pb::node::State::Draining,
+            NodeState::Leaving => pb::node::State::Leaving,
+        };
+        Self {
+            state: state.into(),
+            peer_url: url_of(&node.peer),
+            client_url: url_of(&node.client),
+            unscrubbed_namespace_ids: node.unscrubbed.iter().map(|id| id.0).collect(),
+            name: node.name,
+            region: node.region,
+            has_joined: node.has_joined,
+            is_reachable: node.is_reachable,
+            is_directory_voter: node.is_directory_voter,
+            is_learner: node.is_learner,
+            namespaces: node.namespaces,
+            rebuilding: node.rebuilding,
+            awaits_scrub: node.awaits_scrub,
+            scrub_error: node.scrub_error,
+            waiting: node.waiting,
+            withdrawal: node.withdrawal,
+        }
+    }
+}
+
+fn node_from_proto(node: pb::Node) -> Result<NodeView, Malformed> {
+    Ok(NodeView {
+        state: match node.state() {
+            pb::node::State::Active => NodeState::Active,
+            pb::node::State::Draining => NodeState::Draining,
+            pb::node::State::Leaving => NodeState::Leaving,
+            pb::node::State::Unspecified => return Err(Malformed { what: "a node's state is unknown to this release" }),
+        },
+        peer: concur_tls::address(&node.peer_url),
+        client: concur_tls::address(&node.client_url),
+        unscrubbed: node.unscrubbed_namespace_ids.into_iter().map(GroupId).collect(),
+        name: node.name,
+        region: node.region,
+        has_joined: node.has_joined,
+        is_reachable: node.is_reachable,
+        is_directory_voter: node.is_directory_voter,
+        is_learner: node.is_learner,
+        namespaces: node.namespaces,
+        rebuilding: node.rebuilding,
+        awaits_scrub: node.awaits_scrub,
+        scrub_error: node.scrub_error,
+        waiting: node.waiting,
+        withdrawal: node.withdrawal,
+    })
+}
+
+impl From<NamespaceView> for pb::Namespace {
+    fn from(namespace: NamespaceView) -> Self {
+        let state = match namespace.state {
+            NamespaceState::Creating => pb::namespace::State::Creating,
+            NamespaceState::Ready => pb::namespace::State::Ready,
+            NamespaceState::Moving => pb::namespace::State::Moving,
+            NamespaceState::Erasing => pb::namespace::State::Erasing,
+            NamespaceState::Abandoned => pb::namespace::State::Abandoned,
+        };
+        let NamespaceSpec { placement, regions, observers, settings } = namespace.spec;
+        let ((replicas, survive), (jurisdiction, regions)) = (placement_to_proto(&placement), rule_to_proto(regions));
+        Self {
+            id: namespace.id.0,
+            state: state.into(),
+            kind: if namespace.kind.is_empty() { STORE_KIND.into() } else { namespace.kind },
+            per_key: namespace.is_per_key,
+            replicas,
+            survive: survive.unwrap_or_default(),
+            jurisdiction,
+            regions,
+            observers: observers.map(name_list),
+            settings: settings_to_proto(settings),
+            configured_settings: settings_to_proto(namespace.configured_settings),
+            outage: namespace.outage.map(|Outage { is_data_lost, message }| pb::Outage { is_data_lost, message }),
+            name: namespace.name,
+            is_primary: namespace.is_primary,
+            strategy: namespace.strategy,
+            epoch: namespace.epoch,
+            voters: namespace.voters,
+            learners: namespace.learners,
+            target: namespace.target,
+            leavers: namespace.leavers,
+            outside: namespace.outside,
+            is_rule_enforced: namespace.is_rule_enforced,
+            is_protected: namespace.is_protected,
+            blocked: namespace.blocked,
+            waiting: namespace.waiting,
+            withdrawal: namespace.withdrawal,
+            placement_id: namespace.placement_id,
+        }
+    }
+}
+
+fn namespace_from_proto(namespace: pb::Namespace) -> Result<NamespaceView, Malformed> {
+    let malformed = |_: DirectoryError| Malformed { what: "a namespace's specification" };
+    let survive = survival_from_proto(namespace.survive).map_err(malformed)?;
+    Ok(NamespaceView {
+        id: GroupId(namespace.id),
+        state: match namespace.state() {
+            pb::namespace::State::Creating => NamespaceState::Creating,
+            pb::namespace::State::Ready => NamespaceState::Ready,
+            pb::namespace::State::Moving => NamespaceState::Moving,
+            pb::namespace::State::Erasing => NamespaceState::Erasing,
+            pb::namespace::State::Abandoned => NamespaceState::Abandoned,
+            pb::namespace::State::Unspecified => return Err(Malformed { what: "a namespace's state is unknown to this release" }),
+        },
+        kind: kind_from_proto(namespace.kind),
+        is_per_key: namespace.per_key,
+        spec: NamespaceSpec {
+            placement: namespace.replicas.map_or(Placement::Pinned, |replicas| Placement::Planned { replicas, survive }),
+            regions: rule_from_proto(namespace.jurisdiction, namespace.regions).map_err(malformed)?,
+            observers: namespace.observers.map(|list| list.names.into_iter().collect()),
+            settings: settings_from_proto(namespace.settings).map_err(malformed)?,
+        },
+        configured_settings: settings_from_proto(namespace.configured_settings).map_err(malformed)?,
+        outage: namespace.outage.map(|pb::Outage { is_data_lost, message }| Outage { is_data_lost, message }),
+        name: namespace.name,
+        is_primary: namespace.is_primary,
+        strategy: namespace.strategy,
+        epoch: namespace.epoch,
+        voters: namespace.voters,
+        learners: namespace.learners,
+        target: namespace.target,
+        leavers: namespace.leavers,
+        outside: namespace.outside,
+        is_rule_enforced: namespace.is_rule_enforced,
+        is_protected: namespace.is_protected,
+        blocked: namespace.blocked,
+        waiting: namespace.waiting,
+        withdrawal: namespace.withdrawal,
+        placement_id: namespace.placement_id,
+    })
+}

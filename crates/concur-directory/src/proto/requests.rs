@@ -1,0 +1,111 @@
+//! The requests that create and update a namespace.
+
+use super::{
+    kind_from_proto, name_list, pb, rule_from_proto, rule_to_proto, settings_from_proto, settings_to_proto, survival_from_proto,
+    survival_to_proto,
+};
+use crate::DirectoryError::{self, Invalid};
+use crate::{AdminRequest, NamespaceSpec, NamespaceUpdate, Placement, RegionRule};
+use concur_core::GroupId;
+use concur_peers::FIRST_STRATEGIES;
+
+const DEFAULT_REPLICAS: u32 = 3;
+
+/// The message of a creation; `None` if no message means the same, as for a rule that allows no region.
+pub fn creation_to_proto(request: &AdminRequest) -> Option<pb::CreateNamespaceRequest> {
+    let AdminRequest::CreateNamespace { id, name, kind, strategy, is_per_key, spec, members } = request.clone() else { return None };
+    let ((replicas, survive), (jurisdiction, regions)) = (placement_to_proto(&spec.placement), rule_to_proto(spec.regions));
+    let message = pb::CreateNamespaceRequest {
+        name,
+        id: id.0,
+        kind,
+        strategy,
+        per_key: is_per_key,
+        replicas,
+        survive,
+        members,
+        jurisdiction,
+        regions,
+        observers: spec.observers.map(name_list),
+        settings: settings_to_proto(spec.settings),
+        ..Default::default()
+    };
+    (AdminRequest::try_from(message.clone()).as_ref() == Ok(request)).then_some(message)
+}
+
+impl TryFrom<pb::CreateNamespaceRequest> for AdminRequest {
+    type Error = DirectoryError;
+
+    fn try_from(message: pb::CreateNamespaceRequest) -> Result<Self, DirectoryError> {
+        Ok(Self::CreateNamespace {
+            id: GroupId(message.id),
+            name: message.name,
+            kind: kind_from_proto(message.kind),
+            strategy: if message.strategy.is_empty() { FIRST_STRATEGIES[0].into() } else { message.strategy },
+            is_per_key: message.per_key,
+            spec: NamespaceSpec {
+                placement: placement_from_proto(message.replicas, message.survive, !message.members.is_empty())?.unwrap_or_default(),
+                regions: rule_from_proto(message.jurisdiction, message.regions)?,
+                observers: message.observers.map(|list| list.names.into_iter().collect()),
+                settings: settings_from_proto(message.settings)?,
+            },
+            members: message.members,
+        })
+    }
+}
+
+/// The message of an update, without the namespace; `None` if no message means the same.
+pub fn update_to_proto(update: &NamespaceUpdate) -> Option<pb::UpdateNamespaceRequest> {
+    let NamespaceUpdate { placement, members, regions: rule, observers, settings } = update.clone();
+    let (replicas, survive) = placement.as_ref().map(placement_to_proto).unwrap_or_default();
+    let (any_region, (jurisdiction, regions)) = (rule == Some(RegionRule::Anywhere), rule_to_proto(rule.unwrap_or_default()));
+    let message = pb::UpdateNamespaceRequest {
+        replicas,
+        survive,
+        members: members.unwrap_or_default(),
+        pin: placement == Some(Placement::Pinned),
+        jurisdiction,
+        regions,
+        any_region,
+        observers: observers.map(name_list),
+        settings: settings_to_proto(settings),
+        ..Default::default()
+    };
+    (NamespaceUpdate::try_from(message.clone()).as_ref() == Ok(update)).then_some(message)
+}
+
+impl TryFrom<pb::UpdateNamespaceRequest> for NamespaceUpdate {
+    type Error = DirectoryError;
+
+    fn try_from(message: pb::UpdateNamespaceRequest) -> Result<Self, DirectoryError> {
+        Ok(Self {
+            placement: placement_from_proto(message.replicas, message.survive, message.pin)?,
+            members: Some(message.members).filter(|members| !members.is_empty()),
+            regions: match rule_from_proto(message.jurisdiction, message.regions)? {
+                RegionRule::Anywhere => message.any_region.then_some(RegionRule::Anywhere),
+                _ if message.any_region => return Err(Invalid("`any_region` excludes `jurisdiction` and `regions`".into())),
+                rule => Some(rule),
+            },
+            observers: message.observers.map(|list| list.names),
+            settings: settings_from_proto(message.settings)?,
+        })
+    }
+}
+
+pub(super) fn placement_to_proto(placement: &Placement) -> (Option<u32>, Option<i32>) {
+    match *placement {
+        Placement::Pinned => (None, None),
+        Placement::Planned { replicas, survive } => (Some(replicas), Some(survival_to_proto(survive))),
+    }
+}
+
+fn placement_from_proto(replicas: Option<u32>, survive: Option<i32>, is_pinned: bool) -> Result<Option<Placement>, DirectoryError> {
+    if replicas.is_none() && survive.is_none() {
+        return Ok(is_pinned.then_some(Placement::Pinned));
+    }
+    if is_pinned {
+        return Err(Invalid("pinned members exclude `replicas` and `survive`".into()));
+    }
+    let survive = survival_from_proto(survive.unwrap_or_default())?;
+    Ok(Some(Placement::Planned { replicas: replicas.unwrap_or(DEFAULT_REPLICAS), survive }))
+}
