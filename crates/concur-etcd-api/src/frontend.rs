@@ -18,7 +18,7 @@ use concur_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use concur_proto::grpc::health::v1::health_server::HealthServer;
 use concur_proto::v3electionpb::election_server::ElectionServer;
 use concur_proto::v3lockpb::lock_server::LockServer;
-use http::{Request, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use hyper::body::Incoming;
 use tokio::sync::watch;
 use tonic::body::Body;
@@ -26,13 +26,15 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Code, Status};
 use tower_service::Service;
 
-use super::{admin_http, gateway, per_key};
+use super::{admin_http, gateway, outcome, per_key};
 use crate::errors::translate_decode_error;
 use crate::health::HealthService;
 use crate::{Etcd, LargeRange, serve_watch};
 use concur_http::HttpRules;
 use concur_http::scheduling::mark_bulk;
 use concur_http::{Dispatch, RequestMemoryBudget, ResponseFuture, ServeLimits, Socket, is_grpc, serve_with};
+
+const NAMESPACE_ID_HEADER: HeaderName = HeaderName::from_static(concur_proto::metadata::NAMESPACE_ID);
 
 /// The etcd-compatible service of a client listener.
 #[derive(Debug, Clone)]
@@ -45,6 +47,8 @@ pub struct EtcdFrontend {
 #[derive(Debug)]
 struct Services {
     etcd: Etcd,
+    /// Formatted once, because every response has it.
+    namespace_id: Option<HeaderValue>,
     kv: KvServer<Etcd>,
     lease: LeaseServer<Etcd>,
     cluster: ClusterServer<Etcd>,
@@ -72,6 +76,7 @@ impl EtcdFrontend {
             health: HealthServer::new(HealthService::Store(Box::new(etcd.clone())))
                 .max_decoding_message_size(bytes_max)
                 .accept_compressed(Gzip),
+            namespace_id: etcd.hosting.as_ref().map(|hosting| hosting.group.id.0.into()),
             etcd,
         };
         Self { services: Arc::new(services), rules: Arc::default(), request_budget: RequestMemoryBudget::default() }
@@ -105,13 +110,15 @@ impl EtcdFrontend {
         &self.services.etcd
     }
 
-    pub(crate) fn request_budget(&self) -> &RequestMemoryBudget {
-        &self.request_budget
+    /// Rejects a request that names the id of another namespace.
+    pub(crate) fn check_namespace_id(&self, headers: &HeaderMap) -> Result<(), Status> {
+        self.etcd().hosting.as_ref().map_or(Ok(()), |hosting| concur_kv_grpc::check_namespace_id(headers, None, &hosting.group))
     }
 
-    /// The largest message accepted from a client.
-    pub(crate) fn message_bytes_max(&self) -> usize {
-        self.services.etcd.message_bytes_max()
+    pub(crate) fn add_namespace_id(&self, headers: &mut HeaderMap) {
+        if let Some(id) = &self.services.namespace_id {
+            headers.insert(NAMESPACE_ID_HEADER, id.clone());
+        }
     }
 
     /// Handles any request.
@@ -121,25 +128,19 @@ impl EtcdFrontend {
             let is_streaming = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"].contains(&request.uri().path());
             return self.handle_grpc(request.map(|body| if is_streaming { body } else { Body::new(self.request_budget.wrap_body(body)) }));
         }
-        let is_disabled_gateway = !self.rules.gateway && gateway::is_gateway_path(request.uri().path());
-        if let Some(response) = self.rules.early_response(&request).or_else(|| is_disabled_gateway.then(concur_http::probe::not_found)) {
-            return Box::pin(std::future::ready(Ok(response)));
-        }
-        let origin = self.rules.allowed_origin(&request);
-        let response_future = match request.uri().path() {
-            path if gateway::is_gateway_path(path) => gateway::handle_request(self.clone(), request),
-            _ => admin_http::handle_request(self.services.etcd.clone(), request),
-        };
-        match origin {
-            None => response_future,
-            Some(origin) => Box::pin(async move { response_future.await.map(|response| HttpRules::add_cors_headers(response, origin)) }),
-        }
+        gateway::with_rules(&self.rules, request, |request| {
+            if !gateway::is_gateway_path(request.uri().path()) {
+                return admin_http::handle_request(self.services.etcd.clone(), request);
+            }
+            let (frontend, bytes_max) = (self.clone(), self.etcd().message_bytes_max() * 2);
+            gateway::handle_request(request, self.request_budget.clone(), bytes_max, move |call| frontend.call_service(call))
+        })
     }
 
     fn handle_grpc(&self, request: Request<Body>) -> ResponseFuture {
-        let response_future = self.dispatch(request);
+        let response_future = self.call_service(request);
         Box::pin(async move {
-            let mut response = translate_errors(response_future).await?;
+            let mut response = response_future.await?;
             match response.extensions_mut().remove::<LargeRange>().map(LargeRange::into_grpc) {
                 None => Ok(response),
                 Some(Ok(body)) => {
@@ -152,8 +153,20 @@ impl EtcdFrontend {
     }
 
     /// Handles a gRPC call, or a call translated from JSON. The caller must encode a [`LargeRange`] in the response's extensions.
-    pub(crate) fn call_service(&self, request: Request<Body>) -> ResponseFuture {
-        Box::pin(translate_errors(self.dispatch(request)))
+    fn call_service(&self, request: Request<Body>) -> ResponseFuture {
+        if let Err(status) = self.check_namespace_id(request.headers()) {
+            return Box::pin(std::future::ready(Ok(status.into_http())));
+        }
+        let (frontend, is_atomic) = (self.clone(), outcome::is_atomic_call(request.uri().path()));
+        let response_future = self.dispatch(request);
+        Box::pin(async move {
+            let mut response = translate_errors(response_future).await?;
+            frontend.add_namespace_id(response.headers_mut());
+            if is_atomic {
+                outcome::mark_headers(response.headers_mut());
+            }
+            Ok(response)
+        })
     }
 
     fn dispatch(&self, request: Request<Body>) -> ResponseFuture {
@@ -181,7 +194,7 @@ impl EtcdFrontend {
             Some("v3electionpb.Election") => services.election.clone().call(request),
             Some("concur.lock.v1.Locks") => services.locks.clone().call(request),
             Some("grpc.health.v1.Health") => services.health.clone().call(request),
-            Some("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection") => handle_reflection(request),
+            _ if is_reflection_path(path) => handle_reflection(request),
             _ => {
                 let status = Status::unimplemented(format!("unknown service or method {path}"));
                 Box::pin(std::future::ready(Ok(status.into_http())))
@@ -201,8 +214,12 @@ async fn translate_errors(response_future: ResponseFuture) -> Result<Response<Bo
     }
 }
 
+pub(crate) fn is_reflection_path(path: &str) -> bool {
+    path.starts_with("/grpc.reflection.v1.ServerReflection/") || path.starts_with("/grpc.reflection.v1alpha.ServerReflection/")
+}
+
 /// Serves gRPC reflection.
-fn handle_reflection(request: Request<Body>) -> ResponseFuture {
+pub(crate) fn handle_reflection(request: Request<Body>) -> ResponseFuture {
     let builder = || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(concur_proto::DESCRIPTORS);
     Box::pin(async move {
         if request.uri().path().starts_with("/grpc.reflection.v1alpha.") {

@@ -1,7 +1,7 @@
 //! The JSON gateway: etcd's API over plain HTTP, compatible with grpc-gateway, under `/v3/` and the older `/v3beta/`.
 //!
 //! Each request becomes an in-process call to the services that gRPC clients use. Its body is parsed into a message with the call's
-//! descriptor (`json`), framed, and passed to the [`EtcdFrontend`] with the credential headers. The response frames are converted back to
+//! descriptor (`json`), framed, and passed to its service with the credential headers. The response frames are converted back to
 //! JSON. Validation, metrics and errors are therefore identical to gRPC, and every supported call is available here. `paths` maps paths to
 //! calls. Fields, enums and the encodings of numbers and bytes come from the `.proto` descriptors.
 //!
@@ -12,6 +12,9 @@
 //!
 //! A request may be as large as a gRPC message in base64. Streams have a short queue and apply backpressure. Large responses are converted
 //! on a blocking thread.
+//!
+//! The administration service has no etcd to match. It rejects unknown fields, writes default values, and repeats an error's metadata in
+//! the body.
 //!
 //! WebSockets, and GET or PUT instead of POST, are not supported.
 
@@ -30,11 +33,12 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::LargeRange;
-use crate::frontend::EtcdFrontend;
 use crate::read_levels;
-use concur_http::overload::{CAUSE_HEADER, PUSHBACK_HEADER};
+use concur_http::overload::PUSHBACK_HEADER;
 use concur_http::scheduling::{mark_bulk, request_task, same_class_task};
-use concur_http::{ResponseFuture, text_response};
+use concur_http::{HttpRules, RequestMemoryBudget, ResponseFuture, text_response};
+use concur_kv_grpc::not_applied;
+use concur_proto::metadata::{MEMBERS, NAMESPACE_ID, NOT_APPLIED, REASON};
 use paths::Route;
 
 const JSON: &str = "application/json";
@@ -49,28 +53,56 @@ pub(crate) fn is_gateway_path(path: &str) -> bool {
     path.starts_with("/v3/") || path.starts_with("/v3beta/")
 }
 
-/// Handles a request under `/v3/`.
-pub(crate) fn handle_request(frontend: EtcdFrontend, request: Request<Body>) -> ResponseFuture {
+/// Whether a path belongs to the JSON form of `concur.admin.v1.Admin`.
+pub fn is_admin_api_path(path: &str) -> bool {
+    path.starts_with("/v3/concur/admin/")
+}
+
+/// Serves a plain HTTP request if the rules allow it, and adds the CORS headers.
+pub(crate) fn with_rules(rules: &HttpRules, request: Request<Body>, serve: impl FnOnce(Request<Body>) -> ResponseFuture) -> ResponseFuture {
+    let is_disabled = !rules.gateway && is_gateway_path(request.uri().path());
+    if let Some(response) = rules.early_response(&request).or_else(|| is_disabled.then(concur_http::probe::not_found)) {
+        return Box::pin(std::future::ready(Ok(response)));
+    }
+    match (rules.allowed_origin(&request), serve(request)) {
+        (None, response) => response,
+        (Some(origin), response) => Box::pin(async move { response.await.map(|response| HttpRules::add_cors_headers(response, origin)) }),
+    }
+}
+
+/// Handles a request under `/v3/`. `call` serves its gRPC form.
+pub(crate) fn handle_request(
+    request: Request<Body>,
+    budget: RequestMemoryBudget,
+    bytes_max: usize,
+    call: impl FnOnce(Request<Body>) -> ResponseFuture + Send + 'static,
+) -> ResponseFuture {
     Box::pin(async move {
-        let Some(route) = paths::find_route(request.uri().path()) else {
-            return Ok(error_response(&Status::not_found("Not Found")));
+        let is_admin = is_admin_api_path(request.uri().path());
+        let result = match to_grpc_request(request, &budget, bytes_max).await {
+            Ok((route, request)) => to_json_response(route, call(request).await?).await,
+            Err(status) => Err(not_applied(status)),
         };
-        if request.method() != Method::POST {
-            return Ok(error_response(&Status::unimplemented("Method Not Allowed")));
-        }
-        Ok(forward_call(frontend, route, request).await.unwrap_or_else(|status| error_response(&status)))
+        Ok(result.unwrap_or_else(|status| if is_admin { admin_error_response(&status) } else { error_response(&status) }))
     })
 }
 
-async fn forward_call(frontend: EtcdFrontend, route: Route, request: Request<Body>) -> Result<Response<Body>, Status> {
+async fn to_grpc_request(request: Request<Body>, budget: &RequestMemoryBudget, bytes_max: usize) -> Result<(Route, Request<Body>), Status> {
     let (parts, body) = request.into_parts();
-    let bytes_max = frontend.message_bytes_max() * 2;
+    let route = paths::find_route(parts.uri.path()).ok_or_else(|| Status::not_found("Not Found"))?;
+    if parts.method != Method::POST {
+        return Err(Status::unimplemented("Method Not Allowed"));
+    }
+    // An ignored `?dry_run=true` would make the change.
+    if parts.uri.query().is_some() && is_admin_api_path(parts.uri.path()) {
+        return Err(Status::invalid_argument("the URL must have no query: send the fields as JSON"));
+    }
     let grpc_body = if route.is_client_streaming {
         let (sender, receiver) = mpsc::channel(STREAM_QUEUE_MAX);
         tokio::spawn(request_task(read_request_stream(body, route.input.clone(), bytes_max, sender)));
         Body::new(StreamBody::new(ReceiverStream::new(receiver)))
     } else {
-        let body_result = Limited::new(frontend.request_budget().wrap_body(body), bytes_max).collect().await;
+        let body_result = Limited::new(budget.wrap_body(body), bytes_max).collect().await;
         let body_result = body_result.map_err(|error| match error.downcast::<Status>() {
             Ok(status) => *status,
             Err(error) => Status::invalid_argument(format!("cannot read the request body: {error}")),
@@ -86,26 +118,36 @@ async fn forward_call(frontend: EtcdFrontend, route: Route, request: Request<Bod
     *grpc_request.extensions_mut() = parts.extensions;
     // As in etcd's gateway, a certificate only admits the connection. The user is identified by a token.
     grpc_request.extensions_mut().remove::<concur_tls::ClientName>();
-    let mut grpc_response = frontend.call_service(grpc_request).await.unwrap_or_else(|never| match never {});
-    if let Some(large_range) = grpc_response.extensions_mut().remove::<LargeRange>() {
-        mark_bulk();
-        let mut response = Response::new(large_range.into_json(|message| json::to_json(&route.output, message))?);
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
-        return Ok(response);
-    }
-    let (head, body) = grpc_response.into_parts();
+    Ok((route, grpc_request))
+}
+
+async fn to_json_response(route: Route, grpc_response: Response<Body>) -> Result<Response<Body>, Status> {
+    let (mut head, body) = grpc_response.into_parts();
     if let Some(status) = Status::from_header_map(&head.headers).filter(|status| status.code() != Code::Ok) {
         return Err(status);
     }
     let mut responses = ResponseReader { body, buffer: BytesMut::new(), output: route.output };
-    let mut response =
-        if route.is_server_streaming { streaming_response(responses).await? } else { unary_response(&mut responses).await? };
-    for (name, value) in head.headers.iter().filter(|(name, _)| name.as_str().starts_with("concur-")) {
+    let mut response = match head.extensions.remove::<LargeRange>() {
+        Some(large_range) => {
+            mark_bulk();
+            let mut response = Response::new(large_range.into_json(|message| json::to_json(&responses.output, message))?);
+            response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
+            response
+        }
+        None if route.is_server_streaming => streaming_response(responses).await?,
+        None => unary_response(&mut responses).await?,
+    };
+    copy_metadata(&head.headers, &mut response);
+    Ok(response)
+}
+
+/// Passes Concur's metadata on, in the form that grpc-gateway uses.
+fn copy_metadata(metadata: &HeaderMap, response: &mut Response<Body>) {
+    for (name, value) in metadata.iter().filter(|(name, _)| name.as_str().starts_with("concur-")) {
         if let Ok(name) = format!("grpc-metadata-{name}").parse::<HeaderName>() {
             response.headers_mut().insert(name, value.clone());
         }
     }
-    Ok(response)
 }
 
 async fn unary_response(responses: &mut ResponseReader) -> Result<Response<Body>, Status> {
@@ -212,7 +254,8 @@ async fn read_request_stream(
     }
 }
 
-/// The headers to forward to the call: credentials, the timeout, the read level and token, and those prefixed with `grpc-metadata-`.
+/// The headers to forward to the call: credentials, the timeout, the namespace, the read level and token, and those prefixed with
+/// `grpc-metadata-`.
 fn grpc_metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     metadata.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -222,6 +265,7 @@ fn grpc_metadata(headers: &HeaderMap) -> HeaderMap {
         if let Some(name) = metadata_name {
             metadata.append(name, value.clone());
         } else if name == AUTHORIZATION
+            || matches!(name.as_str(), crate::NAMESPACE_HEADER | NAMESPACE_ID)
             || matches!(name.as_str(), "grpc-timeout" | "token" | read_levels::LEVEL_HEADER | read_levels::TOKEN_HEADER)
         {
             metadata.append(name.clone(), value.clone());
@@ -255,14 +299,27 @@ fn take_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, Status> {
 
 /// An error as a complete HTTP response.
 pub(crate) fn error_response(status: &Status) -> Response<Body> {
-    let message = status.message();
-    let body = serde_json::json!({ "error": message, "code": status.code() as i32, "message": message });
+    error_response_with(status, serde_json::json!({ "error": status.message(), "code": status.code() as i32, "message": status.message() }))
+}
+
+fn admin_error_response(status: &Status) -> Response<Body> {
+    let metadata = |name| status.metadata().get(name).and_then(|value| value.to_str().ok());
+    let body = serde_json::json!({
+        "code": status.code() as i32,
+        "message": status.message(),
+        "reason": metadata(REASON).unwrap_or("UNSPECIFIED"),
+        "not_applied": metadata(NOT_APPLIED).is_some(),
+        "members": metadata(MEMBERS).unwrap_or_default().split_terminator(',').collect::<Vec<_>>(),
+    });
+    error_response_with(status, body)
+}
+
+fn error_response_with(status: &Status, body: serde_json::Value) -> Response<Body> {
     let mut response = text_response(http_status(status.code()), JSON, body.to_string());
-    for (metadata_name, header_name) in [(PUSHBACK_HEADER, PUSHBACK_HEADER), (CAUSE_HEADER, "grpc-metadata-concur-cause")] {
-        if let Some(value) = status.metadata().as_ref().get(metadata_name) {
-            response.headers_mut().insert(header_name, value.clone());
-        }
+    if let Some(delay) = status.metadata().as_ref().get(PUSHBACK_HEADER) {
+        response.headers_mut().insert(PUSHBACK_HEADER, delay.clone());
     }
+    copy_metadata(status.metadata().as_ref(), &mut response);
     response
 }
 

@@ -37,6 +37,7 @@ mod lock_service;
 mod maintenance;
 pub mod metrics;
 mod namespaces;
+mod outcome;
 mod per_key;
 mod private_metrics;
 mod read_levels;
@@ -57,6 +58,7 @@ use concur_node::monitor::Monitor;
 use concur_node::{GroupEntry, Identity};
 pub(crate) use convert::key_value;
 pub(crate) use errors::{kv_error_status, oversized_status, rejection_status};
+pub use gateway::is_admin_api_path;
 pub(crate) use large_range::LargeRange;
 pub use namespaces::{EtcdNamespaces, NAMESPACE_HEADER, PortFrontend};
 pub use split_txn::SPLIT_TXN_OPS_MAX;
@@ -273,13 +275,13 @@ impl Etcd {
     fn deadline(&self, metadata: &MetadataMap) -> Result<Instant, Status> {
         check_client_version(metadata)?;
         if requires_leader(metadata) && self.store.serving_state().leader() == 0 {
-            return Err(errors::NO_LEADER.into());
+            return Err(concur_kv_grpc::not_applied(errors::NO_LEADER.into()));
         }
         Ok(Instant::now() + self.timeout(metadata.as_ref()))
     }
 
     fn timeout(&self, headers: &HeaderMap) -> Duration {
-        let client_timeout = find_header(headers, "grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
+        let client_timeout = find_header(headers, "grpc-timeout").and_then(|value| concur_kv_grpc::parse_timeout(value.as_bytes()));
         client_timeout.unwrap_or(Duration::MAX).min(self.limits.request_timeout)
     }
 }
@@ -302,24 +304,6 @@ pub(crate) fn requires_leader(metadata: &MetadataMap) -> bool {
     metadata.as_ref().iter().any(|(name, value)| name.as_str() == "hasleader" && value == "true")
 }
 
-/// Parses a gRPC timeout: at most eight digits and a unit.
-fn parse_timeout(text: &[u8]) -> Option<Duration> {
-    let (unit, digits) = text.split_last()?;
-    if digits.is_empty() || digits.len() > 8 {
-        return None;
-    }
-    let count: u64 = std::str::from_utf8(digits).ok()?.parse().ok()?;
-    Some(match unit {
-        b'H' => Duration::from_secs(count * 3600),
-        b'M' => Duration::from_secs(count * 60),
-        b'S' => Duration::from_secs(count),
-        b'm' => Duration::from_millis(count),
-        b'u' => Duration::from_micros(count),
-        b'n' => Duration::from_nanos(count),
-        _ => return None,
-    })
-}
-
 /// The status for a reply of the wrong type, which means that the store and this frontend disagree.
 fn unexpected_reply() -> Status {
     Status::internal("concur: the store returned an unexpected type of reply")
@@ -329,16 +313,6 @@ fn unexpected_reply() -> Status {
 mod tests {
     use super::*;
     use concur_kv::KvError;
-
-    #[test]
-    fn grpc_timeout_header_is_parsed() {
-        for (text, millis) in [("5S", 5000), ("250m", 250), ("2M", 120_000), ("1H", 3_600_000), ("4000u", 4), ("99999999n", 99)] {
-            assert_eq!(parse_timeout(text.as_bytes()).map(|t| t.as_millis()), Some(millis), "{text}");
-        }
-        for text in ["", "S", "5", "5s", "123456789S", "-1S", "1.5S"] {
-            assert_eq!(parse_timeout(text.as_bytes()), None, "{text}");
-        }
-    }
 
     #[test]
     fn store_errors_match_the_etcd_error_table() {

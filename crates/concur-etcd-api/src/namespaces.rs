@@ -3,7 +3,7 @@
 //! On a client listener, the metadata or header `concur-namespace` selects the namespace, and the default is the primary one. A namespace's
 //! own port serves only that namespace ([`PortFrontend`]). Each namespace gets its frontend at its first request, and loses it with its group.
 
-use crate::frontend::EtcdFrontend;
+use crate::frontend::{EtcdFrontend, handle_reflection, is_reflection_path};
 use crate::health::HealthService;
 use crate::metrics::Metrics;
 use crate::private_metrics::with_caller_monitor;
@@ -11,7 +11,7 @@ use crate::{Etcd, EtcdLimits, Hosting, SNAPSHOTS_MAX, admin_http, gateway, unary
 use concur_http::{
     CallFuture, Http2Service, HttpRules, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, TrafficCounters, is_grpc,
 };
-use concur_kv_grpc::{AccessControl, NamespaceCache};
+use concur_kv_grpc::{AccessControl, NamespaceCache, not_applied};
 use concur_kv_service::StoreHandle;
 use concur_node::monitor::Monitor;
 use concur_node::{GroupEntry, Identity};
@@ -31,6 +31,8 @@ use tower_service::Service;
 pub const NAMESPACE_HEADER: &str = "concur-namespace";
 /// The form in which clients of the JSON gateway send metadata.
 const GATEWAY_NAMESPACE_HEADER: &str = "grpc-metadata-concur-namespace";
+/// The largest JSON request to the administration service.
+const ADMIN_JSON_BYTES_MAX: usize = 64 << 10;
 
 /// The etcd API of all namespaces on a node.
 #[derive(Debug)]
@@ -69,19 +71,32 @@ impl EtcdNamespaces {
 
     /// Handles any request to a client listener.
     pub fn route(&self, request: Request<Body>) -> ResponseFuture {
-        match self.select(request.headers()) {
+        match self.select(request.headers()).map_err(not_applied) {
             Ok(frontend) => frontend.route(request),
             Err(_) if is_node_health_check(&request) => {
                 let mut server = HealthServer::new(HealthService::Node(self.monitor.clone())).max_decoding_message_size(1024);
                 server.call(request)
             }
+            Err(_) if is_grpc(&request) && is_reflection_path(request.uri().path()) => {
+                handle_reflection(request.map(|body| Body::new(self.request_budget.wrap_body(body))))
+            }
             Err(status) if is_grpc(&request) => respond(status.into_http()),
-            Err(status) => match self.rules.early_response(&request) {
-                Some(response) => respond(response),
-                None if self.rules.gateway && gateway::is_gateway_path(request.uri().path()) => respond(gateway::error_response(&status)),
-                None => self.respond_without_store(self.monitor.clone(), request, &status),
-            },
+            Err(status) => gateway::with_rules(&self.rules, request, |request| match gateway::is_gateway_path(request.uri().path()) {
+                true => respond(gateway::error_response(&status)),
+                false => self.respond_without_store(self.monitor.clone(), request, &status),
+            }),
         }
+    }
+
+    /// Handles a JSON request to the administration service, which needs no namespace. `call` serves its gRPC form.
+    pub fn serve_admin_api(
+        &self,
+        request: Request<Body>,
+        call: impl FnOnce(Request<Body>) -> ResponseFuture + Send + 'static,
+    ) -> ResponseFuture {
+        gateway::with_rules(&self.rules, request, |request| {
+            gateway::handle_request(request, self.request_budget.clone(), ADMIN_JSON_BYTES_MAX, call)
+        })
     }
 
     /// Like [`route`](Self::route), with the fast path for frequent calls.
@@ -136,8 +151,7 @@ impl EtcdNamespaces {
         let name = String::from_utf8_lossy(name.as_bytes());
         let Some(group) = namespaces.groups.get(&name) else {
             return Err(match namespaces.absence_message(&name) {
-                // etcd's clients retry reads with this code at their other endpoints.
-                Some(message) => Status::unavailable(format!("concur: {message}")),
+                Some(message) => as_unavailable(&namespaces.redirection(&name, format!("concur: {message}"))),
                 None => Status::not_found(format!("concur: there is no namespace `{name}`")),
             });
         };
@@ -152,10 +166,10 @@ impl EtcdNamespaces {
         let namespaces = &self.access.namespaces;
         match namespaces.primary() {
             Some(_) => Status::unimplemented("this node does not host the etcd API's namespace: its primary namespace is not a store"),
-            None => Status::unavailable(format!(
+            None => as_unavailable(&namespaces.primary_redirection(format!(
                 "this node does not host the etcd API's namespace; use one of {}",
                 namespaces.primary_members()
-            )),
+            ))),
         }
     }
 
@@ -200,8 +214,9 @@ impl PortFrontend {
         let namespace = &self.0.etcd().namespace;
         requested_namespaces(request.headers()).find(|name| name.as_bytes() != namespace.as_bytes())?;
         let namespace = self.0.etcd().monitor.label(self.0.etcd().token_scope().group, namespace);
-        let status =
-            Status::invalid_argument(format!("concur: this port serves only the namespace `{namespace}`; omit {NAMESPACE_HEADER}"));
+        let status = not_applied(Status::invalid_argument(format!(
+            "concur: this port serves only the namespace `{namespace}`; omit {NAMESPACE_HEADER}"
+        )));
         Some(respond(if is_grpc(request) { status.into_http() } else { gateway::error_response(&status) }))
     }
 }
@@ -232,6 +247,11 @@ fn is_node_health_check<B>(request: &Request<B>) -> bool {
     is_grpc(request)
         && request.uri().path().starts_with("/grpc.health.v1.Health/")
         && requested_namespaces(request.headers()).next().is_none()
+}
+
+/// A redirection with the code after which etcd's clients retry reads at their other endpoints.
+fn as_unavailable(redirection: &Status) -> Status {
+    Status::with_metadata(tonic::Code::Unavailable, redirection.message(), redirection.metadata().clone())
 }
 
 /// The namespaces that a request names. An empty name counts as none.

@@ -22,6 +22,7 @@ use super::errors::translate_decode_error;
 use super::frontend::EtcdFrontend;
 use super::{Etcd, LargeRange, find_header};
 use crate::metrics::Call;
+use crate::outcome::mark_status;
 use concur_http::overload::{OverloadCause, TOO_MANY_REQUESTS, overload_status};
 use concur_http::scheduling::is_overdue;
 use concur_http::{CallFuture, Http2Service, RequestBody, Responder, is_grpc};
@@ -43,7 +44,7 @@ where
     if kv_method.is_some() && is_overdue(frontend.etcd().timeout(request.headers())) {
         let status = overload_status(OverloadCause::Backlog, TOO_MANY_REQUESTS);
         frontend.etcd().meter(request.headers()).into_iter().for_each(|meter| meter.record_error(&status));
-        responder.send_error(status);
+        responder.send_error(mark_status(status));
         return None;
     }
     match kv_method.filter(|_| use_fast_path) {
@@ -71,18 +72,21 @@ fn serve_unary<'f, Q: Unary>(
             Some(Err(error)) => return responder.send_error(translate_decode_error(Status::internal(error.to_string()))),
             None => return responder.spawn(frontend.route(request.map(Body::new))),
         };
+        if let Err(status) = frontend.check_namespace_id(request.headers()) {
+            return responder.send_error(status);
+        }
         let head = Request::from_http(request.map(drop));
         let start = etcd.metrics.record_start(Q::CALL);
         let Some(result) = responder.unless_cancelled(pin!(message.run(etcd, &head))).await else { return };
         etcd.metrics.record_response(Q::CALL, start, &result);
         match result {
-            Ok(result) => respond(responder, head, result),
-            Err(status) => responder.send_error(status),
+            Ok(result) => respond(&frontend, responder, head, result),
+            Err(status) => responder.send_error(mark_status(status)),
         }
     })
 }
 
-fn respond(responder: Responder, head: Request<()>, result: Response<impl Message>) {
+fn respond(frontend: &EtcdFrontend, responder: Responder, head: Request<()>, result: Response<impl Message>) {
     let (metadata, message, mut extensions) = result.into_parts();
     let mut metadata = metadata.into_headers();
     if metadata.is_empty() {
@@ -90,6 +94,7 @@ fn respond(responder: Responder, head: Request<()>, result: Response<impl Messag
         metadata = head.into_parts().0.into_headers();
         metadata.clear();
     }
+    frontend.add_namespace_id(&mut metadata);
     match extensions.remove::<LargeRange>().map(LargeRange::into_grpc) {
         None => responder.send_message(metadata, &message),
         Some(Ok(body)) => responder.send_grpc_body(metadata, body),

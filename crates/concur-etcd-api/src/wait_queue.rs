@@ -99,7 +99,7 @@ impl Waiter {
         request: &tonic::Request<R>,
     ) -> impl Future<Output = Result<Self, Status>> + Send + use<R> {
         let client = WaitingClient::new(call, request);
-        let timeout = request.metadata().get("grpc-timeout").and_then(|value| super::parse_timeout(value.as_bytes()));
+        let timeout = request.metadata().get("grpc-timeout").and_then(|value| concur_kv_grpc::parse_timeout(value.as_bytes()));
         let waiter = Self { etcd: etcd.clone(), client, deadline: timeout.and_then(|timeout| Instant::now().checked_add(timeout)) };
         // An `Observe` stream waits for a leader instead of failing.
         let admission_result = match call {

@@ -104,7 +104,7 @@ impl AccessControl {
     /// The status with which a node refers a caller to the members of the primary namespace.
     pub fn referral_status(&self) -> Status {
         let members = self.namespaces.primary_members();
-        Status::failed_precondition(format!(
+        self.namespaces.primary_redirection(format!(
             "this node cannot verify the caller, because it is not a member of the primary namespace; use one of {members}"
         ))
     }

@@ -11,6 +11,7 @@ pub mod chunked_body;
 mod credentials;
 mod identification;
 mod login;
+mod metadata;
 mod namespaces;
 mod operator_mirror;
 mod protection;
@@ -26,6 +27,9 @@ pub use backups::BackupDestination;
 pub use credentials::credentials_from;
 pub use identification::{StoreAccess, VerifiedOperator};
 pub use login::{Grant, Login};
+pub use metadata::{
+    check_namespace_id, directory_error_status, namespace_response, not_applied, parse_timeout, rejection, requested_namespace_id,
+};
 pub use namespaces::{NamespaceCache, Namespaces, planned_members_message};
 pub use operator_mirror::new_credential;
 pub use protection::{Protection, QuorumCheck};

@@ -1,11 +1,16 @@
 //! `Namespaces` finds a namespace on this node, or the nodes that have it. Its results follow the groups as they start, stop and move.
 
+use crate::metadata::rejection;
 use concur_core::GroupId;
-use concur_directory::{Directory, Holder, Namespace, RegionRule};
+use concur_directory::proto::url_of;
+use concur_directory::{Directory, Holder, Lifecycle, Namespace, PRIMARY_ALIAS, RegionRule};
 use concur_node::{DirectoryHandle, GroupEntry, Groups, NodeConfig};
+use concur_proto::concur::admin::v1::rejection::Reason;
+use concur_proto::concur::admin::v1::{LocateResponse, MemberLocation};
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::watch;
+use tonic::Status;
 
 /// The namespaces of a cluster, as one node sees them.
 #[derive(Debug)]
@@ -17,6 +22,7 @@ pub struct Namespaces {
     primary: NamespaceCache<Option<Arc<GroupEntry>>>,
     /// The voters of each namespace in the node's configuration, which the directory supersedes.
     configured_voters: BTreeMap<String, String>,
+    configured_locations: Vec<LocateResponse>,
     configured_primary: Option<String>,
     /// The regions of each namespace that has a jurisdiction in the node's configuration.
     configured_regions: BTreeMap<GroupId, Vec<String>>,
@@ -32,7 +38,16 @@ impl Namespaces {
             regions.map(|(name, _)| name.clone()).collect()
         };
         let configured_regions = config.namespace_jurisdictions.iter().map(|(id, jurisdiction)| (*id, regions_of(jurisdiction))).collect();
-        Self { groups, directory, primary, configured_voters: config.voter_names(), configured_primary, configured_regions }
+        let configured_locations = configured_locations(config);
+        Self {
+            groups,
+            directory,
+            primary,
+            configured_voters: config.voter_names(),
+            configured_locations,
+            configured_primary,
+            configured_regions,
+        }
     }
 
     /// The regions that the node's configuration allows for a namespace; `None` if it allows any.
@@ -75,6 +90,38 @@ impl Namespaces {
         }
     }
 
+    /// The members of a namespace that serves clients, voters first: from a copy of the directory, or else from the node's configuration.
+    pub fn locate(&self, directory: Option<&Directory>, name: &str) -> Option<LocateResponse> {
+        let Some(directory) = directory else {
+            let name = if name == PRIMARY_ALIAS { self.configured_primary.as_deref()? } else { name };
+            return self.configured_locations.iter().find(|location| location.namespace == name).cloned();
+        };
+        let (id, namespace) = if name == PRIMARY_ALIAS { directory.primary_namespace() } else { directory.namespace(name) }?;
+        let members = namespace.configuration.members.iter().filter_map(|member| {
+            let (node, is_voter) = (directory.nodes.get(&member.name)?, member.role.votes());
+            Some(MemberLocation { name: member.name.clone(), region: node.region.clone(), client_url: url_of(&node.client), is_voter })
+        });
+        let mut members: Vec<_> = members.collect();
+        members.sort_by_key(|member| !member.is_voter);
+        (namespace.lifecycle == Lifecycle::Ready).then(|| LocateResponse { namespace: namespace.name.clone(), namespace_id: id.0, members })
+    }
+
+    /// The rejection that sends a client to a namespace's members.
+    pub fn redirection(&self, name: &str, message: impl ToString) -> Status {
+        let members = self.locate(self.directory.local_copy().as_deref(), name).unwrap_or_default().members;
+        let urls: Vec<String> = members.into_iter().map(|member| member.client_url).filter(|url| !url.is_empty()).collect();
+        let mut status = rejection(Reason::NotMember, message);
+        if let Ok(urls) = urls.join(",").parse() {
+            status.metadata_mut().insert(concur_proto::metadata::MEMBERS, urls);
+        }
+        status
+    }
+
+    /// Like [`redirection`](Self::redirection), for the primary namespace.
+    pub fn primary_redirection(&self, message: impl ToString) -> Status {
+        self.redirection(PRIMARY_ALIAS, message)
+    }
+
     /// Why this node cannot serve a namespace that it does not run; `None` if there is no such namespace.
     pub fn absence_message(&self, name: &str) -> Option<String> {
         let data_loss = self.directory.local_copy().and_then(|directory| directory.data_loss(directory.namespace(name)?.1));
@@ -99,6 +146,20 @@ pub fn planned_members_message(name: &str) -> String {
     format!(
         "the planner chooses the members of `{name}`: use `concur node drain`, or pin them with `concur namespace set {name} --members`"
     )
+}
+
+fn configured_locations(config: &NodeConfig) -> Vec<LocateResponse> {
+    let locations = config.groups.iter().map(|group| {
+        let voters = group.quorums.voters.iter().filter_map(|id| config.members.get(usize::from(id.0)));
+        let members = voters.map(|voter| MemberLocation {
+            name: voter.name.clone(),
+            region: voter.region.clone(),
+            client_url: url_of(&voter.client),
+            is_voter: true,
+        });
+        LocateResponse { namespace: group.name.clone(), namespace_id: group.id.0, members: members.collect() }
+    });
+    locations.collect()
 }
 
 /// The members that may have a copy.

@@ -1,6 +1,6 @@
 //! `NativeFrontend` is the state that all calls of the native API share.
 
-use concur_core::Freshness;
+use concur_core::{Freshness, Strategy};
 use concur_kv_grpc::AccessControl;
 use concur_node::Identity;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +37,25 @@ pub struct NativeContext {
     pub default_read_levels: BTreeMap<String, Freshness>,
     /// The namespaces that any member may host.
     pub unrestricted_namespaces: BTreeSet<String>,
+    /// Looks up a strategy by name.
+    pub find_strategy: fn(&str) -> Option<Strategy>,
+    /// The known cloud regions.
+    pub region_catalog: RegionCatalog,
+}
+
+/// Lookups in a catalog of cloud regions. The default catalog is empty.
+#[derive(Debug, Clone, Copy)]
+pub struct RegionCatalog {
+    /// The jurisdictions of a region, or why its name is ambiguous.
+    pub jurisdictions: fn(&str) -> Result<Vec<String>, String>,
+    /// The name that all spellings of a region share.
+    pub canonical_name: fn(&str) -> &str,
+}
+
+impl Default for RegionCatalog {
+    fn default() -> Self {
+        Self { jurisdictions: |_| Ok(Vec::new()), canonical_name: |name| name }
+    }
 }
 
 pub(crate) struct Shared {

@@ -13,7 +13,7 @@
 //! - `FailedPrecondition`: try another node.
 //! - Any other code: every node would reject the request.
 //!
-//! A proxy may send the same codes, so only the metadata `concur-outcome: not-applied` proves that a request had no effect.
+//! A proxy may send the same codes, so only the metadata `concur-not-applied` proves that a request had no effect.
 //!
 //! If a store has auth enabled, a request carries a token from etcd's API, and its command or query runs with that user's permissions.
 //! Membership changes and snapshots require the role `root`, and everything else requires a user. Namespaces share a node's network and
@@ -28,11 +28,11 @@
 //! and the response returns the level served in the same header. A member that ignores the header serves a strong read.
 
 mod access;
+mod admin;
 mod directory;
 mod frontend;
 mod large_range;
 mod measurements;
-#[allow(dead_code)]
 mod operators;
 mod probe;
 
@@ -43,7 +43,7 @@ mod tree_access;
 mod tree_watch;
 mod watch;
 
-pub use frontend::NativeContext;
+pub use frontend::{NativeContext, RegionCatalog};
 pub use service::NativeService;
 pub use tree_access::{ConfiguredTrees, is_tree_superuser};
 
@@ -52,7 +52,9 @@ use frontend::{NativeFrontend, Shared};
 
 use concur_http::overload::{OverloadCause, overload_status};
 use concur_http::scheduling::{connection_id, is_overdue, record_success};
-use concur_kv_grpc::{AdminScope, Protection, RequestMeter, paced, planned_members_message, token_rejection_status};
+use concur_kv_grpc::{
+    AdminScope, Protection, RequestMeter, check_namespace_id, namespace_response, paced, planned_members_message, token_rejection_status,
+};
 
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, SessionId, Wire};
@@ -87,7 +89,7 @@ impl NativeFrontend {
     fn find_group(&self, name: &str) -> Result<Arc<GroupEntry>, Status> {
         let (name, namespaces) = (if name.is_empty() { "default" } else { name }, &self.shared.access.namespaces);
         namespaces.groups.get(name).ok_or_else(|| match namespaces.absence_message(name) {
-            Some(message) => Status::failed_precondition(message),
+            Some(message) => namespaces.redirection(name, message),
             None => Status::not_found(format!("there is no namespace `{name}`")),
         })
     }
@@ -147,32 +149,23 @@ impl Concur for NativeFrontend {
         let (metadata, _, request) = request.into_parts();
         let group = self.find_group(&request.namespace)?;
         check_namespace_header(&metadata, &group)?;
-        let (name, handle) = (group.name.as_str(), group.any_handle());
         let change = Change::from_bytes(&request.change);
         self.shared.access.authorize_admin(&group, &credentials, change.as_ref().map_or(AdminScope::Node, access::scope_of)).await?;
         let change = change.map_err(|_| Status::invalid_argument("cannot decode the membership change"))?;
-        if group.is_planned()
-            && matches!(change, Change::Add { .. } | Change::Remove { .. } | Change::Replace { .. } | Change::Demote { .. })
-        {
-            return Err(Status::invalid_argument(planned_members_message(name)));
-        }
-        let reply = match request.epoch {
-            Some(epoch) => handle.change_in_epoch(concur_core::Epoch(epoch), change, self.timeout(request.deadline_ms)),
-            None => handle.change(change, self.timeout(request.deadline_ms)),
-        };
-        let reply = reply.await.map_err(rejection_status)?;
-        let outcome = match Outcome::from_bytes(&reply.body) {
+        let (outcome, stamp) = propose_change(&group, change, request.epoch, self.timeout(request.deadline_ms)).await?;
+        let outcome = match Outcome::from_bytes(&outcome) {
             Ok(Outcome::Done(configuration)) => Outcome::Done(configuration.for_clients()).to_bytes(),
-            _ => reply.body,
+            _ => outcome,
         };
-        Ok(Response::new(pb::ChangeReply { outcome, stamp: self.strong_stamp(name, reply.stamp) }))
+        Ok(namespace_response(group.id, pb::ChangeReply { outcome, stamp: self.strong_stamp(&group.name, stamp) }))
     }
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let credentials = access::credentials_of(&request);
         let destination = concur_kv_grpc::BackupDestination::from_metadata(request.metadata())?;
-        let request = request.into_inner();
+        let (metadata, _, request) = request.into_parts();
         let group = self.find_group(&request.namespace)?;
+        check_namespace_id(metadata.as_ref(), None, &group)?;
         let (handle, was_protected) = (group.any_handle(), is_auth_enabled(&group));
         let authorize = || self.shared.access.authorize_admin(&group, &credentials, AdminScope::Backup);
         let mut caller = authorize().await?;
@@ -187,13 +180,14 @@ impl Concur for NativeFrontend {
         }
         self.shared.access.admit_backup(&group, &destination, &caller).await?;
         let origin = snapshot::SnapshotOrigin { cluster: self.identity().cluster, node: self.identity().member, group: status.group };
-        Ok(destination.confirm(Response::new(snapshot::stream(origin, source, permit))))
+        Ok(destination.confirm(namespace_response(group.id, snapshot::stream(origin, source, permit))))
     }
 
     async fn open_session(&self, request: Request<pb::OpenSessionRequest>) -> Result<Response<pb::OpenSessionReply>, Status> {
         let credentials = access::credentials_of(&request);
-        let request = request.into_inner();
+        let (metadata, _, request) = request.into_parts();
         let group = self.find_group(&request.namespace)?;
+        check_namespace_id(metadata.as_ref(), None, &group)?;
         let (name, handle) = (group.name.as_str(), group.any_handle());
         self.shared.access.authorize_user(&group, &credentials).await?;
         if request.session == 0 {
@@ -201,7 +195,7 @@ impl Concur for NativeFrontend {
         }
         let timeout = self.timeout(request.deadline_ms);
         let reply = handle.open_session(SessionId(request.session), timeout).await.map_err(rejection_status)?;
-        Ok(Response::new(pb::OpenSessionReply { stamp: self.strong_stamp(name, reply.stamp) }))
+        Ok(namespace_response(group.id, pb::OpenSessionReply { stamp: self.strong_stamp(name, reply.stamp) }))
     }
 
     async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::ExecuteReply>, Status> {
@@ -260,7 +254,7 @@ impl Concur for NativeFrontend {
         record_success(name, deadline - timeout, deadline);
         let confirmation = confirmation.map(|confirmation| pb::Confirmation { unconfirmed: confirmation.unconfirmed });
         let stamp = self.stamp(name, reply.stamp, Freshness::Strong, &token).map(|stamp| pb::Stamp { confirmation, ..stamp });
-        Ok(Response::new(pb::ExecuteReply { reply: reply.body, stamp }))
+        Ok(namespace_response(group.id, pb::ExecuteReply { reply: reply.body, stamp }))
     }
 
     async fn read(&self, request: Request<pb::ReadRequest>) -> Result<Response<pb::ReadReply>, Status> {
@@ -300,7 +294,7 @@ impl Concur for NativeFrontend {
         };
         meter.record_read(&summary, served_level, || summaries::answer_fingerprint(&reply.body));
         record_success((name, served_level == Freshness::Strong), deadline - timeout, deadline);
-        let mut response = Response::new(pb::ReadReply::default());
+        let mut response = namespace_response(group.id, pb::ReadReply::default());
         match large_range::reread_oversized_range(store_of(&group), &body, &reply.body, timeout).await? {
             None => *response.get_mut() = pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, served_level, &token) },
             Some(range) => {
@@ -357,6 +351,23 @@ impl Concur for NativeFrontend {
             errors,
         }))
     }
+}
+
+/// Proposes an authorised change, and returns its encoded [`Outcome`].
+async fn propose_change(
+    group: &GroupEntry,
+    change: Change,
+    epoch: Option<u64>,
+    timeout: Duration,
+) -> Result<(Bytes, ReplicaStamp), Status> {
+    if group.is_planned() && matches!(change, Change::Add { .. } | Change::Remove { .. } | Change::Replace { .. } | Change::Demote { .. }) {
+        return Err(Status::invalid_argument(planned_members_message(&group.name)));
+    }
+    let reply = match epoch {
+        Some(epoch) => group.any_handle().change_in_epoch(concur_core::Epoch(epoch), change, timeout),
+        None => group.any_handle().change(change, timeout),
+    };
+    reply.await.map(|reply| (reply.body, reply.stamp)).map_err(rejection_status)
 }
 
 /// A node that was added to several namespaces has an id in each. Reports the id from the primary namespace, or else from the first namespace
@@ -441,11 +452,11 @@ fn requested_level(metadata: &MetadataMap, level: Freshness) -> Option<Freshness
     Some(if agrees { level } else { Freshness::Strong })
 }
 
-/// Rejects a request whose metadata names another namespace than its message. Only the etcd API selects a namespace that way.
+/// Rejects a request whose metadata names another id, or another namespace than its message. Only the etcd API selects a namespace that way.
 #[allow(clippy::result_large_err)]
 fn check_namespace_header(metadata: &MetadataMap, group: &GroupEntry) -> Result<(), Status> {
     if metadata.get_all("concur-namespace").iter().all(|name| name.is_empty() || name == group.name.as_str()) {
-        return Ok(());
+        return check_namespace_id(metadata.as_ref(), None, group);
     }
     Err(Status::invalid_argument(format!("the request is for the namespace `{}`, but concur-namespace names another", group.name)))
 }

@@ -5,7 +5,7 @@ use crate::access::credentials_of;
 use crate::directory::split_rejection;
 use bytes::Bytes;
 use concur_directory::{AdminRequest, Command, Credential, DirectoryError, OperatorChange, OperatorRole, PRIMARY_ALIAS};
-use concur_kv_grpc::{AdminScope, Caller, Grant, Login, auth_status, new_credential};
+use concur_kv_grpc::{AdminScope, Caller, Grant, Login, auth_status, directory_error_status, new_credential};
 use concur_kv_service::auth::AuthError;
 use concur_proto::concur::admin::v1 as pb;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ impl NativeFrontend {
         let credential = credential.ok_or_else(|| invalid("an operator needs a password, unless only a certificate identifies it"))?;
         match self.change_operators(OperatorChange::Add { name: name.clone(), role, credential }, &caller).await? {
             Err(DirectoryError::AlreadyExists(_)) if self.has_operator(&name, role, password).await? => {}
-            result => result.map_err(rejection_status)?,
+            result => result.map_err(directory_error_status)?,
         }
         Ok(Response::new(pb::AddOperatorResponse {}))
     }
@@ -68,13 +68,15 @@ impl NativeFrontend {
         if role.is_none() && credential.is_none() {
             return Err(invalid("the request changes nothing; set a role, a password or `certificate_only`"));
         }
-        self.change_operators(OperatorChange::Update { name, role, credential }, &caller).await?.map_err(rejection_status)?;
+        self.change_operators(OperatorChange::Update { name, role, credential }, &caller).await?.map_err(directory_error_status)?;
         Ok(Response::new(pb::UpdateOperatorResponse {}))
     }
 
     pub(crate) async fn handle_remove_operator(&self, request: Request<pb::RemoveOperatorRequest>) -> Reply<pb::RemoveOperatorResponse> {
         let caller = self.authorize_directory(&credentials_of(&request), AdminScope::Cluster).await?;
-        self.change_operators(OperatorChange::Remove { name: request.into_inner().name }, &caller).await?.map_err(rejection_status)?;
+        self.change_operators(OperatorChange::Remove { name: request.into_inner().name }, &caller)
+            .await?
+            .map_err(directory_error_status)?;
         Ok(Response::new(pb::RemoveOperatorResponse {}))
     }
 
@@ -85,7 +87,7 @@ impl NativeFrontend {
         let (group, access) = (self.find_group(&request.get_ref().namespace)?, &self.shared.access);
         let caller = access.authorize_admin(&group, &credentials_of(&request), AdminScope::Node).await?;
         if self.shared.directory.local_copy().is_some() {
-            self.shared.directory.require_operators().await.map_err(rejection_status)?;
+            self.shared.directory.require_operators().await.map_err(directory_error_status)?;
         }
         Ok(Response::new(pb::ConvertRootPasswordResponse { converted: access.convert_root_password(&group, &caller).await? }))
     }
@@ -138,13 +140,5 @@ fn role_from_proto(number: i32) -> Result<OperatorRole, Status> {
 }
 
 fn invalid(reason: &str) -> Status {
-    rejection_status(DirectoryError::Invalid(reason.into()))
-}
-
-fn rejection_status(error: DirectoryError) -> Status {
-    match error {
-        DirectoryError::NotFound(reason) => Status::not_found(reason),
-        DirectoryError::AlreadyExists(reason) => Status::already_exists(reason),
-        error => Status::invalid_argument(error.to_string()),
-    }
+    directory_error_status(DirectoryError::Invalid(reason.into()))
 }

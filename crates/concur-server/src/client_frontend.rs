@@ -5,14 +5,14 @@
 use crate::namespace_ports::NamespacePorts;
 use crate::options::NodeOptions;
 use concur_core::Freshness;
-use concur_etcd_api::{EtcdLimits, EtcdNamespaces};
+use concur_etcd_api::{EtcdLimits, EtcdNamespaces, is_admin_api_path};
 use concur_http::{
     CallFuture, Dispatch, Http2Service, HttpRules, Listeners, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, ServeLimits,
     client_limits,
 };
 use concur_kv_grpc::{AccessControl, ConfiguredSuperusers, Namespaces};
 use concur_kv_service::auth::Authenticator;
-use concur_native_api::{ConfiguredTrees, NativeContext, NativeService};
+use concur_native_api::{ConfiguredTrees, NativeContext, NativeService, RegionCatalog};
 use concur_node::{AuthSetupError, Frontend, FrontendContext, NodeConfig, NodeError, io};
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -39,6 +39,8 @@ pub struct ClientFrontend {
     pub unrestricted_namespaces: BTreeSet<String>,
     /// The options of the trees, whose superusers guard an open cluster.
     pub trees: Option<ConfiguredTrees>,
+    /// The known cloud regions.
+    pub region_catalog: RegionCatalog,
     authenticator: Arc<Authenticator>,
     rules: HttpRules,
     limits: ServeLimits,
@@ -61,6 +63,7 @@ impl ClientFrontend {
             unrestricted_namespaces: BTreeSet::new(),
             trees: None,
             private_metrics: false,
+            region_catalog: RegionCatalog::default(),
             authenticator: Arc::new(authenticator),
             rules: options.http.clone(),
             limits: options.serve.clone(),
@@ -128,6 +131,8 @@ impl Frontend for ClientFrontend {
             request_bytes_max: config.request_bytes_max,
             default_read_levels: self.default_read_levels,
             unrestricted_namespaces: self.unrestricted_namespaces,
+            find_strategy: config.find_strategy,
+            region_catalog: self.region_catalog,
         };
         let router = ClientRouter { native: NativeService::new(native_context, request_budget), etcd: etcd.clone() };
         let dispatch = Dispatch::for_clients(router.clone(), self.limits.threads).map_err(io("cannot start the client threads"))?;
@@ -147,12 +152,25 @@ struct ClientRouter {
     etcd: Arc<EtcdNamespaces>,
 }
 
+impl ClientRouter {
+    fn route(&self, request: Request<Body>) -> ResponseFuture {
+        if NativeService::accepts(&request) {
+            self.native.handle_request(request)
+        } else if is_admin_api_path(request.uri().path()) {
+            let native = self.native.clone();
+            self.etcd.serve_admin_api(request, move |call| native.handle_request(call))
+        } else {
+            self.etcd.route(request)
+        }
+    }
+}
+
 impl Http2Service for ClientRouter {
     fn start_call(&self, request: Request<RequestBody>, responder: Responder) -> Option<CallFuture<'_>> {
-        if !NativeService::accepts(&request) {
+        if !NativeService::accepts(&request) && !is_admin_api_path(request.uri().path()) {
             return self.etcd.start_call(request, responder);
         }
-        responder.spawn(self.native.handle_request(request.map(Body::new)));
+        responder.spawn(self.route(request.map(Body::new)));
         None
     }
 }
@@ -167,8 +185,7 @@ impl Service<Request<Incoming>> for ClientRouter {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
-        let request = request.map(Body::new);
-        if NativeService::accepts(&request) { self.native.handle_request(request) } else { self.etcd.route(request) }
+        self.route(request.map(Body::new))
     }
 }
 

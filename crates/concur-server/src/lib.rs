@@ -27,5 +27,5 @@ pub use client_frontend::ClientFrontend;
 #[cfg(feature = "serve")]
 pub use concur_etcd_api::SPLIT_TXN_OPS_MAX;
 #[cfg(feature = "serve")]
-pub use concur_native_api::ConfiguredTrees;
+pub use concur_native_api::{ConfiguredTrees, RegionCatalog};
 pub use options::NodeOptions;

@@ -32,8 +32,19 @@ fn deserialize(
     descriptor: &MessageDescriptor,
     reader: &mut serde_json::Deserializer<serde_json::de::SliceRead<'_>>,
 ) -> Result<DynamicMessage, Status> {
-    let options = DeserializeOptions::new().deny_unknown_fields(false);
-    DynamicMessage::deserialize_with_options(descriptor.clone(), reader, &options).map_err(|error| invalid_json_status(&error))
+    let options = DeserializeOptions::new().deny_unknown_fields(is_admin_message(descriptor));
+    DynamicMessage::deserialize_with_options(descriptor.clone(), reader, &options).map_err(|error| match error.to_string() {
+        // The parser quotes only the name of a field, or of an enum's value.
+        text if is_admin_message(descriptor) && text.starts_with("unrecognized") => {
+            let fields: Vec<_> = descriptor.fields().map(|field| field.name().to_owned()).collect();
+            Status::invalid_argument(format!("{text:.200}; the fields of {} are [{}]", descriptor.name(), fields.join(", ")))
+        }
+        _ => invalid_json_status(&error),
+    })
+}
+
+fn is_admin_message(descriptor: &MessageDescriptor) -> bool {
+    descriptor.package_name() == "concur.admin.v1"
 }
 
 /// The parser's message about a field quotes its contents, which may be a key, a value or a password.
@@ -49,7 +60,10 @@ fn invalid_json_status(error: &serde_json::Error) -> Status {
 pub(super) fn to_json(descriptor: &MessageDescriptor, message: Bytes) -> Result<String, Status> {
     let conversion_error = |error: &dyn std::fmt::Display| Status::internal(format!("cannot convert the response to JSON: {error}"));
     let message = DynamicMessage::decode(descriptor.clone(), message).map_err(|error| conversion_error(&error))?;
-    let options = SerializeOptions::new().use_proto_field_name(true).stringify_64_bit_integers(true).skip_default_fields(true);
+    let options = SerializeOptions::new()
+        .use_proto_field_name(true)
+        .stringify_64_bit_integers(true)
+        .skip_default_fields(!is_admin_message(descriptor));
     let mut out = Vec::new();
     message.serialize_with_options(&mut serde_json::Serializer::new(&mut out), &options).map_err(|error| conversion_error(&error))?;
     String::from_utf8(out).map_err(|error| conversion_error(&error))

@@ -1,4 +1,4 @@
-//! Maps gateway paths to gRPC methods, as etcd does. The paths of `RangeStream` and of Concur's lock service are Concur's own.
+//! Maps gateway paths to gRPC methods, as etcd does. The paths of `RangeStream` and those under `concur/` are Concur's own.
 
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 use std::sync::LazyLock;
@@ -36,6 +36,7 @@ const MAINTENANCE: &str = "etcdserverpb.Maintenance";
 const AUTH: &str = "etcdserverpb.Auth";
 const LOCK: &str = "v3lockpb.Lock";
 const LOCKS: &str = "concur.lock.v1.Locks";
+const ADMIN: &str = "concur.admin.v1.Admin";
 const ELECTION: &str = "v3electionpb.Election";
 
 const PATHS: &[(&str, &str, &str)] = &[
@@ -102,6 +103,44 @@ const PATHS: &[(&str, &str, &str)] = &[
     ("concur/locks/resign", LOCKS, "Resign"),
     ("concur/locks/leader", LOCKS, "Leader"),
     ("concur/locks/observe", LOCKS, "Observe"),
+    ("concur/admin/login", ADMIN, "Login"),
+    ("concur/admin/locate", ADMIN, "Locate"),
+    ("concur/admin/status", ADMIN, "Status"),
+    ("concur/admin/cluster", ADMIN, "GetCluster"),
+    ("concur/admin/bootstrap", ADMIN, "Bootstrap"),
+    ("concur/admin/operation", ADMIN, "GetOperation"),
+    ("concur/admin/region/list", ADMIN, "ListRegions"),
+    ("concur/admin/region/add", ADMIN, "AddRegion"),
+    ("concur/admin/node/list", ADMIN, "ListNodes"),
+    ("concur/admin/node/add", ADMIN, "AddNode"),
+    ("concur/admin/node/drain", ADMIN, "DrainNode"),
+    ("concur/admin/node/rebuild", ADMIN, "RebuildNode"),
+    ("concur/admin/node/remove", ADMIN, "RemoveNode"),
+    ("concur/admin/node/cancel", ADMIN, "CancelNodeChange"),
+    ("concur/admin/namespace/list", ADMIN, "ListNamespaces"),
+    ("concur/admin/namespace/get", ADMIN, "GetNamespace"),
+    ("concur/admin/namespace/create", ADMIN, "CreateNamespace"),
+    ("concur/admin/namespace/update", ADMIN, "UpdateNamespace"),
+    ("concur/admin/namespace/remove", ADMIN, "RemoveNamespace"),
+    ("concur/admin/namespace/cancel", ADMIN, "CancelNamespaceChange"),
+    ("concur/admin/member/list", ADMIN, "ListMembers"),
+    ("concur/admin/member/add", ADMIN, "AddMember"),
+    ("concur/admin/member/remove", ADMIN, "RemoveMember"),
+    ("concur/admin/member/promote", ADMIN, "PromoteMember"),
+    ("concur/admin/member/rebuild", ADMIN, "RebuildMember"),
+    ("concur/admin/member/addresses", ADMIN, "SetMemberAddresses"),
+    ("concur/admin/member/weight", ADMIN, "SetMemberWeight"),
+    ("concur/admin/member/lead", ADMIN, "TransferLeadership"),
+    ("concur/admin/strategy/switch", ADMIN, "SwitchStrategy"),
+    ("concur/admin/quorums/set", ADMIN, "SetQuorums"),
+    ("concur/admin/erase", ADMIN, "Erase"),
+    ("concur/admin/scrub", ADMIN, "Scrub"),
+    ("concur/admin/audit/list", ADMIN, "ListAuditEntries"),
+    ("concur/admin/operator/list", ADMIN, "ListOperators"),
+    ("concur/admin/operator/add", ADMIN, "AddOperator"),
+    ("concur/admin/operator/update", ADMIN, "UpdateOperator"),
+    ("concur/admin/operator/remove", ADMIN, "RemoveOperator"),
+    ("concur/admin/operator/convert", ADMIN, "ConvertRootPassword"),
 ];
 
 #[cfg(test)]
@@ -115,7 +154,7 @@ mod tests {
             assert!(find_route(&format!("/v3/{path}")).is_some_and(|route| route.path == format!("/{service}/{method}")), "{path}");
         }
         let routed_methods: BTreeSet<String> = PATHS.iter().map(|(_, service, method)| format!("{service}/{method}")).collect();
-        let services = [KV, LEASE, CLUSTER, MAINTENANCE, AUTH, LOCK, LOCKS, ELECTION, "etcdserverpb.Watch"];
+        let services = [KV, LEASE, CLUSTER, MAINTENANCE, AUTH, LOCK, LOCKS, ADMIN, ELECTION, "etcdserverpb.Watch"];
         for service in services {
             let service = DESCRIPTOR_POOL.as_ref().unwrap().get_service_by_name(service).unwrap();
             for method in service.methods() {
@@ -124,5 +163,38 @@ mod tests {
             }
         }
         assert!(find_route("/v3/kv/nothing").is_none() && find_route("/v2/keys").is_none());
+    }
+
+    /// One line for each call, field and enum value of the administration service.
+    fn admin_listing() -> BTreeSet<String> {
+        let (pool, mut lines) = (DESCRIPTOR_POOL.as_ref().unwrap(), Vec::new());
+        for (path, _, method) in PATHS.iter().filter(|(_, service, _)| *service == ADMIN) {
+            let Route { input, output, .. } = find_route(&format!("/v3/{path}")).unwrap();
+            lines.push(format!("rpc {method} {} {} /v3/{path}", input.full_name(), output.full_name()));
+        }
+        for field in pool.all_messages().flat_map(|message| message.fields().collect::<Vec<_>>()) {
+            let label = [(field.is_list(), "repeated "), (field.supports_presence(), "optional ")].into_iter().find(|(is_set, _)| *is_set);
+            lines.push(format!("field {} = {} {}{:?}", field.full_name(), field.number(), label.unwrap_or_default().1, field.kind()));
+        }
+        for enumeration in pool.all_enums() {
+            lines.extend(
+                enumeration.values().map(|value| format!("value {}.{} = {}", enumeration.full_name(), value.name(), value.number())),
+            );
+        }
+        let package = "concur.admin.v1.";
+        lines.iter().filter(|line| line.contains(package)).map(|line| line.replace(package, "")).collect()
+    }
+
+    #[test]
+    fn golden_admin_api_only_grows() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/admin_api.txt");
+        let (promised, current) = (std::fs::read_to_string(path).unwrap(), admin_listing());
+        let broken: Vec<_> = promised.lines().filter(|line| !current.contains(*line)).collect();
+        assert!(broken.is_empty(), "removed or changed: {broken:#?}");
+        let text: String = current.into_iter().map(|line| line + "\n").collect();
+        match std::env::var_os("CONCUR_TEST_WRITE") {
+            Some(_) => std::fs::write(path, text).unwrap(),
+            None => assert!(text == promised, "{path} lacks an addition: run `cargo xtask bless`"),
+        }
     }
 }

@@ -15,7 +15,7 @@ const BOUNDARIES: [Boundary; 6] = [
     ("concur-node", &["concur-kv", "concur-bolt"], &[ETCD_MESSAGES, NATIVE_MESSAGES]),
     ("concur-http", &["concur-core", "concur-proto", "concur-bolt"], &[]),
     ("concur-kv-service", &["concur-bolt"], &["concur_proto concur_http tonic prost hyper"]),
-    ("concur-kv-grpc", &["concur-etcd-api", "concur-native-api"], &["concur_proto"]),
+    ("concur-kv-grpc", &["concur-etcd-api", "concur-native-api"], &[ETCD_MESSAGES, NATIVE_MESSAGES]),
     ("concur-etcd-api", &["concur-native-api"], &[NATIVE_MESSAGES]),
     ("concur-native-api", &["concur-etcd-api", "concur-bolt"], &[ETCD_MESSAGES]),
 ];

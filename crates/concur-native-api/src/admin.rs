@@ -1,0 +1,251 @@
+//! The `concur.admin.v1.Admin` service. It translates each call to the requests of the other native services, and so has their access
+//! rules.
+//!
+//! Calls on regions, nodes and namespaces go to the directory, from any node (`cluster`). Calls on members (`members`) and keys (`erasure`)
+//! need a member of the namespace. A change that continues in the background returns a handle (`operation`).
+
+mod cluster;
+mod erasure;
+mod members;
+mod operation;
+
+use crate::NativeFrontend;
+use crate::access::credentials_of;
+use concur_directory::{AdminRequest, NamespaceChange};
+use concur_kv_grpc::{AdminScope, rejection};
+use concur_peers::{Change, Newcomer};
+use concur_proto::concur::admin::v1 as pb;
+use operation::{NodeGoal, OperationHandle};
+use pb::admin_server::Admin;
+use pb::rejection::Reason;
+use tonic::{Request, Response, Status};
+
+type CallResult<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl Admin for NativeFrontend {
+    async fn locate(&self, request: Request<pb::LocateRequest>) -> CallResult<pb::LocateResponse> {
+        self.handle_locate(&request.get_ref().namespace).await
+    }
+
+    async fn status(&self, request: Request<pb::StatusRequest>) -> CallResult<pb::StatusResponse> {
+        self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::View).await?;
+        self.shared.surveyor.status().await.map(Response::new).ok_or_else(|| Status::unavailable("the node is stopping"))
+    }
+
+    async fn get_cluster(&self, request: Request<pb::GetClusterRequest>) -> CallResult<pb::Cluster> {
+        Ok(Response::new(self.directory_call(&request).list().await?.into()))
+    }
+
+    async fn bootstrap(&self, request: Request<pb::BootstrapRequest>) -> CallResult<pb::Cluster> {
+        let call = self.directory_call(&request).with_options(request.get_ref().dry_run, true);
+        Ok(Response::new(call.send(AdminRequest::Bootstrap).await?.into()))
+    }
+
+    async fn get_operation(&self, request: Request<pb::GetOperationRequest>) -> CallResult<pb::Operation> {
+        let pb::GetOperationRequest { name, wait_ms } = request.get_ref();
+        let handle = OperationHandle::parse(name).ok_or_else(|| rejection(Reason::Invalid, "`name` is not the name of an operation"))?;
+        self.directory_call(&request).await_operation(&handle, *wait_ms).await.map(Response::new)
+    }
+
+    async fn list_regions(&self, request: Request<pb::ListRegionsRequest>) -> CallResult<pb::ListRegionsResponse> {
+        let pb::Cluster { regions, is_stale, .. } = self.directory_call(&request).list().await?.into();
+        Ok(Response::new(pb::ListRegionsResponse { regions, is_stale }))
+    }
+
+    async fn add_region(&self, request: Request<pb::AddRegionRequest>) -> CallResult<pb::RegionResponse> {
+        let pb::AddRegionRequest { name, jurisdictions, skip_catalog, dry_run, include_cluster } = request.get_ref().clone();
+        self.directory_call(&request).with_options(dry_run, include_cluster).add_region(name, jurisdictions, skip_catalog).await
+    }
+
+    async fn list_nodes(&self, request: Request<pb::ListNodesRequest>) -> CallResult<pb::ListNodesResponse> {
+        let pb::Cluster { nodes, is_stale, .. } = self.directory_call(&request).list().await?.into();
+        Ok(Response::new(pb::ListNodesResponse { nodes, is_stale }))
+    }
+
+    async fn add_node(&self, request: Request<pb::AddNodeRequest>) -> CallResult<pb::NodeResponse> {
+        let pb::AddNodeRequest { name, peer_url, client_url, region, dry_run, include_cluster } = request.get_ref().clone();
+        let (peer, client) = (parse_url(&peer_url)?, parse_url(&client_url)?);
+        let call = self.directory_call(&request).with_options(dry_run, include_cluster);
+        call.change_node(name, |name| AdminRequest::AddNode(Newcomer { name, peer, client, region }), Some(NodeGoal::Join)).await
+    }
+
+    async fn drain_node(&self, request: Request<pb::NodeRequest>) -> CallResult<pb::NodeResponse> {
+        let pb::NodeRequest { name, dry_run, include_cluster } = request.get_ref().clone();
+        let call = self.directory_call(&request).with_options(dry_run, include_cluster);
+        call.change_node(name, AdminRequest::DrainNode, Some(NodeGoal::Evacuation)).await
+    }
+
+    async fn rebuild_node(&self, request: Request<pb::NodeRequest>) -> CallResult<pb::NodeResponse> {
+        let pb::NodeRequest { name, dry_run, include_cluster } = request.get_ref().clone();
+        let call = self.directory_call(&request).with_options(dry_run, include_cluster);
+        call.change_node(name, AdminRequest::RebuildNode, Some(NodeGoal::Rebuild)).await
+    }
+
+    async fn cancel_node_change(&self, request: Request<pb::NodeRequest>) -> CallResult<pb::NodeResponse> {
+        let pb::NodeRequest { name, dry_run, include_cluster } = request.get_ref().clone();
+        let call = self.directory_call(&request).with_options(dry_run, include_cluster);
+        call.change_node(name, AdminRequest::CancelNodeChange, None).await
+    }
+
+    async fn remove_node(&self, request: Request<pb::RemoveNodeRequest>) -> CallResult<pb::NodeResponse> {
+        let pb::RemoveNodeRequest { name, force, dry_run, include_cluster } = request.get_ref().clone();
+        let call = self.directory_call(&request).with_options(dry_run, include_cluster);
+        call.change_node(name, |name| AdminRequest::RemoveNode { name, force }, Some(NodeGoal::Evacuation)).await
+    }
+
+    async fn list_namespaces(&self, request: Request<pb::ListNamespacesRequest>) -> CallResult<pb::ListNamespacesResponse> {
+        let pb::Cluster { namespaces, is_stale, .. } = self.directory_call(&request).list().await?.into();
+        Ok(Response::new(pb::ListNamespacesResponse { namespaces, is_stale }))
+    }
+
+    async fn get_namespace(&self, request: Request<pb::GetNamespaceRequest>) -> CallResult<pb::GetNamespaceResponse> {
+        self.directory_call(&request).get_namespace(&request.get_ref().name).await
+    }
+
+    async fn create_namespace(&self, request: Request<pb::CreateNamespaceRequest>) -> CallResult<pb::NamespaceResponse> {
+        let message = request.get_ref().clone();
+        self.directory_call(&request).with_options(message.dry_run, message.include_cluster).create_namespace(message).await
+    }
+
+    async fn update_namespace(&self, request: Request<pb::UpdateNamespaceRequest>) -> CallResult<pb::NamespaceResponse> {
+        let message = request.get_ref().clone();
+        self.directory_call(&request).with_options(message.dry_run, message.include_cluster).update_namespace(message).await
+    }
+
+    async fn remove_namespace(&self, request: Request<pb::RemoveNamespaceRequest>) -> CallResult<pb::NamespaceResponse> {
+        let pb::RemoveNamespaceRequest { name, id, force, dry_run, include_cluster } = request.get_ref().clone();
+        let call = self.directory_call(&request).with_options(dry_run, include_cluster);
+        call.change_namespace(name, id, NamespaceChange::Remove { force }).await
+    }
+
+    async fn cancel_namespace_change(&self, request: Request<pb::CancelNamespaceChangeRequest>) -> CallResult<pb::NamespaceResponse> {
+        let pb::CancelNamespaceChangeRequest { name, id, dry_run, include_cluster } = request.get_ref().clone();
+        self.directory_call(&request).with_options(dry_run, include_cluster).change_namespace(name, id, NamespaceChange::Cancel).await
+    }
+
+    async fn list_members(&self, request: Request<pb::ListMembersRequest>) -> CallResult<pb::Configuration> {
+        self.handle_list_members(&request).await
+    }
+
+    async fn add_member(&self, request: Request<pb::AddMemberRequest>) -> CallResult<pb::ConfigurationResponse> {
+        let pb::AddMemberRequest { namespace, namespace_id, epoch, name, peer_url, client_url, region, observer, replaces } =
+            request.get_ref();
+        let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Node).await?;
+        let newcomer = Newcomer { name: name.clone(), peer: parse_url(peer_url)?, client: parse_url(client_url)?, region: region.clone() };
+        call.add_member(newcomer, *observer, replaces).await
+    }
+
+    async fn remove_member(&self, request: Request<pb::MemberRequest>) -> CallResult<pb::ConfigurationResponse> {
+        let pb::MemberRequest { namespace, namespace_id, epoch, name } = request.get_ref();
+        let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Node).await?;
+        call.propose(Change::Remove { id: call.find_member(name)?.id }).await
+    }
+
+    async fn promote_member(&self, request: Request<pb::MemberRequest>) -> CallResult<pb::ConfigurationResponse> {
+        let pb::MemberRequest { namespace, namespace_id, epoch, name } = request.get_ref();
+        let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Node).await?;
+        call.propose(Change::Promote { id: call.find_member(name)?.id, incarnation: 0 }).await
+    }
+
+    async fn rebuild_member(&self, request: Request<pb::MemberRequest>) -> CallResult<pb::ConfigurationResponse> {
+        let pb::MemberRequest { namespace, namespace_id, epoch, name } = request.get_ref();
+        let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Node).await?;
+        call.propose(Change::Rebuild { id: call.find_member(name)?.id }).await
+    }
+
+    async fn transfer_leadership(&self, request: Request<pb::MemberRequest>) -> CallResult<pb::ConfigurationResponse> {
+        let pb::MemberRequest { namespace, namespace_id, epoch, name } = request.get_ref();
+        let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
+        call.propose(Change::Lead { id: call.find_member(name)?.id }).await
+    }
+
+    async fn set_member_addresses(&self, request: Request<pb::SetMemberAddressesRequest>) -> CallResult<pb::ConfigurationResponse> {
+        let pb::SetMemberAddressesRequest { namespace, namespace_id, epoch, name, peer_url, client_url } = request.get_ref();
+        let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Node).await?;
+        let member = call.find_member(name)?;
+        let address = |url: &Option<String>, present: &String| url.as_deref().map_or_else(|| Ok(present.clone()), parse_url);
+        let (peer, client) = (address(peer_url, &member.peer)?, address(client_url, &member.client)?);
+        call.propose(Change::Move { id: member.id, peer, client }).await
+    }
+
+    async fn set_member_weight(&self, request: Request<pb::SetMemberWeightRequest>) -> CallResult<pb::ConfigurationResponse> {
+        let pb::SetMemberWeightRequest { namespace, namespace_id, epoch, name, weight } = request.get_ref();
+        let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
+        call.propose(Change::Weigh { id: call.find_member(name)?.id, weight: *weight }).await
+    }
+
+    async fn switch_strategy(&self, request: Request<pb::SwitchStrategyRequest>) -> CallResult<pb::ConfigurationResponse> {
+        let pb::SwitchStrategyRequest { namespace, namespace_id, epoch, strategy } = request.get_ref();
+        let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
+        call.propose(Change::Switch { strategy: strategy.clone() }).await
+    }
+
+    async fn set_quorums(&self, request: Request<pb::SetQuorumsRequest>) -> CallResult<pb::ConfigurationResponse> {
+        let pb::SetQuorumsRequest { namespace, namespace_id, epoch, quorums } = request.get_ref();
+        let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
+        call.set_quorums(quorums.unwrap_or_default()).await
+    }
+
+    async fn erase(&self, request: Request<pb::EraseRequest>) -> CallResult<pb::EraseResponse> {
+        self.handle_erase(request).await
+    }
+
+    async fn scrub(&self, request: Request<pb::ScrubRequest>) -> CallResult<pb::EraseResponse> {
+        let pb::ScrubRequest { namespace, erasure_id, epoch, key_count, revision, dry_run, include_cluster } = request.get_ref().clone();
+        let call = self.directory_call(&request).with_options(dry_run, include_cluster);
+        call.order_scrubs(or_default(&namespace), erasure_id, epoch, key_count, revision).await
+    }
+
+    async fn list_audit_entries(&self, request: Request<pb::ListAuditEntriesRequest>) -> CallResult<pb::ListAuditEntriesResponse> {
+        let pb::ListAuditEntriesRequest { offset, limit, include_cluster } = *request.get_ref();
+        self.directory_call(&request).with_options(false, include_cluster).list_audit_entries(offset, limit).await
+    }
+
+    async fn login(&self, request: Request<pb::LoginRequest>) -> CallResult<pb::LoginResponse> {
+        self.handle_login(request).await
+    }
+
+    async fn list_operators(&self, request: Request<pb::ListOperatorsRequest>) -> CallResult<pb::ListOperatorsResponse> {
+        self.handle_list_operators(request).await
+    }
+
+    async fn add_operator(&self, request: Request<pb::AddOperatorRequest>) -> CallResult<pb::AddOperatorResponse> {
+        self.handle_add_operator(request).await
+    }
+
+    async fn update_operator(&self, request: Request<pb::UpdateOperatorRequest>) -> CallResult<pb::UpdateOperatorResponse> {
+        self.handle_update_operator(request).await
+    }
+
+    async fn remove_operator(&self, request: Request<pb::RemoveOperatorRequest>) -> CallResult<pb::RemoveOperatorResponse> {
+        self.handle_remove_operator(request).await
+    }
+
+    async fn convert_root_password(&self, request: Request<pb::ConvertRootPasswordRequest>) -> CallResult<pb::ConvertRootPasswordResponse> {
+        self.handle_convert_root_password(request).await
+    }
+}
+
+/// The address of a URL, which may be empty. The scheme is required, because a missing one would silently mean plaintext.
+fn parse_url(url: &str) -> Result<String, Status> {
+    const URL_BYTES_MAX: usize = 1024;
+    if url.is_empty() {
+        return Ok(String::new());
+    }
+    let address = concur_directory::proto::address_of(url).filter(|_| url.contains("://") && url.len() <= URL_BYTES_MAX);
+    address.ok_or_else(|| rejection(Reason::Invalid, format!("`{url}` is not an address: expected http://HOST:PORT or https://HOST:PORT")))
+}
+
+fn or_default(namespace: &str) -> &str {
+    if namespace.is_empty() { "default" } else { namespace }
+}
+
+/// The caller's id, or a random one.
+fn id_or_random(id: u64) -> u64 {
+    if id == 0 { concur_node::random::random_id() } else { id }
+}
+
+fn unknown_namespace(name: &str) -> Status {
+    rejection(Reason::NotFound, format!("there is no namespace `{name}`"))
+}

@@ -1,0 +1,195 @@
+//! `DirectoryCall` serves the calls on regions, nodes, namespaces and the audit log, and polls operations.
+
+use super::operation::{NamespaceGoal, NodeGoal, OperationHandle};
+use super::{CallResult, Reason, id_or_random, pb, unknown_namespace};
+use crate::NativeFrontend;
+use crate::directory::Sender;
+use concur_core::GroupId;
+use concur_directory::{AdminReply, AdminRequest, AuditEntry, AuditEvent, ClusterView, NamespaceChange, RegionView, replaced_error};
+use concur_kv_grpc::{directory_error_status, namespace_response, rejection, requested_namespace_id};
+use http::HeaderMap;
+use std::time::{Duration, Instant};
+use tonic::{Request, Response, Status};
+
+/// The longest wait for an operation in one call, and the first and the longest interval between its checks.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+
+/// One client's call, which may take several requests to the directory. Each of them is authorised.
+pub(super) struct DirectoryCall<'a> {
+    frontend: &'a NativeFrontend,
+    headers: &'a HeaderMap,
+    sender: Sender,
+    is_dry_run: bool,
+    includes_cluster: bool,
+}
+
+impl NativeFrontend {
+    pub(super) fn directory_call<'a, R>(&'a self, request: &'a Request<R>) -> DirectoryCall<'a> {
+        let (headers, sender) = (request.metadata().as_ref(), Sender::of(request));
+        DirectoryCall { frontend: self, headers, sender, is_dry_run: false, includes_cluster: false }
+    }
+
+    /// The audit log's entry of an erasure.
+    pub(super) async fn find_erasure(&self, id: u64) -> Result<Option<AuditEntry>, Status> {
+        let Some(directory) = self.shared.directory.newest_copy().await else { return Ok(None) };
+        let has_id = move |entry: &AuditEntry| matches!(entry.event, AuditEvent::KeysErased { erasure, .. } if erasure == id);
+        let search = tokio::task::spawn_blocking(move || directory.audit.entries_from(0).find(has_id));
+        search.await.map_err(|_| Status::unavailable("the node is stopping"))
+    }
+}
+
+impl DirectoryCall<'_> {
+    pub(super) fn with_options(self, is_dry_run: bool, includes_cluster: bool) -> Self {
+        Self { is_dry_run, includes_cluster, ..self }
+    }
+
+    /// Lets the `root` of a namespace make the call, at one of its members.
+    pub(super) fn for_tenant(mut self, namespace: &str) -> Self {
+        namespace.clone_into(&mut self.sender.namespace);
+        self
+    }
+
+    pub(super) async fn list(&self) -> Result<ClusterView, Status> {
+        Ok(self.request(AdminRequest::List, false).await?.into_view())
+    }
+
+    pub(super) async fn send(&self, request: AdminRequest) -> Result<ClusterView, Status> {
+        Ok(self.request(request, self.is_dry_run).await?.into_view())
+    }
+
+    pub(super) async fn request(&self, request: AdminRequest, is_dry_run: bool) -> Result<AdminReply, Status> {
+        self.frontend.send_to_directory(&self.sender, request, is_dry_run).await?.map_err(directory_error_status)
+    }
+
+    pub(super) async fn add_region(
+        &self,
+        name: String,
+        mut jurisdictions: Vec<String>,
+        skips_catalog: bool,
+    ) -> CallResult<pb::RegionResponse> {
+        if jurisdictions.is_empty() && !skips_catalog {
+            let preview = self.request(AdminRequest::AddRegion { name: name.clone(), jurisdictions: Vec::new() }, true).await?.into_view();
+            // The catalog must not override jurisdictions that an operator has set.
+            if find_region(&preview, &name).is_none_or(|region| region.jurisdictions.is_empty()) {
+                let ambiguous = |ambiguity| rejection(Reason::Invalid, format!("the region {ambiguity}; set its `jurisdictions`"));
+                jurisdictions = (self.frontend.shared.region_catalog.jurisdictions)(&name).map_err(ambiguous)?;
+            }
+        }
+        let view = self.send(AdminRequest::AddRegion { name: name.clone(), jurisdictions }).await?;
+        Ok(Response::new(pb::RegionResponse { region: find_region(&view, &name).cloned().map(Into::into), cluster: self.cluster(view) }))
+    }
+
+    pub(super) async fn change_node(
+        &self,
+        name: String,
+        request: impl FnOnce(String) -> AdminRequest,
+        goal: Option<NodeGoal>,
+    ) -> CallResult<pb::NodeResponse> {
+        let view = self.send(request(name.clone())).await?;
+        let node = view.node(&name).cloned().map(Into::into);
+        let operation = goal.and_then(|goal| self.operation(&OperationHandle::Node { name, goal }, &view));
+        Ok(Response::new(pb::NodeResponse { node, operation, cluster: self.cluster(view) }))
+    }
+
+    pub(super) async fn get_namespace(self, name: &str) -> CallResult<pb::GetNamespaceResponse> {
+        let view = self.for_tenant(name).list().await?;
+        let namespace = view.namespace(name).ok_or_else(|| unknown_namespace(name))?;
+        let response = pb::GetNamespaceResponse { namespace: Some(namespace.clone().into()), is_stale: view.is_stale };
+        Ok(namespace_response(namespace.id, response))
+    }
+
+    pub(super) async fn create_namespace(&self, mut message: pb::CreateNamespaceRequest) -> CallResult<pb::NamespaceResponse> {
+        message.id = id_or_random(message.id);
+        let (name, id) = (message.name.clone(), GroupId(message.id));
+        let view = self.send(message.try_into().map_err(directory_error_status)?).await?;
+        Ok(self.describe_namespace(name, id, NamespaceGoal::Creation, view))
+    }
+
+    pub(super) async fn update_namespace(&self, mut message: pb::UpdateNamespaceRequest) -> CallResult<pb::NamespaceResponse> {
+        if message.replicas.is_some() != message.survive.is_some()
+            && let Some(present) = self.list().await?.namespace(&message.name).cloned().map(pb::Namespace::from)
+        {
+            message.replicas = message.replicas.or(present.replicas).or(Some(present.voters.len() as u32));
+            message.survive = message.survive.or(Some(present.survive));
+        }
+        let (name, id) = (message.name.clone(), message.id);
+        self.change_namespace(name, id, NamespaceChange::Update(message.try_into().map_err(directory_error_status)?)).await
+    }
+
+    pub(super) async fn change_namespace(
+        &self,
+        name: String,
+        id: Option<u64>,
+        change: NamespaceChange,
+    ) -> CallResult<pb::NamespaceResponse> {
+        let (mut id, is_removal) = (requested_namespace_id(self.headers, id)?, matches!(change, NamespaceChange::Remove { .. }));
+        // The reply to a removal may no longer list the namespace.
+        if is_removal && id.is_none() {
+            id = self.list().await?.namespace(&name).map(|namespace| namespace.id);
+        }
+        let view = match self.frontend.send_to_directory(&self.sender, change.into_request(name.clone(), id), self.is_dry_run).await? {
+            Err(error) if id.is_some_and(|id| error == replaced_error(&name, id)) => {
+                return Err(rejection(Reason::NamespaceReplaced, error));
+            }
+            result => result.map_err(directory_error_status)?.into_view(),
+        };
+        let listed = view.namespace(&name);
+        let Some(id) = id.or(listed.map(|namespace| namespace.id)) else {
+            return Ok(Response::new(pb::NamespaceResponse { cluster: self.cluster(view), ..Default::default() }));
+        };
+        let placement = NamespaceGoal::Placement(listed.map_or(0, |namespace| namespace.placement_id));
+        Ok(self.describe_namespace(name, id, if is_removal { NamespaceGoal::Removal } else { placement }, view))
+    }
+
+    pub(super) async fn list_audit_entries(&self, offset: u64, limit: u32) -> CallResult<pb::ListAuditEntriesResponse> {
+        let mut reply = self.request(AdminRequest::ReadAudit(offset), false).await?;
+        let (page, limit) = (std::mem::take(&mut reply.audit), if limit == 0 { usize::MAX } else { limit as usize });
+        Ok(Response::new(pb::ListAuditEntriesResponse {
+            entries: page.entries.into_iter().take(limit).map(Into::into).collect(),
+            total_count: page.total_count,
+            is_stale: reply.is_stale,
+            cluster: self.cluster(reply.into_view()),
+        }))
+    }
+
+    pub(super) async fn await_operation(mut self, handle: &OperationHandle, wait_ms: u32) -> Result<pb::Operation, Status> {
+        if let OperationHandle::Erasure { namespace, .. } = handle {
+            self = self.for_tenant(namespace);
+        }
+        let (deadline, mut interval) = (Instant::now() + Duration::from_millis(wait_ms.into()).min(WAIT_MAX), POLL_INTERVAL_MIN);
+        let mut operation = handle.evaluate(&self.list().await?);
+        while operation.state() == pb::operation::State::Running && Instant::now() < deadline {
+            tokio::time::sleep_until(deadline.min(Instant::now() + interval).into()).await;
+            interval = (interval * 3 / 2).min(POLL_INTERVAL_MAX);
+            operation = handle.evaluate(&self.list().await?);
+        }
+        // Only the audit log tells a completed erasure from one that was never ordered.
+        if let OperationHandle::Erasure { namespace, id } = handle
+            && operation.state() == pb::operation::State::Done
+            && self.frontend.find_erasure(*id).await?.is_none_or(|entry| entry.namespace != *namespace)
+        {
+            return Err(rejection(Reason::NotFound, format!("the audit log has no erasure {id} in `{namespace}`")));
+        }
+        Ok(operation)
+    }
+
+    pub(super) fn operation(&self, handle: &OperationHandle, view: &ClusterView) -> Option<pb::Operation> {
+        (!self.is_dry_run).then(|| handle.evaluate(view))
+    }
+
+    pub(super) fn cluster(&self, view: ClusterView) -> Option<pb::Cluster> {
+        self.includes_cluster.then(|| view.into())
+    }
+
+    fn describe_namespace(&self, name: String, id: GroupId, goal: NamespaceGoal, view: ClusterView) -> Response<pb::NamespaceResponse> {
+        let namespace = view.namespaces.iter().find(|namespace| namespace.id == id).cloned().map(Into::into);
+        let operation = self.operation(&OperationHandle::Namespace { name, id, goal }, &view);
+        namespace_response(id, pb::NamespaceResponse { namespace, operation, cluster: self.cluster(view) })
+    }
+}
+
+fn find_region<'a>(view: &'a ClusterView, name: &str) -> Option<&'a RegionView> {
+    view.regions.iter().find(|region| region.name == name)
+}
