@@ -1,10 +1,11 @@
 //! `RetryState` runs the attempts of one request: it chooses each attempt's member, backs off, and tracks whether a write may be applied.
 
 use crate::client::{Client, ClientInner};
-use crate::error::{ClientError, ErrorClass, classify, is_token_rejection, proves_not_applied, root_cause_message};
+use crate::error::{ClientError, ErrorClass, classify, is_token_rejection, proves_not_applied, rejection_reason, root_cause_message};
 use crate::members::{MemberClient, NodeChannel};
 use crate::nearest::{NearestMember, Route};
 use crate::retry::{backoff, retry_pushback};
+use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::v1 as pb;
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -130,8 +131,9 @@ impl<'s> RetryState<'s> {
     pub(crate) async fn back_off(&mut self, status: &Status, class: ErrorClass) -> Result<(), ClientError> {
         let node = self.record_failure(status);
         // The namespace may be elsewhere, may be leaving this node, or may be too new for it.
-        let may_be_elsewhere =
-            status.source().is_none() && matches!(status.code(), Code::FailedPrecondition | Code::Unavailable | Code::NotFound);
+        let may_be_elsewhere = status.source().is_none()
+            && matches!(status.code(), Code::FailedPrecondition | Code::Unavailable | Code::NotFound)
+            && rejection_reason(status) != Some(Reason::NamespaceReplaced);
         let members = if may_be_elsewhere { self.locate(&node).await } else { None };
         if members.is_none() {
             if class == ErrorClass::WrongMember {

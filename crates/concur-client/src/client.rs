@@ -2,7 +2,7 @@
 
 use crate::attempt::{RetryState, with_timeout};
 use crate::auth_state::AuthState;
-use crate::error::{ClientError, ErrorClass, OUTCOME_METADATA_KEY, classify, root_cause_message};
+use crate::error::{ClientError, ErrorClass, classify, root_cause_message};
 use crate::members::{MemberChannels, NodeChannel};
 use crate::nearest::{NearestMember, Route};
 use crate::options::Options;
@@ -95,6 +95,19 @@ pub(crate) struct ClientInner {
 const LEVEL_METADATA_KEY: &str = "concur-level";
 
 impl ClientInner {
+    /// The id of the only namespace that may serve a request.
+    pub(crate) fn required_namespace_id(&self, uses_token: bool) -> Option<u64> {
+        (uses_token || self.options.pin_namespace).then(|| self.token_tracker.first_namespace_id())?
+    }
+
+    fn request<T>(&self, uses_token: bool, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(id) = self.required_namespace_id(uses_token) {
+            request.metadata_mut().insert(concur_proto::metadata::NAMESPACE_ID, id.into());
+        }
+        request
+    }
+
     /// Sends later requests to another member than this one, which has failed.
     pub(crate) fn fail_over(&self, node: &Arc<NodeChannel>) {
         self.members.fail_over(node);
@@ -223,7 +236,14 @@ impl Client {
         self.inner.token_tracker.merge(token)
     }
 
-    /// Clears this client's read token. Call it after the cluster was restored: until then, reads that depend on the token are rejected.
+    /// The id of the namespace that sent the latest response. It changes if the namespace is removed and created again. `None` before
+    /// the first response, and with members of a release that sends no ids.
+    pub fn namespace_id(&self) -> Option<u64> {
+        self.inner.token_tracker.latest_namespace_id()
+    }
+
+    /// Clears this client's read token and namespace id. Call it after the cluster was restored, or the namespace was created again: until
+    /// then, reads that depend on the token are rejected.
     pub fn reset_token(&self) {
         self.inner.token_tracker.reset();
     }
@@ -251,16 +271,23 @@ impl Client {
             retry_state.route = Route::Member;
         }
         loop {
-            let mut request = Request::new(pb::ReadRequest {
-                namespace: self.inner.options.namespace.clone(),
-                level: level_to_proto(level) as i32,
-                // The namespace's level may depend on the token.
-                token: self.inner.token_tracker.token_for_read(options.level.unwrap_or(Freshness::Causal)),
-                staleness_ms_max: if let Freshness::Bounded(age) = level { u32::try_from(age.as_millis()).unwrap_or(u32::MAX) } else { 0 },
-                query: query.clone(),
-                deadline_ms: retry_state.attempt_timeout_ms()?,
-                degrade: options.degrade,
-            });
+            let mut request = self.inner.request(
+                level.uses_token(),
+                pb::ReadRequest {
+                    namespace: self.inner.options.namespace.clone(),
+                    level: level_to_proto(level) as i32,
+                    // The namespace's level may depend on the token.
+                    token: self.inner.token_tracker.token_for_read(options.level.unwrap_or(Freshness::Causal)),
+                    staleness_ms_max: if let Freshness::Bounded(age) = level {
+                        u32::try_from(age.as_millis()).unwrap_or(u32::MAX)
+                    } else {
+                        0
+                    },
+                    query: query.clone(),
+                    deadline_ms: retry_state.attempt_timeout_ms()?,
+                    degrade: options.degrade,
+                },
+            );
             if options.level.is_none() {
                 request.metadata_mut().insert(LEVEL_METADATA_KEY, MetadataValue::from_static("namespace"));
             }
@@ -271,6 +298,7 @@ impl Client {
                     if options.level.is_none() {
                         self.inner.is_default_level_weak.store(level != Freshness::Strong, Ordering::Relaxed);
                     }
+                    self.inner.token_tracker.record_namespace_id(response.metadata());
                     let reply = response.into_inner();
                     let (stamped_response, served_level) = self.record_response(reply.answer, reply.stamp)?;
                     // A member of an earlier release serves an unknown level as a strong read, and reports that.
@@ -321,9 +349,10 @@ impl Client {
             let (namespace, session) = (self.inner.options.namespace.clone(), self.inner.sessions.new_id());
             let request = pb::OpenSessionRequest { namespace, session, deadline_ms: retry_state.attempt_timeout_ms()? };
             let (node, timeout) = retry_state.begin_attempt();
-            match with_timeout(timeout, node.member_client().open_session(request)).await {
+            match with_timeout(timeout, node.member_client().open_session(self.inner.request(false, request))).await {
                 Ok(response) => {
-                    node.marks_outcomes.store(response.metadata().contains_key(OUTCOME_METADATA_KEY), Ordering::Relaxed);
+                    // The releases that send ids also mark their rejections.
+                    node.marks_outcomes.store(self.inner.token_tracker.record_namespace_id(response.metadata()), Ordering::Relaxed);
                     self.inner.sessions.mark_open(session);
                     return Ok(());
                 }
@@ -344,8 +373,12 @@ impl Client {
                 received_below: sequence.received_below(),
                 token: self.inner.token_tracker.token_for_write(),
             };
+            let request = self.inner.request(false, request);
             match retry_state.send_attempt(async |mut member| member.execute(request).await).await {
-                Ok(reply) => return Ok(SendOutcome::Replied(reply.into_inner())),
+                Ok(reply) => {
+                    self.inner.token_tracker.record_namespace_id(reply.metadata());
+                    return Ok(SendOutcome::Replied(reply.into_inner()));
+                }
                 Err(status) if classify(&status) == ErrorClass::NoSession => {
                     self.inner.sessions.mark_lost(sequence.session);
                     // A new session would apply the command again.

@@ -1,11 +1,14 @@
 //! A client of the cluster's directory, which lists and changes regions, nodes and namespaces.
 
+mod transport;
+
 use crate::attempt::{RetryState, with_timeout};
+use crate::members::NodeChannel;
 use crate::retry::random_nonzero;
 use crate::{Client, ClientError, Options};
-use concur_core::Wire;
-use concur_directory::{AdminReply, AdminRequest, PRIMARY_ALIAS};
-use concur_proto::concur::v1 as pb;
+use concur_directory::{AdminRequest, PRIMARY_ALIAS};
+use std::sync::Arc;
+use transport::{AttemptError, DirectoryReply};
 
 pub use concur_directory::{
     AuditChain, AuditEntry, AuditEvent, AuditFileError, AuditFinding, AuditLogError, Backup, ClusterView, CopyState, DirectoryError,
@@ -70,7 +73,7 @@ impl Directory {
     /// timeout expires.
     pub async fn send(&self, request: DirectoryRequest) -> Result<ClusterView, AdminError> {
         let (request, dry_run) = request.into_parts(random_nonzero());
-        Ok(self.administer(request, dry_run).await?.into_view())
+        Ok(self.administer(request, dry_run).await?.view)
     }
 
     /// Reads the audit log, which [`History::replay`] interprets, and the cluster's state at its end. If the cluster has no directory, the
@@ -83,10 +86,10 @@ impl Directory {
         let mut entries = Vec::new();
         loop {
             let mut reply = self.administer(AdminRequest::ReadAudit(entries.len() as u64), false).await?;
-            let is_last_page = reply.audit.entries.is_empty();
-            entries.append(&mut reply.audit.entries);
-            if is_last_page || entries.len() as u64 >= reply.audit.total_count {
-                return Ok((entries, reply.into_view()));
+            let is_last_page = reply.entries.is_empty();
+            entries.append(&mut reply.entries);
+            if is_last_page || entries.len() as u64 >= reply.total_count {
+                return Ok((entries, reply.view));
             }
         }
     }
@@ -101,37 +104,59 @@ impl Directory {
         Ok(entries.into_iter().filter(|_| view.has_directory).map(|entry| chain.write(entry)).collect())
     }
 
-    async fn administer(&self, mut request: AdminRequest, dry_run: bool) -> Result<AdminReply, AdminError> {
-        let mut retry_state = RetryState::start(&self.client, self.client.deadline(), !dry_run && !request.is_read_only()).await?;
-        let malformed = |malformed: concur_core::Malformed| ClientError::Malformed(malformed.what);
-        loop {
-            let message = pb::AdministerRequest { request: request.to_bytes(), dry_run };
-            let (node, timeout) = retry_state.begin_attempt();
-            let reply = match with_timeout(timeout, node.directory_client().administer(message)).await {
-                Ok(reply) => reply.into_inner(),
-                Err(status) if status.code() == tonic::Code::Unimplemented => {
-                    let message = format!("{} runs a release without namespace commands; upgrade every member first", node.address);
-                    retry_state.handle_failure(&tonic::Status::with_metadata(status.code(), message, status.metadata().clone())).await?;
-                    continue;
-                }
-                Err(status) => {
-                    retry_state.handle_failure(&status).await?;
-                    continue;
-                }
-            };
-            if reply.rejection.is_empty() {
-                return Ok(AdminReply::from_bytes(&reply.reply).map_err(malformed)?);
+    /// Makes a call to the administration service; `None` if the node's release lacks it.
+    #[cfg(feature = "admin")]
+    #[allow(dead_code)]
+    pub(crate) async fn call<T, F>(
+        &self,
+        has_effect: bool,
+        call: impl Fn(crate::members::AdminServiceClient) -> F,
+    ) -> Result<Option<T>, AdminError>
+    where
+        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    {
+        let call = &call;
+        let attempt = |node: Arc<NodeChannel>, _| async move {
+            match call(node.admin_client()).await {
+                Err(status) if crate::error::lacks_admin_service(&status) => Ok(None),
+                result => Ok(Some(result?.into_inner())),
             }
-            let is_removal = matches!(request, AdminRequest::RemoveNamespace { .. } | AdminRequest::RemoveNode { .. });
-            match DirectoryError::from_bytes(&reply.rejection).map_err(malformed)? {
+        };
+        self.retry(has_effect, attempt).await
+    }
+
+    async fn administer(&self, request: AdminRequest, dry_run: bool) -> Result<DirectoryReply, AdminError> {
+        let (request, is_removal) = (&request, matches!(request, AdminRequest::RemoveNamespace { .. } | AdminRequest::RemoveNode { .. }));
+        let attempt = |node: Arc<NodeChannel>, may_be_applied| async move {
+            match transport::send(&node, request, dry_run).await {
                 // An earlier attempt has removed it.
-                DirectoryError::NotFound(_) if is_removal && retry_state.may_be_applied => request = AdminRequest::List,
-                rejection if retry_state.may_be_applied => {
+                Err(AttemptError::Final(AdminError::Rejected(DirectoryError::NotFound(_)))) if is_removal && may_be_applied => {
+                    transport::send(&node, &AdminRequest::List, false).await
+                }
+                result => result,
+            }
+        };
+        self.retry(!dry_run && !request.is_read_only(), attempt).await
+    }
+
+    /// Runs the attempts of a request. Each gets a node, and whether an earlier attempt may have been applied.
+    async fn retry<T, F>(&self, has_effect: bool, attempt: impl Fn(Arc<NodeChannel>, bool) -> F) -> Result<T, AdminError>
+    where
+        F: Future<Output = Result<T, AttemptError>>,
+    {
+        let mut retry_state = RetryState::start(&self.client, self.client.deadline(), has_effect).await?;
+        loop {
+            let (node, timeout) = retry_state.begin_attempt();
+            let attempt = Box::pin(attempt(node, retry_state.may_be_applied));
+            match with_timeout(timeout, async { Ok(attempt.await) }).await {
+                Ok(Ok(reply)) => return Ok(reply),
+                Ok(Err(AttemptError::Final(error))) if retry_state.may_be_applied => {
                     return Err(
-                        ClientError::Unknown(format!("one attempt had an unknown outcome, and the last one failed: {rejection}")).into()
+                        ClientError::Unknown(format!("one attempt had an unknown outcome, and the last one failed: {error}")).into()
                     );
                 }
-                rejection => return Err(rejection.into()),
+                Ok(Err(AttemptError::Final(error))) => return Err(error),
+                Ok(Err(AttemptError::Status(status))) | Err(status) => retry_state.handle_failure(&status).await?,
             }
         }
     }

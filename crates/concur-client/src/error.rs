@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use concur_core::Malformed;
 use concur_kv::{KvError, Oversized};
+use concur_proto::concur::admin::v1::rejection::Reason;
+use concur_proto::metadata::{NOT_APPLIED, REASON};
 use std::error::Error;
 use tonic::{Code, Status};
 
@@ -39,8 +41,6 @@ pub enum ClientError {
 /// The prefix of the error message for an applied write with an oversized reply.
 const APPLIED_PREFIX: &str = "the write was applied";
 
-/// The metadata in which a member states that a request had no effect. It also sends the key, with another value, when it opens a session.
-pub(crate) const OUTCOME_METADATA_KEY: &str = "concur-outcome";
 const INVALID_TOKEN_MESSAGE: &str = "etcdserver: invalid auth token";
 
 impl ClientError {
@@ -120,7 +120,7 @@ pub(crate) fn classify(status: &Status) -> ErrorClass {
 /// Whether a request certainly had no effect: it was never sent, or the member says so. Proxies and the gRPC library use the same codes
 /// for a lost response, so a code proves nothing at a node that is known to mark its rejections.
 pub(crate) fn proves_not_applied(status: &Status, marks_outcomes: bool) -> bool {
-    let is_marked = status.metadata().get(OUTCOME_METADATA_KEY).is_some_and(|outcome| outcome == "not-applied");
+    let is_marked = status.metadata().contains_key(NOT_APPLIED);
     is_marked || is_connect_failure(status) || (!marks_outcomes && is_unmarked_rejection(status))
 }
 
@@ -137,6 +137,25 @@ fn is_unmarked_rejection(status: &Status) -> bool {
 /// Whether a status comes from a gRPC server, and not from a proxy's HTTP error.
 pub(crate) fn is_grpc_response(status: &Status) -> bool {
     status.metadata().get("content-type").is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// The reason that a server has given for a rejection.
+pub(crate) fn rejection_reason(status: &Status) -> Option<Reason> {
+    Reason::from_str_name(status.metadata().get(REASON)?.to_str().ok()?)
+}
+
+/// Whether a call to the `Admin` service reached a release without it. Such a node takes the call for one of etcd's, and so looks for
+/// the namespace before it looks for the method.
+pub(crate) fn lacks_admin_service(status: &Status) -> bool {
+    let etcd_refusals = [
+        "this node does not host the etcd API's namespace",
+        "concur: namespace `",
+        "concur: there is no namespace",
+        "concur: the data of namespace",
+    ];
+    // A proxy's 404 has this code too, and may follow an applied request.
+    is_grpc_response(status)
+        && (status.code() == Code::Unimplemented || etcd_refusals.iter().any(|text| status.message().starts_with(text)))
 }
 
 fn is_connect_failure(status: &Status) -> bool {
@@ -164,11 +183,23 @@ mod tests {
     }
 
     #[test]
+    fn release_without_the_admin_service_is_recognised_on_any_node() {
+        let lacks_service = |code, text| {
+            lacks_admin_service(&Status::with_metadata(code, text, status(code, "content-type", "application/grpc").metadata().clone()))
+        };
+        assert!(lacks_service(Code::Unimplemented, "unknown service or method /concur.admin.v1.Admin/GetCluster"));
+        assert!(lacks_service(Code::Unavailable, "this node does not host the etcd API's namespace; use one of n1"));
+        assert!(lacks_service(Code::Unavailable, "concur: namespace `a` is not on this node; use one of n1"));
+        assert!(!lacks_service(Code::FailedPrecondition, "namespace `a` is not on this node; use one of n1"));
+        assert!(!lacks_admin_service(&status(Code::Unimplemented, "content-type", "text/html")));
+    }
+
+    #[test]
     fn code_alone_proves_nothing() {
         for code in (1..=16).map(Code::from) {
             assert!(!proves_not_applied(&status(code, "content-type", "text/html"), false), "{code:?}");
             assert!(!proves_not_applied(&status(code, "content-type", "application/grpc"), true), "{code:?}");
-            assert!(proves_not_applied(&status(code, OUTCOME_METADATA_KEY, "not-applied"), true), "{code:?}");
+            assert!(proves_not_applied(&status(code, NOT_APPLIED, "true"), true), "{code:?}");
         }
     }
 

@@ -6,6 +6,7 @@
 use crate::auth_state::AuthState;
 use crate::headers::RequestHeaders;
 use crate::{ClientError, Options};
+use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
@@ -25,6 +26,8 @@ type AuthenticatedChannel = InterceptedService<Channel, RequestHeaders>;
 
 /// A gRPC client of one member.
 pub(crate) type MemberClient = ConcurClient<AuthenticatedChannel>;
+/// A gRPC client of one node's administration service.
+pub(crate) type AdminServiceClient = AdminClient<AuthenticatedChannel>;
 
 /// The channel to one node. It connects lazily, and reconnects after a failure.
 #[derive(Debug)]
@@ -52,6 +55,10 @@ impl NodeChannel {
 
     pub(crate) fn member_client(&self) -> MemberClient {
         ConcurClient::new(self.channel.clone()).max_decoding_message_size(self.response_bytes_max)
+    }
+
+    pub(crate) fn admin_client(&self) -> AdminServiceClient {
+        AdminClient::new(self.channel.clone()).max_decoding_message_size(self.response_bytes_max)
     }
 
     pub(crate) fn auth_client(&self) -> AuthClient<AuthenticatedChannel> {

@@ -10,6 +10,9 @@ pub struct Options {
     pub endpoints: Vec<String>,
     /// The namespace; if empty, the default one.
     pub namespace: String,
+    /// Whether all requests are rejected once the namespace has been removed and created again, until
+    /// [`Client::reset_token`](crate::Client::reset_token). Otherwise only reads at a level that uses the read token are.
+    pub pin_namespace: bool,
     /// An auth token from the etcd API's `Authenticate`. Without a [`login`](Self::login), requests fail once it has expired.
     pub token: String,
     /// The user as whom the client logs in: before its first request unless it has a token, and whenever a member rejects its token.
@@ -44,6 +47,7 @@ impl Default for Options {
         Self {
             endpoints: vec!["127.0.0.1:2379".into()],
             namespace: String::new(),
+            pin_namespace: false,
             token: String::new(),
             login: None,
             timeout: Duration::from_secs(5),

@@ -14,6 +14,8 @@ struct TrackedToken {
     /// The cluster has moved to another history. Writes no longer carry the token, and reads that depend on it are rejected until it is
     /// reset.
     is_invalid: bool,
+    /// The ids of the namespaces that sent the first and the latest response.
+    namespace_ids: Option<(u64, u64)>,
 }
 
 impl TokenTracker {
@@ -36,6 +38,20 @@ impl TokenTracker {
             let is_mismatch = state.token.merge_response(&response).is_err();
             state.is_invalid |= is_mismatch;
         }
+    }
+
+    /// Records the id of the namespace that sent a response, and returns whether the response has one.
+    pub(crate) fn record_namespace_id(&self, metadata: &tonic::metadata::MetadataMap) -> bool {
+        let id = metadata.get(concur_proto::metadata::NAMESPACE_ID).and_then(|value| value.to_str().ok()?.parse().ok());
+        id.inspect(|&id| self.lock().namespace_ids.get_or_insert((id, id)).1 = id).is_some()
+    }
+
+    pub(crate) fn first_namespace_id(&self) -> Option<u64> {
+        self.lock().namespace_ids.map(|(first, _)| first)
+    }
+
+    pub(crate) fn latest_namespace_id(&self) -> Option<u64> {
+        self.lock().namespace_ids.map(|(_, latest)| latest)
     }
 
     /// Records that a member rejected the token because of a history mismatch.

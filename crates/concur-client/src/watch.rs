@@ -100,10 +100,10 @@ impl Watcher {
 
     async fn start(client: Client, watch: Watch, is_subtree: bool) -> Result<Self, ClientError> {
         let mut watcher = Self {
+            namespace_id: client.inner.required_namespace_id(false).unwrap_or(0),
             client,
             watch,
             is_subtree,
-            namespace_id: 0,
             history: ReadToken::default(),
             seen_revision: None,
             silent_stream_count: 0,

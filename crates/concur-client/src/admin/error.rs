@@ -3,6 +3,7 @@
 use crate::directory::{AdminError, DirectoryError};
 use crate::{Client, ClientError};
 use concur::membership::ChangeError;
+use concur_proto::concur::admin::v1::rejection::Reason;
 use std::any::Any;
 use std::sync::Arc;
 use tonic::Code;
@@ -48,7 +49,7 @@ impl Error {
         matches!(self.kind, ErrorKind::Unreachable | ErrorKind::NoQuorum)
     }
 
-    /// The [`ChangeError`], [`DirectoryError`] or [`ClientError`] that caused it.
+    /// The [`DirectoryError`] or [`ClientError`] that caused it, or the [`ChangeError`] of a change that was rejected before it was sent.
     pub fn downcast_ref<E: std::error::Error + 'static>(&self) -> Option<&E> {
         self.cause.as_ref()?.downcast_ref()
     }
@@ -83,6 +84,15 @@ impl Error {
 }
 
 impl ErrorKind {
+    /// The kind of a rejected change of a namespace's configuration.
+    pub(crate) fn of_change(reason: Reason) -> Self {
+        match reason {
+            Reason::NoQuorum => Self::NoQuorum,
+            Reason::Invalid | Reason::NotFound => Self::InvalidInput,
+            _ => Self::Failed,
+        }
+    }
+
     pub(crate) fn of_code(code: Code) -> Self {
         match code {
             Code::InvalidArgument | Code::OutOfRange | Code::Unimplemented => Self::InvalidInput,
@@ -118,16 +128,7 @@ impl From<AdminError> for Error {
 
 impl From<ChangeError> for Error {
     fn from(error: ChangeError) -> Self {
-        let kind = match error {
-            ChangeError::NoQuorum { .. } => ErrorKind::NoQuorum,
-            ChangeError::NoMember { .. }
-            | ChangeError::BadText { .. }
-            | ChangeError::BadWeight { .. }
-            | ChangeError::NoStrategy { .. }
-            | ChangeError::Weights { .. } => ErrorKind::InvalidInput,
-            _ => ErrorKind::Failed,
-        };
-        Self::caused_by(kind, error)
+        Self::caused_by(ErrorKind::of_change(concur_directory::proto::change_reason(&error)), error)
     }
 }
 

@@ -34,13 +34,8 @@ impl Admin {
 
 /// The address of a URL, as the cluster stores it. Members accept any text, and compare addresses literally.
 pub(crate) fn parse_address(url: &str) -> Result<String> {
-    let address = concur_tls::address(url);
-    let is_host_port = |(host, port): (&str, &str)| !host.is_empty() && !host.contains("//") && port.parse::<u16>().is_ok();
-    let is_socket = concur_tls::unix_path(&address).is_some_and(|path| !path.is_empty());
-    if is_socket || concur_tls::host_port(&address).rsplit_once(':').is_some_and(is_host_port) {
-        return Ok(address);
-    }
-    Err(Error::invalid(format!("`{url}` is not an address: expected HOST:PORT, http://HOST:PORT or https://HOST:PORT")))
+    let invalid = || Error::invalid(format!("`{url}` is not an address: expected HOST:PORT, http://HOST:PORT or https://HOST:PORT"));
+    concur_directory::proto::address_of(url).ok_or_else(invalid)
 }
 
 pub(crate) fn parse_optional_address(url: &str) -> Result<String> {

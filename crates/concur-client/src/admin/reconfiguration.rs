@@ -9,6 +9,7 @@ mod node_change;
 mod request;
 mod scope;
 mod target;
+mod transport;
 mod warnings;
 
 pub use request::{QuorumSetting, Reconfiguration, ReconfigureOptions};
@@ -29,7 +30,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// Fails if a namespace rejects the change (a [`ChangeError`](super::ChangeError)) or has no quorum, or the wait time passes. Repeating
+    /// Fails if a namespace rejects the change or has no quorum, or the wait time passes. Repeating
     /// the call finishes a change that only some namespaces have.
     ///
     /// # Examples

@@ -2,21 +2,18 @@
 
 use super::group_view::{GroupView, PendingVoter};
 use super::request::Reconfiguration;
+use super::transport;
 use super::warnings::warn_about_quorums;
-use crate::admin::connection::{Connection, RequestKind, client};
+use crate::admin::connection::{Connection, RequestKind};
 use crate::admin::connector::Connector;
 use crate::admin::error::{Error, ErrorKind, Result};
-use concur::membership::{Change, ChangeError, Configuration, Outcome};
-use concur_core::Wire;
-use concur_proto::concur::v1::ChangeRequest;
-use concur_proto::concur::v1::concur_client::ConcurClient;
+use concur::membership::Configuration;
+use concur_proto::concur::admin::v1::rejection::Reason;
 use std::time::{Duration, Instant};
 use tonic::Code;
 
 /// The interval between status requests while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The server's deadline, in tenths of the client's timeout, so that the server responds before the client gives up.
-const SERVER_TIMEOUT_TENTHS: u32 = 9;
 /// The pause before a change for one epoch is proposed again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -62,10 +59,10 @@ impl NamespaceTarget {
         let configuration = match action {
             NamespaceAction::Propose => {
                 let change = change.to_change(&view_before)?;
-                let mut configuration = submit_change(&connection, &self.namespace, &change).await?;
-                // The reply lacks this flag, as a status does.
-                configuration.quorums_by_region =
-                    if let Change::Quorums { by_region, .. } = change { by_region } else { view_before.group.quorums_by_region };
+                let configuration = match transport::send(&connection, &view_before, &change, None).await {
+                    Ok(outcome) => outcome.map_err(|(reason, message)| Error::new(ErrorKind::of_change(reason), message))?,
+                    Err(status) => return Err(connection.diagnose(RequestKind::Write, &status).await),
+                };
                 warn_about_quorums(&self.connector, &view_before, &change, &configuration);
                 configuration
             }
@@ -89,21 +86,15 @@ impl NamespaceTarget {
             for endpoint in connector.endpoints() {
                 let Ok(connection) = connector.connect_to(&endpoint).await else { continue };
                 let Ok(view) = GroupView::fetch(&connection, namespace).await.map_err(|failure| last_failure = failure) else { continue };
-                let change = change.to_change(&view)?.to_bytes();
-                let request = ChangeRequest { namespace: namespace.into(), change, deadline_ms: 0, epoch: Some(epoch) };
-                let reply = tokio::time::timeout(connection.timeout, client!(ConcurClient, connection).change(request)).await;
-                let reply = reply.map_err(|_| Error::unreachable("no response; the change may still be made"))?;
-                match reply.map(|reply| Outcome::from_bytes(&reply.into_inner().outcome)) {
-                    Ok(Ok(Outcome::Done(configuration))) => return Ok(configuration.epoch.0),
+                match transport::send(&connection, &view, &change.to_change(&view)?, Some(epoch)).await {
+                    Ok(Ok(configuration)) => return Ok(configuration.epoch.0),
                     // The members of a new epoch have not exchanged their first reports yet.
-                    Ok(Ok(Outcome::Refused(
-                        error @ (ChangeError::NoQuorum { .. } | ChangeError::UnderWay { .. } | ChangeError::NotSeen { .. }),
-                    ))) => {
-                        last_failure = Error::caused_by(ErrorKind::NoQuorum, error);
+                    Ok(Err((Reason::NoQuorum | Reason::NotReady, message))) => {
+                        last_failure = Error::new(ErrorKind::NoQuorum, message);
                         break;
                     }
-                    Ok(Ok(Outcome::Refused(error))) => return Err(Error::caused_by(ErrorKind::Failed, error)),
-                    Ok(Err(_)) => return Err(Error::failed("cannot decode the member's response")),
+                    Ok(Err((Reason::NotMember, message))) => last_failure = Error::unreachable(message),
+                    Ok(Err((_, message))) => return Err(Error::failed(message)),
                     Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {
                         last_failure = Error::unreachable(status.message());
                     }
@@ -244,17 +235,5 @@ fn promotion_obstacle(view: &GroupView, name: &str) -> String {
         _ if view.group.leader == 0 => format!("{} has no leader at the moment", view.group.namespace),
         Some(member) if member.lag.is_some() => format!("{name} is catching up"),
         _ => format!("{name} is connected"),
-    }
-}
-
-async fn submit_change(connection: &Connection, namespace: &str, change: &Change) -> Result<Configuration> {
-    let deadline_ms = u32::try_from((connection.timeout * SERVER_TIMEOUT_TENTHS / 10).as_millis()).unwrap_or(u32::MAX);
-    let request = ChangeRequest { namespace: namespace.into(), change: change.to_bytes(), deadline_ms, ..ChangeRequest::default() };
-    let mut client = client!(ConcurClient, connection);
-    let reply = connection.call(RequestKind::Write, client.change(request)).await?;
-    match Outcome::from_bytes(&reply.outcome) {
-        Ok(Outcome::Done(configuration)) => Ok(configuration),
-        Ok(Outcome::Refused(error)) => Err(error.into()),
-        Err(_) => Err(Error::failed("cannot decode the member's response: upgrade this binary or the member, whichever is older")),
     }
 }

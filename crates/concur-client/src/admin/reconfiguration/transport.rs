@@ -1,0 +1,108 @@
+//! Sends one change to one member: through the `Admin` service, or through `Change` at a release without that service.
+
+use super::group_view::GroupView;
+use crate::admin::connection::{Connection, client};
+use crate::error::{lacks_admin_service, rejection_reason};
+use concur::membership::{Change, ChangeError, Configuration, Newcomer, Outcome};
+use concur_core::Wire;
+use concur_directory::proto::{change_reason, configuration_from_proto, url_of};
+use concur_proto::concur::admin::v1 as pb;
+use concur_proto::concur::v1::ChangeRequest;
+use concur_proto::concur::v1::concur_client::ConcurClient;
+use pb::admin_client::AdminClient;
+use pb::quorums::Rule;
+use pb::rejection::Reason;
+use tonic::{Request, Response, Status};
+
+/// The server's deadline, in tenths of the client's timeout, so that the server responds before the client gives up.
+const SERVER_TIMEOUT_TENTHS: u32 = 9;
+
+/// The next configuration, or the reason and the message of a rejection.
+type ChangeOutcome = Result<Configuration, (Reason, String)>;
+
+/// Sends a change of the configuration in `view`. With `epoch`, it is rejected in any other.
+pub(super) async fn send(connection: &Connection, view: &GroupView, change: &Change, epoch: Option<u64>) -> Result<ChangeOutcome, Status> {
+    let response = match connection.attempt(Box::pin(send_typed(connection, view, change, epoch))).await {
+        Ok(response) => response.into_inner(),
+        Err(status) if lacks_admin_service(&status) => return connection.attempt(send_encoded(connection, view, change, epoch)).await,
+        Err(status) => return rejection_reason(&status).map(|reason| Err((reason, status.message().into()))).ok_or(status),
+    };
+    Ok(match (response.unchanged, change) {
+        (None, _) => Ok(response.configuration.and_then(|message| configuration_from_proto(&message).ok()).ok_or_else(undecodable)?),
+        (Some(_), Change::Add { newcomer, .. } | Change::Replace { newcomer, .. }) => {
+            rejected(&ChangeError::NameTaken { name: newcomer.name.clone() })
+        }
+        (Some(what), _) => rejected(&ChangeError::Same { what }),
+    })
+}
+
+async fn send_typed(
+    connection: &Connection,
+    view: &GroupView,
+    change: &Change,
+    epoch: Option<u64>,
+) -> Result<Response<pb::ConfigurationResponse>, Status> {
+    let (mut admin, namespace, namespace_id) = (client!(AdminClient, connection), view.group.namespace.clone(), None);
+    let name_of = |id| view.configuration.member(id).map(|member| member.name.clone()).unwrap_or_default();
+    let member = |id| with_timeout(connection, pb::MemberRequest { namespace: namespace.clone(), namespace_id, epoch, name: name_of(id) });
+    let addition = |Newcomer { name, peer, client, region }, observer, replaces| {
+        let (namespace, peer_url, client_url) = (namespace.clone(), url_of(&peer), url_of(&client));
+        let message = pb::AddMemberRequest { namespace, namespace_id, epoch, name, peer_url, client_url, region, observer, replaces };
+        with_timeout(connection, message)
+    };
+    match change.clone() {
+        Change::Add { newcomer, votes } => admin.add_member(addition(newcomer, !votes, String::new())).await,
+        Change::Replace { id, newcomer } => admin.add_member(addition(newcomer, false, name_of(id))).await,
+        Change::Remove { id } => admin.remove_member(member(id)).await,
+        Change::Promote { id, .. } => admin.promote_member(member(id)).await,
+        Change::Rebuild { id } => admin.rebuild_member(member(id)).await,
+        Change::Lead { id } => admin.transfer_leadership(member(id)).await,
+        Change::Move { id, peer, client } => {
+            let (peer_url, client_url) = (Some(url_of(&peer)), Some(url_of(&client)));
+            let message = pb::SetMemberAddressesRequest { namespace, namespace_id, epoch, name: name_of(id), peer_url, client_url };
+            admin.set_member_addresses(with_timeout(connection, message)).await
+        }
+        Change::Weigh { id, weight } => {
+            let message = pb::SetMemberWeightRequest { namespace, namespace_id, epoch, name: name_of(id), weight };
+            admin.set_member_weight(with_timeout(connection, message)).await
+        }
+        Change::Switch { strategy } => {
+            admin.switch_strategy(with_timeout(connection, pb::SwitchStrategyRequest { namespace, namespace_id, epoch, strategy })).await
+        }
+        Change::Quorums { counts, by_region } => {
+            let (rule, [prepare, accept, fast]) = match counts.map(<[u64; 3]>::from) {
+                Some(sizes) => (Rule::Sizes, sizes.map(|size| Some(u32::try_from(size).unwrap_or(u32::MAX)))),
+                None => (if by_region { Rule::ByRegion } else { Rule::Majority }, [None; 3]),
+            };
+            let quorums = Some(pb::Quorums { rule: rule.into(), prepare, accept, fast });
+            admin.set_quorums(with_timeout(connection, pb::SetQuorumsRequest { namespace, namespace_id, epoch, quorums })).await
+        }
+        _ => Err(Status::invalid_argument(format!("only the members themselves can {change}"))),
+    }
+}
+
+async fn send_encoded(connection: &Connection, view: &GroupView, change: &Change, epoch: Option<u64>) -> Result<ChangeOutcome, Status> {
+    let deadline_ms = u32::try_from((connection.timeout * SERVER_TIMEOUT_TENTHS / 10).as_millis()).unwrap_or(u32::MAX);
+    let request = ChangeRequest { namespace: view.group.namespace.clone(), change: change.to_bytes(), deadline_ms, epoch };
+    let reply = client!(ConcurClient, connection).change(request).await?.into_inner();
+    // The reply lacks this flag, as a status does.
+    let quorums_by_region = if let Change::Quorums { by_region, .. } = change { *by_region } else { view.group.quorums_by_region };
+    Ok(match Outcome::from_bytes(&reply.outcome).map_err(|_| undecodable())? {
+        Outcome::Done(configuration) => Ok(Configuration { quorums_by_region, ..configuration }),
+        Outcome::Refused(error) => rejected(&error),
+    })
+}
+
+fn with_timeout<T>(connection: &Connection, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(connection.timeout.min(std::time::Duration::from_millis(u32::MAX.into())));
+    request
+}
+
+fn rejected(error: &ChangeError) -> ChangeOutcome {
+    Err((change_reason(error), error.to_string()))
+}
+
+fn undecodable() -> Status {
+    Status::internal("cannot decode the member's response: upgrade this binary or the member, whichever is older")
+}

@@ -1,0 +1,119 @@
+//! One attempt of a request to the directory: through the `Admin` service, or through `Administer` at a release without that service.
+
+use super::{AdminError, AuditEntry, ClusterView, DirectoryError};
+use crate::ClientError;
+use crate::error::{lacks_admin_service, rejection_reason};
+use crate::members::{AdminServiceClient, NodeChannel};
+use concur_core::{Malformed, Wire};
+use concur_directory::proto::{creation_to_proto, error_from_reason, update_to_proto, url_of};
+use concur_directory::{AdminReply, AdminRequest};
+use concur_proto::concur::admin::v1 as pb;
+use concur_proto::concur::v1::AdministerRequest;
+use tonic::{Code, Status};
+
+/// The cluster's state after a request, and the page of the audit log that it asked for.
+pub(super) struct DirectoryReply {
+    pub(super) view: ClusterView,
+    pub(super) entries: Vec<AuditEntry>,
+    pub(super) total_count: u64,
+}
+
+/// Why an attempt failed.
+pub(super) enum AttemptError {
+    /// Another attempt cannot help.
+    Final(AdminError),
+    /// The status decides whether to try again.
+    Status(Status),
+}
+
+pub(super) async fn send(node: &NodeChannel, request: &AdminRequest, dry_run: bool) -> Result<DirectoryReply, AttemptError> {
+    match Box::pin(send_typed(node.admin_client(), request, dry_run)).await {
+        Ok(Some(reply)) => Ok(reply),
+        Ok(None) => send_encoded(node, request, dry_run).await,
+        Err(AttemptError::Status(status)) if lacks_admin_service(&status) => send_encoded(node, request, dry_run).await,
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns `None` for an invalid request that no message can express.
+async fn send_typed(mut admin: AdminServiceClient, request: &AdminRequest, dry_run: bool) -> Result<Option<DirectoryReply>, AttemptError> {
+    let (include_cluster, mut entries, mut total_count) = (true, Vec::new(), 0);
+    let node = |name| pb::NodeRequest { name, dry_run, include_cluster };
+    let cluster = match request.clone() {
+        AdminRequest::List => Some(admin.get_cluster(pb::GetClusterRequest {}).await?.into_inner()),
+        AdminRequest::Bootstrap => Some(admin.bootstrap(pb::BootstrapRequest { dry_run }).await?.into_inner()),
+        AdminRequest::AddRegion { name, jurisdictions } => {
+            let message = pb::AddRegionRequest { name, jurisdictions, skip_catalog: true, dry_run, include_cluster };
+            admin.add_region(message).await?.into_inner().cluster
+        }
+        AdminRequest::AddNode(new) => {
+            let (peer_url, client_url) = (url_of(&new.peer), url_of(&new.client));
+            let message = pb::AddNodeRequest { name: new.name, peer_url, client_url, region: new.region, dry_run, include_cluster };
+            admin.add_node(message).await?.into_inner().cluster
+        }
+        AdminRequest::DrainNode(name) => admin.drain_node(node(name)).await?.into_inner().cluster,
+        AdminRequest::RebuildNode(name) => admin.rebuild_node(node(name)).await?.into_inner().cluster,
+        AdminRequest::CancelNodeChange(name) => admin.cancel_node_change(node(name)).await?.into_inner().cluster,
+        AdminRequest::RemoveNode { name, force } => {
+            admin.remove_node(pb::RemoveNodeRequest { name, force, dry_run, include_cluster }).await?.into_inner().cluster
+        }
+        AdminRequest::CreateNamespace { .. } => {
+            let Some(message) = creation_to_proto(request) else { return Ok(None) };
+            admin.create_namespace(pb::CreateNamespaceRequest { dry_run, include_cluster, ..message }).await?.into_inner().cluster
+        }
+        AdminRequest::UpdateNamespace { name, update } => {
+            let Some(message) = update_to_proto(&update) else { return Ok(None) };
+            admin.update_namespace(pb::UpdateNamespaceRequest { name, dry_run, include_cluster, ..message }).await?.into_inner().cluster
+        }
+        AdminRequest::RemoveNamespace { name, force } => {
+            let message = pb::RemoveNamespaceRequest { name, id: None, force, dry_run, include_cluster };
+            admin.remove_namespace(message).await?.into_inner().cluster
+        }
+        AdminRequest::CancelNamespaceChange(name) => {
+            let message = pb::CancelNamespaceChangeRequest { name, id: None, dry_run, include_cluster };
+            admin.cancel_namespace_change(message).await?.into_inner().cluster
+        }
+        AdminRequest::Erase { id, name, epoch, key_count, revision } => {
+            let message = pb::ScrubRequest { namespace: name, erasure_id: id, epoch, key_count, revision, dry_run, include_cluster };
+            admin.scrub(message).await?.into_inner().cluster
+        }
+        AdminRequest::ReadAudit(offset) => {
+            let page = admin.list_audit_entries(pb::ListAuditEntriesRequest { offset, limit: 0, include_cluster }).await?.into_inner();
+            (entries, total_count) = (page.entries.into_iter().map(AuditEntry::try_from).collect::<Result<_, _>>()?, page.total_count);
+            page.cluster
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(DirectoryReply { view: cluster.ok_or(Malformed { what: "the cluster is missing" })?.try_into()?, entries, total_count }))
+}
+
+async fn send_encoded(node: &NodeChannel, request: &AdminRequest, dry_run: bool) -> Result<DirectoryReply, AttemptError> {
+    let reply = match node.directory_client().administer(AdministerRequest { request: request.to_bytes(), dry_run }).await {
+        Err(status) if status.code() == Code::Unimplemented => {
+            let message = format!("{} runs a release without namespace commands; upgrade every member first", node.address);
+            return Err(Status::with_metadata(status.code(), message, status.metadata().clone()).into());
+        }
+        result => result?.into_inner(),
+    };
+    if !reply.rejection.is_empty() {
+        return Err(AttemptError::Final(DirectoryError::from_bytes(&reply.rejection)?.into()));
+    }
+    let mut reply = AdminReply::from_bytes(&reply.reply)?;
+    let page = std::mem::take(&mut reply.audit);
+    Ok(DirectoryReply { view: reply.into_view(), entries: page.entries, total_count: page.total_count })
+}
+
+impl From<Status> for AttemptError {
+    fn from(status: Status) -> Self {
+        match rejection_reason(&status).and_then(|reason| error_from_reason(reason, status.message().into())) {
+            Some(error) => Self::Final(error.into()),
+            None => Self::Status(status),
+        }
+    }
+}
+
+impl From<Malformed> for AttemptError {
+    fn from(malformed: Malformed) -> Self {
+        Self::Final(ClientError::Malformed(malformed.what).into())
+    }
+}
