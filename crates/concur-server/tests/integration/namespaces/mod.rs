@@ -1,6 +1,7 @@
 //! Tests of the frontends of real nodes with several namespaces.
 
 mod access;
+mod admin_api;
 mod per_key;
 mod routing;
 mod watch;
