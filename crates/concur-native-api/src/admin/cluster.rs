@@ -31,11 +31,16 @@ impl NativeFrontend {
         DirectoryCall { frontend: self, headers, sender, is_dry_run: false, includes_cluster: false }
     }
 
-    /// The audit log's entry of an erasure.
+    /// The audit log's entry of an erasure. One search runs at a time, because it may decode the whole log.
     pub(super) async fn find_erasure(&self, id: u64) -> Result<Option<AuditEntry>, Status> {
+        static WORKER: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
         let Some(directory) = self.shared.directory.newest_copy().await else { return Ok(None) };
         let has_id = move |entry: &AuditEntry| matches!(entry.event, AuditEvent::KeysErased { erasure, .. } if erasure == id);
-        let search = tokio::task::spawn_blocking(move || directory.audit.entries_from(0).find(has_id));
+        let permit = WORKER.acquire().await;
+        let search = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            directory.audit.entries_from(0).find(has_id)
+        });
         search.await.map_err(|_| Status::unavailable("the node is stopping"))
     }
 }

@@ -38,9 +38,9 @@ impl NativeFrontend {
         if message.dry_run {
             let query = Query::Range(RangeQuery { key: message.key, range_end, count_only: true, ..RangeQuery::default() }).to_bytes();
             let read = with_message(&request, ReadRequest { namespace: name.clone(), query, ..Default::default() });
-            return match Answer::from_bytes(&self.read(read).await?.into_inner().answer) {
-                Ok(Answer::Range(range)) => Ok(call.describe_erasure(name, id, range.count, 0, preview)),
-                Ok(Answer::Refused(error)) => Err(kv_error_status(error)),
+            return match Reply::from_bytes(&self.read(read).await?.into_inner().answer) {
+                Ok(Reply::Read(Answer::Range(range))) => Ok(call.describe_erasure(name, id, range.count, 0, preview)),
+                Ok(Reply::Read(Answer::Refused(error)) | Reply::Refused(error)) => Err(kv_error_status(error)),
                 _ => Err(unexpected_reply()),
             };
         }
