@@ -7,19 +7,29 @@ pub(crate) use role::RoleCommand;
 pub(crate) use user::UserCommand;
 
 use crate::connection::{ConnectArgs, block_on};
-use crate::exit::CliResult;
+use crate::exit::{CliResult, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::store::NamespaceArgs;
 use clap::{Args, Subcommand};
+use concur_client::admin;
 use concur_client::admin::etcd::{Connection, RequestKind, Target};
 use concur_proto::etcdserverpb as pb;
-use serde_json::json;
+use serde_json::{Value, json};
 
-/// Sends one request to the Auth service.
+/// The metadata of a response to a change of operators that the directory does not have yet.
+const PENDING_HEADER: &str = "concur-operators";
+
+/// Sends one request to the Auth service. A read returns the response, and a write whether it is pending in the directory.
 macro_rules! call_auth {
-    ($connection:expr, $kind:ident, $method:ident($request:expr)) => {{
+    ($connection:expr, Read, $method:ident($request:expr)) => {
+        call_auth!(@send $connection, Read, $method($request)).map(tonic::Response::into_inner)
+    };
+    ($connection:expr, Write, $method:ident($request:expr)) => {
+        call_auth!(@send $connection, Write, $method($request)).map(|response| response.metadata().contains_key($crate::auth::PENDING_HEADER))
+    };
+    (@send $connection:expr, $kind:ident, $method:ident($request:expr)) => {{
         use concur_proto::etcdserverpb::auth_client::AuthClient;
-        $connection.call(RequestKind::$kind, $crate::connection::client!(AuthClient, $connection).$method($request)).await
+        $connection.call_with_metadata(RequestKind::$kind, $crate::connection::client!(AuthClient, $connection).$method($request)).await
     }};
 }
 use call_auth;
@@ -47,8 +57,18 @@ pub(crate) struct TargetArgs {
 
 impl TargetArgs {
     async fn connect(&self) -> CliResult<Connection> {
-        let target = self.namespace_args.namespace.as_deref().map_or(Target::Primary, Target::Namespace);
+        let target = self.namespace_args.namespace.as_deref().map_or(Target::Primary, Target::NamespaceAsRoot);
         Ok(self.connect_args.admin()?.connect(target).await?)
+    }
+
+    fn print_change(&self, mut value: Value, text: &str, is_pending: bool) -> CliResult {
+        if is_pending {
+            let message = "the change is pending: nodes outside the primary namespace keep the former operators and passwords until the \
+                           directory has recorded it. See `concur status`";
+            print_message(MessageKind::Warning, message);
+            value["pending"] = true.into();
+        }
+        self.output.print(&value, |_| format!("{text}\n"))
     }
 
     /// Prints one name per line.
@@ -65,13 +85,21 @@ impl AuthCommand {
                 (Self::Enable(_), None) => target.connect_args.admin()?.connect(Target::PrimaryAsAnyRoot).await?,
                 _ => target.connect().await?,
             };
-            let is_enabled = match self {
-                Self::Enable(_) => call_auth!(connection, Write, auth_enable(pb::AuthEnableRequest {})).map(|_| true),
-                Self::Disable(_) => call_auth!(connection, Write, auth_disable(pb::AuthDisableRequest {})).map(|_| false),
-                Self::Status(_) => call_auth!(connection, Read, auth_status(pb::AuthStatusRequest {})).map(|status| status.enabled),
+            let (is_enabled, is_pending) = match self {
+                Self::Enable(_) => {
+                    call_auth!(connection, Write, auth_enable(pb::AuthEnableRequest {})).map(|is_pending| (true, is_pending))
+                }
+                Self::Disable(_) => {
+                    call_auth!(connection, Write, auth_disable(pb::AuthDisableRequest {})).map(|is_pending| (false, is_pending))
+                }
+                Self::Status(_) => is_enabled(&connection).await.map(|is_enabled| (is_enabled, false)),
             }?;
             let state = if is_enabled { "enabled" } else { "disabled" };
-            target.output.print(&json!({ "enabled": is_enabled }), |_| format!("authentication is {state}\n"))
+            target.print_change(json!({ "enabled": is_enabled }), &format!("authentication is {state}"), is_pending)
         })
     }
+}
+
+pub(crate) async fn is_enabled(connection: &Connection) -> admin::Result<bool> {
+    Ok(call_auth!(connection, Read, auth_status(pb::AuthStatusRequest {}))?.enabled)
 }

@@ -71,7 +71,7 @@ impl ConnectArgs {
 
     /// Connects to the etcd API of a namespace, or else of the endpoints.
     pub(crate) async fn connect(&self, namespace: Option<&str>) -> CliResult<Connection> {
-        Ok(self.admin()?.connect(namespace.map_or(Target::Endpoint, Target::Namespace)).await?)
+        Ok(self.admin()?.connect(namespace.map_or(Target::Primary, Target::Namespace)).await?)
     }
 
     /// Returns the addresses to try.

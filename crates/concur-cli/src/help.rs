@@ -55,6 +55,7 @@ pub(crate) const GROUPS: &[(&str, &[(&str, &str)])] = &[
     (
         "Control access",
         &[
+            ("operator", "Manage the operators of the whole cluster"),
             ("auth", "Enable and disable a namespace's authentication"),
             ("user", "Manage a namespace's users"),
             ("role", "Manage a namespace's roles"),

@@ -126,8 +126,7 @@ impl KeepAliveArgs {
         if self.once {
             return self.print_renewal(connection.call(RequestKind::Write, renew_lease(&connection, self.id)).await?);
         }
-        let namespace = self.target.namespace.as_deref().unwrap_or_default();
-        let mut keep_alive = self.target.connect_args.admin()?.keep_alive_etcd(&connection, namespace, LeaseId(self.id)).await?;
+        let mut keep_alive = self.target.connect_args.admin()?.keep_alive_etcd(&connection, LeaseId(self.id))?;
         let mut result = keep_alive.next().await;
         if let Err(ClientError::NotDone(cause) | ClientError::Unknown(cause)) = result {
             return Err(connection.diagnose(RequestKind::Write, &Status::unavailable(cause)).await.into());

@@ -35,8 +35,9 @@ mod lock;
 mod logs;
 mod maintenance;
 mod member;
+mod operator;
 mod output;
-mod root_password;
+mod password;
 mod serve;
 mod shell;
 mod snapshot;
@@ -98,6 +99,8 @@ enum Command {
     Compact(maintenance::CompactArgs),
     #[command(subcommand)]
     Alarm(maintenance::AlarmCommand),
+    #[command(subcommand)]
+    Operator(operator::OperatorCommand),
     #[command(subcommand)]
     User(auth::UserCommand),
     #[command(subcommand)]
@@ -161,6 +164,7 @@ impl Command {
             Self::LockWatchdog => lock::run_watchdog(),
             Self::Compact(command) => command.run(),
             Self::Alarm(command) => command.run(),
+            Self::Operator(command) => command.run(),
             Self::User(command) => command.run(),
             Self::Role(command) => command.run(),
             Self::Auth(command) => command.run(),

@@ -13,7 +13,7 @@ pub(crate) use backup::BackupCommand;
 use crate::connection::{block_on, parse_endpoint};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
-use crate::root_password::RootPasswordArgs;
+use crate::password::RootPasswordArgs;
 use crate::serve;
 use clap::{Args, Subcommand};
 use concur::offline::{self, FileOptions, OfflineError, RecoveryOptions, RestoredNamespace, RootPassword, RuleOverrides, SnapshotInfo};

@@ -134,7 +134,7 @@ impl KeyRangeArgs {
 #[derive(Debug, Clone)]
 pub(crate) enum StoreClient {
     /// The etcd API of one server.
-    Etcd(Connection),
+    Etcd(Box<Connection>),
     /// The native API of one namespace, through any member.
     Native(Store),
 }
@@ -142,7 +142,7 @@ pub(crate) enum StoreClient {
 impl StoreClient {
     pub(crate) async fn open(connect_args: &ConnectArgs, namespace_args: &NamespaceArgs) -> CliResult<Self> {
         match &namespace_args.namespace {
-            None => Ok(Self::Etcd(connect_args.connect(None).await?)),
+            None => Ok(Self::Etcd(connect_args.connect(None).await?.into())),
             Some(namespace) => Ok(Self::Native(connect_args.admin()?.store(namespace).await?)),
         }
     }

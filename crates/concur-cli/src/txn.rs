@@ -60,7 +60,7 @@ impl TxnArgs {
             let request = pb::TxnRequest { compare: self.conditions, success: self.success, failure: self.failure };
             let response = connection.call_with_metadata(RequestKind::Write, client!(KvClient, connection).txn(request)).await?;
             let (txn_response, stamp) = stamp_etcd_response(Freshness::Strong, response, |response| response.header.as_ref());
-            let stamp = StoreClient::Etcd(connection).stamp_for_output(&self.output, stamp).await;
+            let stamp = StoreClient::Etcd(connection.into()).stamp_for_output(&self.output, stamp).await;
             let value = json!({
                 "succeeded": txn_response.succeeded,
                 "results": txn_response.responses.iter().map(result_json).collect::<Vec<_>>(),

@@ -7,6 +7,7 @@
 //! | backups | [`save_backup`](Admin::save_backup), [`save_snapshot`](Admin::save_snapshot) |
 //! | erasure and audits | [`erase`](Admin::erase), [`audit_entries`](Admin::audit_entries) |
 //! | health and advice | [`status`](Admin::status), [`measure`](Admin::measure) |
+//! | operators | [`add_operator`](Admin::add_operator), [`operators`](Admin::operators), [`set_root_password`](Admin::set_root_password) |
 //! | users, roles and the rest of etcd's API | [`connect`](Admin::connect) |
 //!
 //! The `concur` program consists of these calls, and messages name an option by its flag: `--wait-time` is `wait_time`, and `--user` is
@@ -23,12 +24,14 @@ mod handle;
 mod measurements;
 mod member_list;
 mod nodes;
+mod operators;
 mod reconfiguration;
 mod routing;
+mod search;
 mod snapshot;
 mod status;
 
-pub use backup::BackupOptions;
+pub use backup::{BackupOptions, IncompleteBackup};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};
 pub use concur::offline::{Manifest, SnapshotInfo};
 pub use concur_core::MemberState;
@@ -39,6 +42,7 @@ pub use erasure::{EraseOptions, Erasure};
 pub use error::{Error, ErrorKind, Result};
 pub use handle::Admin;
 pub use member_list::{ListedMember, MemberList};
+pub use operators::{Credential, Operator, OperatorList, OperatorRole};
 pub use reconfiguration::{ChangeResult, QuorumSetting, Reconfiguration, ReconfigureOptions};
 pub use snapshot::{SavedSnapshot, SnapshotFormat, SnapshotOptions};
 pub use status::{ClusterStatus, NodeStatus};

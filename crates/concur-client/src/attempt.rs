@@ -5,6 +5,7 @@ use crate::error::{ClientError, ErrorClass, classify, is_token_rejection, proves
 use crate::members::{MemberClient, NodeChannel};
 use crate::nearest::{NearestMember, Route};
 use crate::retry::{backoff, retry_pushback};
+use crate::scope::{Scope, locate};
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::v1 as pb;
 use std::collections::BTreeSet;
@@ -35,6 +36,8 @@ pub(crate) struct RetryState<'s> {
     /// The node of the current attempt.
     node: Option<Arc<NodeChannel>>,
     last_error: String,
+    /// The last error of a node that did not refer to others. It explains an outage better than a referral does.
+    member_error: Option<String>,
 }
 
 impl<'s> RetryState<'s> {
@@ -60,6 +63,7 @@ impl<'s> RetryState<'s> {
             redirecting_addresses: BTreeSet::new(),
             node: None,
             last_error,
+            member_error: None,
         }
     }
 
@@ -78,7 +82,7 @@ impl<'s> RetryState<'s> {
         call: impl AsyncFnOnce(MemberClient) -> Result<Response<T>, Status>,
     ) -> Result<Response<T>, Status> {
         let (node, timeout) = self.begin_attempt();
-        with_timeout(timeout, call(node.member_client())).await
+        with_timeout(timeout, async move { call(node.member_client().await?).await }).await
     }
 
     /// Chooses the node and the timeout of the next attempt.
@@ -94,8 +98,7 @@ impl<'s> RetryState<'s> {
 
     /// Asks a node for the namespace's members; `None` if it has no directory, or the directory has no such namespace.
     async fn locate(&self, node: &NodeChannel) -> Option<Vec<pb::MemberLocation>> {
-        let request = pb::LocateRequest { namespace: self.client.options.namespace.clone() };
-        Some(with_timeout(self.remaining_attempt_time(), node.directory_client().locate(request)).await.ok()?.into_inner().members)
+        with_timeout(self.remaining_attempt_time(), locate(&node.anonymous_channel, &self.client.options.namespace)).await.ok()
     }
 
     /// Whether neither the attempt that ended with `status`, nor an earlier one, can have had an effect.
@@ -124,6 +127,11 @@ impl<'s> RetryState<'s> {
         self.may_be_applied = !self.is_unapplied(status);
         let node = self.node.take().unwrap_or_else(|| self.client.members.current());
         self.last_error = format!("{prefix}{}: {}", node.address, root_cause_message(status));
+        if classify(status) != ErrorClass::WrongMember {
+            self.member_error = Some(self.last_error.clone());
+        } else if let Some(member_error) = &self.member_error {
+            self.last_error = format!("{member_error}; {}: {}", node.address, status.message());
+        }
         node
     }
 
@@ -133,6 +141,8 @@ impl<'s> RetryState<'s> {
         // The namespace may be elsewhere, may be leaving this node, or may be too new for it.
         let may_be_elsewhere = status.source().is_none()
             && matches!(status.code(), Code::FailedPrecondition | Code::Unavailable | Code::NotFound)
+            // Any node serves an operator, unless it refers to the primary namespace.
+            && (node.scope != Scope::Cluster || class == ErrorClass::WrongMember)
             && rejection_reason(status) != Some(Reason::NamespaceReplaced);
         let members = if may_be_elsewhere { self.locate(&node).await } else { None };
         if members.is_none() {

@@ -7,6 +7,7 @@ use crate::members::{MemberChannels, NodeChannel};
 use crate::nearest::{NearestMember, Route};
 use crate::options::Options;
 use crate::retry::RetryBudget;
+use crate::scope::Scope;
 use crate::session::{SequenceGuard, SessionManager};
 use crate::token_tracker::TokenTracker;
 use bytes::Bytes;
@@ -123,16 +124,16 @@ impl Client {
     /// [`ClientError::Options`] if there is no endpoint, an endpoint, the token or the region is invalid, or a timeout or `in_flight_max` is zero.
     pub fn open(options: Options) -> Result<Self, ClientError> {
         let auth = Arc::new(AuthState::new(&options.token)?);
-        Self::open_with_auth(options, auth)
+        Self::open_in(Scope::of(&options.namespace), options, auth)
     }
 
     /// Creates a client that shares an auth token with others.
-    pub(crate) fn open_with_auth(options: Options, auth: Arc<AuthState>) -> Result<Self, ClientError> {
+    pub(crate) fn open_in(scope: Scope, options: Options, auth: Arc<AuthState>) -> Result<Self, ClientError> {
         if options.timeout.is_zero() || options.attempt_time_max.is_zero() || options.in_flight_max == 0 {
             return Err(ClientError::Options("`timeout`, `attempt_time_max` and `in_flight_max` must be greater than zero".into()));
         }
         let inner = ClientInner {
-            members: MemberChannels::new(&options, auth.clone())?,
+            members: MemberChannels::new(scope, &options, auth.clone())?,
             auth,
             nearest: NearestMember::new(),
             is_default_level_weak: AtomicBool::new(false),
@@ -318,7 +319,8 @@ impl Client {
         let attempt_timeout = self.inner.options.attempt_time_max;
         for node in self.inner.members.candidates() {
             let fetch_status = || async {
-                let response = with_timeout(attempt_timeout, node.member_client().status(pb::StatusRequest {})).await;
+                let response =
+                    with_timeout(attempt_timeout, async { node.member_client().await?.status(pb::StatusRequest {}).await }).await;
                 response.map(tonic::Response::into_inner).map_err(|status| ClientError::NotDone(root_cause_message(&status)))
             };
             statuses.push((node.address.clone(), self.inner.with_login(Instant::now() + attempt_timeout, fetch_status).await));
@@ -349,7 +351,8 @@ impl Client {
             let (namespace, session) = (self.inner.options.namespace.clone(), self.inner.sessions.new_id());
             let request = pb::OpenSessionRequest { namespace, session, deadline_ms: retry_state.attempt_timeout_ms()? };
             let (node, timeout) = retry_state.begin_attempt();
-            match with_timeout(timeout, node.member_client().open_session(self.inner.request(false, request))).await {
+            match with_timeout(timeout, async { node.member_client().await?.open_session(self.inner.request(false, request)).await }).await
+            {
                 Ok(response) => {
                     // The releases that send ids also mark their rejections.
                     node.marks_outcomes.store(self.inner.token_tracker.record_namespace_id(response.metadata()), Ordering::Relaxed);

@@ -3,8 +3,10 @@
 mod transport;
 
 use crate::attempt::{RetryState, with_timeout};
+use crate::auth_state::AuthState;
 use crate::members::NodeChannel;
 use crate::retry::random_nonzero;
+use crate::scope::Scope;
 use crate::{Client, ClientError, Options};
 use concur_directory::{AdminRequest, PRIMARY_ALIAS};
 use std::sync::Arc;
@@ -39,7 +41,7 @@ pub type Stay = HoldingPeriod;
 /// ```
 #[derive(Debug, Clone)]
 pub struct Directory {
-    client: Client,
+    pub(crate) client: Client,
 }
 
 /// Why a request to the directory failed.
@@ -62,7 +64,9 @@ impl Directory {
     ///
     /// As for [`Client::open`].
     pub fn open(options: Options) -> Result<Self, ClientError> {
-        Ok(Self { client: Client::open(Options { namespace: PRIMARY_ALIAS.into(), prefer_nearest: false, ..options })? })
+        let auth = Arc::new(AuthState::new(&options.token)?);
+        let options = Options { namespace: PRIMARY_ALIAS.into(), prefer_nearest: false, ..options };
+        Ok(Self { client: Client::open_in(Scope::Cluster, options, auth)? })
     }
 
     /// Sends a request, and returns the cluster's state once the directory has recorded it. Nodes and namespaces follow in the background.
@@ -106,7 +110,6 @@ impl Directory {
 
     /// Makes a call to the administration service; `None` if the node's release lacks it.
     #[cfg(feature = "admin")]
-    #[allow(dead_code)]
     pub(crate) async fn call<T, F>(
         &self,
         has_effect: bool,
@@ -117,7 +120,7 @@ impl Directory {
     {
         let call = &call;
         let attempt = |node: Arc<NodeChannel>, _| async move {
-            match call(node.admin_client()).await {
+            match call(node.admin_client().await?).await {
                 Err(status) if crate::error::lacks_admin_service(&status) => Ok(None),
                 result => Ok(Some(result?.into_inner())),
             }

@@ -24,6 +24,15 @@ impl RequestHeaders {
         }
         Ok(Self { auth, region, namespace })
     }
+
+    pub(crate) fn with_namespace(&self, namespace: Option<AsciiMetadataValue>) -> Self {
+        Self { namespace, ..self.clone() }
+    }
+
+    /// Whether a request may carry a token. After a login, one may arrive at any moment.
+    pub(crate) fn has_credentials(&self) -> bool {
+        self.auth.generation() > 0
+    }
 }
 
 impl Interceptor for RequestHeaders {

@@ -11,9 +11,9 @@ use crate::{Client, ClientError, Options, Store};
 use concur_directory::PRIMARY_ALIAS;
 use concur_kv::{Command, KvError, LeaseId, Reply};
 use concur_proto::etcdserverpb::LeaseKeepAliveRequest;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::task::JoinSet;
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// The number of renewals per TTL.
 const RENEWALS_PER_TTL: u32 = 3;
@@ -56,7 +56,7 @@ impl KeepAlive {
         if options.namespace.is_empty() {
             options.namespace = PRIMARY_ALIAS.into();
         }
-        Ok(Self { uses_etcd_api: true, ..Store::open(Options { prefer_nearest: false, ..options })?.keep_alive(id) })
+        Ok(Self::through_etcd_api(Store::open(Options { prefer_nearest: false, ..options })?, id))
     }
 
     /// Waits until a renewal is due, renews the lease at any member, and returns its TTL. The first renewal is due at once. Cancel-safe.
@@ -88,6 +88,10 @@ impl KeepAlive {
     pub(crate) fn new(store: Store, id: LeaseId, lock_delay: Duration) -> Self {
         let ttl = ASSUMED_TTL.saturating_add(lock_delay);
         Self { store, id, uses_etcd_api: false, ttl, lock_delay, renewed_at: Duration::ZERO, due_at: Duration::ZERO }
+    }
+
+    pub(crate) fn through_etcd_api(store: Store, id: LeaseId) -> Self {
+        Self { uses_etcd_api: true, ..Self::new(store, id, Duration::ZERO) }
     }
 
     pub(crate) fn record_renewal(&mut self, sent_at: Duration, ttl_s: i64) {
@@ -143,17 +147,12 @@ async fn renew_natively(store: &Store, id: LeaseId) -> Result<i64, ClientError> 
 }
 
 async fn renew_through_etcd_api(client: &Client, id: LeaseId) -> Result<i64, ClientError> {
-    let Options { namespace, timeout, .. } = &client.inner.options;
-    let mut retry_state = RetryState::start(client, Instant::now() + *timeout, true).await?;
+    let mut retry_state = RetryState::start(client, client.deadline(), true).await?;
     loop {
-        let mut request = Request::new(tokio_stream::once(LeaseKeepAliveRequest { id: id.0 }));
-        if namespace != PRIMARY_ALIAS {
-            let name = namespace.parse().map_err(|_| ClientError::Options(format!("{namespace:?} is not a namespace's name")))?;
-            request.metadata_mut().insert("concur-namespace", name);
-        }
+        let request = tokio_stream::once(LeaseKeepAliveRequest { id: id.0 });
         let (node, timeout) = retry_state.begin_attempt();
         let attempt = async {
-            let response = node.lease_client().lease_keep_alive(request).await?.into_inner().message().await?;
+            let response = node.lease_client().await?.lease_keep_alive(request).await?.into_inner().message().await?;
             response.ok_or_else(|| Status::unavailable("the server closed the stream"))
         };
         match with_timeout(timeout, attempt).await {

@@ -58,6 +58,7 @@ mod nearest;
 mod options;
 pub mod recipes;
 mod retry;
+mod scope;
 mod session;
 mod store;
 mod token_tracker;

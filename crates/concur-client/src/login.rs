@@ -3,27 +3,37 @@
 //! A token can expire, or become invalid in a restart or a change of permissions. A request whose token is rejected has no effect, so the
 //! client logs in and repeats it. Concurrent requests share one login, because each costs the member a password hash.
 
+mod etcd;
+
 use crate::attempt::{RetryState, with_timeout};
 use crate::client::ClientInner;
-use crate::error::{ErrorClass, classify, is_token_rejection};
+use crate::error::{classify, is_token_rejection, lacks_admin_service};
 use crate::retry::backoff;
-use crate::{Client, ClientError, Login, Options};
-use concur_directory::PRIMARY_ALIAS;
+use crate::{ClientError, Login};
 use concur_kv::KvError;
-use concur_proto::etcdserverpb::AuthenticateRequest;
+use concur_proto::concur::admin::v1::LoginRequest;
+use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tonic::metadata::AsciiMetadataValue;
-use tonic::{Code, Request};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 /// How long the client repeats the error of a refused login without asking again.
 const REFUSAL_CACHE_TIME: Duration = Duration::from_secs(1);
 
-enum LoginOutcome {
-    Token(String),
-    AuthDisabled,
-    /// The namespace is not a store, and so has no users.
-    NoUsers,
+/// Logs in at one node: as an operator, or else as a user of `namespace` or of the primary namespace. The token is empty if that namespace
+/// is open. `FailedPrecondition` means that only a member of the primary namespace can verify the user.
+pub(crate) async fn request_token(channel: &Channel, login: &Login, namespace: Option<&str>) -> Result<String, Status> {
+    let request =
+        LoginRequest { name: login.user.clone(), password: login.password.clone(), namespace: namespace.unwrap_or_default().into() };
+    let result = match AdminClient::new(channel.clone()).login(request).await {
+        Err(status) if lacks_admin_service(&status) => etcd::request_token(channel, login, namespace).await,
+        result => result.map(|response| response.into_inner().token),
+    };
+    // etcd's code for this error would suggest an outage.
+    result.map_err(
+        |status| if status.message() == KvError::NoPasswordUser.text() { Status::invalid_argument(status.message()) } else { status },
+    )
 }
 
 impl ClientInner {
@@ -70,42 +80,25 @@ impl ClientInner {
     }
 
     async fn fetch_token(self: &Arc<Self>, login: &Login, is_first: bool, deadline: Instant) -> Result<String, ClientError> {
-        let outcome = match self.authenticate(login, deadline).await? {
-            LoginOutcome::Token(token) => return Ok(token),
-            // An open store rejects only administrative commands, which need a user of the primary namespace.
-            LoginOutcome::AuthDisabled if is_first => return Ok(String::new()),
-            LoginOutcome::AuthDisabled | LoginOutcome::NoUsers => {
-                // The current member has just responded, and the first endpoint may hang.
-                let endpoints = std::iter::once(self.members.current().address.clone()).chain(self.options.endpoints.clone()).collect();
-                let primary =
-                    Client::open(Options { namespace: PRIMARY_ALIAS.into(), endpoints, prefer_nearest: false, ..self.options.clone() })?;
-                primary.inner.authenticate(login, deadline).await?
-            }
-        };
-        Ok(if let LoginOutcome::Token(token) = outcome { token } else { String::new() })
-    }
-
-    async fn authenticate(self: &Arc<Self>, login: &Login, deadline: Instant) -> Result<LoginOutcome, ClientError> {
-        let name = match self.options.namespace.as_str() {
-            PRIMARY_ALIAS => "",
-            "" => "default",
-            name => name,
-        };
-        let namespace: AsciiMetadataValue =
-            name.parse().map_err(|_| ClientError::Options(format!("{name:?} is not a namespace's name")))?;
         let mut retry_state = RetryState::new(self, deadline, false);
         loop {
             retry_state.attempt_timeout_ms()?;
-            let mut request = Request::new(AuthenticateRequest { name: login.user.clone(), password: login.password.clone() });
-            request.metadata_mut().insert("concur-namespace", namespace.clone());
             let (node, timeout) = retry_state.begin_attempt();
-            match with_timeout(timeout, node.auth_client().authenticate(request)).await {
-                Ok(response) => return Ok(LoginOutcome::Token(response.into_inner().token)),
-                Err(status) if status.message() == KvError::AuthNotEnabled.text() => return Ok(LoginOutcome::AuthDisabled),
-                Err(status) if status.code() == Code::Unimplemented => return Ok(LoginOutcome::NoUsers),
-                Err(status) if status.message() == KvError::NoPasswordUser.text() => {
-                    retry_state.back_off(&status, ErrorClass::Permanent).await?
+            let namespace = node.scope.namespace();
+            let attempt = async {
+                node.confirm_scope().await?;
+                match request_token(&node.anonymous_channel, login, namespace).await {
+                    // An open store rejects only administrative commands, which a user of the primary namespace may make.
+                    Ok(token) if token.is_empty() && !is_first && namespace.is_some() => {
+                        request_token(&node.anonymous_channel, login, None).await
+                    }
+                    // A tree's ACLs may admit a client that its member cannot verify.
+                    Err(status) if status.code() == Code::FailedPrecondition && is_first && namespace.is_some() => Ok(String::new()),
+                    result => result,
                 }
+            };
+            match with_timeout(timeout, attempt).await {
+                Ok(token) => return Ok(token),
                 Err(status) => retry_state.back_off(&status, classify(&status)).await?,
             }
         }

@@ -5,16 +5,19 @@
 
 use crate::auth_state::AuthState;
 use crate::headers::RequestHeaders;
+use crate::scope::Scope;
 use crate::{ClientError, Options};
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
-use concur_proto::etcdserverpb::auth_client::AuthClient;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
-use std::sync::atomic::AtomicBool;
+use concur_proto::metadata::NOT_APPLIED;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tonic::Status;
+use tonic::metadata::MetadataValue;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
@@ -35,12 +38,16 @@ pub(crate) struct NodeChannel {
     pub(crate) address: String,
     /// Whether the node is known to mark every request that it rejects.
     pub(crate) marks_outcomes: AtomicBool,
-    channel: AuthenticatedChannel,
+    pub(crate) scope: Scope,
+    /// Whether the node has confirmed that it is within the scope, and has not failed since.
+    is_within_scope: AtomicBool,
+    pub(crate) anonymous_channel: Channel,
+    headers: RequestHeaders,
     response_bytes_max: usize,
 }
 
 impl NodeChannel {
-    fn new(endpoint: &str, interceptor: &RequestHeaders, options: &Options) -> Result<Arc<Self>, ClientError> {
+    fn new(endpoint: &str, scope: &Scope, headers: &RequestHeaders, options: &Options) -> Result<Arc<Self>, ClientError> {
         let address = concur_tls::address(endpoint);
         let invalid_endpoint = |error: &dyn std::fmt::Display| ClientError::Options(format!("`{endpoint}` is not an endpoint: {error}"));
         if concur_tls::host_port(&address).contains("://") {
@@ -49,28 +56,57 @@ impl NodeChannel {
         let builder = Endpoint::from_shared(concur_tls::url(&address)).map_err(|error| invalid_endpoint(&error))?;
         let builder =
             builder.connect_timeout(options.attempt_time_max).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
-        let channel = InterceptedService::new(builder.connect_with_connector_lazy(options.dialer.connector()), interceptor.clone());
-        Ok(Arc::new(Self { address, marks_outcomes: AtomicBool::new(false), channel, response_bytes_max: options.answer_bytes_max }))
+        Ok(Arc::new(Self {
+            address,
+            marks_outcomes: AtomicBool::new(false),
+            scope: scope.clone(),
+            is_within_scope: AtomicBool::new(false),
+            anonymous_channel: builder.connect_with_connector_lazy(options.dialer.connector()),
+            headers: headers.clone(),
+            response_bytes_max: options.answer_bytes_max,
+        }))
     }
 
-    pub(crate) fn member_client(&self) -> MemberClient {
-        ConcurClient::new(self.channel.clone()).max_decoding_message_size(self.response_bytes_max)
+    pub(crate) async fn member_client(&self) -> Result<MemberClient, Status> {
+        Ok(ConcurClient::new(self.channel(self.headers.clone()).await?).max_decoding_message_size(self.response_bytes_max))
     }
 
-    pub(crate) fn admin_client(&self) -> AdminServiceClient {
-        AdminClient::new(self.channel.clone()).max_decoding_message_size(self.response_bytes_max)
+    pub(crate) async fn admin_client(&self) -> Result<AdminServiceClient, Status> {
+        Ok(AdminClient::new(self.namespace_channel().await?).max_decoding_message_size(self.response_bytes_max))
     }
 
-    pub(crate) fn auth_client(&self) -> AuthClient<AuthenticatedChannel> {
-        AuthClient::new(self.channel.clone())
+    pub(crate) async fn lease_client(&self) -> Result<LeaseClient<AuthenticatedChannel>, Status> {
+        Ok(LeaseClient::new(self.namespace_channel().await?))
     }
 
-    pub(crate) fn lease_client(&self) -> LeaseClient<AuthenticatedChannel> {
-        LeaseClient::new(self.channel.clone())
+    pub(crate) async fn directory_client(&self) -> Result<DirectoryClient<AuthenticatedChannel>, Status> {
+        Ok(DirectoryClient::new(self.namespace_channel().await?).max_decoding_message_size(self.response_bytes_max))
     }
 
-    pub(crate) fn directory_client(&self) -> DirectoryClient<AuthenticatedChannel> {
-        DirectoryClient::new(self.channel.clone()).max_decoding_message_size(self.response_bytes_max)
+    /// Checks that the node may receive the client's credentials.
+    pub(crate) async fn confirm_scope(&self) -> Result<(), Status> {
+        // Boxed, so that the future of every request stays small.
+        if self.scope != Scope::Cluster
+            && let Err(mut status) = Box::pin(self.scope.probe(&self.anonymous_channel, &self.address)).await
+        {
+            status.metadata_mut().insert(NOT_APPLIED, MetadataValue::from_static("true"));
+            return Err(status);
+        }
+        self.is_within_scope.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The channel for the calls that take their namespace from the metadata.
+    async fn namespace_channel(&self) -> Result<AuthenticatedChannel, Status> {
+        let namespace = self.scope.header().map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.channel(self.headers.with_namespace(namespace)).await
+    }
+
+    async fn channel(&self, headers: RequestHeaders) -> Result<AuthenticatedChannel, Status> {
+        if !self.is_within_scope.load(Ordering::Relaxed) && headers.has_credentials() {
+            self.confirm_scope().await?;
+        }
+        Ok(InterceptedService::new(self.anonymous_channel.clone(), headers))
     }
 }
 
@@ -79,6 +115,7 @@ impl NodeChannel {
 pub(crate) struct MemberChannels {
     endpoints: Vec<Arc<NodeChannel>>,
     rotation: Mutex<Rotation>,
+    scope: Scope,
     interceptor: RequestHeaders,
 }
 
@@ -91,15 +128,15 @@ struct Rotation {
 }
 
 impl MemberChannels {
-    pub(crate) fn new(options: &Options, auth: Arc<AuthState>) -> Result<Self, ClientError> {
+    pub(crate) fn new(scope: Scope, options: &Options, auth: Arc<AuthState>) -> Result<Self, ClientError> {
         if options.endpoints.is_empty() {
             return Err(ClientError::Options("`endpoints` is empty: specify at least one member".into()));
         }
         let interceptor = RequestHeaders::new(options, auth, None)?;
         let endpoints: Vec<_> =
-            options.endpoints.iter().map(|endpoint| NodeChannel::new(endpoint, &interceptor, options)).collect::<Result<_, _>>()?;
+            options.endpoints.iter().map(|endpoint| NodeChannel::new(endpoint, &scope, &interceptor, options)).collect::<Result<_, _>>()?;
         let rotation = Mutex::new(Rotation { candidates: endpoints.clone(), current: 0, located_addresses: Vec::new() });
-        Ok(Self { endpoints, rotation, interceptor })
+        Ok(Self { endpoints, rotation, scope, interceptor })
     }
 
     pub(crate) fn candidates(&self) -> Vec<Arc<NodeChannel>> {
@@ -113,6 +150,7 @@ impl MemberChannels {
 
     /// Switches to the next candidate, unless a concurrent request has already switched away from this one.
     pub(crate) fn fail_over(&self, node: &Arc<NodeChannel>) {
+        node.is_within_scope.store(false, Ordering::Relaxed);
         let mut rotation = self.lock();
         if Arc::ptr_eq(&rotation.candidates[rotation.current], node) {
             rotation.current = (rotation.current + 1) % rotation.candidates.len();
@@ -131,7 +169,7 @@ impl MemberChannels {
             self.endpoints.iter().cloned().partition(|endpoint| addresses.contains(&endpoint.address));
         for address in addresses.iter().filter(|address| self.endpoints.iter().all(|endpoint| endpoint.address != **address)) {
             let known_node = rotation.candidates.iter().find(|node| node.address == *address).cloned();
-            candidates.extend(known_node.or_else(|| NodeChannel::new(address, &self.interceptor, options).ok()));
+            candidates.extend(known_node.or_else(|| NodeChannel::new(address, &self.scope, &self.interceptor, options).ok()));
         }
         candidates.extend(other_endpoints);
         *rotation = Rotation { candidates, current: 0, located_addresses: addresses };
@@ -148,7 +186,7 @@ impl MemberChannels {
         for address in usable_addresses(options, members.iter().take(concur_core::REPLICAS_MAX)) {
             if nodes.iter().all(|node| node.address != address) {
                 let known_node = known_node.clone().filter(|node| node.address == address);
-                nodes.extend(known_node.or_else(|| NodeChannel::new(&address, &self.interceptor, options).ok()));
+                nodes.extend(known_node.or_else(|| NodeChannel::new(&address, &self.scope, &self.interceptor, options).ok()));
             }
         }
         nodes
@@ -170,7 +208,7 @@ mod tests {
     fn candidates_after(endpoints: &[&str], member_urls: &[&str]) -> Vec<String> {
         let options = Options::new(endpoints.iter().copied());
         let location = |url: &&str| pb::MemberLocation { client_url: (*url).into(), is_voter: true, ..Default::default() };
-        let channels = MemberChannels::new(&options, Arc::default()).unwrap();
+        let channels = MemberChannels::new(Scope::Cluster, &options, Arc::default()).unwrap();
         channels.set_members(&member_urls.iter().map(location).collect::<Vec<_>>(), &options);
         channels.candidates().iter().map(|node| node.address.clone()).collect()
     }

@@ -10,6 +10,7 @@ use crate::attempt::with_timeout;
 use crate::members::{MemberChannels, NodeChannel};
 use crate::{Options, client::ClientInner};
 use concur_proto::concur::v1 as pb;
+use concur_proto::concur::v1::directory_client::DirectoryClient;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -114,14 +115,19 @@ async fn run_round(
     select(&current, incumbent.as_ref().map(|node| node.address.as_str()), others)
 }
 
+pub(crate) fn probe_request(namespace: &str) -> Request<pb::LocateRequest> {
+    let mut request = Request::new(pb::LocateRequest { namespace: namespace.into() });
+    request.metadata_mut().insert(PROBE_METADATA_KEY, MetadataValue::from_static("true"));
+    request
+}
+
 /// Measures the round trip to a member that serves the namespace. Also returns the members that it knows.
 async fn measure(node: Arc<NodeChannel>, namespace: String, timeout: Duration) -> Option<(Measurement, Vec<pb::MemberLocation>)> {
     let (mut round_trip, mut last_response) = (Duration::MAX, None);
     for _ in 0..PROBE_COUNT {
-        let mut request = Request::new(pb::LocateRequest { namespace: namespace.clone() });
-        request.metadata_mut().insert(PROBE_METADATA_KEY, MetadataValue::from_static("true"));
+        let (mut client, request) = (DirectoryClient::new(node.anonymous_channel.clone()), probe_request(&namespace));
         let sent_at = Instant::now();
-        last_response = Some(with_timeout(timeout, node.directory_client().locate(request)).await.ok()?);
+        last_response = Some(with_timeout(timeout, client.locate(request)).await.ok()?);
         round_trip = round_trip.min(sent_at.elapsed());
     }
     let response = last_response?;
@@ -146,7 +152,7 @@ mod tests {
     /// The index of the selected member. Each is a round trip in ms and a region, and the first is the current one.
     fn selected(members: &[(u64, &str)], incumbent: Option<usize>) -> Option<usize> {
         let options = Options::new((1..=members.len()).map(|port| format!("127.0.0.1:{port}")));
-        let nodes = MemberChannels::new(&options, Arc::default()).unwrap().candidates();
+        let nodes = MemberChannels::new(crate::scope::Scope::Cluster, &options, Arc::default()).unwrap().candidates();
         let measurement = |(node, (ms, region)): (&Arc<NodeChannel>, &(u64, &str))| Measurement {
             node: node.clone(),
             round_trip: Duration::from_millis(*ms),

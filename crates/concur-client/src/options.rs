@@ -77,8 +77,8 @@ impl Options {
     }
 }
 
-/// The name and the password of a user of the client's namespace. For a tree and for the directory, the user is one of the primary
-/// namespace.
+/// The name and the password of a user of the client's namespace, or of an operator. A client of a namespace sends them, and its token, only
+/// to that namespace's members.
 ///
 /// # Examples
 ///

@@ -5,6 +5,7 @@ use crate::error::ClientError;
 use crate::lease::Lease;
 use crate::options::Options;
 use crate::retry::random_nonzero;
+use crate::scope::Scope;
 use crate::watch::{Watch, Watcher};
 use bytes::Bytes;
 use concur_core::{Confirmation, Freshness, Level, Wire};
@@ -48,9 +49,15 @@ impl Store {
         &self.client
     }
 
+    #[cfg(feature = "admin")]
+    pub(crate) fn of(client: Client) -> Self {
+        Self { client }
+    }
+
     /// A client that shares only the auth token with this one.
     pub(crate) fn open_sibling(&self) -> Result<Self, ClientError> {
-        Ok(Self { client: Client::open_with_auth(self.client.inner.options.clone(), self.client.inner.auth.clone())? })
+        let options = self.client.inner.options.clone();
+        Ok(Self { client: Client::open_in(Scope::of(&options.namespace), options, self.client.inner.auth.clone())? })
     }
 
     /// Writes a key.

@@ -215,9 +215,9 @@ impl Watcher {
         loop {
             let history_request = self.history_request(retry_state.attempt_timeout_ms()?);
             let (node, timeout) = retry_state.begin_attempt();
-            let mut member = node.member_client();
-            let open = self.open_stream(node);
-            let status = match tokio::join!(with_timeout(timeout, open), with_timeout(timeout, member.read(history_request))) {
+            let read = async { node.member_client().await?.read(history_request).await };
+            let open = self.open_stream(node.clone());
+            let status = match tokio::join!(with_timeout(timeout, open), with_timeout(timeout, read)) {
                 (Err(status), _) => status,
                 (Ok((reply, _)), _) if self.should_try_elsewhere(&reply) => Status::unavailable(reply.ended),
                 (Ok((reply, _)), _) if reply.ended.starts_with(NO_NAMESPACE_PREFIX) => Status::not_found(reply.ended),
@@ -245,7 +245,7 @@ impl Watcher {
         let (requests, stream) = mpsc::channel(1);
         let request = pb::WatchRequest { request: Some(WatchRequestKind::Create(create_request)) };
         requests.send(request).await.map_err(|_| Status::internal("the request queue is closed"))?;
-        let (metadata, mut replies, _) = node.member_client().watch(ReceiverStream::new(stream)).await?.into_parts();
+        let (metadata, mut replies, _) = node.member_client().await?.watch(ReceiverStream::new(stream)).await?.into_parts();
         let first_reply = replies.message().await?.ok_or_else(|| Status::unavailable("the member ended the watch"))?;
         let interval_ms = metadata.get(PROGRESS_METADATA_KEY).and_then(|text| text.to_str().ok()?.parse().ok());
         let silence_max =

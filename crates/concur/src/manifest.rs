@@ -20,9 +20,12 @@ pub struct Manifest {
     regions: Option<BTreeMap<String, Vec<String>>>,
     /// The saved namespaces.
     pub namespaces: Vec<ManifestEntry>,
-    /// The other namespaces, each with the reason.
+    /// The namespaces that their residency rules kept out, each with the reason.
     #[serde(default)]
     pub skipped: BTreeMap<String, String>,
+    /// The namespaces that could not be saved, each with the error.
+    #[serde(default)]
+    pub failed: BTreeMap<String, String>,
 }
 
 /// One saved namespace.
@@ -68,7 +71,7 @@ impl Manifest {
     /// A manifest of a cluster, without namespaces.
     pub fn new(cluster: &ClusterView, region: Option<String>) -> Self {
         let regions = Some(cluster.regions.iter().map(|region| (region.name.clone(), region.jurisdictions.clone())).collect());
-        Self { version: VERSION, region, regions, namespaces: Vec::new(), skipped: BTreeMap::new() }
+        Self { version: VERSION, region, regions, namespaces: Vec::new(), skipped: BTreeMap::new(), failed: BTreeMap::new() }
     }
 
     /// Reads the manifest in a backup's directory. Also returns the input of [`System::restore_backup`](crate::System::restore_backup).

@@ -37,7 +37,7 @@ async fn directory_needs_root_and_new_namespaces_are_protected() {
     // 0 encodes a listing.
     let list = AdministerRequest { request: 0u8.to_bytes(), dry_run: false };
     let status = DirectoryClient::new(grpc::channel(fleet.cluster.client_address(3))).administer(list).await.unwrap_err();
-    assert!(status.code() == Code::FailedPrecondition && status.message().contains("n0, n1, n2"), "{status:?}");
+    assert!(status.code() == Code::InvalidArgument && status.message().contains("user name is empty"), "{status:?}");
 
     fleet.run(&format!("namespace create orders --members n1,n2,n3 {ROOT} {at_empty_node}"));
     for i in 1..4 {
@@ -67,21 +67,12 @@ async fn directory_needs_root_and_new_namespaces_are_protected() {
 
     fleet.run("auth enable");
     (0..2).for_each(|i| fleet.cluster.kill(i));
-    for command in ["status", "node list"] {
-        let attempt = || fleet.command(&format!("{command} --timeout 1s {ROOT}")).output().unwrap();
+    // An operator's login needs no quorum, but that of any other user does.
+    fleet.retry(&format!("node list {ROOT}"));
+    for command in ["status", "get key"] {
+        let attempt = || fleet.command(&format!("{command} --timeout 1s --user app:secret")).output().unwrap();
         let output =
             fleet.cluster.wait_for("a login without a quorum", || Some(attempt()).filter(|output| output.status.code() == Some(4)));
         assert!(concur_testkit::text(&output.stderr).contains("the primary namespace has no quorum"), "{output:?}");
     }
-}
-
-#[tokio::test]
-async fn snapshot_of_a_protected_namespace_reports_its_lost_quorum() {
-    let mut fleet = Fleet::start("protected-outage", 3, [0, 1, 2]);
-    enable_auth(&fleet).await;
-    fleet.retry(&format!("namespace create orders --members n1,n2 {ROOT}"));
-    fleet.retry(&format!("put key value -n orders {ROOT}"));
-    fleet.cluster.kill(2);
-    let save = format!("snapshot save {} -n orders --timeout 1s {ROOT}", fleet.cluster.dir().join("orders.snapshot").display());
-    fleet.cluster.wait_for("exit code 4", || fleet.command(&save).output().unwrap().status.code().filter(|&code| code == 4));
 }

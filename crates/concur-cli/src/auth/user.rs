@@ -2,7 +2,8 @@
 
 use super::{TargetArgs, call_auth};
 use crate::connection::block_on;
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::exit::CliResult;
+use crate::password::NewLoginArgs;
 use clap::{Args, Subcommand};
 use concur_client::admin::etcd::RequestKind;
 use concur_proto::{authpb, etcdserverpb as pb};
@@ -52,40 +53,16 @@ pub(crate) struct UserRoleArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct LoginArgs {
-    /// User name and password
-    #[arg(value_name = "NAME[:PASSWORD]")]
-    login: String,
-    /// Read the password from the first line of standard input
-    #[arg(long, env = "CONCUR_PASSWORD_STDIN")]
-    password_stdin: bool,
+    #[command(flatten)]
+    new: NewLoginArgs,
     #[command(flatten)]
     target: TargetArgs,
-}
-
-impl LoginArgs {
-    /// Returns the name and the password, which is empty if the user has none.
-    fn parse(&self, needs_password: bool) -> CliResult<(String, String)> {
-        let invalid_input = |message: &str| Failure::new(ExitStatus::InvalidInput, message);
-        let (name, mut password) =
-            self.login.split_once(':').map_or((&*self.login, String::new()), |(name, password)| (name, password.into()));
-        if !password.is_empty() && (self.password_stdin || !needs_password) {
-            return Err(invalid_input("with --password-stdin or --no-password, give only the user's name"));
-        }
-        if self.password_stdin {
-            let line = std::io::stdin().lines().next().transpose();
-            password = line.map_err(|error| invalid_input(&format!("cannot read the password: {error}")))?.unwrap_or_default();
-        }
-        if needs_password && password.is_empty() {
-            return Err(invalid_input("the password is missing: write NAME:PASSWORD, or pass --password-stdin"));
-        }
-        Ok((name.to_owned(), password))
-    }
 }
 
 impl UserCommand {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let (target, name, outcome) = match self {
+            let (target, name, outcome, is_pending) = match self {
                 Self::List(target) => {
                     let connection = target.connect().await?;
                     return target.print_names("users", &call_auth!(connection, Read, user_list(pb::AuthUserListRequest {}))?.users);
@@ -95,35 +72,37 @@ impl UserCommand {
                     return target.print_names("roles", &call_auth!(connection, Read, user_get(pb::AuthUserGetRequest { name }))?.roles);
                 }
                 Self::Add { login, no_password } => {
-                    let ((name, password), connection) = (login.parse(!no_password)?, login.target.connect().await?);
+                    let ((name, password), connection) = (login.new.read(!no_password)?, login.target.connect().await?);
                     let options = Some(authpb::UserAddOptions { no_password });
                     let request = pb::AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() };
-                    call_auth!(connection, Write, user_add(request))?;
-                    (login.target, name, "is added".to_owned())
+                    let is_pending = call_auth!(connection, Write, user_add(request))?;
+                    (login.target, name, "is added".to_owned(), is_pending)
                 }
                 Self::Remove(UserArgs { name, target }) => {
                     let connection = target.connect().await?;
-                    call_auth!(connection, Write, user_delete(pb::AuthUserDeleteRequest { name: name.clone() }))?;
-                    (target, name, "is removed".to_owned())
+                    let is_pending = call_auth!(connection, Write, user_delete(pb::AuthUserDeleteRequest { name: name.clone() }))?;
+                    (target, name, "is removed".to_owned(), is_pending)
                 }
                 Self::Passwd(login) => {
-                    let ((name, password), connection) = (login.parse(true)?, login.target.connect().await?);
+                    let ((name, password), connection) = (login.new.read(true)?, login.target.connect().await?);
                     let request = pb::AuthUserChangePasswordRequest { name: name.clone(), password, ..Default::default() };
-                    call_auth!(connection, Write, user_change_password(request))?;
-                    (login.target, name, "has a new password".to_owned())
+                    let is_pending = call_auth!(connection, Write, user_change_password(request))?;
+                    (login.target, name, "has a new password".to_owned(), is_pending)
                 }
                 Self::GrantRole(UserRoleArgs { user_args: UserArgs { name, target }, role }) => {
                     let (connection, outcome) = (target.connect().await?, format!("has the role {role}"));
-                    call_auth!(connection, Write, user_grant_role(pb::AuthUserGrantRoleRequest { user: name.clone(), role }))?;
-                    (target, name, outcome)
+                    let is_pending =
+                        call_auth!(connection, Write, user_grant_role(pb::AuthUserGrantRoleRequest { user: name.clone(), role }))?;
+                    (target, name, outcome, is_pending)
                 }
                 Self::RevokeRole(UserRoleArgs { user_args: UserArgs { name, target }, role }) => {
                     let (connection, outcome) = (target.connect().await?, format!("no longer has the role {role}"));
-                    call_auth!(connection, Write, user_revoke_role(pb::AuthUserRevokeRoleRequest { name: name.clone(), role }))?;
-                    (target, name, outcome)
+                    let is_pending =
+                        call_auth!(connection, Write, user_revoke_role(pb::AuthUserRevokeRoleRequest { name: name.clone(), role }))?;
+                    (target, name, outcome, is_pending)
                 }
             };
-            target.output.print(&json!({ "user": name }), |_| format!("user {name} {outcome}\n"))
+            target.print_change(json!({ "user": name }), &format!("user {name} {outcome}"), is_pending)
         })
     }
 }

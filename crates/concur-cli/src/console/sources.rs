@@ -3,7 +3,7 @@
 use super::overview::{Listing, WINDOW};
 use super::residency::AuditSummary;
 use crate::exit::{CliResult, ExitStatus, Failure};
-use concur_client::admin::{self, Admin, ClusterMeasurements, ErrorKind};
+use concur_client::admin::{Admin, ClusterMeasurements};
 use concur_client::directory::DirectoryRequest;
 use concur_lab::advice::{Advice, Scope, advise};
 use std::cell::RefCell;
@@ -46,12 +46,12 @@ impl Sources {
         Self {
             measurements: Source::start(async move || Ok(measurer.measure(WINDOW, None).await?), survey_interval),
             listing: Source::start(
-                async move || Ok(Listing::of(&retry_refusal(|| lister.send(DirectoryRequest::list())).await?, &lister.health().await?)),
+                async move || Ok(Listing::of(&lister.send(DirectoryRequest::list()).await?, &lister.health().await?)),
                 |listing| Duration::from_millis(2000 + 3 * listing.namespaces.len() as u64),
             ),
             audit: Source::start(
                 async move || {
-                    let (entries, view) = retry_refusal(|| auditor.audit_entries()).await?;
+                    let (entries, view) = auditor.audit_entries().await?;
                     Ok(AuditSummary::of(entries, view.has_directory))
                 },
                 |_| AUDIT_INTERVAL,
@@ -70,14 +70,6 @@ impl Reading<ClusterMeasurements> {
     /// Whether the next survey is overdue, as when the node that answers for the cluster hangs.
     pub(super) fn is_stale(&self) -> bool {
         self.value.as_ref().zip(self.age).is_none_or(|(value, age)| age > survey_interval(value) + SURVEY_TIME_MAX)
-    }
-}
-
-/// Repeats a refused read once. Authentication may have just been enabled, and `Admin` then logs in.
-async fn retry_refusal<T, F: Future<Output = admin::Result<T>>>(read: impl Fn() -> F) -> admin::Result<T> {
-    match read().await {
-        Err(error) if error.kind() == ErrorKind::Failed => read().await,
-        result => result,
     }
 }
 

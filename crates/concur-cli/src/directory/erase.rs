@@ -19,7 +19,7 @@ pub(crate) struct EraseArgs {
     keys: KeyRangeArgs,
     #[command(flatten)]
     namespace_args: NamespaceArgs,
-    /// `root` of the primary namespace, if its password differs from this namespace's [default: --user]
+    /// Operator who orders the scrubs, if the cluster does not accept --user for that [default: --user]
     #[arg(long, env = "CONCUR_CLUSTER_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     cluster_user: Option<String>,
     #[command(flatten)]
@@ -31,11 +31,11 @@ impl EraseArgs {
         block_on(async {
             let request = &self.progress.request;
             let mut cluster_args = request.connect_args.clone();
-            cluster_args.user = self.cluster_user.clone().or(cluster_args.user);
-            let (admin, (key, range_end)) = (cluster_args.admin()?, self.keys.to_etcd_range());
-            let namespace = self.namespace_args.namespace.clone();
-            let options = EraseOptions { namespace, tenant: Some(request.admin()?), dry_run: request.dry_run };
-            let Erasure { id, namespace: name, key_count, view, .. } = admin.erase(key, range_end, &options).await?;
+            cluster_args.user.clone_from(&self.cluster_user);
+            let operator = self.cluster_user.as_ref().map(|_| cluster_args.admin()).transpose()?;
+            let options = EraseOptions { namespace: self.namespace_args.namespace.clone(), operator, dry_run: request.dry_run };
+            let (key, range_end) = self.keys.to_etcd_range();
+            let Erasure { id, namespace: name, key_count, view, admin, .. } = request.admin()?.erase(key, range_end, &options).await?;
             if request.dry_run {
                 let nodes = view.erasures.iter().find(|erasure| erasure.id == id).map_or(&[][..], |erasure| &erasure.awaited);
                 let text = format!(
@@ -62,14 +62,16 @@ impl EraseArgs {
         let not_listed =
             || Failure::new(ExitStatus::Unreachable, "the erasure continues, but its receipt is unavailable; see `concur where`");
         let (namespace, receipt) = receipts.find(|(_, receipt)| receipt.id == id).ok_or_else(not_listed)?;
+        // A tenant gets only its own entries, whose chain is not the cluster's.
+        let chain = view.namespaces.iter().any(|namespace| namespace.is_primary).then_some(&chain);
         let mut value = erasure_json(receipt);
-        (value["namespace"], value["audit_hash"]) = (namespace.name.as_str().into(), chain.last_hash().into());
-        self.progress.request.output.print(&value, |_| receipt_text(namespace, receipt, &view, &chain))?;
+        (value["namespace"], value["audit_hash"]) = (namespace.name.as_str().into(), chain.map(AuditChain::last_hash).into());
+        self.progress.request.output.print(&value, |_| receipt_text(namespace, receipt, &view, chain))?;
         Ok(receipt.completed_ms.is_some())
     }
 }
 
-fn receipt_text(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &ClusterView, chain: &AuditChain) -> String {
+fn receipt_text(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &ClusterView, chain: Option<&AuditChain>) -> String {
     // A namespace that is ordered per key has no revision.
     let extent = if receipt.revision == 0 { String::new() } else { format!(" up to revision {}", receipt.revision) };
     let mut table = Table::default();
@@ -93,6 +95,8 @@ fn receipt_text(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &C
             format!("holders and backups from before the audit log, which began on {}", super::evidence::date(namespace.added_ms)),
         );
     }
-    add_row("audit hash", format!("{} (entry {})", chain.last_hash(), chain.count()));
+    if let Some(chain) = chain {
+        add_row("audit hash", format!("{} (entry {})", chain.last_hash(), chain.count()));
+    }
     table.render()
 }

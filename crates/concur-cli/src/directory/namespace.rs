@@ -6,9 +6,11 @@ use crate::connection::{block_on, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::flag_sources::FlagSources;
 use crate::output::{Table, or_dash};
+use crate::password::RootPasswordArgs;
 use crate::store::LevelParser;
 use clap::{Args, Subcommand, ValueEnum};
-use concur_client::admin::{Admin, Goal};
+use concur_client::admin::etcd::Target;
+use concur_client::admin::{Admin, ErrorKind, Goal};
 use concur_client::directory::{
     ClusterView, CopyState, DirectoryError, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, NewNamespace,
     Placement, RegionRule, Survival,
@@ -49,6 +51,8 @@ pub(crate) struct CreateArgs {
     /// Whether all writes are ordered, or only those of each key
     #[arg(long, env = "CONCUR_ORDER", value_enum, default_value = "total", value_name = "ORDER")]
     order: OrderArg,
+    #[command(flatten)]
+    password_args: RootPasswordArgs,
     #[command(flatten)]
     spec: SpecArgs,
     #[command(flatten)]
@@ -212,7 +216,7 @@ impl SpecArgs {
 
 impl CreateArgs {
     async fn run(self) -> CliResult {
-        let Self { name, kind, strategy, order, spec, progress } = self;
+        let Self { name, kind, strategy, order, password_args, spec, progress } = self;
         let (mut new, update) = (NewNamespace::new(&name), spec.into_update(&Placement::default(), 0));
         // The cluster may support strategies that this binary does not know.
         let strategy = strategy.unwrap_or_else(|| new.strategy.clone());
@@ -223,6 +227,10 @@ impl CreateArgs {
         (new.placement, new.regions, new.settings) =
             (update.placement.unwrap_or_default(), update.regions.unwrap_or_default(), update.settings);
         let admin = progress.request.admin()?;
+        let (root_password, mut is_new) = (password_args.read()?, true);
+        if root_password.is_some() {
+            check_root_password_applies(&progress, &admin, kind).await?;
+        }
         let view = match admin.send(progress.request.prepare(DirectoryRequest::create_namespace(new.clone()))).await {
             Err(error) if matches!(error.downcast_ref(), Some(DirectoryError::AlreadyExists(_))) => {
                 let view = admin.send(DirectoryRequest::list()).await?;
@@ -230,11 +238,51 @@ impl CreateArgs {
                     return Err(error.into());
                 }
                 print_message(MessageKind::Note, &format!("{name} already exists, with this specification"));
+                is_new = false;
                 view
             }
             result => result?,
         };
-        print_result(&progress, &progress.follow(&admin, view, Goal::NamespaceStarted(&name)).await?, &name)
+        let started = progress.follow(&admin, view, Goal::NamespaceStarted(&name)).await;
+        let Some(password) = root_password.filter(|_| progress.waits()) else { return print_result(&progress, &started?, &name) };
+        let finish = async {
+            let view = started?;
+            match is_new {
+                true => admin.set_root_password(&name, &password).await?,
+                false => verify_root_password(&progress, &name, &password).await?,
+            }
+            CliResult::Ok(view)
+        };
+        let context = format!("{name} exists, but may not have this password; set it with `concur user passwd root --namespace {name}`");
+        print_result(&progress, &finish.await.map_err(|failure| failure.with_context(&context))?, &name)
+    }
+}
+
+async fn check_root_password_applies(progress: &ProgressArgs, admin: &Admin, kind: KindArg) -> CliResult {
+    if kind == KindArg::Tree {
+        return Err(Failure::new(ExitStatus::InvalidInput, "a tree has no `root` password: protect its nodes with ACLs"));
+    }
+    if !progress.waits() && !progress.request.dry_run {
+        return Err(Failure::new(ExitStatus::UsageError, "the `root` password is set once the namespace has started: omit --wait false"));
+    }
+    if !admin.is_protected().await? {
+        return Err(Failure::new(
+            ExitStatus::Failure,
+            "a namespace can be protected only if the cluster is: run `concur auth enable` first",
+        ));
+    }
+    Ok(())
+}
+
+/// A repeated command must not reset a password that the tenant has changed meanwhile, so it only checks that the password works.
+async fn verify_root_password(progress: &ProgressArgs, name: &str, password: &str) -> CliResult {
+    let mut connect_args = progress.request.connect_args.clone();
+    connect_args.user = Some(format!("root:{password}"));
+    match connect_args.admin()?.connect(Target::Namespace(name)).await {
+        Ok(connection) if crate::auth::is_enabled(&connection).await? => Ok(()),
+        Ok(_) => Err(Failure::new(ExitStatus::Failure, "its authentication is disabled")),
+        Err(error) if error.kind() == ErrorKind::InvalidInput => Err(Failure::new(ExitStatus::Failure, "its `root` has another password")),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -7,7 +7,7 @@ use crate::output::{OutputArgs, Table};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use concur::offline::{Manifest, ManifestEntry};
-use concur_client::admin::BackupOptions;
+use concur_client::admin::{BackupOptions, IncompleteBackup};
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -77,9 +77,15 @@ impl BackupSaveArgs {
     async fn run(self) -> CliResult {
         let directory = self.directory.or(self.out).unwrap_or_default();
         let options = BackupOptions { region: self.region.clone(), allow_stale: self.allow_stale };
-        let Manifest { namespaces: entries, skipped, .. } = self.connect_args.admin()?.save_backup(&directory, &options).await?;
+        let result = self.connect_args.admin()?.save_backup(&directory, &options).await;
+        let Manifest { namespaces: entries, skipped, failed, .. } = match result.as_ref().err().and_then(|error| error.downcast_ref()) {
+            Some(IncompleteBackup { manifest, .. }) => manifest.clone(),
+            None => result.clone()?,
+        };
         let (directory, skipped_names) = (directory.display(), skipped.keys().map(String::as_str).collect::<Vec<_>>().join(", "));
-        let value = json!({ "directory": directory.to_string(), "region": self.region, "namespaces": entries, "skipped": skipped });
+        let value = json!({
+            "directory": directory.to_string(), "region": self.region, "namespaces": entries, "skipped": skipped, "failed": failed,
+        });
         self.output.print(&value, |_| {
             let mut table = Table::new(&["NAMESPACE", "STRATEGY", "ORDER", "REVISION", "BYTES"]);
             for ManifestEntry { name, strategy, order, revision, bytes, .. } in entries {
@@ -87,8 +93,10 @@ impl BackupSaveArgs {
             }
             let reasons: String = skipped.iter().map(|(name, reason)| format!("skipped {name}: {reason}\n")).collect();
             let exception = if skipped.is_empty() { String::new() } else { format!(", except for {skipped_names}") };
-            format!("{}{reasons}{directory} is complete{exception}\n", table.render())
+            let state = if failed.is_empty() { format!("complete{exception}") } else { "incomplete".into() };
+            format!("{}{reasons}{directory} is {state}\n", table.render())
         })?;
+        result?;
         if self.region.is_none() && !skipped.is_empty() {
             let message = format!("the backup lacks the namespaces with a residency rule ({skipped_names}): pass --region to save them");
             return Err(Failure::new(ExitStatus::Failure, message));
@@ -99,8 +107,12 @@ impl BackupSaveArgs {
 
 impl BackupRestoreArgs {
     fn run(self) -> CliResult {
-        let (_, mut backup) = Manifest::read(&self.directory).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
+        let (manifest, mut backup) =
+            Manifest::read(&self.directory).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
         backup.rule_overrides = self.rule_args.to_overrides()?;
+        for (name, reason) in manifest.failed.iter().chain(&manifest.skipped) {
+            print_message(MessageKind::Warning, &format!("the backup lacks the namespace {name}: {reason}"));
+        }
         let file_options = self.bump_args.file_options();
         let member = self.new_member.restore_with(|system, name, data_dir| {
             let restored = system.restore_backup(name, data_dir, &backup, file_options)?;

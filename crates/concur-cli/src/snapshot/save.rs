@@ -2,8 +2,9 @@
 
 use super::summary::{concur_details, concur_headline, concur_json, etcd_headline, etcd_json};
 use crate::connection::{ConnectArgs, block_on};
-use crate::exit::CliResult;
+use crate::exit::{CliResult, MessageKind, print_message};
 use crate::output::OutputArgs;
+use crate::password::RootPasswordArgs;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use concur_client::admin::{self, SavedSnapshot, SnapshotInfo, SnapshotOptions};
@@ -27,6 +28,8 @@ pub(crate) struct SaveArgs {
     #[arg(long, env = "CONCUR_BACKUP_REGION", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
     region: Option<String>,
     #[command(flatten)]
+    password_args: RootPasswordArgs,
+    #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -41,10 +44,14 @@ enum SnapshotFormat {
 
 impl SaveArgs {
     pub(super) fn run(self) -> CliResult {
-        let Self { file, out, file_format, namespace, region, connect_args, output } = self;
+        let Self { file, out, file_format, namespace, region, password_args, connect_args, output } = self;
         let file = file.or(out).unwrap_or_default();
         let format = if file_format == SnapshotFormat::Etcd { admin::SnapshotFormat::Etcd } else { admin::SnapshotFormat::Concur };
-        let options = SnapshotOptions { namespace, format, region, allow_stale: true };
+        let root_password = password_args.read()?;
+        if root_password.is_some() && file_format != SnapshotFormat::Etcd {
+            print_message(MessageKind::Warning, "the `root` password applies only to --format etcd; pass it when you restore this file");
+        }
+        let options = SnapshotOptions { namespace, format, region, allow_stale: true, root_password };
         block_on(async {
             let SavedSnapshot { info, size_bytes, endpoint, .. } = connect_args.admin()?.save_snapshot(&file, &options).await?;
             let (mut value, headline, details) = match &info {

@@ -2,15 +2,15 @@
 
 use super::connector::Connector;
 use super::directory_session::DirectorySession;
-use super::error::{Error, Result};
+use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use super::snapshot::destination::{Destination, SaveError};
 use super::snapshot::files::{io_failure, sync_parent, write_durably};
 use super::snapshot::source::save_from_any_member;
 use super::snapshot::transfer::{SavedSnapshot, SnapshotFormat, Transfer};
-use crate::directory::{ClusterView, NamespaceView, RegionRule};
+use crate::directory::{ClusterView, NamespaceView, NodeView, RegionRule};
 use concur::offline::{Manifest, ManifestEntry, SnapshotInfo};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
@@ -25,13 +25,23 @@ pub struct BackupOptions {
     pub allow_stale: bool,
 }
 
+/// The cause of the error of a backup that was written, but lacks the namespaces in [`Manifest::failed`].
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("the backup is incomplete: {}", describe_failures(.manifest))]
+#[non_exhaustive]
+pub struct IncompleteBackup {
+    /// The manifest that was written.
+    pub manifest: Manifest,
+}
+
 impl Admin {
     /// Saves every namespace into an empty or absent directory, one after another. Check [`Manifest::skipped`] for those that their
     /// residency rules kept out. To restore them, begin with [`Manifest::read`].
     ///
     /// # Errors
     ///
-    /// As for [`save_snapshot`](Self::save_snapshot). The call then removes its files.
+    /// As for [`save_snapshot`](Self::save_snapshot). A namespace that fails does not stop the others: the error then has the kind
+    /// of the first failure, and the cause [`IncompleteBackup`]. After any other error, the call removes its files.
     pub async fn save_backup(&self, directory: impl AsRef<Path>, options: &BackupOptions) -> Result<Manifest> {
         BackupWriter { connector: &self.connector, directory: directory.as_ref(), options }.run().await
     }
@@ -57,11 +67,15 @@ impl BackupWriter<'_> {
             return Err(Error::invalid(message));
         }
         create_empty_directory(self.directory)?;
-        self.save_all(&session, &cluster, &sources).await.inspect_err(|_| {
+        let (manifest, failure_kind) = self.save_all(&session, &cluster, &sources).await.inspect_err(|_| {
             // Leave the directory empty, so that the call can be repeated.
             let snapshots = sources.keys().enumerate().map(|(index, name)| file_name(index, name));
             snapshots.chain([AUDIT_FILE_NAME.into()]).for_each(|name| drop(std::fs::remove_file(self.directory.join(name))));
-        })
+        })?;
+        match failure_kind {
+            None => Ok(manifest),
+            Some(kind) => Err(Error::caused_by(kind, IncompleteBackup { manifest })),
+        }
     }
 
     /// The most recent view of the cluster, the session that gave it, and the namespaces of the whole cluster, by name.
@@ -71,13 +85,18 @@ impl BackupWriter<'_> {
         add_sources(&mut sources, &cluster, self.connector);
         // Without a directory, each node knows only its own namespaces. A node that is cut off may have an old directory, or none.
         let node_addresses = cluster.nodes.iter().map(|node| concur_tls::address(&node.client));
-        for endpoint in self.connector.preferring(node_addresses).endpoints() {
+        let endpoints =
+            if cluster.has_directory && !cluster.is_stale { Vec::new() } else { self.connector.preferring(node_addresses).endpoints() };
+        // The nodes are probed together, so that all that are down cost one timeout.
+        let probe = |at_node: Connector| tokio::spawn(async move { at_node.anonymous().connect().await.map(|_| at_node) });
+        let probes: Vec<_> = endpoints.iter().map(|endpoint| probe(self.connector.with_endpoints(vec![endpoint.clone()]))).collect();
+        for (endpoint, probe) in endpoints.into_iter().zip(probes) {
             if cluster.has_directory && !cluster.is_stale {
                 break;
             }
-            let at_node = self.connector.with_endpoints(vec![endpoint.clone()]);
-            let node_first = self.connector.preferring(at_node.endpoints().into_iter());
-            match list(&at_node).await {
+            let node_first = self.connector.preferring(std::iter::once(endpoint.clone()));
+            let listing = async { list(&probe.await.map_err(|error| Error::failed(error.to_string()))??).await };
+            match listing.await {
                 Ok((view, node_session)) if view.has_directory && !(view.is_stale && cluster.has_directory) => {
                     (cluster, session, sources) = (view, node_session, BTreeMap::new());
                     add_sources(&mut sources, &cluster, &node_first);
@@ -99,17 +118,32 @@ impl BackupWriter<'_> {
         Ok((cluster, session, sources))
     }
 
-    /// Writes the snapshots, the audit log that records them, and then the manifest.
-    async fn save_all(&self, session: &DirectorySession, cluster: &ClusterView, sources: &BTreeMap<String, Source>) -> Result<Manifest> {
+    /// Writes the snapshots, the audit log that records them, and then the manifest. Also returns the kind of the first failure.
+    async fn save_all(
+        &self,
+        session: &DirectorySession,
+        cluster: &ClusterView,
+        sources: &BTreeMap<String, Source>,
+    ) -> Result<(Manifest, Option<ErrorKind>)> {
         let mut manifest = Manifest::new(cluster, self.options.region.clone());
+        let (mut failure_kind, mut silent_nodes) = (None, BTreeSet::new());
         for (index, (name, source)) in sources.iter().enumerate() {
-            match self.save_namespace(cluster, source, &file_name(index, name)).await {
+            match self.save_namespace(cluster, source, &file_name(index, name), &silent_nodes).await {
                 Ok(entry) => manifest.namespaces.push(entry),
                 Err(SaveError::Refused(reason)) => drop(manifest.skipped.insert(name.clone(), reason)),
                 Err(error) => {
-                    return Err(Error::from(error).with_context(&format!("no backup was made, because {name} was not saved")));
+                    let error = Error::from(error);
+                    // A lost region must not cost a timeout for each of its namespaces.
+                    let is_silent = |node: &&String| cluster.node(node).is_some_and(|node| !node.is_reachable);
+                    silent_nodes.extend(source.0.voters.iter().filter(is_silent).filter(|_| error.is(ErrorKind::Unreachable)));
+                    drop(std::fs::remove_file(self.directory.join(file_name(index, name))));
+                    failure_kind.get_or_insert(error.kind());
+                    manifest.failed.insert(name.clone(), error.to_string());
                 }
             }
+        }
+        if let Some(kind) = failure_kind.filter(|_| manifest.namespaces.is_empty()) {
+            return Err(Error::new(kind, format!("no backup was made, because {}", describe_failures(&manifest))));
         }
         if let Some(reason) = manifest.skipped.values().next().filter(|_| manifest.namespaces.is_empty()) {
             return Err(Error::failed(format!("no backup was made, because every namespace was skipped: {reason}")));
@@ -121,7 +155,7 @@ impl BackupWriter<'_> {
             write_durably(&self.directory.join(AUDIT_FILE_NAME), text.as_bytes())?;
         }
         write_durably(&self.directory.join(Manifest::FILE_NAME), manifest.to_string().as_bytes())?;
-        Ok(manifest)
+        Ok((manifest, failure_kind))
     }
 
     /// Writes one snapshot, and returns its entry in the manifest.
@@ -130,6 +164,7 @@ impl BackupWriter<'_> {
         cluster: &ClusterView,
         (namespace, connector): &Source,
         file_name: &str,
+        silent_nodes: &BTreeSet<&String>,
     ) -> Result<ManifestEntry, SaveError> {
         let (name, rule) = (&namespace.name, &namespace.spec.regions);
         // The serving node decides. Checking here too means that a skipped namespace need not be reachable.
@@ -137,9 +172,12 @@ impl BackupWriter<'_> {
         if *rule != RegionRule::Anywhere && !region.is_some_and(|region| rule.allows(&region.name, &region.jurisdictions)) {
             return Err(SaveError::Refused(format!("it must stay in {rule}")));
         }
+        if !namespace.voters.is_empty() && namespace.voters.iter().chain(&namespace.learners).all(|node| silent_nodes.contains(node)) {
+            return Err(Error::unreachable(format!("none of its members responds: {}", namespace.voters.join(", "))).into());
+        }
         let destination = self.options.region.as_deref().map_or(Destination::UnrestrictedOnly, Destination::Region);
         let file = &self.directory.join(file_name);
-        let transfer = Transfer { connector, namespace: name, format: SnapshotFormat::Concur, destination, file };
+        let transfer = Transfer { connector, namespace: name, format: SnapshotFormat::Concur, destination, file, root_password: None };
         let SavedSnapshot { info, size_bytes, endpoint } = save_from_any_member(&transfer, self.options.allow_stale).await?;
         match info {
             SnapshotInfo::Concur(summary) if summary.group == namespace.id => {
@@ -150,6 +188,10 @@ impl BackupWriter<'_> {
     }
 }
 
+fn describe_failures(manifest: &Manifest) -> String {
+    manifest.failed.iter().map(|(name, reason)| format!("{name} was not saved: {reason}")).collect::<Vec<_>>().join("\n")
+}
+
 async fn list(connector: &Connector) -> Result<(ClusterView, DirectorySession)> {
     let session = DirectorySession::open(connector).await?;
     Ok((session.list().await?, session))
@@ -157,8 +199,10 @@ async fn list(connector: &Connector) -> Result<(ClusterView, DirectorySession)> 
 
 fn add_sources(sources: &mut BTreeMap<String, Source>, view: &ClusterView, connector: &Connector) {
     for namespace in view.serving_namespaces() {
-        let addresses = namespace.voters.iter().filter_map(|name| view.node(name)).map(|node| concur_tls::address(&node.client));
-        sources.entry(namespace.name.clone()).or_insert_with(|| (namespace.clone(), connector.preferring(addresses)));
+        let voters = || namespace.voters.iter().filter_map(|name| view.node(name));
+        let address = |node: &NodeView| concur_tls::address(&node.client);
+        let connector = connector.preferring(voters().map(address)).preferring(voters().filter(|node| node.is_reachable).map(address));
+        sources.entry(namespace.name.clone()).or_insert_with(|| (namespace.clone(), connector));
     }
 }
 

@@ -1,8 +1,10 @@
 //! [`Connection`] makes single calls to one server, and diagnoses their failures.
 
 use super::error::{Error, ErrorKind, Result};
-use crate::error::{is_grpc_response, root_cause_message};
+use crate::auth_state::AuthState;
+use crate::error::{is_grpc_response, is_token_rejection, root_cause_message};
 use crate::headers::RequestHeaders;
+use crate::scope::{Scope, probe_namespace};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{StatusReply, StatusRequest};
 use concur_proto::etcdserverpb as pb;
@@ -10,6 +12,7 @@ use concur_proto::etcdserverpb::auth_client::AuthClient;
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use std::error::Error as _;
+use std::sync::Arc;
 use std::time::Duration;
 use tonic::metadata::MetadataValue;
 use tonic::service::interceptor::InterceptedService;
@@ -17,17 +20,20 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 /// The timeout for checking whether a server has a leader, after a request has failed.
-const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The start of the status message for a write that was applied but whose response is too large.
 const WRITE_APPLIED_PREFIX: &str = "concur: the write was applied";
 
 /// A connection to one server, with a login. It never repeats a call, because etcd's API would apply a write twice.
 #[derive(Debug, Clone)]
 pub struct Connection {
-    pub(crate) channel: InterceptedService<Channel, RequestHeaders>,
-    /// The auth token in its requests, or empty.
-    pub(crate) token: String,
+    pub(crate) anonymous_channel: Channel,
+    pub(crate) headers: RequestHeaders,
+    pub(crate) auth: Arc<AuthState>,
+    pub(crate) scope: Scope,
     pub(crate) endpoint: String,
+    /// The addresses of the scope's voters, as far as they are known.
+    pub(crate) voters: Vec<String>,
     pub(crate) timeout: Duration,
     pub(crate) response_bytes_max: usize,
 }
@@ -52,7 +58,7 @@ pub(crate) use client;
 impl Connection {
     /// The channel for a generated client of `concur-proto`.
     pub fn channel(&self) -> InterceptedService<Channel, RequestHeaders> {
-        self.channel.clone()
+        InterceptedService::new(self.anonymous_channel.clone(), self.headers.clone())
     }
 
     /// Awaits a call, subject to the timeout.
@@ -92,6 +98,21 @@ impl Connection {
         }
     }
 
+    /// Like [`diagnose`](Self::diagnose), but missing credentials are a refusal, as in the requests to the directory.
+    pub(crate) async fn diagnose_operation(&self, kind: RequestKind, status: &Status) -> Error {
+        if is_token_rejection(status.message()) { Error::failed(status.message()) } else { self.diagnose(kind, status).await }
+    }
+
+    pub(crate) fn has_token(&self) -> bool {
+        self.auth.token().is_some()
+    }
+
+    /// Whether the namespace is of a kind that etcd's API does not serve, such as a tree.
+    pub(crate) async fn lacks_store(&self) -> bool {
+        let result = self.attempt(client!(ClusterClient, self).member_list(pb::MemberListRequest { linearizable: false })).await;
+        result.is_err_and(|status| status.code() == Code::Unimplemented)
+    }
+
     async fn diagnose_no_response(&self, kind: RequestKind, status: &Status) -> Error {
         let cause = root_cause_message(status);
         let endpoint = &self.endpoint;
@@ -107,6 +128,12 @@ impl Connection {
 
     /// Whether the server reports no leader, which in a leaderless strategy means no quorum.
     async fn is_leaderless(&self) -> bool {
+        if let Some(name) = self.scope.namespace() {
+            match tokio::time::timeout(DIAGNOSIS_TIMEOUT, probe_namespace(&self.anonymous_channel, name)).await {
+                Ok(Ok(probe)) if probe.has_quorum.is_none() => {}
+                result => return matches!(result, Ok(Ok(probe)) if probe.has_quorum == Some(false)),
+            }
+        }
         let mut client = client!(MaintenanceClient, self);
         let status = tokio::time::timeout(DIAGNOSIS_TIMEOUT, client.status(pb::StatusRequest {})).await;
         match status {
@@ -117,7 +144,7 @@ impl Connection {
     }
 
     /// Whether the server rejects a request that needs a leader. Unlike the server's status, that needs no login.
-    pub(crate) async fn rejects_leader_probe(&self) -> bool {
+    async fn rejects_leader_probe(&self) -> bool {
         let mut probe = Request::new(pb::AuthStatusRequest {});
         probe.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let response = tokio::time::timeout(DIAGNOSIS_TIMEOUT, client!(AuthClient, self).auth_status(probe)).await;

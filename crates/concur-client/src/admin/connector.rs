@@ -1,33 +1,24 @@
-//! `Connector` opens connections: it orders the endpoints, locates namespaces and logs in.
-//!
-//! Unlike a [`Client`](crate::Client), it tries each endpoint once, so a cluster that is down fails an operation at once.
+//! `Connector` opens connections to the nodes of one scope, and logs in there.
 
-use super::connection::{Connection, client};
+use super::connection::{Connection, RequestKind};
 use super::error::{Error, ErrorKind, Result};
+use super::search::Search;
 use crate::auth_state::AuthState;
 use crate::headers::RequestHeaders;
-use crate::{Login, Options};
+use crate::login::request_token;
+use crate::scope::{Scope, locate};
+use crate::{Client, Login, Options};
 use concur_core::internal::root_cause;
 use concur_directory::PRIMARY_ALIAS;
-use concur_proto::concur::v1::concur_client::ConcurClient;
-use concur_proto::concur::v1::directory_client::DirectoryClient;
-use concur_proto::concur::v1::{LocateRequest, ReadRequest, StatusReply};
-use concur_proto::etcdserverpb::AuthenticateRequest;
-use concur_proto::etcdserverpb::auth_client::AuthClient;
-use std::error::Error as _;
+use concur_proto::concur::v1::StatusReply;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Code;
-use tonic::metadata::AsciiMetadataValue;
-use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
-/// How long a server may take to show that it is running, before the next endpoint is preferred.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval and the timeout of HTTP/2 pings. etcd closes a connection that pings more often than every five seconds.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
-const TIMEOUT_MESSAGE: &str = "the server did not respond within --timeout";
-const CONNECT_HINT: &str = "Check that the cluster is running, or set --endpoints";
+pub(super) const TIMEOUT_MESSAGE: &str = "the server did not respond within --timeout";
 /// The maximum timeout for one member's status request.
 pub(crate) const MEMBER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -51,11 +42,37 @@ pub(crate) struct Connector {
     pub(crate) options: Options,
     /// The user gave credentials and only TLS endpoints, so no address that the cluster names may be dialled in plaintext.
     pub(crate) requires_tls: bool,
-    /// The token that replaces a login, once a member has issued it. Other nodes cannot issue one. It is empty for anonymous requests.
-    pub(crate) token: Option<String>,
-    /// The namespace that etcd's calls address, unless it is the primary one.
-    pub(crate) namespace: Option<AsciiMetadataValue>,
+    /// The token that replaces the login, once a node has issued it. The clients of this connector renew it.
+    pub(crate) auth: Option<Arc<AuthState>>,
+    pub(crate) scope: Scope,
+    pub(crate) purpose: Purpose,
     pub(crate) listener: Arc<dyn Fn(Notice<'_>) + Send + Sync>,
+}
+
+/// What a connection to a namespace is for. Until the directory holds the operators, an operator is a user of the primary namespace, whose
+/// token counts in another namespace only for some calls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Its data, for which that token never counts.
+    Data,
+    /// Its users and snapshots, for which that token counts while the namespace is open.
+    Root,
+    /// Its status, leader, strategy and quorums, for which that token and its own count.
+    Consensus,
+    /// A call that only an operator may make.
+    Operator,
+}
+
+impl Purpose {
+    /// The kind of error if all endpoints respond, but none leads to a member.
+    pub(super) fn wrong_endpoint_kind(self) -> ErrorKind {
+        if self.uses_store() { ErrorKind::Unreachable } else { ErrorKind::InvalidInput }
+    }
+
+    /// Whether etcd's calls address the namespace, instead of the primary one.
+    fn uses_store(self) -> bool {
+        matches!(self, Self::Data | Self::Root)
+    }
 }
 
 impl std::fmt::Debug for Connector {
@@ -83,8 +100,17 @@ impl Connector {
         connector
     }
 
-    pub(crate) fn with_token(&self, token: &str) -> Self {
-        Self { token: Some(token.into()), ..self.clone() }
+    /// This connector for another scope, without a token.
+    pub(crate) fn within(&self, scope: Scope, purpose: Purpose) -> Self {
+        Self { auth: None, scope, purpose, ..self.clone() }
+    }
+
+    pub(super) fn anonymous(&self) -> Self {
+        Self { auth: Some(Arc::default()), ..self.clone() }
+    }
+
+    pub(super) fn namespace_label(&self) -> String {
+        self.scope.namespace().map_or("the primary namespace".into(), |name| format!("namespace {name}"))
     }
 
     pub(crate) fn with_status_timeout(mut self) -> Self {
@@ -105,88 +131,111 @@ impl Connector {
         self.preferring(self.endpoints().into_iter().filter(|endpoint| endpoint != failed_endpoint))
     }
 
-    /// This connector with a new token of the primary namespace, if it has one that may have expired and a login succeeds.
+    /// This connector with a new token, if it has one that may have expired and a login succeeds.
     pub(crate) async fn with_renewed_token(&self) -> Self {
-        let logged_out = Self { token: None, ..self.clone() };
-        if self.token.is_some()
-            && let Ok(token) = logged_out.operator_token().await
-            && !token.is_empty()
-        {
-            return self.with_token(&token);
+        if self.needs_login() || self.options.login.is_none() {
+            return self.clone();
         }
-        self.clone()
+        Self { auth: None, ..self.clone() }.logged_in().await.unwrap_or_else(|_| self.clone())
     }
 
-    /// Connects to the first reachable server. An authentication failure is final, since the other servers would fail too.
-    pub(crate) async fn connect(&self) -> Result<Connection> {
-        let (endpoints, mut last_error, mut quorum_failure) = (self.endpoints(), String::new(), None);
-        for endpoint in &self.endpoints_by_liveness().await {
-            match self.connect_to(endpoint).await {
-                Ok(connection) => return Ok(connection),
-                Err(failure) if failure.is(ErrorKind::Unreachable) => last_error = failure.to_string(),
-                // Another server may be on the majority's side of a partition.
-                Err(failure) if failure.is(ErrorKind::NoQuorum) => quorum_failure = Some(failure),
-                Err(error) => return Err(error),
-            }
-        }
-        let message = format!("cannot connect to {}: {last_error}. {CONNECT_HINT}", endpoints.join(", "));
-        Err(quorum_failure.unwrap_or_else(|| Error::unreachable(message)))
+    /// This connector with a token, and with a node that responds as the first endpoint.
+    pub(crate) async fn logged_in(&self) -> Result<Self> {
+        Ok(self.following(&self.connect().await?))
     }
 
-    /// The endpoints, beginning with the first that responds. A frozen server still accepts connections.
-    pub(crate) async fn endpoints_by_liveness(&self) -> Vec<String> {
-        let mut endpoints = self.endpoints();
-        for _ in 0..if endpoints.len() > 1 { endpoints.len() } else { 0 } {
-            let probe = async { ConcurClient::new(self.open_channel(&endpoints[0]).await.ok()?).read(probe_request()).await.err() };
-            let response = tokio::time::timeout(PROBE_TIMEOUT.min(self.options.timeout), probe).await;
-            if matches!(response, Ok(Some(status)) if status.source().is_none()) {
-                break;
-            }
-            endpoints.rotate_left(1);
-        }
-        endpoints
+    /// This connector with a connection's token. That server and its namespace's voters are the first endpoints.
+    pub(crate) fn following(&self, connection: &Connection) -> Self {
+        Self { auth: Some(connection.auth.clone()), ..self.starting_at(&connection.endpoint, &connection.voters) }
     }
 
-    /// This connector with a namespace's voters as the first endpoints, if a directory lists it.
-    pub(crate) async fn locate(&self, namespace: &str) -> Option<Self> {
-        Some(self.preferring(self.locate_voters(namespace).await?.into_iter()))
+    /// This connector with `endpoint` first, and then the voters. The endpoints before it were passed over, so they come last.
+    fn starting_at(&self, endpoint: &str, voters: &[String]) -> Self {
+        let mut rotated = self.clone();
+        rotated.options.endpoints.rotate_left(self.options.endpoints.iter().position(|other| other == endpoint).unwrap_or(0));
+        rotated.preferring(voters.iter().cloned()).preferring(std::iter::once(endpoint.to_owned()))
     }
 
-    /// The client addresses of a namespace's voters, if a directory lists it.
-    pub(crate) async fn locate_voters(&self, namespace: &str) -> Option<Vec<String>> {
-        for endpoint in self.endpoints_by_liveness().await {
-            let Ok(channel) = self.open_channel(&endpoint).await else { continue };
-            let request = LocateRequest { namespace: namespace.into() };
-            match tokio::time::timeout(self.options.timeout, DirectoryClient::new(channel).locate(request)).await {
-                Ok(Ok(reply)) => {
-                    let voters = reply.into_inner().members.into_iter().filter(|member| member.is_voter);
-                    return Some(voters.map(|member| concur_tls::address(&member.client_url)).collect());
-                }
-                Ok(Err(status)) if status.source().is_none() => return None,
-                _ => {}
-            }
-        }
-        None
-    }
-
-    /// Connects to one server.
-    pub(crate) async fn connect_to(&self, endpoint: &str) -> Result<Connection> {
-        let channel = self.open_channel(endpoint).await?;
-        let with_token = |token: &str| -> Result<Connection> {
-            let headers = RequestHeaders::new(&self.options, Arc::new(AuthState::new(token)?), self.namespace.clone())?;
-            Ok(Connection {
-                channel: InterceptedService::new(channel.clone(), headers),
-                token: token.into(),
-                endpoint: endpoint.into(),
-                timeout: self.options.timeout,
-                response_bytes_max: self.options.answer_bytes_max,
-            })
+    /// Like [`logged_in`](Self::logged_in), for a client that retries by itself: an outage is an error only if it prevents the login. The
+    /// first node that responds stays first without a quorum too, because it can serve weak reads.
+    pub(crate) async fn for_client(&self) -> Result<Self> {
+        let searcher = if self.needs_login() { self.clone() } else { self.clone().with_status_timeout() };
+        let mut search = Search::new(&searcher);
+        let Some(node) = search.next_responding().await else {
+            return if self.needs_login() { Err(search.error()) } else { Ok(self.clone()) };
         };
-        match (&self.options.login, &self.token) {
-            (None, _) => with_token(&self.options.token),
-            (_, Some(token)) => with_token(token),
-            (Some(login), None) => with_token(&self.authenticate(&with_token("")?, login).await?),
+        let located = self.starting_at(&node.endpoint, &search.voters);
+        match self.scope {
+            _ if !self.needs_login() => Ok(located),
+            Scope::Cluster => located.logged_in().await,
+            _ => Ok(Self { auth: Some(located.connect().await?.auth), ..located }),
         }
+    }
+
+    /// A client of this scope, which shares the token.
+    pub(crate) fn open_client(&self) -> Result<Client> {
+        let options = Options { namespace: self.scope.namespace().unwrap_or(PRIMARY_ALIAS).into(), ..self.options.clone() };
+        Ok(Client::open_in(self.scope.clone(), options, self.auth_state()?)?)
+    }
+
+    /// This connector, [logged in](Self::logged_in), if the cluster has a directory.
+    pub(crate) async fn with_directory(&self) -> Result<Option<Self>> {
+        let connection = self.connect().await?;
+        let Ok(members) = connection.attempt(locate(&connection.anonymous_channel, PRIMARY_ALIAS)).await else { return Ok(None) };
+        // The operation may remove the only endpoint.
+        let connector = self.following(&connection);
+        let addresses = members.iter().map(|member| concur_tls::address(&member.client_url));
+        let others = addresses.filter(|address| self.options.may_dial(address) && !connector.options.endpoints.contains(address));
+        Ok(Some(connector.with_endpoints(connector.endpoints().into_iter().chain(others).collect())))
+    }
+
+    /// Connects to a node of the scope, and logs in.
+    pub(crate) async fn connect(&self) -> Result<Connection> {
+        let Some(name) = self.scope.namespace().filter(|_| self.needs_login() && self.purpose != Purpose::Operator) else {
+            return self.connect_as_user_of(None).await;
+        };
+        match (self.connect_as_user_of(Some(name)).await, self.purpose) {
+            (Ok(connection), Purpose::Root | Purpose::Consensus) if !connection.has_token() => {
+                self.preferring(std::iter::once(connection.endpoint)).connect_as_user_of(None).await
+            }
+            (Err(failure), Purpose::Consensus) if !failure.is(ErrorKind::Unreachable) => {
+                self.connect_as_user_of(None).await.ok().filter(Connection::has_token).ok_or(failure)
+            }
+            (result, _) => result,
+        }
+    }
+
+    /// Tries one node after another. A wrong password is final, since the other nodes would reject it too.
+    async fn connect_as_user_of(&self, namespace: Option<&str>) -> Result<Connection> {
+        let (mut search, mut outage, mut unverified) = (Search::new(self), None::<Error>, None);
+        while let Some(node) = search.next().await {
+            let connection = Connection { voters: search.voters.clone(), ..self.connection(node.endpoint, node.channel)? };
+            match self.log_in(&connection, namespace).await {
+                Ok(true) => return Ok(connection),
+                Ok(false) if self.scope == Scope::Cluster => {
+                    let at_primary = self.preferring(std::iter::once(connection.endpoint)).within(Scope::Primary, self.purpose);
+                    return Box::pin(at_primary.connect_as_user_of(None)).await;
+                }
+                Ok(false) => drop(unverified.get_or_insert(connection)),
+                // The search returns the members that have a quorum first.
+                Err(failure) if failure.is(ErrorKind::NoQuorum) && namespace.is_some() && !node.is_preferred => return Err(failure),
+                Err(failure) if failure.is_transient() => outage = outage.filter(|first| first.is(ErrorKind::NoQuorum)).or(Some(failure)),
+                Err(failure) => return Err(failure),
+            }
+        }
+        // If no member can verify the user, the call may still need none. Otherwise the member explains its refusal.
+        outage.map_or_else(|| unverified.ok_or_else(|| search.error()), Err)
+    }
+
+    /// Connects to one server, which gets credentials only if it is within the scope.
+    pub(crate) async fn connect_to(&self, endpoint: &str) -> Result<Connection> {
+        let connection = self.connection(endpoint.into(), self.open_channel(endpoint).await?)?;
+        if self.scope != Scope::Cluster && (self.needs_login() || connection.has_token()) {
+            let probe = self.scope.probe(&connection.anonymous_channel, endpoint);
+            connection.attempt(probe).await.map_err(|status| Error::unreachable(status.message()))?;
+        }
+        self.log_in(&connection, self.scope.namespace()).await?;
+        Ok(connection)
     }
 
     /// The status of a node that responds promptly.
@@ -210,39 +259,51 @@ impl Connector {
         channel.map_err(|error| Error::unreachable(root_cause(&error)))
     }
 
-    /// The auth token for the primary namespace and the directory, or an empty string.
-    pub(crate) async fn operator_token(&self) -> Result<String> {
-        match (&self.options.login, &self.token) {
-            (None, _) => Ok(self.options.token.clone()),
-            (_, Some(token)) => Ok(token.clone()),
-            _ => Ok(self.locate(PRIMARY_ALIAS).await.as_ref().unwrap_or(self).connect().await?.token),
-        }
+    pub(super) fn connection(&self, endpoint: String, anonymous_channel: Channel) -> Result<Connection> {
+        let (auth, namespace) = (self.auth_state()?, if self.purpose.uses_store() { self.scope.header()? } else { None });
+        Ok(Connection {
+            anonymous_channel,
+            headers: RequestHeaders::new(&self.options, auth.clone(), namespace)?,
+            auth,
+            scope: self.scope.clone(),
+            endpoint,
+            voters: Vec::new(),
+            timeout: self.options.timeout,
+            response_bytes_max: self.options.answer_bytes_max,
+        })
     }
 
-    /// Returns an empty token if authentication is disabled.
-    async fn authenticate(&self, connection: &Connection, Login { user, password }: &Login) -> Result<String> {
-        let request = AuthenticateRequest { name: user.clone(), password: password.clone() };
-        let failure = match tokio::time::timeout(self.options.timeout, client!(AuthClient, connection).authenticate(request)).await {
-            Ok(Ok(response)) => return Ok(response.into_inner().token),
-            Ok(Err(status)) if status.code() == Code::FailedPrecondition => return Ok(String::new()),
-            // This node has no primary store, but another endpoint may.
-            Ok(Err(status)) if status.code() == Code::Unimplemented => return Err(Error::unreachable(status.message())),
-            Ok(Err(status)) => Error::new(ErrorKind::of_code(status.code()), status.message()),
-            Err(_) => Error::unreachable(TIMEOUT_MESSAGE),
+    fn needs_login(&self) -> bool {
+        self.options.login.is_some() && self.auth.is_none()
+    }
+
+    fn auth_state(&self) -> Result<Arc<AuthState>> {
+        let token = if self.options.login.is_some() { "" } else { &self.options.token };
+        self.auth.clone().map_or_else(|| Ok(Arc::new(AuthState::new(token)?)), Ok)
+    }
+
+    /// Gives a connection its token, if it needs one. Returns false if the node cannot verify the user.
+    async fn log_in(&self, connection: &Connection, namespace: Option<&str>) -> Result<bool> {
+        let Some(login @ Login { user, .. }) = self.options.login.as_ref().filter(|_| self.needs_login()) else { return Ok(true) };
+        let result = if namespace.is_some() && self.purpose.uses_store() && !self.options.token.is_empty() && connection.lacks_store().await
+        {
+            Ok(self.options.token.clone())
+        } else {
+            connection.attempt(request_token(&connection.anonymous_channel, login, namespace)).await
         };
-        if !failure.is_transient() || !connection.rejects_leader_probe().await {
+        // Even an empty token keeps a client from logging in again.
+        connection.auth.set_token(result.as_deref().unwrap_or_default())?;
+        let failure = match result {
+            Ok(_) => return Ok(true),
+            Err(status) if status.code() == Code::FailedPrecondition => return Ok(false),
+            Err(status) => connection.diagnose(RequestKind::Read, &status).await,
+        };
+        if !failure.is(ErrorKind::NoQuorum) {
             return Err(failure);
         }
-        let own_name = self.namespace.as_ref().and_then(|name| name.to_str().ok());
-        let namespace = own_name.map_or("the primary namespace".into(), |name| format!("namespace {name}"));
-        let cause = format!("{} is running, but {namespace} has no quorum, which a login needs", connection.endpoint);
+        let cause = format!("{} is running, but {} has no quorum, which this login needs", connection.endpoint, self.namespace_label());
         Err(Error::new(ErrorKind::NoQuorum, format!("cannot log in as {user}: {cause}. Start its other voters")))
     }
-}
-
-/// A request that every server rejects at once: Concur for its level, and etcd for its method.
-fn probe_request() -> ReadRequest {
-    ReadRequest { level: -1, ..ReadRequest::default() }
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use super::connector::{Connector, MEMBER_STATUS_TIMEOUT};
 use super::error::{Error, Result};
+use crate::ClientError;
 use crate::directory::{AdminError, ClusterView, Directory, DirectoryError, DirectoryRequest, NamespaceView};
-use crate::{ClientError, Options};
 use concur_directory::{Goal, PRIMARY_ALIAS, Progress};
 use concur_proto::concur::v1::LocateRequest;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
@@ -25,10 +25,10 @@ pub(crate) struct DirectorySession {
 
 impl DirectorySession {
     pub(crate) async fn open(connector: &Connector) -> Result<Self> {
-        let (token, options) = (connector.operator_token().await?, connector.options.clone());
-        let (connector, login) = (connector.with_token(&token), options.login.filter(|_| !token.is_empty()));
-        let attempt_time_max = options.attempt_time_max.max(options.timeout / 4);
-        Ok(Self { directory: Directory::open(Options { login, token, attempt_time_max, ..options })?, connector })
+        let mut connector = connector.for_client().await?;
+        let options = &mut connector.options;
+        (options.attempt_time_max, options.prefer_nearest) = (options.attempt_time_max.max(options.timeout / 4), false);
+        Ok(Self { directory: Directory { client: connector.open_client()? }, connector })
     }
 
     pub(crate) async fn send(&self, request: DirectoryRequest) -> Result<ClusterView> {

@@ -1,23 +1,31 @@
 //! Erasure of keys from every holder's files.
 //!
-//! The namespace erases the keys from its state, and the directory then orders the scrubs. The directory must not learn the keys, so these
-//! are two requests. If the operation is interrupted between them, there is no receipt, and repeating it does both again.
+//! A member erases the keys from the namespace's state, and the directory then orders the scrubs without learning the keys. If the operation
+//! is interrupted between the two, there is no receipt, and repeating it does both again.
 
+use super::connection::{RequestKind, client};
+use super::connector::Purpose;
 use super::error::Result;
 use super::handle::Admin;
+use crate::ClientError;
 use crate::Level;
 use crate::directory::{ClusterView, DirectoryRequest};
+use crate::error::lacks_admin_service;
 use crate::retry::random_nonzero;
+use crate::scope::Scope;
 use bytes::Bytes;
 use concur_kv::RangeQuery;
+use concur_proto::concur::admin::v1::EraseRequest;
+use concur_proto::concur::admin::v1::admin_client::AdminClient;
+use tonic::Code;
 
 /// Options of [`Admin::erase`].
 #[derive(Debug, Clone, Default)]
 pub struct EraseOptions {
     /// The namespace; if `None`, the primary one.
     pub namespace: Option<String>,
-    /// A client with the login of the namespace's `root`, if that is not the operator's.
-    pub tenant: Option<Admin>,
+    /// A client that orders the scrubs under another login, which servers of an earlier release need if the passwords differ.
+    pub operator: Option<Admin>,
     /// Whether to only count the keys and find the holders.
     pub dry_run: bool,
 }
@@ -34,11 +42,13 @@ pub struct Erasure {
     pub key_count: u64,
     /// The cluster's state, which lists the erasure with the nodes that must scrub.
     pub view: ClusterView,
+    /// The client with which to wait for the scrubs and read the receipt. For a tenant's `root`, it sees only this namespace.
+    pub admin: Admin,
 }
 
 impl Admin {
     /// [Erases](crate::Store::erase_range) a range of keys with the namespace's **whole history**, and orders every holder to scrub its
-    /// files. Bootstraps the directory if the cluster has none.
+    /// files. Bootstraps the directory if the cluster has none. The user must be an `admin` or the namespace's `root`.
     ///
     /// # Errors
     ///
@@ -50,27 +60,64 @@ impl Admin {
     /// # use concur_client::admin::{Admin, Goal, Result};
     /// # async fn example(admin: Admin) -> Result {
     /// let erasure = admin.erase("users/alice", "", &Default::default()).await?;
-    /// admin.wait_for(Goal::KeysScrubbed(erasure.id), erasure.view, None).await?;
+    /// erasure.admin.wait_for(Goal::KeysScrubbed(erasure.id), erasure.view, None).await?;
     /// # Ok(()) }
     /// ```
     pub async fn erase(&self, key: impl Into<Bytes>, range_end: impl Into<Bytes>, options: &EraseOptions) -> Result<Erasure> {
         // With the highest bit set, every id has 16 digits.
         let id = random_nonzero() | 1 << 63;
-        let context = "cannot log in to the primary namespace (--cluster-user, or else --user)";
-        self.directory().await.map_err(|error| error.with_context(context))?;
         let primary_name = |view: ClusterView| view.namespaces.into_iter().find(|ns| ns.is_primary).map_or("default".into(), |ns| ns.name);
         let namespace = match &options.namespace {
             Some(name) => name.clone(),
-            None => primary_name(self.send(DirectoryRequest::list()).await?),
+            None => primary_name(options.operator.as_ref().unwrap_or(self).send(DirectoryRequest::list()).await?),
         };
+        let (key, range_end, dry_run) = (key.into(), range_end.into(), options.dry_run);
+        let request = EraseRequest { namespace, erasure_id: id, key, range_end, dry_run, include_cluster: true, ..Default::default() };
+        match &options.operator {
+            Some(operator) => operator.erase_in_two_steps(self, request).await,
+            None => self.erase_at_member(request).await,
+        }
+    }
+
+    async fn erase_at_member(&self, request: EraseRequest) -> Result<Erasure> {
+        let connector = self.connector.within(Scope::of(&request.namespace), Purpose::Root);
+        let connection = connector.connect().await?;
+        let connector = connector.following(&connection);
+        let status =
+            match connection.attempt(client!(AdminClient, connection).erase(request.clone())).await.map(tonic::Response::into_inner) {
+                Ok(response) => {
+                    let view =
+                        response.cluster.unwrap_or_default().try_into().map_err(|_| ClientError::Malformed("the cluster is invalid"))?;
+                    let (id, key_count) = (response.erasure_id, response.key_count);
+                    return Ok(Erasure { id, namespace: request.namespace, key_count, view, admin: Self::new(connector) });
+                }
+                Err(status) if lacks_admin_service(&status) => return self.erase_in_two_steps(self, request).await,
+                Err(status) => status,
+            };
+        // Until the directory holds the operators, only the primary namespace verifies one, and an operator may have been logged in as this
+        // namespace's user of the same name.
+        let is_referral = status.code() == Code::FailedPrecondition && !connection.has_token();
+        let may_be_operator = connector.options.login.is_some() && matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated);
+        let operator = connector.within(connector.scope.clone(), Purpose::Operator);
+        if is_referral || (may_be_operator && operator.connect().await.is_ok_and(|connection| connection.has_token())) {
+            return self.erase_in_two_steps(self, request).await;
+        }
+        Err(connection.diagnose_operation(if request.dry_run { RequestKind::Read } else { RequestKind::Write }, &status).await)
+    }
+
+    /// Erases the keys as `tenant`, and orders the scrubs as this client's user.
+    async fn erase_in_two_steps(&self, tenant: &Admin, request: EraseRequest) -> Result<Erasure> {
+        let EraseRequest { namespace, erasure_id: id, key, range_end, dry_run, .. } = request;
+        let context = "cannot log in to the primary namespace (--cluster-user, or else --user)";
+        self.directory().await.map_err(|error| error.with_context(context))?;
         // Nothing is deleted unless the directory exists, and would accept the erasure.
         let preview = self.send(DirectoryRequest::scrub_erased_keys(id, &namespace, 0, 0, 0).dry_run()).await?;
-        let store = options.tenant.as_ref().unwrap_or(self).store(&namespace).await;
+        let store = tenant.store(&namespace).await;
         let store = store.map_err(|error| error.with_context(&format!("cannot log in to the namespace {namespace} (--user)")))?;
-        if options.dry_run {
-            let range = RangeQuery { key: key.into(), range_end: range_end.into(), count_only: true, ..RangeQuery::default() };
+        if dry_run {
+            let range = RangeQuery { key, range_end, count_only: true, ..RangeQuery::default() };
             let key_count = store.client().diagnose(store.range(Level::Strong, range).await).await?.value.count;
-            return Ok(Erasure { id, namespace, key_count, view: preview });
+            return Ok(Erasure { id, namespace, key_count, view: preview, admin: self.clone() });
         }
         if !preview.has_directory {
             self.send(DirectoryRequest::bootstrap()).await?;
@@ -79,6 +126,6 @@ impl Admin {
         let order = DirectoryRequest::scrub_erased_keys(id, &namespace, erased.epoch, erased.deleted, erased.revision.0.unsigned_abs());
         let context = "the keys are deleted, but may still be in the files; repeat the command";
         let view = self.send(order).await.map_err(|error| error.with_context(context))?;
-        Ok(Erasure { id, namespace, key_count: erased.deleted, view })
+        Ok(Erasure { id, namespace, key_count: erased.deleted, view, admin: self.clone() })
     }
 }

@@ -1,11 +1,16 @@
 //! The error of an operation, and its classification.
 
+use super::connection::DIAGNOSIS_TIMEOUT;
 use crate::directory::{AdminError, DirectoryError};
+use crate::members::NodeChannel;
+use crate::scope::probe_namespace;
 use crate::{Client, ClientError};
 use concur::membership::ChangeError;
 use concur_proto::concur::admin::v1::rejection::Reason;
+use concur_proto::concur::v1::StatusRequest;
 use std::any::Any;
 use std::sync::Arc;
+use tokio::task::JoinSet;
 use tonic::Code;
 
 /// The result of an operation.
@@ -49,7 +54,8 @@ impl Error {
         matches!(self.kind, ErrorKind::Unreachable | ErrorKind::NoQuorum)
     }
 
-    /// The [`DirectoryError`] or [`ClientError`] that caused it, or the [`ChangeError`] of a change that was rejected before it was sent.
+    /// The [`DirectoryError`], [`ClientError`] or [`IncompleteBackup`](super::IncompleteBackup) that caused it, or the [`ChangeError`] of a
+    /// change that was rejected before it was sent.
     pub fn downcast_ref<E: std::error::Error + 'static>(&self) -> Option<&E> {
         self.cause.as_ref()?.downcast_ref()
     }
@@ -147,9 +153,17 @@ impl Client {
 
     /// Whether some members respond, but none of them reports a leader or a quorum.
     async fn is_leaderless(&self) -> bool {
-        let member_statuses = self.status().await;
-        let groups = member_statuses.into_iter().filter_map(|(_, status)| status.ok()).flat_map(|status| status.groups);
-        let mut leaders = groups.filter(|group| group.namespace == self.inner.options.namespace).map(|group| group.leader).peekable();
-        leaders.peek().is_some() && leaders.all(|leader| leader == 0)
+        let requests = self.inner.members.candidates().into_iter().map(|node| tokio::time::timeout(DIAGNOSIS_TIMEOUT, has_quorum(node)));
+        requests.collect::<JoinSet<_>>().join_all().await.into_iter().flatten().flatten().max() == Some(false)
     }
+}
+
+/// Whether a node has a quorum of the client's namespace, if it is a member.
+async fn has_quorum(node: Arc<NodeChannel>) -> Option<bool> {
+    let name = node.scope.namespace()?;
+    if let Some(has_quorum) = probe_namespace(&node.anonymous_channel, name).await.ok()?.has_quorum {
+        return Some(has_quorum);
+    }
+    let groups = node.member_client().await.ok()?.status(StatusRequest {}).await.ok()?.into_inner().groups;
+    groups.iter().find(|group| group.namespace == name).map(|group| group.leader != 0)
 }

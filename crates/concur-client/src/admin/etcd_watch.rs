@@ -3,12 +3,12 @@
 //! An idle watch requests its progress, so that it can resume after a compaction, and tests its server with linearizable reads.
 
 use super::connection::{Connection, RequestKind, client};
-use super::connector::Connector;
+use super::connector::{Connector, Purpose};
 use super::error::{Error, Result};
 use super::handle::Admin;
+use crate::scope::Scope;
 use bytes::Bytes;
 use concur_core::ReadToken;
-use concur_directory::PRIMARY_ALIAS;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::watch_client::WatchClient;
@@ -62,7 +62,7 @@ impl EtcdWatch {
     /// within a revision.
     pub fn new(admin: &Admin, request: pb::WatchCreateRequest) -> Self {
         let request = pb::WatchCreateRequest { fragment: false, ..request };
-        Self { connector: admin.connector.clone(), request, history: None, stream: None }
+        Self { connector: admin.connector.within(Scope::Primary, Purpose::Data), request, history: None, stream: None }
     }
 
     /// The events of the next response, which may be none.
@@ -101,7 +101,7 @@ impl EtcdWatch {
     async fn open_with_retry(&mut self) -> Result<WatchStream> {
         let mut failure_count = 0;
         loop {
-            let failure = match self.connector.connect_to_primary().await {
+            let failure = match self.connector.connect().await {
                 Ok(connection) => match self.open(connection).await {
                     Ok(stream) => return Ok(stream),
                     Err(failure) => failure,
@@ -124,10 +124,8 @@ impl EtcdWatch {
 
     async fn open(&mut self, connection: Connection) -> Result<WatchStream> {
         // The endpoints may not host the namespace. Its voters then become endpoints, so that the next attempt can choose another.
-        if !self.connector.endpoints().contains(&connection.endpoint)
-            && let Some(located) = self.connector.locate(PRIMARY_ALIAS).await
-        {
-            self.connector = located;
+        if !self.connector.endpoints().contains(&connection.endpoint) {
+            self.connector = self.connector.preferring(connection.voters.iter().cloned());
         }
         self.connector = self.connector.avoiding(&connection.endpoint);
         let (requests, later_requests) = mpsc::channel(1);

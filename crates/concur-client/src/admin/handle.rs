@@ -1,11 +1,12 @@
 //! [`Admin`], and its requests to the directory.
 
 use super::connection::Connection;
-use super::connector::{Connector, Notice};
+use super::connector::{Connector, Notice, Purpose};
 use super::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
 use crate::Options;
 use crate::directory::{AuditEntry, ClusterView, DirectoryRequest};
+use crate::scope::Scope;
 use concur_directory::Goal;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,7 @@ pub struct Admin {
     pub(crate) connector: Connector,
     directory: Arc<Mutex<Option<DirectorySession>>>,
     /// The server that gave the last measurements.
-    pub(crate) measuring_session: Arc<Mutex<Option<(Connection, DirectorySession)>>>,
+    pub(crate) measuring_connection: Arc<Mutex<Option<Connection>>>,
 }
 
 impl Admin {
@@ -48,7 +49,8 @@ impl Admin {
         options.endpoints.iter_mut().for_each(|endpoint| *endpoint = concur_tls::address(endpoint));
         let has_credentials = options.login.is_some() || !options.token.is_empty();
         let requires_tls = has_credentials && options.endpoints.iter().all(|endpoint| concur_tls::is_tls(endpoint));
-        Ok(Self::new(Connector { options, requires_tls, token: None, namespace: None, listener: Arc::new(|_| {}) }))
+        let (scope, purpose) = (Scope::Cluster, Purpose::Operator);
+        Ok(Self::new(Connector { options, requires_tls, auth: None, scope, purpose, listener: Arc::new(|_| {}) }))
     }
 
     /// This client, with a callback for the progress and the warnings of its operations. Without one, they are discarded.
@@ -60,7 +62,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// Fails if the directory is unreachable or rejects the request, or if the cluster is protected and the user is not its `root`.
+    /// Fails if the directory is unreachable or rejects the request, or if the cluster is protected and the user's role does not allow it.
     pub async fn send(&self, request: DirectoryRequest) -> Result<ClusterView> {
         self.check_session(self.directory().await?.send(request).await).await
     }
@@ -105,8 +107,8 @@ impl Admin {
         self.check_session(result.map_err(Error::from)).await.inspect(|(_, view)| self.warn_if_stale(view))
     }
 
-    fn new(connector: Connector) -> Self {
-        Self { connector, directory: Arc::default(), measuring_session: Arc::default() }
+    pub(super) fn new(connector: Connector) -> Self {
+        Self { connector, directory: Arc::default(), measuring_connection: Arc::default() }
     }
 
     pub(crate) async fn directory(&self) -> Result<DirectorySession> {
@@ -117,9 +119,9 @@ impl Admin {
         Ok(self.directory.lock().await.insert(session).clone())
     }
 
-    /// After a refusal, the next request logs in again, because authentication may have been enabled.
+    /// After an outage, the next request searches for a node that responds.
     async fn check_session<T>(&self, result: Result<T>) -> Result<T> {
-        self.directory.lock().await.take_if(|_| result.as_ref().is_err_and(|error| error.is(ErrorKind::Failed)));
+        self.directory.lock().await.take_if(|_| result.as_ref().is_err_and(|error| error.is(ErrorKind::Unreachable)));
         result
     }
 

@@ -1,13 +1,14 @@
 //! The gathering of [`ClusterMeasurements`].
 //!
-//! One `Measure` call to a member of the primary namespace returns the numbers of all nodes. One listing of the directory adds each
+//! One `Measure` call to any node returns the numbers of all nodes. One listing of the directory adds each
 //! namespace's rules; a cluster without a directory answers it from its configuration.
 
 use super::connection::{Connection, client};
-use super::directory_session::DirectorySession;
+use super::connector::Purpose;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
-use crate::directory::{ClusterView, NamespaceState, NamespaceView, NodeState, Placement, RegionRule, Survival};
+use crate::directory::{ClusterView, DirectoryRequest, NamespaceState, NamespaceView, NodeState, Placement, RegionRule, Survival};
+use crate::scope::Scope;
 use concur_core::Wire;
 use concur_measure::{ClusterMeasurements, NamespaceRules, SURVEY_FORMAT, Survey};
 use concur_proto::concur::v1::MeasureRequest;
@@ -21,41 +22,39 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// Fails if no endpoint leads to a member of the primary namespace, or if the cluster is protected and the user is not its `root`.
+    /// Fails if no node responds, or if the cluster is protected and the user is not an operator.
     pub async fn measure(&self, window: Duration, namespace: Option<&str>) -> Result<ClusterMeasurements> {
         let window_ms = u32::try_from(window.as_millis()).unwrap_or(u32::MAX).max(1);
         let request = MeasureRequest { window_ms, namespace: namespace.unwrap_or_default().into() };
-        let mut endpoints = self.connector.endpoints();
-        let last_session = self.measuring_session.lock().await.clone();
-        if let Some(session) = last_session {
-            let endpoint = session.0.endpoint.clone();
-            if let Ok(measurements) = self.measure_in(session, &request).await {
-                return Ok(measurements);
-            }
-            *self.measuring_session.lock().await = None;
-            // A frozen node would cost another timeout.
-            endpoints.sort_by_key(|other| *other == endpoint);
-        }
-        let mut last_failure = Error::invalid("there are no endpoints");
-        for endpoint in endpoints {
-            let connector = self.connector.preferring(std::iter::once(endpoint));
-            let connection = connector.connect_to_primary().await?;
-            let directory = DirectorySession::open(&connector.preferring(std::iter::once(connection.endpoint.clone()))).await?;
-            match self.measure_in((connection, directory), &request).await {
-                Err(failure) if failure.is(ErrorKind::Unreachable) => last_failure = failure,
-                result => return result,
-            }
-        }
-        Err(last_failure)
+        // A failed survey does not wait for the listing, which retries until its timeout.
+        let (survey, view) = tokio::try_join!(self.survey(&request), async { Ok(self.send(DirectoryRequest::list()).await) })?;
+        Ok(join_rules(survey, view.as_ref().ok()))
     }
 
-    /// Keeps the session if it works.
-    async fn measure_in(&self, session: (Connection, DirectorySession), request: &MeasureRequest) -> Result<ClusterMeasurements> {
-        // A failed survey does not wait for the listing, which retries until its timeout.
-        let (survey, view) = tokio::try_join!(fetch_survey(&session.0, request.clone()), async { Ok(session.1.list().await) })?;
-        let measurements = join_rules(survey, view.as_ref().ok());
-        *self.measuring_session.lock().await = view.is_ok().then_some(session);
-        Ok(measurements)
+    async fn survey(&self, request: &MeasureRequest) -> Result<Survey> {
+        let (mut connector, last_connection) = (self.connector.clone(), self.measuring_connection.lock().await.clone());
+        if let Some(connection) = last_connection {
+            if let Ok(survey) = fetch_survey(&connection, request.clone()).await {
+                return Ok(survey);
+            }
+            // The token may have expired, or the node may have failed.
+            *self.measuring_connection.lock().await = None;
+        }
+        let mut retries_left = connector.endpoints().len();
+        loop {
+            let connection = connector.connect().await?;
+            match fetch_survey(&connection, request.clone()).await {
+                // The node may be unable to verify the user.
+                Err(failure) if failure.is(ErrorKind::Unreachable) && retries_left > 0 => {
+                    connector = connector.avoiding(&connection.endpoint).within(Scope::Primary, Purpose::Operator);
+                    retries_left -= 1;
+                }
+                result => {
+                    *self.measuring_connection.lock().await = result.is_ok().then_some(connection);
+                    return result;
+                }
+            }
+        }
     }
 }
 
@@ -65,7 +64,7 @@ async fn fetch_survey(connection: &Connection, request: MeasureRequest) -> Resul
     let reply = reply.map_err(|_| Error::unreachable(format!("{endpoint} did not respond within --timeout")))?;
     let reply = reply.map_err(|status| match status.code() {
         Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument => {
-            Error::failed(format!("{}; measurements need `root` of the primary namespace, through --user", status.message()))
+            Error::failed(format!("{}; measurements need an operator or `root` of the primary namespace, through --user", status.message()))
         }
         Code::Unimplemented => Error::unreachable(format!("{endpoint} runs a release that does not measure; upgrade it")),
         _ => Error::unreachable(format!("no measurements from {endpoint}: {}", status.message())),

@@ -1,12 +1,15 @@
 //! The members of a namespace, merged from the native API and etcd's.
 
-use super::connection::Connection;
-use super::connector::Connector;
+use super::connection::RequestKind;
+use super::connector::Purpose;
 use super::error::{Error, Result};
 use super::handle::Admin;
+use crate::directory::DirectoryError;
+use crate::scope::Scope;
 use concur_core::MemberState;
-use concur_proto::concur::v1::{GroupStatus, MemberStatus, StatusReply};
+use concur_proto::concur::v1::{GroupStatus, MemberStatus};
 use concur_proto::etcdserverpb as pb;
+use tonic::Code;
 
 /// A namespace's members, as one of them sees them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,13 +56,14 @@ impl Admin {
     ///
     /// Fails if no member of the namespace responds, or the login fails.
     pub async fn members(&self, namespace: &str) -> Result<MemberList> {
-        let (connection, status) = match self.connector.at_members_as_any_root(namespace).await? {
-            Some(connector) => connect_to_host(&connector, namespace).await?,
-            None => {
-                let connection = self.connector.connect().await?;
-                let status = connection.native_status().await.ok();
-                (connection, status)
-            }
+        let connection = match self.connector.within(Scope::of(namespace), Purpose::Consensus).connect().await {
+            // A cluster need not have a namespace of this name.
+            Err(error) if namespace == "default" && error.downcast_ref::<DirectoryError>().is_some() => self.connector.connect().await?,
+            result => result?,
+        };
+        let status = match connection.native_status().await {
+            Err(status) if status.code() != Code::Unimplemented => return Err(connection.diagnose(RequestKind::Read, &status).await),
+            result => result.ok(),
         };
         let group = status.as_ref().and_then(|status| status.groups.iter().find(|group| group.namespace == namespace));
         let members = match (group, &status) {
@@ -76,30 +80,6 @@ impl Admin {
 
 pub(crate) fn not_hosted(node: &str, namespace: &str) -> Error {
     Error::invalid(format!("{node} has no namespace `{namespace}`: use --endpoints to connect to a member that has it"))
-}
-
-/// Connects to the first endpoint that runs a namespace. A member may not have started it yet, or may have just left.
-async fn connect_to_host(connector: &Connector, namespace: &str) -> Result<(Connection, Option<StatusReply>)> {
-    for endpoint in connector.endpoints() {
-        let Ok(connection) = connector.connect_to(&endpoint).await else { continue };
-        let status = connection.native_status().await.ok();
-        if status
-            .iter()
-            .flat_map(|status| &status.groups)
-            .any(|group| group.namespace == namespace && MemberState::from_name(&group.role) != Some(MemberState::Removed))
-        {
-            return Ok((connection, status));
-        }
-    }
-    // Only the namespace's own users can be verified outside the primary namespace.
-    if connector.options.login.is_some() {
-        let connection = connector.connect_to_namespace(Some(namespace)).await?;
-        let status = connection.native_status().await.ok();
-        if status.is_some() {
-            return Ok((connection, status));
-        }
-    }
-    Err(Error::unreachable(format!("no member of `{namespace}` reports its status: see `concur node list`, or pass --user")))
 }
 
 /// Lists a group's members. Client addresses missing from the configuration are taken from the etcd API's member list.

@@ -7,16 +7,23 @@ pub(super) mod transfer;
 
 pub use transfer::{SavedSnapshot, SnapshotFormat};
 
+use super::connector::Purpose;
+use super::directory_session::DirectorySession;
 use super::error::Result;
 use super::handle::Admin;
-use crate::directory::{DirectoryRequest, NamespaceView, RegionRule};
+use crate::directory::{NamespaceView, RegionRule};
+use crate::scope::Scope;
 use concur::offline;
 use destination::Destination;
 use std::path::Path;
+use std::time::Duration;
 use transfer::Transfer;
 
+/// How long the notes about a saved snapshot may take.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Options of [`Admin::save_snapshot`].
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct SnapshotOptions {
     /// The namespace; if empty, the primary one.
     pub namespace: String,
@@ -26,6 +33,15 @@ pub struct SnapshotOptions {
     pub region: Option<String>,
     /// Whether a member without a quorum may serve it if no other can. The snapshot may then lack acknowledged writes.
     pub allow_stale: bool,
+    /// The password that `root` gets in a file in etcd's format, if it has the operator's by reference.
+    pub root_password: Option<String>,
+}
+
+impl std::fmt::Debug for SnapshotOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { namespace, format, region, allow_stale, root_password: _ } = self;
+        write!(f, "SnapshotOptions {{ namespace: {namespace:?}, format: {format:?}, region: {region:?}, allow_stale: {allow_stale}, .. }}")
+    }
 }
 
 impl Admin {
@@ -34,20 +50,28 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// Fails if no member has a quorum, the user is not `root`, the residency rule forbids it, or the file cannot be written.
+    /// Fails if no member has a quorum, the user is neither its `root` nor an operator who may back up, the residency rule forbids it, or the file cannot be written.
     pub async fn save_snapshot(&self, file: impl AsRef<Path>, options: &SnapshotOptions) -> Result<SavedSnapshot> {
-        let SnapshotOptions { namespace, format, region, allow_stale } = options;
+        let SnapshotOptions { namespace, format, region, allow_stale, root_password } = options;
+        let (file, root_password) = (file.as_ref(), root_password.as_deref());
         let destination = region.as_deref().map_or(Destination::Undeclared, Destination::Region);
-        let transfer = Transfer { connector: &self.connector, namespace, format: *format, destination, file: file.as_ref() };
+        let transfer = Transfer { connector: &self.connector, namespace, format: *format, destination, file, root_password };
         let saved = source::save_from_any_member(&transfer, *allow_stale).await?;
-        self.report_omissions(options).await;
+        self.report_omissions(options, &saved.endpoint).await;
         Ok(saved)
     }
 
     /// Names the namespaces that the file lacks, and an unchecked residency rule. A server that cannot list them does not fail the call.
-    async fn report_omissions(&self, options: &SnapshotOptions) {
-        let list = self.send(DirectoryRequest::list());
-        let Ok(Ok(view)) = tokio::time::timeout(self.connector.options.timeout, list).await else { return };
+    async fn report_omissions(&self, options: &SnapshotOptions, endpoint: &str) {
+        let list = async {
+            // The user may be a tenant, whose credentials must stay at the members.
+            let scope = if options.namespace.is_empty() { Scope::Primary } else { Scope::of(&options.namespace) };
+            let connector = self.connector.preferring(std::iter::once(endpoint.to_owned()));
+            let is_anonymous = connector.options.login.is_none() && connector.options.token.is_empty();
+            let connector = if is_anonymous { connector } else { connector.within(scope, Purpose::Root) };
+            DirectorySession::open(&connector).await?.list().await
+        };
+        let Ok(Ok(view)) = tokio::time::timeout(self.connector.options.timeout.min(LISTING_TIMEOUT), list).await else { return };
         let is_saved = |namespace: &&NamespaceView| match options.namespace.as_str() {
             "" => namespace.is_primary || !view.has_directory && (namespace.name == "default" || view.namespaces.len() == 1),
             name => namespace.name == name,

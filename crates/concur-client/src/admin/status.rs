@@ -9,8 +9,8 @@ use super::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use crate::directory::{ClusterView, NodeView};
+use crate::scope::Scope;
 use concur_core::MemberState;
-use concur_directory::PRIMARY_ALIAS;
 use concur_directory::health::assess_health;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{self as admin_pb, NamespaceHealth, NamespaceStatus, NodeHealth};
@@ -64,8 +64,8 @@ impl Admin {
     ///
     /// Fails if no endpoint responds, or the login fails. An unreachable node is part of the result.
     pub async fn status(&self) -> Result<ClusterStatus> {
-        let connector = self.connector.with_token(&self.connector.operator_token().await?);
-        let connection = connector.connect().await?;
+        let connection = self.connector.connect().await?;
+        let connector = self.connector.following(&connection);
         // The assessment waits briefly for elections, so the nodes are asked after it.
         let (health, directory) = tokio::join!(fetch_health(&connection), fetch_directory(&connector));
         let mut tasks = Vec::new();
@@ -99,7 +99,7 @@ impl Admin {
     ///
     /// As for [`status`](Self::status).
     pub async fn health(&self) -> Result<admin_pb::StatusResponse> {
-        let connection = self.measuring_session.lock().await.as_ref().map(|session| session.0.clone());
+        let connection = self.measuring_connection.lock().await.clone();
         if let Some(connection) = connection
             && let Some(health) = fetch_health(&connection).await
             && health.nodes.iter().all(|node| node.health() != NodeHealth::Unknown)
@@ -310,7 +310,7 @@ async fn fetch_health(connection: &Connection) -> Option<admin_pb::StatusRespons
 
 /// Lists the directory, if the cluster has one and the user may.
 async fn fetch_directory(connector: &Connector) -> Option<ClusterView> {
-    connector.locate_voters(PRIMARY_ALIAS).await?;
+    connector.with_directory().await.ok()??;
     let result = async { DirectorySession::open(connector).await?.list().await }.await;
     result
         .inspect_err(|reason| connector.warn(&format!("only the members of the primary namespace are shown; the directory: {reason}")))
@@ -319,7 +319,7 @@ async fn fetch_directory(connector: &Connector) -> Option<ClusterView> {
 
 /// The members of the primary namespace. If the server has no primary store, those of its own namespaces.
 async fn list_members(connector: &Connector) -> Result<Vec<pb::Member>> {
-    let connection = connector.locate(PRIMARY_ALIAS).await.as_ref().unwrap_or(connector).connect().await?;
+    let connection = Connector { scope: Scope::Primary, ..connector.clone() }.connect().await?;
     let mut members = match connection.list_members().await {
         Ok(members) => members,
         Err(error) => {

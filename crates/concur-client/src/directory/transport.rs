@@ -27,7 +27,7 @@ pub(super) enum AttemptError {
 }
 
 pub(super) async fn send(node: &NodeChannel, request: &AdminRequest, dry_run: bool) -> Result<DirectoryReply, AttemptError> {
-    match Box::pin(send_typed(node.admin_client(), request, dry_run)).await {
+    match Box::pin(send_typed(node.admin_client().await?, request, dry_run)).await {
         Ok(Some(reply)) => Ok(reply),
         Ok(None) => send_encoded(node, request, dry_run).await,
         Err(AttemptError::Status(status)) if lacks_admin_service(&status) => send_encoded(node, request, dry_run).await,
@@ -88,7 +88,7 @@ async fn send_typed(mut admin: AdminServiceClient, request: &AdminRequest, dry_r
 }
 
 async fn send_encoded(node: &NodeChannel, request: &AdminRequest, dry_run: bool) -> Result<DirectoryReply, AttemptError> {
-    let reply = match node.directory_client().administer(AdministerRequest { request: request.to_bytes(), dry_run }).await {
+    let reply = match node.directory_client().await?.administer(AdministerRequest { request: request.to_bytes(), dry_run }).await {
         Err(status) if status.code() == Code::Unimplemented => {
             let message = format!("{} runs a release without namespace commands; upgrade every member first", node.address);
             return Err(Status::with_metadata(status.code(), message, status.metadata().clone()).into());

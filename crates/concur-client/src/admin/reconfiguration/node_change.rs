@@ -13,7 +13,7 @@ use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::nodes::{default_client_address, start_command};
 use crate::directory::{ClusterView, DirectoryError, DirectoryRequest, NamespaceView, NewNode, Outage, Placement};
 use concur::membership::{ChangeError, Newcomer};
-use concur_directory::{Goal, PRIMARY_ALIAS, Progress};
+use concur_directory::{Goal, Progress};
 use std::time::Duration;
 
 /// A change, and the directory at its start.
@@ -30,7 +30,7 @@ pub(super) struct NodeChange<'a> {
 impl<'a> NodeChange<'a> {
     /// Reads the directory. Returns `None` if the cluster has none.
     pub(super) async fn begin(change: &'a Reconfiguration, connector: &Connector) -> Result<Option<Self>> {
-        let Some(connector) = connector.at_members_of(PRIMARY_ALIAS).await? else { return Ok(None) };
+        let Some(connector) = connector.with_directory().await? else { return Ok(None) };
         let session = DirectorySession::open(&connector).await?;
         let cluster = session.list().await?;
         let Some(primary) = cluster.namespaces.iter().find(|namespace| namespace.is_primary) else { return Ok(None) };
@@ -254,7 +254,7 @@ pub(super) async fn await_deletion(connector: &Connector, result: &ChangeResult,
     let (namespace, configuration) = (&result.namespace, &result.configuration);
     let warn = |reason: &str| connector.warn(&format!("a former member may still have a copy of {namespace}: {reason}"));
     let listing = async {
-        let Some(connector) = connector.at_members_of(PRIMARY_ALIAS).await? else { return Ok(None) };
+        let Some(connector) = connector.with_directory().await? else { return Ok(None) };
         let session = DirectorySession::open(&connector).await?;
         session.list().await.map(|view| Some((session, view)))
     };

@@ -5,8 +5,9 @@ use super::request::Reconfiguration;
 use super::transport;
 use super::warnings::warn_about_quorums;
 use crate::admin::connection::{Connection, RequestKind};
-use crate::admin::connector::Connector;
+use crate::admin::connector::{Connector, Purpose};
 use crate::admin::error::{Error, ErrorKind, Result};
+use crate::scope::Scope;
 use concur::membership::Configuration;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use std::time::{Duration, Instant};
@@ -49,9 +50,8 @@ impl NamespaceTarget {
     /// Finds a namespace's members through the directory, if the cluster has one. An empty name means `default`.
     pub(super) async fn locate(namespace: &str, allows_own_root: bool, connector: &Connector) -> Result<Self> {
         let namespace = if namespace.is_empty() { "default" } else { namespace };
-        let located =
-            if allows_own_root { connector.at_members_as_any_root(namespace).await? } else { connector.at_members_of(namespace).await? };
-        Ok(Self { namespace: namespace.into(), connector: located.unwrap_or_else(|| connector.clone()) })
+        let purpose = if allows_own_root { Purpose::Consensus } else { Purpose::Operator };
+        Ok(Self { namespace: namespace.into(), connector: connector.within(Scope::of(namespace), purpose).logged_in().await? })
     }
 
     pub(super) async fn propose(&self, action: NamespaceAction, change: &Reconfiguration) -> Result<(ChangeResult, Connection)> {

@@ -68,13 +68,12 @@ impl Destination<'_> {
         connection: &Connection,
         call: impl Future<Output = Result<Response<S>, Status>>,
     ) -> Result<S, SaveError> {
-        let mut refusal = None;
-        let call = async {
-            let is_refusal = |status: &Status| status.metadata().contains_key(REFUSAL_HEADER);
-            call.await.inspect_err(|status| refusal = is_refusal(status).then(|| status.message().to_owned()))
+        let response = match connection.attempt(call).await {
+            Ok(response) => response,
+            Err(status) if status.message().starts_with("there is no region") => return Err(Error::invalid(status.message()).into()),
+            Err(status) if status.metadata().contains_key(REFUSAL_HEADER) => return Err(SaveError::Refused(status.message().into())),
+            Err(status) => return Err(connection.diagnose_operation(RequestKind::Read, &status).await.into()),
         };
-        let result = connection.call_with_metadata(RequestKind::Read, call).await;
-        let response = result.map_err(|failure| refusal.map_or(SaveError::Failed(failure), SaveError::Refused))?;
         if matches!(self, Self::Region(_)) && response.metadata().get_bin(REGION_HEADER).is_none() {
             let message = format!("{} runs a release that cannot check --region: upgrade it, or use another member", connection.endpoint);
             return Err(Error::failed(message).into());

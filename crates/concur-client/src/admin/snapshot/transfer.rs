@@ -14,6 +14,7 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status, Streaming};
 
 /// The maximum number of received chunks that are waiting to be written.
@@ -54,6 +55,7 @@ pub(crate) struct Transfer<'a> {
     pub(crate) format: SnapshotFormat,
     pub(crate) destination: Destination<'a>,
     pub(crate) file: &'a Path,
+    pub(crate) root_password: Option<&'a str>,
 }
 
 /// Whether a snapshot may come from a member without a quorum.
@@ -101,7 +103,11 @@ impl Transfer<'_> {
             }
         }
         let mut client = client!(MaintenanceClient, connection);
-        self.destination.open(connection, client.snapshot(self.destination.request(etcdserverpb::SnapshotRequest {}))).await
+        let mut request = self.destination.request(etcdserverpb::SnapshotRequest {});
+        if let Some(password) = self.root_password {
+            request.metadata_mut().insert_bin("concur-root-password-bin", MetadataValue::from_bytes(password.as_bytes()));
+        }
+        self.destination.open(connection, client.snapshot(request)).await
     }
 
     /// Verifies the snapshot as it arrives.

@@ -1,0 +1,113 @@
+//! `Scope` is the set of nodes that may receive a client's credentials.
+//!
+//! An address does not identify a node: an endpoint may be a member's proxy, and the only address that the client can reach. The client
+//! therefore asks the node itself, anonymously and over the connection that would carry the credentials.
+
+use crate::ClientError;
+use crate::nearest::probe_request;
+use concur_directory::PRIMARY_ALIAS;
+use concur_proto::concur::v1::concur_client::ConcurClient;
+use concur_proto::concur::v1::directory_client::DirectoryClient;
+use concur_proto::concur::v1::{LocateRequest, MemberLocation, ReadRequest};
+use concur_proto::etcdserverpb::cluster_client::ClusterClient;
+use concur_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
+use std::error::Error as _;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+/// The start of a member's reason for rejecting a probe. A proxy may send the same code.
+const NO_QUORUM_PREFIX: &str = "this member has no quorum";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// All nodes, for an operator.
+    Cluster,
+    /// The members of the primary namespace, or any server that has only etcd's API.
+    Primary,
+    /// The members of this namespace.
+    Namespace(String),
+}
+
+/// The response of a node within a scope.
+#[derive(Debug, Default)]
+#[cfg_attr(not(feature = "admin"), allow(dead_code))]
+pub(crate) struct Probe {
+    /// Whether the member has a quorum and is caught up, if it reports that.
+    pub(crate) has_quorum: Option<bool>,
+    /// The namespace's members, if it reports them.
+    pub(crate) members: Vec<MemberLocation>,
+}
+
+impl Scope {
+    /// The scope of [`Options::namespace`](crate::Options::namespace).
+    pub(crate) fn of(namespace: &str) -> Self {
+        match namespace {
+            PRIMARY_ALIAS => Self::Primary,
+            "" => Self::Namespace("default".into()),
+            name => Self::Namespace(name.into()),
+        }
+    }
+
+    pub(crate) fn namespace(&self) -> Option<&str> {
+        if let Self::Namespace(name) = self { Some(name) } else { None }
+    }
+
+    /// The value of the metadata that selects the namespace.
+    pub(crate) fn header(&self) -> Result<Option<AsciiMetadataValue>, ClientError> {
+        let parse = |name: &str| name.parse().map_err(|_| ClientError::Options(format!("{name:?} is not a namespace's name")));
+        self.namespace().map(parse).transpose()
+    }
+
+    /// Checks that a node responds and is within the scope. Any other node responds with `FailedPrecondition` or `NotFound`.
+    pub(crate) async fn probe(&self, channel: &Channel, address: &str) -> Result<Probe, Status> {
+        match self {
+            // Every server rejects this at once: Concur for its level, and etcd for its method.
+            Self::Cluster => match ConcurClient::new(channel.clone()).read(ReadRequest { level: -1, ..ReadRequest::default() }).await {
+                Err(status) if status.source().is_some() => Err(status),
+                _ => Ok(Probe::default()),
+            },
+            Self::Primary => probe_primary(channel, address).await,
+            Self::Namespace(name) => probe_namespace(channel, name).await,
+        }
+    }
+}
+
+/// Asks a node's copy of the directory for a namespace's members.
+pub(crate) async fn locate(channel: &Channel, namespace: &str) -> Result<Vec<MemberLocation>, Status> {
+    Ok(DirectoryClient::new(channel.clone()).locate(LocateRequest { namespace: namespace.into() }).await?.into_inner().members)
+}
+
+pub(crate) async fn probe_namespace(channel: &Channel, name: &str) -> Result<Probe, Status> {
+    match DirectoryClient::new(channel.clone()).locate(probe_request(name)).await {
+        Ok(reply) => Ok(Probe { has_quorum: Some(true), members: reply.into_inner().members }),
+        Err(status) if status.message().starts_with(NO_QUORUM_PREFIX) => Ok(Probe { has_quorum: Some(false), members: Vec::new() }),
+        // etcd, a namespace's own port, or a release in which a node has one set of users.
+        Err(status) if status.code() == Code::Unimplemented => Ok(Probe::default()),
+        Err(status) => Err(status),
+    }
+}
+
+async fn probe_primary(channel: &Channel, address: &str) -> Result<Probe, Status> {
+    let members = match locate(channel, PRIMARY_ALIAS).await {
+        Ok(members) => members,
+        Err(status) if status.source().is_some() => return Err(status),
+        // Only a directory places the primary namespace elsewhere.
+        Err(_) => return Ok(Probe::default()),
+    };
+    if members.iter().any(|member| concur_tls::address(&member.client_url) == address) || lists_itself(channel).await {
+        return Ok(Probe { has_quorum: None, members });
+    }
+    Err(Status::failed_precondition("this node is not a member of the primary namespace"))
+}
+
+/// Whether a node is in its own list of the primary namespace's members. Only a member asks for credentials instead.
+async fn lists_itself(channel: &Channel) -> bool {
+    match ClusterClient::new(channel.clone()).member_list(MemberListRequest { linearizable: false }).await {
+        Ok(response) => {
+            let MemberListResponse { header, members } = response.into_inner();
+            header.is_some_and(|header| members.iter().any(|member| member.id == header.member_id))
+        }
+        Err(status) => status.code() != Code::Unavailable && status.source().is_none(),
+    }
+}
