@@ -181,3 +181,26 @@ fn auto_tls_encrypts_with_generated_certificates() {
     let get = concur().args(["get", "a", "--cacert", &generated_certificate, "--endpoints", &client]).output().unwrap();
     assert!(text(&get.stdout).contains('1'), "{}", text(&get.stderr));
 }
+
+#[test]
+fn certificate_identifies_an_operator() {
+    let (dir, client, peer) = (TempDir::new("tls-operator"), format!("https://{}", free_address()), format!("http://{}", free_address()));
+    let flags = format!(
+        "--listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} \
+         --initial-cluster n={peer} --cert-file server.crt --key-file server.key --trusted-ca-file ca.pem --client-cert-auth --bcrypt-cost 4"
+    );
+    let mut node = start_node(&dir, "n", &flags.split(' ').collect::<Vec<_>>());
+    node.wait_until_ready();
+    let expect = |identity: &str, line: &str, code: i32| {
+        let output = run_with_certificate(&client, "ca.pem", identity, &line.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status.code(), Some(code), "{line} as {identity}: {}", text(&output.stderr));
+    };
+    let protect = ["operator add client --role admin --no-password", "user add root:secret", "user grant-role root root", "auth enable"];
+    let administer = ["namespace create acme --replicas 1 --root-password own", "put key value -n acme", "erase key -n acme"];
+    protect.iter().chain(&administer).for_each(|line| expect("client", line, 0));
+    let backup = format!("backup save {}", dir.file("backup"));
+    expect("app", &backup, 1);
+    expect("client", "operator add app --role backup --no-password", 0);
+    expect("app", &backup, 0);
+    expect("app", "put key value -n acme", 1);
+}

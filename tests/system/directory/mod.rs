@@ -18,6 +18,7 @@ mod pending_orders;
 mod protection;
 mod recovery;
 mod settings;
+mod tenants;
 mod trees;
 mod workload;
 

@@ -281,6 +281,8 @@ fn run_upgrade_tests(options: &Options) -> Result<()> {
     run_parallel(2, upgrades)?;
     // Release 0458f46 adds members outside a namespace's jurisdiction.
     script("tests/released/jurisdiction.py").arg(released::build_binary("0458f46")?).arg(&current_binary).run()?;
+    // Release 87b69355 verifies the operator only in the primary namespace, and copies its password to each tenant.
+    script("tests/released/operators.py").arg(released::build_binary("87b69355")?).arg(&current_binary).run()?;
     // Release 87b69355 expands all ACLs of a multi at once.
     script("tests/released/large_multi.py").arg(released::build_binary("87b69355")?).arg(&current_binary).run()?;
     // Release 0458f46 builds every response in memory, without a size limit.

@@ -1,0 +1,123 @@
+#!/usr/bin/env python3
+"""Upgrades a protected cluster that has a directory, and a tenant outside the nodes of the primary namespace.
+
+usage: operators.py OLD NEW     (two `concur` binaries)
+
+Checks after every step that the operator gets in with both programs through every node, and throughout that anonymous callers never do.
+Afterwards `concur status` must name the tenant's copy of the operator's password, and `concur operator convert` must remove it.
+"""
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import threading
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
+import testkit
+
+if len(sys.argv) != 3:
+    sys.exit(__doc__)
+REGIONS = {"n1": "virginia", "n2": "virginia", "n3": "virginia", "n4": "frankfurt", "n5": "frankfurt"}
+FOUNDERS = ("n1", "n2", "n3")
+FORMER, PRESENT = "root:former", "root:present"
+
+old, new = (os.path.realpath(program) for program in sys.argv[1:])
+scratch = tempfile.TemporaryDirectory(ignore_cleanup_errors=True)
+members = {name: testkit.Member(name, os.path.join(scratch.name, name)) for name in REGIONS}
+checks, is_finished = testkit.Checks(), threading.Event()
+backup, snapshot = os.path.join(scratch.name, "backup"), os.path.join(scratch.name, "snapshot")
+guarded_commands = ("namespace list", "region add paris", "get key --level eventual", "get key -n acme --level eventual", f"snapshot save {snapshot} -n acme")
+
+
+def start(name, program):
+    state, others = ("new", FOUNDERS) if name in FOUNDERS else ("existing", ("n1", "n2", name))
+    flags = ["--region", REGIONS[name], "--bcrypt-cost", "4", "--initial-cluster-state", state]
+    members[name].start([program, "serve", *flags], [members[other] for other in others])
+
+
+def concur(line, program=new, at="n1", user=FORMER):
+    login = ["--user", user] if user else []
+    return subprocess.run([program, *line.split(), *login, "--endpoints", members[at].client], capture_output=True, text=True)
+
+
+def succeed(line, **options):
+    """Waits through an outage, but fails on a refusal."""
+    result = testkit.wait_for(f"{line} {options}", lambda: (result := concur(line, **options)).returncode not in (2, 4, 5) and result)
+    checks.expect(f"{line} {options}", result.returncode == 0, result.stderr)
+    return result.stdout
+
+
+def call_anonymously():
+    """Also reaches the nodes while they start, and while the feature level rises."""
+    while True:
+        for name in members:
+            for line in guarded_commands:
+                if is_finished.wait(0.05):
+                    return
+                checks.expect(f"anonymous `{line}` fails at {name}", concur(f"{line} --timeout 1", old, name, None).returncode != 0)
+
+
+def check_access(step):
+    print(step, flush=True)
+    for program in (old, new):
+        for name in members:
+            for line in ("namespace list", "put key value", "user list -n acme", "put key value -n acme", "status"):
+                succeed(line, program=program, at=name)
+            for line in guarded_commands:
+                result = testkit.wait_for(line, lambda arguments=(line, program, name, None): (result := concur(*arguments)).returncode not in (2, 4) and result)
+                checks.expect_contains(f"anonymous `{line}` is refused at {name}", "user name is empty", result.stderr)
+        for line in ("members -n acme", "erase other -n acme"):
+            succeed(line, program=program)
+
+        def save_backup(program=program):
+            shutil.rmtree(backup, ignore_errors=True)
+            return concur(f"backup save {backup} --region frankfurt", program).returncode == 0
+
+        testkit.wait_for(f"a backup by {program}", save_backup)
+
+
+try:
+    for name in FOUNDERS:
+        start(name, old)
+    for line in ("put key value", f"user add {FORMER}", "user grant-role root root", "auth enable"):
+        succeed(line, program=old, user=None)
+    testkit.wait_for("the directory to be founded", lambda: concur("region add frankfurt", old).returncode == 0)
+    for name in ("n4", "n5"):
+        succeed(f"node add {name} {members[name].peer_url} --client-url {members[name].client} --region frankfurt", program=old)
+        start(name, old)
+    succeed("node list --settled", program=old)
+    for line in ("namespace create acme --jurisdiction eu --replicas 2", "put key value -n acme"):
+        succeed(line, program=old)
+    # Its rule keeps it out of the backups, for which the old release would need its password.
+    succeed("namespace create own --jurisdiction us --root-password tenant")
+    threading.Thread(target=call_anonymously, daemon=True).start()
+    check_access("before the upgrade")
+
+    for name, program in [("n4", new), ("n1", new), ("n1", old), ("n2", new), ("n5", new), ("n1", new), ("n3", new)]:
+        members[name].stop()
+        start(name, program)
+        check_access(f"{name} runs the {'new' if program == new else 'old'} release")
+
+    testkit.wait_for("the directory to hold operators", lambda: concur("operator add nightly:secret --role backup").returncode == 0)
+    check_access("the feature level has risen")
+    succeed("namespace list", at="n4", user="nightly:secret")
+    succeed(f"user passwd {PRESENT}")
+    warnings = [line for line in succeed("status", user=PRESENT).splitlines() if "concur operator convert" in line]
+    checks.expect("the status names the copied hash", any("acme" in line for line in warnings), str(warnings))
+    succeed("get key -n acme")
+    checks.expect_eq("the copy is converted", ["acme"], json.loads(succeed("operator convert -o json", user=PRESENT))["converted"])
+    for program in (old, new):
+        checks.expect_contains("the former password has ended", "invalid user ID or password", concur("get key -n acme", program).stderr)
+        succeed("get key -n acme", program=program, user=PRESENT)
+        succeed("user list -n own", program=program, user="root:tenant")
+    testkit.wait_for("the warning to end", lambda: "concur operator convert" not in succeed("status", user=PRESENT))
+finally:
+    is_finished.set()
+    if checks.failed or sys.exception():
+        for member in members.values():
+            if member.process:
+                print(f"-- {member.name}\n{member.log_tail()}")
+checks.finish()
