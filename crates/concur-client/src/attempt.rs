@@ -140,7 +140,7 @@ impl<'s> RetryState<'s> {
         let node = self.record_failure(status);
         // The namespace may be elsewhere, may be leaving this node, or may be too new for it.
         let may_be_elsewhere = status.source().is_none()
-            && matches!(status.code(), Code::FailedPrecondition | Code::Unavailable | Code::NotFound)
+            && (class == ErrorClass::WrongMember || matches!(status.code(), Code::Unavailable | Code::NotFound))
             // Any node serves an operator, unless it refers to the primary namespace.
             && (node.scope != Scope::Cluster || class == ErrorClass::WrongMember)
             && rejection_reason(status) != Some(Reason::NamespaceReplaced);

@@ -110,7 +110,8 @@ pub(crate) fn classify(status: &Status) -> ErrorClass {
     match status.code() {
         Code::ResourceExhausted => ErrorClass::Busy,
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal => ErrorClass::Unavailable,
-        Code::FailedPrecondition => ErrorClass::WrongMember,
+        // etcd uses this code for a certificate that names no user.
+        Code::FailedPrecondition if status.message() != KvError::UserNotFound.text() => ErrorClass::WrongMember,
         Code::Aborted => ErrorClass::NoSession,
         Code::DataLoss => ErrorClass::HistoryMismatch,
         _ => ErrorClass::Permanent,

@@ -8,6 +8,7 @@ use super::connector::Purpose;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use crate::directory::{ClusterView, DirectoryRequest, NamespaceState, NamespaceView, NodeState, Placement, RegionRule, Survival};
+use crate::error::{ErrorClass, classify};
 use crate::scope::Scope;
 use concur_core::Wire;
 use concur_measure::{ClusterMeasurements, NamespaceRules, SURVEY_FORMAT, Survey};
@@ -63,10 +64,10 @@ async fn fetch_survey(connection: &Connection, request: MeasureRequest) -> Resul
     let reply = tokio::time::timeout(connection.timeout, client!(MeasurementsClient, connection).measure(request)).await;
     let reply = reply.map_err(|_| Error::unreachable(format!("{endpoint} did not respond within --timeout")))?;
     let reply = reply.map_err(|status| match status.code() {
-        Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument => {
+        Code::Unimplemented => Error::unreachable(format!("{endpoint} runs a release that does not measure; upgrade it")),
+        _ if classify(&status) == ErrorClass::Permanent => {
             Error::failed(format!("{}; measurements need an operator or `root` of the primary namespace, through --user", status.message()))
         }
-        Code::Unimplemented => Error::unreachable(format!("{endpoint} runs a release that does not measure; upgrade it")),
         _ => Error::unreachable(format!("no measurements from {endpoint}: {}", status.message())),
     })?;
     match <(u8, Survey)>::from_bytes(&reply.into_inner().survey) {
