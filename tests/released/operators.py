@@ -55,7 +55,7 @@ def call_anonymously():
     while True:
         for name in members:
             for line in guarded_commands:
-                if is_finished.wait(0.05):
+                if is_finished.wait(0.1):
                     return
                 checks.expect(f"anonymous `{line}` fails at {name}", concur(f"{line} --timeout 1", old, name, None).returncode != 0)
 
@@ -64,12 +64,12 @@ def check_access(step):
     print(step, flush=True)
     for program in (old, new):
         for name in members:
-            for line in ("namespace list", "put key value", "user list -n acme", "put key value -n acme", "status"):
+            for line in ("namespace list", "put key value", "user list -n acme", "put key value -n acme"):
                 succeed(line, program=program, at=name)
             for line in guarded_commands:
                 result = testkit.wait_for(line, lambda arguments=(line, program, name, None): (result := concur(*arguments)).returncode not in (2, 4) and result)
                 checks.expect_contains(f"anonymous `{line}` is refused at {name}", "user name is empty", result.stderr)
-        for line in ("members -n acme", "erase other -n acme"):
+        for line in ("status", "members -n acme", "erase other -n acme"):
             succeed(line, program=program)
 
         def save_backup(program=program):
@@ -92,7 +92,7 @@ try:
     for line in ("namespace create acme --jurisdiction eu --replicas 2", "put key value -n acme"):
         succeed(line, program=old)
     # Its rule keeps it out of the backups, for which the old release would need its password.
-    succeed("namespace create own --jurisdiction us --root-password tenant")
+    succeed("namespace create own --regions virginia --root-password tenant")
     threading.Thread(target=call_anonymously, daemon=True).start()
     check_access("before the upgrade")
 

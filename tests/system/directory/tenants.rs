@@ -66,6 +66,9 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     fleet.retry(&as_tenant("strategy switch zab"));
     fleet.run(&(as_tenant("lock name") + " -- true"));
     assert!(!fleet.command(&as_tenant("member remove n2")).output().unwrap().status.success());
+    fleet.run(&as_tenant(&format!("user add clerk:{TENANT_PASSWORD}")));
+    let erase_as_clerk = format!("erase customer -n acme --user clerk:{TENANT_PASSWORD} --endpoints {outside}");
+    fleet.command(&erase_as_clerk).assert_fails_with(1, &["permission denied"]);
     fleet.command("get customer -n acme").assert_fails_with(3, &["user name is empty"]);
     let store = Store::open(options(&outside, "root", TENANT_PASSWORD)).unwrap();
     store.get("customer", Level::Strong).await.unwrap();

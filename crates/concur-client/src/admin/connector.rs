@@ -224,6 +224,9 @@ impl Connector {
             }
         }
         // If no member can verify the user, the call may still need none. Otherwise the member explains its refusal.
+        if let (Some(name), Some(_), None) = (namespace, &unverified, &outage) {
+            self.warn(&format!("no member of {name} knows --user as an operator, so the request is anonymous"));
+        }
         outage.map_or_else(|| unverified.ok_or_else(|| search.error()), Err)
     }
 

@@ -96,7 +96,7 @@ impl Admin {
             };
         // Until the directory holds the operators, only the primary namespace verifies one, and an operator may have been logged in as this
         // namespace's user of the same name.
-        let is_referral = status.code() == Code::FailedPrecondition && !connection.has_token();
+        let is_referral = status.message().starts_with("this node cannot verify the caller");
         let may_be_operator = connector.options.login.is_some() && matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated);
         let operator = connector.within(connector.scope.clone(), Purpose::Operator);
         if is_referral || (may_be_operator && operator.connect().await.is_ok_and(|connection| connection.has_token())) {

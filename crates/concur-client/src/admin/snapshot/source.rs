@@ -2,8 +2,10 @@
 
 use super::destination::SaveError;
 use super::transfer::{SavedSnapshot, Staleness, Transfer};
-use crate::admin::connector::Purpose;
+use crate::admin::connection::Connection;
+use crate::admin::connector::{Connector, Purpose};
 use crate::admin::search::Search;
+use crate::error::is_token_rejection;
 use crate::scope::Scope;
 
 /// Tries one member after another, until one has a quorum. `allow_stale` applies if none has.
@@ -13,7 +15,7 @@ pub(crate) async fn save_from_any_member(transfer: &Transfer<'_>, allow_stale: b
     let (mut search, mut stale_member, mut first_failure) = (Search::new(&connector), None, None);
     while let Some(node) = search.next().await {
         let connection = connector.connection(node.endpoint, node.channel)?;
-        match transfer.save(&connection, Staleness::Rejected).await {
+        match save(transfer, &connector, &connection, Staleness::Rejected).await {
             Ok(saved) => return Ok(saved),
             Err(SaveError::Stale) => drop(stale_member.get_or_insert(connection.clone())),
             // A later member may also fail because it cannot verify the token.
@@ -28,12 +30,27 @@ pub(crate) async fn save_from_any_member(transfer: &Transfer<'_>, allow_stale: b
     }
     match stale_member {
         Some(connection) if allow_stale => {
-            let saved = transfer.save(&connection, Staleness::Allowed).await?;
+            let saved = save(transfer, &connector, &connection, Staleness::Allowed).await?;
             let consequence = "the snapshot contains this member's applied state, and may lack the latest writes";
             connector.note(&format!("{} could not reach a quorum: {consequence}", connection.endpoint));
             Ok(saved)
         }
         Some(_) => Err(SaveError::Stale),
         None => Err(first_failure.unwrap_or_else(|| search.error()).into()),
+    }
+}
+
+/// Logs in again if the token has ended during the attempts at other members, or is unknown at this one.
+async fn save(
+    transfer: &Transfer<'_>,
+    connector: &Connector,
+    connection: &Connection,
+    staleness: Staleness,
+) -> Result<SavedSnapshot, SaveError> {
+    match transfer.save(connection, staleness).await {
+        Err(SaveError::Failed(failure)) if connector.options.login.is_some() && is_token_rejection(&failure.to_string()) => {
+            transfer.save(&Connector { auth: None, ..connector.clone() }.connect_to(&connection.endpoint).await?, staleness).await
+        }
+        result => result,
     }
 }
