@@ -3,6 +3,7 @@
 use crate::large_range::stream_range;
 use crate::{NativeContext, NativeFrontend};
 use concur_http::{RequestMemoryBudget, ResponseFuture};
+use concur_kv::KvError;
 use concur_proto::concur::admin::v1::admin_server::AdminServer;
 use concur_proto::concur::v1::concur_server::ConcurServer;
 use concur_proto::concur::v1::directory_server::DirectoryServer;
@@ -63,13 +64,25 @@ impl NativeService {
         let is_streaming = request.uri().path().strip_prefix(PATH_PREFIX) == Some("Watch");
         let request = request.map(|body| if is_streaming { body } else { Body::new(self.request_budget.wrap_body(body)) });
         let response = match request.uri().path() {
-            path if path.starts_with(ADMIN_PATH_PREFIX) => self.admin_server.clone().call(request),
+            path if path.starts_with(ADMIN_PATH_PREFIX) => {
+                let response = self.admin_server.clone().call(request);
+                Box::pin(async move { response.await.map(with_standard_code) }) as ResponseFuture
+            }
             path if path.starts_with(DIRECTORY_PATH_PREFIX) => self.directory_server.clone().call(request),
             path if path.starts_with(MEASUREMENTS_PATH_PREFIX) => self.measurements_server.clone().call(request),
             _ => self.server.clone().call(request),
         };
         Box::pin(async move { response.await.map(|response| mark_rejection(stream_range(response))) })
     }
+}
+
+/// Reports missing or wrong credentials as `Unauthenticated`. The access rules use etcd's code for them, which is `InvalidArgument`.
+fn with_standard_code(mut response: Response<Body>) -> Response<Body> {
+    let texts = [KvError::UserEmpty, KvError::AuthOldRevision, KvError::AuthFailed].map(|error| error.text());
+    if Status::from_header_map(response.headers()).is_some_and(|status| texts.iter().any(|text| text == status.message())) {
+        response.headers_mut().insert(Status::GRPC_STATUS, (Code::Unauthenticated as i32).into());
+    }
+    response
 }
 
 /// Marks an error as not applied, unless its code stands for an unknown outcome.

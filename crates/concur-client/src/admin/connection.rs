@@ -5,6 +5,7 @@ use crate::auth_state::AuthState;
 use crate::error::{is_grpc_response, is_token_rejection, root_cause_message};
 use crate::headers::RequestHeaders;
 use crate::scope::{Scope, probe_namespace};
+use concur_kv::KvError;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{StatusReply, StatusRequest};
 use concur_proto::etcdserverpb as pb;
@@ -94,6 +95,10 @@ impl Connection {
             _ if kind == RequestKind::Write && !is_rejection(status) => self.diagnose_no_response(kind, status).await,
             // The input was valid and only the response is missing, as for any write without a response.
             ErrorKind::InvalidInput if status.message().starts_with(WRITE_APPLIED_PREFIX) => Error::unreachable(status.message()),
+            // etcd's API and the administration service have different codes for these.
+            _ if [KvError::UserEmpty, KvError::AuthFailed].iter().any(|error| status.message() == error.text()) => {
+                Error::invalid(status.message())
+            }
             error_kind => Error::new(error_kind, describe_rejection(status)),
         }
     }

@@ -50,6 +50,10 @@ async fn admin_api_is_strict_and_safe_to_repeat() {
     check_members(&cluster).await;
     check_erasure(&cluster).await;
     check_recreation(&cluster).await;
+    cluster.protect(0, anonymous("")).await;
+    for (path, body) in [("cluster", json!({})), ("login", json!({"name": "root", "password": "wrong"}))] {
+        assert_eq!(cluster.call(0, path, body).await["code"], tonic::Code::Unauthenticated as i32, "{path}");
+    }
     cluster.cluster.stop().await.unwrap();
 }
 
