@@ -37,7 +37,7 @@ async fn commands_print_only_json() {
     assert_eq!(cli("audit report").env("CONCUR_OUTPUT", "json").assert_success(), "wrote audit.html\n", "as released");
 
     // Messages about variables go to standard error.
-    cli("bench --operations 50 --keys 2 --clients 1 --warm-up 1ms").json_output();
+    cli("bench --operations 50 --keys 2 --clients 1 --warm-up 1ms --endpoints").arg(cluster.client_address(0)).json_output();
     let output = cli("del bench/ -o json").env("CONCUR_PREFIX", "true").output().unwrap();
     assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["deleted"], 2);
     assert!(text(&output.stderr).contains("warning: CONCUR_PREFIX"));

@@ -49,8 +49,8 @@ pub struct LoadArgs {
     /// Use ZooKeeper's protocol instead of etcd's API: each client has its own connection and session, and a key is the path of a node.
     #[arg(long, env = "CONCUR_BENCH_ZOOKEEPER")]
     pub zookeeper: bool,
-    /// Servers to benchmark, as comma-separated host:port; connections are distributed across them. CONCUR_ENDPOINTS replaces the
-    /// default, except with --zookeeper, whose default port is 2181.
+    /// Servers to benchmark, as comma-separated host:port; connections are distributed across them. CONCUR_ENDPOINTS does not apply.
+    /// With --zookeeper, the default port is 2181.
     #[arg(default_value_if("zookeeper", "true", "127.0.0.1:2181"))]
     #[arg(long, env = "CONCUR_BENCH_ENDPOINTS", value_delimiter = ',', default_value = "127.0.0.1:2379", value_name = "HOST:PORT,…")]
     pub endpoints: Vec<Endpoint>,

@@ -1,6 +1,6 @@
 //! `concur bench`: runs a benchmark, and draws the chart of `concur bench flood`.
 
-use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, from_exit_code, print_message};
+use crate::exit::{CliResult, MessageKind, from_exit_code, print_message};
 use crate::flag_sources::FlagSources;
 use clap::Args;
 use concur_bench::{BenchArgs, FloodPhase, FloodReport, PhaseResult, SystemFlood};
@@ -16,14 +16,16 @@ pub(crate) struct BenchCommand {
 
 impl BenchCommand {
     pub(crate) fn run(self) -> CliResult {
-        let Self { sources, mut args } = self;
+        let Self { sources, args } = self;
         let has_endpoints = sources.is_from_command_line("endpoints") || sources.is_from_environment("endpoints");
         // The suites start their own clusters, and ZooKeeper's protocol has other ports.
         let needs_endpoints = !has_endpoints && args.command.is_none() && !args.load.zookeeper;
-        if let Some(endpoints) = std::env::var("CONCUR_ENDPOINTS").ok().filter(|text| needs_endpoints && !text.is_empty()) {
-            let parsed: Result<_, String> = endpoints.split(',').map(str::parse).collect();
-            args.load.endpoints = parsed.map_err(|error| Failure::new(ExitStatus::UsageError, format!("CONCUR_ENDPOINTS: {error}")))?;
-            print_message(MessageKind::Note, &format!("benchmarking {endpoints}, from CONCUR_ENDPOINTS"));
+        // The variable often names a production cluster, which must not get this load by accident.
+        if needs_endpoints && std::env::var_os("CONCUR_ENDPOINTS").is_some_and(|text| !text.is_empty()) {
+            print_message(
+                MessageKind::Note,
+                "`bench` ignores CONCUR_ENDPOINTS and uses 127.0.0.1:2379; pass --endpoints for other servers",
+            );
         }
         from_exit_code(concur_bench::run_with_chart(args, Some(|report| concur_viz::svg(&GoodputChart(report)))))
     }

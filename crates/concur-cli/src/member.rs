@@ -104,6 +104,8 @@ pub(crate) struct MemberArgs {
 }
 
 #[derive(Debug, Args)]
+// Released scripts expect no wait, even if they set CONCUR_WAIT.
+#[command(mut_arg("wait", |arg| arg.default_value("false").env("CONCUR_MEMBER_REMOVE_WAIT")))]
 #[command(mut_arg("wait", |arg| arg.help("Wait until the member has erased its copies, if the cluster has a directory")))]
 #[command(mut_arg("wait_time", |arg| arg.default_value("10min").help("Maximum time to wait, in seconds or with a unit")))]
 pub(crate) struct RemoveArgs {

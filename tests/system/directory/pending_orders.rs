@@ -23,7 +23,7 @@ fn stalled_orders_are_explained_and_withdrawn() {
     fleet.command(&format!("{add} --observer")).assert_fails_with(1, &["already exists"]);
     let add = format!("member add n3 {} --wait-time 1us", fleet.cluster.peer_address(3));
     fleet.command(&add).assert_fails_with(2, &["n3 has not started", "`concur member remove n3`"]);
-    fleet.retry("member remove n3");
+    fleet.retry("member remove n3 --wait");
     assert_eq!(fleet.json("node list").as_array().unwrap().len(), 3);
 
     fleet.cluster.kill(2);
@@ -35,12 +35,14 @@ fn stalled_orders_are_explained_and_withdrawn() {
     let orders = fleet.json("namespace cancel orders");
     assert!(orders["state"] == "ready" && names(&orders["voters"]) == ["n0"] && names(&orders["learners"]).is_empty(), "{orders}");
     fleet.command("namespace cancel orders").assert_fails_with(1, &["no pending change"]);
+    let removal = fleet.assert_success(fleet.command("member remove n2 --wait-time 1us").env("CONCUR_WAIT", "true"));
+    assert!(text(&removal.stderr).contains("single has no quorum"), "{removal:?}");
     fleet.command("node remove n2 --force --wait-time 1us").assert_fails_with(2, &["single has no quorum", "`concur node cancel n2`"]);
     assert_eq!(fleet.json("node cancel n2")["state"], "active");
 
     fleet.start_node(2);
     fleet.run("namespace set orders --members n0,n1");
-    fleet.retry("member remove n1 -n orders");
+    fleet.retry("member remove n1 -n orders --wait");
     assert!(!names(&fleet.json("namespace describe orders")["leavers"]).contains(&"n1".into()));
     fleet.retry("status");
 }

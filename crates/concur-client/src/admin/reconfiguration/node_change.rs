@@ -151,14 +151,19 @@ impl<'a> NodeChange<'a> {
             Reconfiguration::Remove(_) => {
                 let view = self.remove_node(changed).await?;
                 self.check_nothing_stays(&view)?;
-                if *no_wait { Ok(()) } else { self.await_departure(view, *wait_time).await }
+                if !no_wait {
+                    return self.await_departure(view, *wait_time).await;
+                }
+                if let Progress::Waiting(reason) | Progress::Failed(reason) = Goal::NodeEvacuated(name).progress(&view) {
+                    self.connector.note(&format!("{name} has not left the cluster yet ({reason}); `concur node list` shows it until then"));
+                }
+                Ok(())
             }
-            Reconfiguration::Rebuild(_) if *no_wait => self.check_rebuilt(&self.session.list().await?, changed, false),
-            Reconfiguration::Rebuild(_) => self.check_rebuilt(
-                &self.session.wait_for(Goal::NodeRebuilt(name), self.session.list().await?, *wait_time).await?,
-                changed,
-                true,
-            ),
+            Reconfiguration::Rebuild(_) => {
+                let view = self.session.list().await?;
+                let view = if *no_wait { view } else { self.session.wait_for(Goal::NodeRebuilt(name), view, *wait_time).await? };
+                self.check_rebuilt(&view, changed)
+            }
             _ => Ok(()),
         }
     }
@@ -176,15 +181,21 @@ impl<'a> NodeChange<'a> {
         namespace.learners.is_empty() && namespace.voters == [self.node.as_str()]
     }
 
-    /// Fails if a namespace of the rebuilt node has no copy left to rebuild it from or, after the wait, lacks the quorum for that.
-    fn check_rebuilt(&self, view: &ClusterView, changed: &[&str], has_waited: bool) -> Result {
+    /// Fails if a namespace of the rebuilt node has no copy left to rebuild it from. Warns of those that lack a quorum.
+    fn check_rebuilt(&self, view: &ClusterView, changed: &[&str]) -> Result {
         let outage = |namespace: &NamespaceView| match self.has_only_copy(namespace) {
             // The node may not have told the directory of its new disk yet.
             true => Some(Outage::data_loss(&namespace.name, &self.node)),
-            false => namespace.outage.clone().filter(|outage| outage.is_data_lost || has_waited),
+            false => namespace.outage.clone(),
         };
         let is_left_out = |namespace: &&NamespaceView| self.covers(namespace) && !changed.contains(&namespace.name.as_str());
-        let lines: Vec<String> = view.namespaces.iter().filter(is_left_out).filter_map(outage).map(|outage| outage.message).collect();
+        let mut lines = Vec::new();
+        for outage in view.namespaces.iter().filter(is_left_out).filter_map(outage) {
+            match outage.is_data_lost {
+                true => lines.push(outage.message),
+                false => self.connector.warn(&format!("not rebuilt yet: {}", outage.message)),
+            }
+        }
         if lines.is_empty() { Ok(()) } else { Err(Error::new(ErrorKind::Unhealthy, lines.join("\n"))) }
     }
 
