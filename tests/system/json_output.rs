@@ -35,6 +35,10 @@ async fn commands_print_only_json() {
     assert_eq!(column("audit list -n zookeeper --limit 1", "event"), json!(["backup_saved"]));
     cli("audit export --out audit.jsonl").assert_fails_with(1, &["audit.jsonl", "exists"]);
     assert_eq!(cli("audit report").env("CONCUR_OUTPUT", "json").assert_success(), "wrote audit.html\n", "as released");
+    for line in ["config list", "config list -o json", "tree create --help"] {
+        let stdout = cli(line).envs(["CONCUR_USER", "CONCUR_DIGEST", "CONCUR_ACL"].map(|name| (name, "ada:hunter2"))).assert_success();
+        assert!(stdout.contains("CONCUR_USER") && !stdout.contains("hunter2"), "{line}: {stdout}");
+    }
 
     // Messages about variables go to standard error.
     cli("bench --operations 50 --keys 2 --clients 1 --warm-up 1ms --endpoints").arg(cluster.client_address(0)).json_output();

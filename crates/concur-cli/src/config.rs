@@ -162,7 +162,7 @@ pub(crate) enum ConfigCommand {
     List(ListArgs),
 }
 
-/// Print every setting with its source (file location or default), and every CONCUR_* variable that is set
+/// Print every setting with its source (file location or default), and every CONCUR_* variable that is set, with secrets hidden
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
     /// Configuration file (TOML); `-` reads standard input
@@ -237,7 +237,7 @@ fn collect_env_settings(command: &clap::Command, settings: &mut Vec<SourcedSetti
     for argument in command.get_arguments() {
         let Some(name) = argument.get_env().and_then(|name| name.to_str()) else { continue };
         if let Some(value) = std::env::var_os(name).filter(|_| settings.iter().all(|setting| setting.field != name)) {
-            let value = value.to_string_lossy().into_owned();
+            let value = if argument.is_hide_env_values_set() { "(hidden)".into() } else { value.to_string_lossy().into_owned() };
             settings.push(SourcedSetting { field: name.into(), value, source: "environment".into(), location: None });
         }
     }

@@ -59,7 +59,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, env = "CONCUR_INITIAL_CLUSTER_STATE", value_enum, default_value = "new", value_name = "STATE")]
     initial_cluster_state: ClusterState,
     /// Token that distinguishes clusters with the same members
-    #[arg(long, env = "CONCUR_INITIAL_CLUSTER_TOKEN", value_name = "TEXT")]
+    #[arg(long, env = "CONCUR_INITIAL_CLUSTER_TOKEN", hide_env_values = true, value_name = "TEXT")]
     initial_cluster_token: Option<String>,
     /// Consensus strategy (see `concur strategy list`); with --config, set it in the file
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME", conflicts_with = "config")]
@@ -88,7 +88,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, env = "CONCUR_AUTO_COMPACTION_RETENTION", default_value = "0", value_name = "TIME|COUNT")]
     auto_compaction_retention: String,
     /// Auth token type: `simple`, or `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`
-    #[arg(long, env = "CONCUR_AUTH_TOKEN", default_value = "simple", value_name = "KIND,…")]
+    #[arg(long, env = "CONCUR_AUTH_TOKEN", hide_env_values = true, default_value = "simple", value_name = "KIND,…")]
     auth_token: String,
     /// Lifetime of a simple token after its last use, in seconds
     #[arg(long, env = "CONCUR_AUTH_TOKEN_TTL", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..), value_name = "SECONDS")]

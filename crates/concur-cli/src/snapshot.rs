@@ -89,7 +89,7 @@ pub(crate) struct NewMemberArgs {
     #[arg(long, env = "CONCUR_INITIAL_ADVERTISE_PEER_URLS", value_parser = parse_endpoint, value_name = "URL")]
     initial_advertise_peer_urls: Option<String>,
     /// Token that distinguishes clusters with the same members
-    #[arg(long, env = "CONCUR_INITIAL_CLUSTER_TOKEN", value_name = "TEXT")]
+    #[arg(long, env = "CONCUR_INITIAL_CLUSTER_TOKEN", hide_env_values = true, value_name = "TEXT")]
     initial_cluster_token: Option<String>,
     /// Consensus strategy (see `concur strategy list`); with --config, set it in the file
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME", conflicts_with = "config")]

@@ -94,7 +94,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, short, env = "CONCUR_PARENTS")]
     parents: bool,
     /// Access control list; the permissions are letters of `cdrwa`
-    #[arg(long, env = "CONCUR_ACL", value_parser = parse_acl, default_value = "world:anyone:cdrwa", value_name = "SCHEME:ID:PERMISSIONS")]
+    #[arg(long, env = "CONCUR_ACL", hide_env_values = true, value_parser = parse_acl, default_value = "world:anyone:cdrwa", value_name = "SCHEME:ID:PERMISSIONS")]
     acl: Vec<Acl>,
     #[command(flatten)]
     tree_args: TreeArgs,

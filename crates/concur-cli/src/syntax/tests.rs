@@ -95,6 +95,16 @@ fn every_flag_has_a_variable() {
 }
 
 #[test]
+fn variables_with_secrets_hide_their_values() {
+    let shows_secret = |flag: &Arg| {
+        let variable = flag.get_env().unwrap_or_default().to_string_lossy();
+        let is_secret = ["_USER", "_PASSWORD", "_DIGEST", "_TOKEN", "_SECRET", "_ACL"].iter().any(|suffix| variable.ends_with(suffix));
+        is_secret && flag.get_action().takes_values() && !flag.is_hide_env_values_set()
+    };
+    assert_eq!(paths_where(|command| command.get_arguments().any(shows_secret)), [""; 0]);
+}
+
+#[test]
 fn guesses_reach_their_commands() {
     for (line, path) in [
         ("nodes -o json", "node list"),
