@@ -1,7 +1,7 @@
 //! Lists the holders and waiters of locks, from the keys that [`concur_kv::lock`] describes.
 
 use crate::store::MISMATCHED_REPLY;
-use crate::{ClientError, FencingToken, Level, Stamped, Store};
+use crate::{ClientError, Level, Store};
 use bytes::Bytes;
 use concur_kv::lock::{Claim, LockMode};
 use concur_kv::{Answer, KeyValue, KvError, LeaseAnswer, LeaseId, Op, OpReply, Query, RangeAnswer, RangeQuery, SortOrder, SortTarget, Txn};
@@ -33,8 +33,8 @@ pub struct LockContender {
     pub is_holder: bool,
     /// The mode that it asked for.
     pub mode: LockMode,
-    /// A holder's token; etcd's clients have none. The epoch is the current one, and the holder may know an earlier one.
-    pub token: Option<FencingToken>,
+    /// The revision of a holder's [token](crate::FencingToken), whose epoch is not stored. etcd's clients have no token.
+    pub token_revision: Option<u64>,
     /// Its lease, or [`LeaseId::NONE`] if an ordinary key with the lock's name blocks the lock.
     pub lease: LeaseId,
     /// The time until the lease expires without a renewal, including the lock-delay. `None` if there is no lease any more.
@@ -59,8 +59,8 @@ impl Store {
                     window_keys = (window_keys * 4).min(SCAN_ITEMS_MAX);
                 }
                 Err(ClientError::Store(KvError::PermissionDenied)) => {
-                    let Stamped { value, stamp } = self.get(name.clone(), Level::Strong).await?;
-                    break LockQueue { contenders: contenders(&name, value.as_ref(), &[], stamp.epoch), more: true };
+                    let value = self.get(name.clone(), Level::Strong).await?.value;
+                    break LockQueue { contenders: contenders(&name, value.as_ref(), &[]), more: true };
                 }
                 result => break result?,
             }
@@ -106,11 +106,11 @@ impl Store {
         let (limit, sort_order, sort_target) = (window_keys as i64, SortOrder::Ascend, SortTarget::Create);
         let window = RangeQuery { key, range_end, limit, sort_order, sort_target, ..RangeQuery::default() };
         let success = vec![Op::Range(RangeQuery { key: name.clone(), ..RangeQuery::default() }), Op::Range(window)];
-        let Stamped { value, stamp } = self.txn(Txn { compare: vec![], success, failure: vec![] }).await?;
+        let value = self.txn(Txn { compare: vec![], success, failure: vec![] }).await?.value;
         let [OpReply::Range(name_key), OpReply::Range(RangeAnswer { kvs, more, .. })] = &value.replies[..] else {
             return Err(MISMATCHED_REPLY);
         };
-        Ok(LockQueue { contenders: contenders(name, name_key.kvs.first(), kvs, stamp.epoch), more: *more })
+        Ok(LockQueue { contenders: contenders(name, name_key.kvs.first(), kvs), more: *more })
     }
 
     async fn read_leases(&self, leases: &[LeaseId], keys: bool, mut on_lease: impl FnMut(LeaseAnswer)) -> Result<(), ClientError> {
@@ -130,22 +130,29 @@ impl Store {
 }
 
 /// Interprets the key `NAME`, and the keys under `NAME/` in order of creation.
-fn contenders(name: &Bytes, name_key: Option<&KeyValue>, keys: &[KeyValue], epoch: u64) -> Vec<LockContender> {
-    let token_of = |key: &KeyValue| FencingToken { epoch, revision: key.mod_revision.0.unsigned_abs() };
+fn contenders(name: &Bytes, name_key: Option<&KeyValue>, keys: &[KeyValue]) -> Vec<LockContender> {
+    let revision_of = |key: &KeyValue| key.mod_revision.0.unsigned_abs();
     let (mut exclusive_key, mut contenders) = (name_key.filter(|key| key.value != JOINT_VALUE), Vec::new());
     for entry in keys {
         let Some(claim) = parse_entry(&entry.key, entry.lease).filter(|claim| claim.name() == name) else { continue };
-        let token = match claim.mode() {
-            LockMode::Exclusive => exclusive_key.take_if(|key| key.lease == entry.lease).map(token_of),
-            _ => (entry.version > 1).then(|| token_of(entry)),
+        let token_revision = match claim.mode() {
+            LockMode::Exclusive => exclusive_key.take_if(|key| key.lease == entry.lease).map(revision_of),
+            _ => (entry.version > 1).then(|| revision_of(entry)),
         };
         // etcd's clients hold a lock by being first, and do not write `NAME`.
-        let is_holder = token.is_some() || (contenders.is_empty() && exclusive_key.is_none());
-        contenders.push(LockContender { is_holder, mode: claim.mode(), token, lease: entry.lease, ttl: None, value: entry.value.clone() });
+        let is_holder = token_revision.is_some() || (contenders.is_empty() && exclusive_key.is_none());
+        contenders.push(LockContender {
+            is_holder,
+            mode: claim.mode(),
+            token_revision,
+            lease: entry.lease,
+            ttl: None,
+            value: entry.value.clone(),
+        });
     }
     if let Some(key) = exclusive_key {
-        let (mode, token) = (LockMode::Exclusive, (key.lease != LeaseId::NONE).then(|| token_of(key)));
-        contenders.insert(0, LockContender { is_holder: true, mode, token, lease: key.lease, ttl: None, value: Bytes::new() });
+        let (mode, token_revision) = (LockMode::Exclusive, (key.lease != LeaseId::NONE).then(|| revision_of(key)));
+        contenders.insert(0, LockContender { is_holder: true, mode, token_revision, lease: key.lease, ttl: None, value: Bytes::new() });
     }
     contenders
 }

@@ -24,7 +24,7 @@ async fn listing_shows_holders_and_waiters_in_queue_order() {
         let listing = list(&[name]);
         assert_eq!(column(&listing, "state"), json!(["holder", "holder", "waiter", "waiter"]));
         assert_eq!(column(&listing, "mode"), json!([mode, mode, waiter_mode, mode].map(|mode| mode.to_string())));
-        assert_eq!(column(&listing, "token"), json!([holders[0].token().to_string(), holders[1].token().to_string(), null, null]));
+        assert_eq!(column(&listing, "token_revision"), json!([holders[0].token().revision, holders[1].token().revision, null, null]));
         assert_eq!(column(&listing, "lease")[1], format!("{:016x}", holders[1].sequencer().claim().lease().0));
         assert!((1..=600).contains(&column(&listing, "ttl_seconds")[3].as_u64().unwrap()));
         let first = list(&[name, "--limit", "1"]);
@@ -36,8 +36,8 @@ async fn listing_shows_holders_and_waiters_in_queue_order() {
     LockClient::new(grpc::channel(cluster.client_address(0))).lock(LockRequest { name: "etcd".into(), lease: 0 }).await.unwrap();
     assert_eq!(store.lock_names().await.unwrap(), ["election", "etcd", "pool", "pool/child", "rw", "rw/child"]);
     let all = list(&["--limit", "2"]);
-    let expected = json!([["holder", "holder"], ["me", ""], [leader.token().to_string(), null], true]);
-    assert_eq!(json!([column(&all, "state"), column(&all, "value"), column(&all, "token"), all["more"]]), expected);
+    let expected = json!([["holder", "holder"], ["me", ""], [leader.token().revision, null], true]);
+    assert_eq!(json!([column(&all, "state"), column(&all, "value"), column(&all, "token_revision"), all["more"]]), expected);
     assert_eq!(cli(&cluster, &["lock", "--check", &leader.sequencer().to_string()]).json_output(), json!({ "held": true }));
     assert_eq!(column(&list(&["ready"]), "lease"), json!([null]), "an ordinary key blocks the lock of its name");
     assert_eq!(list(&["free"]), json!({ "contenders": [], "more": false }));

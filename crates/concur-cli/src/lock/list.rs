@@ -45,7 +45,7 @@ impl ListArgs {
             rows.extend(queue.contenders.iter().zip(1..).map(|(contender, position)| contender_json(&name, position, contender)));
             more |= queue.more;
         }
-        let fields = ["lock", "position", "state", "mode", "token", "lease", "ttl_seconds", "value"];
+        let fields = ["lock", "position", "state", "mode", "token_revision", "lease", "ttl_seconds", "value"];
         self.output.print(&json!({ "contenders": rows, "more": more }), |_| records_table(&rows, &fields))?;
         if more {
             let cause =
@@ -62,7 +62,7 @@ fn contender_json(name: &[u8], position: u32, contender: &LockContender) -> Valu
     row.insert("position".into(), position.into());
     row.insert("state".into(), if contender.is_holder { "holder" } else { "waiter" }.into());
     row.insert("mode".into(), contender.mode.to_string().into());
-    row.insert("token".into(), contender.token.map(|token| token.to_string()).into());
+    row.insert("token_revision".into(), contender.token_revision.into());
     row.insert("lease".into(), Some(format_lease_id(contender.lease.0)).filter(|id| !id.is_empty()).into());
     row.insert("ttl_seconds".into(), contender.ttl.map(|ttl| ttl.as_secs()).into());
     insert_bytes(&mut row, "value", &contender.value);
