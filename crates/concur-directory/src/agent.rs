@@ -22,6 +22,8 @@ pub struct Agent {
     directory_id: GroupId,
     absence_timeout: Duration,
     unreachable_since: BTreeMap<String, Time>,
+    /// When each node's disk was last full.
+    out_of_space_at: BTreeMap<String, Time>,
     /// Since when each moving namespace has had no member that catches up.
     idle_since: BTreeMap<GroupId, Time>,
     /// Each local group's voters, and when they last changed.
@@ -39,6 +41,8 @@ pub struct LocalNode {
     pub groups: BTreeMap<GroupId, RunningGroup>,
     /// The other nodes to which it has no connection.
     pub unreachable: BTreeSet<String>,
+    /// The nodes whose disks are full or have failed.
+    pub out_of_space: BTreeSet<String>,
     /// The regions of its configuration, with their jurisdictions.
     pub regions: BTreeMap<String, BTreeSet<String>>,
     /// The jobs that have not finished.
@@ -96,7 +100,8 @@ impl Agent {
 
     /// The agent of a process that has just started. A node that it cannot reach for `absence_timeout` is replaced.
     pub fn new(directory_id: GroupId, absence_timeout: Duration) -> Self {
-        Self { directory_id, absence_timeout, unreachable_since: BTreeMap::new(), idle_since: BTreeMap::new(), voters: BTreeMap::new() }
+        let (unreachable_since, out_of_space_at, idle_since, voters) = Default::default();
+        Self { directory_id, absence_timeout, unreachable_since, out_of_space_at, idle_since, voters }
     }
 
     /// The state with which a node starts its replica of the directory: as a founder if the primary group names this disk, or once the
@@ -117,7 +122,7 @@ impl Agent {
 
     /// Compares the node with its copy of the directory, which may be old.
     pub fn plan_pass(&mut self, directory: &Directory, node: &LocalNode, hosting: &HostingState, now: Time) -> Pass {
-        let availability = Arc::new(self.update_availability(directory, &node.unreachable, now));
+        let availability = Arc::new(self.update_availability(directory, node, now));
         let mut pass = Pass { hosting: hosting.clone(), availability, newer_configurations: Vec::new(), jobs: Vec::new() };
         let is_idle = |job| !node.running_jobs.contains(&job);
         let registration = self.registration(directory, node, hosting).filter(|_| is_idle(JobId::Register));
@@ -170,7 +175,10 @@ impl Agent {
         })
     }
 
-    fn update_availability(&mut self, directory: &Directory, unreachable: &BTreeSet<String>, now: Time) -> Availability {
+    fn update_availability(&mut self, directory: &Directory, node: &LocalNode, now: Time) -> Availability {
+        let LocalNode { unreachable, out_of_space, .. } = node;
+        self.out_of_space_at.retain(|_, time| now.since(*time) < self.absence_timeout);
+        self.out_of_space_at.extend(out_of_space.iter().map(|name| (name.clone(), now)));
         let is_idle = |namespace: &Namespace| {
             namespace.target.is_some() && !namespace.configuration.members.iter().any(|member| matches!(member.role, Role::Promised { .. }))
         };
@@ -182,6 +190,8 @@ impl Agent {
             unreachable: unreachable.clone(),
             absent: keys_older_than(&self.unreachable_since, self.absence_timeout, now),
             down: keys_older_than(&self.unreachable_since, stall_timeout, now),
+            out_of_space: out_of_space.clone(),
+            short_of_space: self.out_of_space_at.keys().cloned().collect(),
             idle_moves: keys_older_than(&self.idle_since, stall_timeout, now),
         }
     }

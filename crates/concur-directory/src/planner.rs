@@ -31,6 +31,10 @@ pub struct Availability {
     pub down: BTreeSet<String>,
     /// The namespaces whose moves have had no transfer for as long, for example because their leaders pause or their changes are refused.
     pub idle_moves: BTreeSet<GroupId>,
+    /// The nodes whose disks are full or have failed. No move to them starts, and those in progress get another destination.
+    pub out_of_space: BTreeSet<String>,
+    /// Those, and the nodes whose disks were full recently. Other nodes are preferred, because a move would probably fill them again.
+    pub short_of_space: BTreeSet<String>,
 }
 
 /// A change of one namespace's voters.
@@ -90,7 +94,11 @@ pub(crate) fn pause_reason(directory: &Directory, availability: &Availability) -
 pub(crate) fn transfer_nodes<'a>(directory: &'a Directory, availability: &Availability, id: GroupId) -> Vec<&'a String> {
     let Some(namespace @ Namespace { target: Some(target), .. }) = directory.namespaces.get(&id) else { return Vec::new() };
     let newcomers = target.iter().filter(|name| !namespace.has_vote(name));
-    let is_unusable = |name: &String| availability.unreachable.contains(name) || !directory.allows_node(&namespace.spec.regions, name);
+    let is_unusable = |name: &String| {
+        availability.unreachable.contains(name)
+            || availability.out_of_space.contains(name)
+            || !directory.allows_node(&namespace.spec.regions, name)
+    };
     if availability.idle_moves.contains(&id) || newcomers.clone().any(is_unusable) || directory.lacks_quorum(namespace, availability) {
         return Vec::new();
     }
@@ -126,7 +134,10 @@ pub(crate) fn choose_voters(
     let (current, mut voters) = (planner.set_of(current), NodeSet::MIN);
     let usable = planner.allowed_nodes(&spec.regions) & (current | planner.receivers());
     while voters.count_ones() < replicas {
-        let key = |&node: &usize| (planner.count_in_region_of(node, voters), current & bit(node) == 0, planner.loads[node]);
+        let key = |&node: &usize| {
+            let is_short_of_space = planner.short_of_space & bit(node) != 0;
+            (planner.count_in_region_of(node, voters), current & bit(node) == 0, is_short_of_space, planner.loads[node])
+        };
         let Some(next) = nodes_in(usable & !voters).min_by_key(key) else {
             let names = if voters == 0 { "none".to_owned() } else { Vec::from_iter(planner.names_of(voters)).join(", ") };
             return Err(DirectoryError::Impossible(format!(
@@ -225,6 +236,8 @@ struct Planner<'a> {
     unreachable: NodeSet,
     absent: NodeSet,
     down: NodeSet,
+    out_of_space: NodeSet,
+    short_of_space: NodeSet,
     learners: NodeSet,
     leaving: NodeSet,
     draining: NodeSet,
@@ -256,6 +269,8 @@ impl<'a> Planner<'a> {
         planner.neighbours = nodes().map(|(_, node)| planner.nodes_by_region[node.region.as_str()]).collect();
         (planner.unreachable, planner.absent) = (planner.set_of(&availability.unreachable), planner.set_of(&availability.absent));
         planner.down = planner.set_of(&availability.down) & planner.unreachable;
+        planner.out_of_space = planner.set_of(&availability.out_of_space);
+        planner.short_of_space = planner.set_of(&availability.short_of_space);
         planner.learners = planner.set_of(directory.learner_nodes());
         let rebuilt = planner.set_of(nodes().filter(|(_, node)| node.lost_incarnation.is_some()).map(|(name, _)| name));
         planner.loads = vec![0; planner.names.len()];
@@ -337,7 +352,9 @@ impl<'a> Planner<'a> {
                 Some(Step { from: None, to: Some(self.best_newcomer(group, group.voters)?), reason: Reason::ReplicaCount })
             }
             Phase::BrokenRule => replace_any(!group.allowed).or_else(|| self.spread(group, survive)),
-            Phase::Absence => replace_any(self.absent | self.leaving | self.down & group.newcomers),
+            Phase::Absence => replace_any(self.absent | self.leaving | self.down & group.newcomers).or_else(|| {
+                replace_any(self.out_of_space & group.newcomers).filter(|step| step.to.map_or(0, bit) & self.short_of_space == 0)
+            }),
             Phase::Drain => replace_any(self.draining),
             Phase::Overload | Phase::Balance if is_moving => None,
             Phase::Overload => self.balance(group, self.mean_load + 1),
@@ -384,8 +401,18 @@ impl<'a> Planner<'a> {
 
     /// The best node to join the voters that stay. A busy one is awaited, because a worse one would have to be replaced again.
     fn best_newcomer(&self, group: &Group<'_>, staying: NodeSet) -> Option<usize> {
-        let key = |&node: &usize| (self.count_in_region_of(node, staying), self.loads[node], self.busy & bit(node) != 0);
-        nodes_in(self.candidates(group)).min_by_key(key).filter(|&node| self.busy & bit(node) == 0)
+        let key = |&node: &usize| {
+            let is_in = |set: NodeSet| set & bit(node) != 0;
+            (
+                is_in(self.out_of_space),
+                self.count_in_region_of(node, staying),
+                is_in(self.short_of_space),
+                self.loads[node],
+                is_in(self.busy),
+            )
+        };
+        let awaited = self.busy | if self.is_paced { self.out_of_space } else { 0 };
+        nodes_in(self.candidates(group)).min_by_key(key).filter(|&node| awaited & bit(node) == 0)
     }
 
     /// The voter that stays if a namespace's only newcomer is dropped.
@@ -401,7 +428,7 @@ impl<'a> Planner<'a> {
         if group.voters & self.unreachable != 0 || group.lacks_quorum {
             return None;
         }
-        let candidates = self.candidates(group) & !self.busy;
+        let candidates = self.candidates(group) & !self.busy & !self.short_of_space;
         let best_pair = |from: usize| {
             let is_worthwhile = |to: &usize| {
                 let difference = self.loads[from].saturating_sub(self.loads[*to]);
@@ -435,6 +462,7 @@ impl<'a> Planner<'a> {
                     (self.absent, "absent"),
                     (self.leaving, "leaving"),
                     (self.draining, "draining"),
+                    (self.out_of_space, "out of disk space"),
                 ];
                 let cause = causes.into_iter().find(|(set, _)| set & bit(node) != 0).map_or("unreachable", |(_, cause)| cause);
                 format!("{} is {cause}", self.names[node])

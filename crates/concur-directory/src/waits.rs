@@ -152,6 +152,7 @@ impl<'a> Waits<'a> {
                 format!("its destination {name} is unreachable{}", if is_planned { format!(", and {outlook}") } else { String::new() })
             }
             _ if !directory.allows_node(&namespace.spec.regions, name) => format!("{name} is outside its rule, and gets no data"),
+            _ if self.reply.availability.out_of_space.contains(name) => full_disk_reason(name),
             Some(member) if member.role.votes() => format!("its leader has not given up the lost disk of {name} yet"),
             Some(_) => format!("{name} is catching up"),
             None if configuration.level > self.reply.directory_members.level => {
@@ -167,7 +168,8 @@ impl<'a> Waits<'a> {
             let namespaces = self.transfers.get(node).filter(|namespaces| namespaces.len() >= TRANSFERS_PER_NODE_MAX)?;
             Some(format!("the transfer slots of {node} are taken by {}", namespaces[..TRANSFERS_PER_NODE_MAX].join(" and ")))
         });
-        self.planner_pause.clone().or(busy_node).unwrap_or_else(|| format!("its move is queued ({reason})"))
+        let full_disk = to.as_deref().filter(|node| self.reply.availability.out_of_space.contains(*node)).map(full_disk_reason);
+        self.planner_pause.clone().or(full_disk).or(busy_node).unwrap_or_else(|| format!("its move is queued ({reason})"))
     }
 
     fn voter_faults(&self, namespace: &Namespace) -> Vec<String> {
@@ -190,6 +192,10 @@ impl<'a> Waits<'a> {
     fn is_unreachable(&self, name: &str) -> bool {
         self.reply.availability.unreachable.contains(name)
     }
+}
+
+fn full_disk_reason(node: &str) -> String {
+    format!("the disk of its destination {node} is full or has failed")
 }
 
 fn describe_directory_change(reply: &AdminReply) -> Option<String> {

@@ -3,7 +3,7 @@
 use crate::config::GroupOptions;
 use crate::error::NodeError;
 use crate::group_table::GroupEntry;
-use concur_core::GroupId;
+use concur_core::{GroupId, ReplicaSet};
 use concur_directory::{GroupReport, NamespaceSettings};
 use concur_peers::Configuration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,9 +98,15 @@ pub(crate) struct LocalGroup {
     /// Whether this node is its leader or acting leader.
     pub(crate) is_leader: bool,
     pub(crate) is_removed: bool,
+    /// The members whose disks are full or have failed.
+    pub(crate) out_of_space: ReplicaSet,
 }
 
 impl LocalGroup {
+    pub(crate) fn names_out_of_space(&self) -> BTreeSet<String> {
+        self.out_of_space.iter().filter_map(|id| Some(self.configuration.member(id)?.name.clone())).collect()
+    }
+
     pub(crate) fn report(&self) -> GroupReport {
         let (id, name) = (self.entry.id, self.entry.name.clone());
         GroupReport { id, name, is_per_key: self.is_per_key, configuration: (*self.configuration).clone() }

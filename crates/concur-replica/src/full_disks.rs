@@ -45,6 +45,10 @@ impl FullDisks {
         }
     }
 
+    pub(crate) fn members(&self, cx: &Context) -> ReplicaSet {
+        self.expiry_by_peer.keys().copied().chain(self.is_own_full.then(|| cx.me())).collect()
+    }
+
     /// Whether the connected voters form a quorum, but only with a peer whose disk is full.
     pub(crate) fn is_quorum_out_of_space(&self, cx: &Context) -> bool {
         if self.expiry_by_peer.is_empty() {

@@ -243,4 +243,6 @@ fn full_disk_outside_the_primary_namespace_is_reported_and_explains_a_stalled_mo
         has_alarm && status.status.code() == Some(5) && text(&status.stdout).contains("large cannot move: n2 cannot store it")
     };
     fleet.cluster.wait_for("the status to report the full disk", || is_explained().then_some(()));
+    let reason = "the disk of its destination n2 is full";
+    fleet.cluster.wait_for("the planner to know of it", || fleet.run("namespace list").contains(reason).then_some(()));
 }

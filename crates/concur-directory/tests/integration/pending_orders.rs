@@ -78,6 +78,36 @@ fn dead_destination_is_named_at_once_and_replaced_after_ten_seconds() {
 }
 
 #[test]
+fn full_destination_is_awaited_until_another_fits_and_is_then_avoided() {
+    let mut model = Model::with_nodes(&["a"]);
+    for name in ["a", "b", "c"] {
+        model.create(name, |new| new.placement = ONE_REPLICA).unwrap();
+    }
+    model.add_node("a");
+    model.send(DirectoryRequest::drain_node("n0")).unwrap();
+    assert_eq!(std::iter::from_fn(|| model.place()).count(), 2);
+    let mut agent = Agent::new(GroupId(99), Duration::from_secs(600));
+    let mut report_full_disks = |model: &mut Model, nodes: &[&str], seconds| {
+        let node = LocalNode { out_of_space: names(nodes).into_iter().collect(), ..LocalNode::default() };
+        let pass = agent.plan_pass(&model.directory, &node, &HostingState::default(), Time(0) + Duration::from_secs(seconds));
+        model.availability = (*pass.availability).clone();
+    };
+    report_full_disks(&mut model, &["n1"], 0);
+    assert_eq!(model.place(), None);
+    assert_waits(&model, Goal::NodeEvacuated("n0"), "c waits: the disk of its destination n1 is full", "concur node cancel n0");
+    model.add_node("a");
+    while let Some(planned_move) = model.place() {
+        model.reconfigure(planned_move.id);
+        model.erase_copies(planned_move.id);
+    }
+    assert_eq!(model.directory.namespaces_on("n2").count(), 3);
+    for (seconds, is_balancing) in [(599, false), (600, true)] {
+        report_full_disks(&mut model, &[], seconds);
+        assert_eq!(model.place().is_some(), is_balancing);
+    }
+}
+
+#[test]
 fn each_wait_names_its_reason_and_its_withdrawal() {
     let mut model = drain_behind_two_moves(&["n2"]);
     let mut new = NewNamespace::new("new");

@@ -39,11 +39,16 @@ fn is_fit(model: &Model, namespace: &Namespace, name: &String) -> bool {
     is_allowed && node.state == NodeState::Active && !model.availability.absent.contains(name)
 }
 
+fn has_quorum(model: &Model, namespace: &Namespace) -> bool {
+    2 * namespace.voters().difference(&model.availability.unreachable).count() > namespace.voters().len()
+}
+
 /// Carries out the planner's moves one by one, and checks each. Returns their number.
 fn settle(model: &mut Model, seed: u64) -> usize {
     for count in 0..10_000 {
         let Some(planned_move) = model.place() else { return count };
         let namespace = model.namespace(&planned_move.namespace);
+        assert!(has_quorum(model, namespace), "seed {seed}: {planned_move:?}");
         let (before, after) = (namespace.voters(), &planned_move.target);
         assert!(before.difference(after).count() <= 1 && after.difference(&before).count() <= 1, "seed {seed}: {planned_move:?}");
         assert!(planned_move.to.iter().all(|name| is_fit(model, namespace, name)), "seed {seed}: {planned_move:?}");
@@ -75,17 +80,19 @@ fn planner_terminates_and_keeps_every_rule_or_names_the_namespace() {
             match random.below(8) {
                 0..3 => model.add_node(REGIONS[random.below(4)]),
                 3 => model.send(DirectoryRequest::drain_node(node)).unwrap(),
-                // The model's groups always have a quorum, so the node does not count as unreachable.
-                4 => model.availability.absent = [node].into(),
+                4 => (model.availability.unreachable, model.availability.absent) = ([node.clone()].into(), [node].into()),
                 5 => update.regions = Some(random.rule()),
                 _ => update.placement = Some(random.placement()),
             }
             drop(model.send(DirectoryRequest::update_namespace(name, update)));
             settle(&mut model, seed);
             let plan = plan(&model.directory, &model.availability);
-            assert_eq!(plan.moves, [], "seed {seed}");
+            // Only a namespace without a quorum has a move left. Further moves may follow from that one.
+            assert!(plan.moves.first().is_none_or(|first| !has_quorum(&model, model.namespace(&first.namespace))), "seed {seed}: {plan:?}");
             for (_, namespace) in model.directory.live_namespaces() {
                 let (Placement::Planned { replicas, survive }, voters) = (&namespace.spec.placement, namespace.voters()) else { continue };
+                let last_move = plan.moves.iter().rfind(|planned_move| planned_move.namespace == namespace.name);
+                let voters = last_move.filter(|_| !has_quorum(&model, namespace)).map_or(voters, |last| last.target.clone());
                 let is_placed = voters.len() == *replicas as usize
                     && voters.iter().all(|name| is_fit(&model, namespace, name))
                     && (*survive == Survival::Node || survives_region(&model.directory, &voters));

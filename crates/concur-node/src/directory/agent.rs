@@ -103,7 +103,7 @@ impl Agent {
     }
 
     fn local_node(&self, snapshot: &NodeSnapshot, unreachable: BTreeSet<String>) -> LocalNode {
-        let running_group = |LocalGroup { entry, configuration, is_per_key, is_leader, is_removed }| RunningGroup {
+        let running_group = |LocalGroup { entry, configuration, is_per_key, is_leader, is_removed, .. }| RunningGroup {
             name: entry.name.clone(),
             is_per_key,
             configuration,
@@ -115,6 +115,8 @@ impl Agent {
             incarnation: self.context.node.local_identity.disk.incarnation,
             groups: snapshot.groups.iter().map(|(&id, group)| (id, running_group(group.clone()))).collect(),
             unreachable,
+            // Every node is a member of the directory.
+            out_of_space: snapshot.groups.get(&directory_id()).map(LocalGroup::names_out_of_space).unwrap_or_default(),
             regions: self.context.node.config.jurisdictions.clone(),
             running_jobs: self.running_jobs.clone(),
         }

@@ -145,6 +145,7 @@ impl<M: StateMachine> LocalReplica<M> {
             is_removed: self.is_removed(),
             is_released: self.replica.can_exit_after_removal(),
             is_drained: self.is_stopping && self.is_drained(),
+            out_of_space: self.replica.members_out_of_space(),
             stored_position: self.cached_status.stored_position,
         }
     }

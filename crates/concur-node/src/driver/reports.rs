@@ -6,7 +6,7 @@ use crate::group_table::GroupEntry;
 use crate::handle::{DefragmentError, SnapshotSource};
 use crate::peers::GroupListing;
 use bytes::Bytes;
-use concur_core::{GroupId, Records, Ticket};
+use concur_core::{GroupId, Records, ReplicaSet, Ticket};
 use concur_peers::Configuration;
 use concur_store::engine::EngineError;
 use std::sync::Arc;
@@ -85,6 +85,8 @@ pub(crate) struct GroupCondition {
     pub(crate) is_released: bool,
     /// The node is shutting down, and the group has no work left.
     pub(crate) is_drained: bool,
+    /// The members whose disks are full or have failed.
+    pub(crate) out_of_space: ReplicaSet,
     /// The epoch of the stored state, and its number of instances.
     pub(crate) stored_position: (u64, u64),
 }

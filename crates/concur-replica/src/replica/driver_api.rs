@@ -213,6 +213,11 @@ impl<M: StateMachine> Replica<M> {
         self.full_disks.set_own_full(is_full, self.cx.now);
     }
 
+    /// The members whose disks are full or have failed.
+    pub fn members_out_of_space(&self) -> ReplicaSet {
+        self.full_disks.members(&self.cx)
+    }
+
     /// Whether every available quorum includes another member with a full disk. The driver must then reject commands that need space.
     pub fn is_quorum_out_of_space(&self) -> bool {
         self.full_disks.is_quorum_out_of_space(&self.cx)

@@ -338,6 +338,7 @@ impl World<'_> {
             incarnation: self.incarnation(node),
             groups: replicas.iter().filter_map(|(&group, local)| Some((group, running_group(local, self.replica(node, group)?)))).collect(),
             unreachable: names.filter(|name| !reaches(node_index(name))).cloned().collect(),
+            out_of_space: Default::default(),
             running_jobs: jobs.keys().filter_map(|key| if let JobKey::Agent(id) = key { Some(*id) } else { None }).collect(),
             regions: regions.map(|(region, jurisdiction)| (region.into(), [jurisdiction.into()].into())).collect(),
         }

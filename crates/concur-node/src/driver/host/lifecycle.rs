@@ -53,9 +53,9 @@ impl Host {
     fn snapshot(&self) -> NodeSnapshot {
         let local_group = |listing: &GroupListing| {
             let HostedGroup { entry, condition, .. } = self.groups.get(&listing.id)?;
-            let (configuration, is_per_key, GroupCondition { is_leader, is_removed, .. }) =
+            let (configuration, is_per_key, GroupCondition { is_leader, is_removed, out_of_space, .. }) =
                 (listing.configuration.clone(), listing.is_per_key, *condition);
-            Some((listing.id, LocalGroup { entry: entry.clone(), configuration, is_per_key, is_leader, is_removed }))
+            Some((listing.id, LocalGroup { entry: entry.clone(), configuration, is_per_key, is_leader, is_removed, out_of_space }))
         };
         NodeSnapshot {
             groups: self.membership.listings.iter().filter_map(local_group).collect(),
