@@ -111,6 +111,16 @@ pub enum AdminRequest {
 }
 
 impl AdminRequest {
+    /// The namespace whose settings this request checks, if it is an update without changes.
+    pub fn checked_namespace(&self) -> Option<&str> {
+        match self {
+            Self::UpdateNamespace { name, update } | Self::ChangeNamespace { name, change: crate::NamespaceChange::Update(update), .. } => {
+                (*update == NamespaceUpdate::default()).then_some(name)
+            }
+            _ => None,
+        }
+    }
+
     /// Whether it only reads.
     pub fn is_read_only(&self) -> bool {
         matches!(self, Self::List | Self::ReadAudit(_))

@@ -56,6 +56,7 @@ pub(crate) struct StoreTasks {
     started_at: Instant,
     auto_compaction: AutoCompaction,
     next_sample_at_ms: u64,
+    proposed_quota_bytes: u64,
     next_quota_proposal_at_ms: u64,
     /// When a leader was last known, by the wall clock.
     leader_seen_wall_ms: u64,
@@ -77,6 +78,7 @@ impl StoreTasks {
             started_at: Instant::now(),
             auto_compaction,
             next_sample_at_ms: 0,
+            proposed_quota_bytes: 0,
             next_quota_proposal_at_ms: 0,
             leader_seen_wall_ms,
             is_leader: false,
@@ -114,8 +116,9 @@ impl StoreTasks {
     /// or else its own configured value.
     fn maintain_quota(&mut self, local: &mut LocalReplica<Kv>, now_ms: u64) {
         let quota_bytes = local.settings().quota_bytes.unwrap_or(self.options.quota_bytes);
-        if self.is_leader && now_ms >= self.next_quota_proposal_at_ms && local.replica().machine().config().quota_bytes != quota_bytes {
-            self.next_quota_proposal_at_ms = now_ms + QUOTA_RETRY_MS;
+        let is_due = quota_bytes != self.proposed_quota_bytes || now_ms >= self.next_quota_proposal_at_ms;
+        if self.is_leader && is_due && local.replica().machine().config().quota_bytes != quota_bytes {
+            (self.proposed_quota_bytes, self.next_quota_proposal_at_ms) = (quota_bytes, now_ms + QUOTA_RETRY_MS);
             local.propose(Command::SetQuota { quota_bytes }.by_node().to_bytes());
         }
     }

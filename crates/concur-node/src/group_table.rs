@@ -79,6 +79,7 @@ pub struct GroupEntry {
     handle: Box<dyn AnyHandle>,
     service: Option<Box<dyn Any + Send + Sync>>,
     settings: RwLock<NamespaceSettings>,
+    ports: RwLock<BTreeMap<u16, Result<(), String>>>,
     is_hidden: AtomicBool,
     is_planned: AtomicBool,
     #[cfg(feature = "serve")]
@@ -88,13 +89,14 @@ pub struct GroupEntry {
 impl GroupEntry {
     /// Creates an entry. `service` is the [`Attachment::service`](crate::Attachment::service) of the group's kind.
     pub fn new<M: StateMachine>(id: GroupId, name: String, handle: Handle<M>, service: Option<Box<dyn Any + Send + Sync>>) -> Self {
-        let (settings, is_hidden, is_planned) = Default::default();
+        let (settings, ports, is_hidden, is_planned) = Default::default();
         Self {
             id,
             name,
             handle: Box::new(handle),
             service,
             settings,
+            ports,
             is_hidden,
             is_planned,
             #[cfg(feature = "serve")]
@@ -115,6 +117,21 @@ impl GroupEntry {
     /// The namespace's own settings, from the directory or from the node's configuration.
     pub fn settings(&self) -> NamespaceSettings {
         self.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The ports from the settings that a frontend serves, each with the result of binding it.
+    pub fn ports(&self) -> BTreeMap<u16, Result<(), String>> {
+        self.ports.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Records a frontend's latest attempt to bind a port from the settings.
+    pub fn record_port(&self, port: u16, result: Result<(), String>) {
+        self.ports.write().unwrap_or_else(PoisonError::into_inner).insert(port, result);
+    }
+
+    /// Records that a frontend has closed a port.
+    pub fn forget_port(&self, port: u16) {
+        self.ports.write().unwrap_or_else(PoisonError::into_inner).remove(&port);
     }
 
     /// Whether the planner chooses the members. Frontends then reject requests that add, remove or replace one.

@@ -45,6 +45,8 @@ pub mod random;
 #[cfg(feature = "serve")]
 mod recorders;
 mod region;
+#[cfg(feature = "serve")]
+mod settings_query;
 mod startup;
 #[cfg(feature = "serve")]
 mod surveyor;

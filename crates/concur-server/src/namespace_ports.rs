@@ -74,11 +74,13 @@ impl NamespacePorts {
                     if last_error.replace(error.clone()).as_ref() != Some(&error) {
                         tracing::warn!("{error}; retrying");
                     }
+                    group.record_port(port, Err(error.clone()));
                     state.set_port_error(Some(error));
                     tokio::time::sleep(BIND_RETRY_INTERVAL).await;
                 }
                 if is_member {
                     tracing::info!(namespace = group.name, port, "listening for etcd clients");
+                    group.record_port(port, Ok(()));
                     state.set_port_error(None);
                 }
                 std::future::pending().await
@@ -90,6 +92,7 @@ impl NamespacePorts {
                 is_revoked = listen => is_revoked,
             };
             close_sender.send_replace(true);
+            group.forget_port(port);
             clear_own_error(state, last_error);
             while listener_tasks.join_next().await.is_some() {}
             if is_revoked {

@@ -77,6 +77,11 @@ impl ZooKeeperFrontend {
             for group in groups.all() {
                 let Some(tree) = group.service::<TreeHandle>().cloned() else { continue };
                 let port = group.settings().zookeeper_port().filter(|_| tree.options().listen.is_empty());
+                if !tree.options().listen.is_empty() {
+                    // The node's own addresses take the place of the namespace's port.
+                    group.ports().into_keys().for_each(|port| group.forget_port(port));
+                    group.settings().zookeeper_port().into_iter().for_each(|port| group.record_port(port, Ok(())));
+                }
                 match previous_trees.iter().position(|served| Arc::ptr_eq(&served.group, &group) && served.port == port) {
                     Some(index) => served_trees.push(previous_trees.swap_remove(index)),
                     None if port.is_none() && tree.options().listen.is_empty() => {}
@@ -112,7 +117,7 @@ impl ZooKeeperFrontend {
         let serve = async {
             while availability.wait_for(|availability| availability.accepts_connections()).await.is_ok() {
                 let listen = async {
-                    let acceptors = self.bind_with_retry(&tree, &hosting.group.name, port, &mut own_error).await;
+                    let acceptors = self.bind_with_retry(&tree, &hosting.group, port, &mut own_error).await;
                     self.accept_all(&acceptors, &tree, &mut connections).await;
                 };
                 tokio::select! {
@@ -125,6 +130,7 @@ impl ZooKeeperFrontend {
             _ = revocation.changed() => {}
             () = serve => {}
         }
+        port.into_iter().for_each(|port| hosting.group.forget_port(port));
         // The warning may already be that of the namespace's next port.
         tree.port_state().error.take_if(|error| Some(&*error) == own_error.as_ref());
         let _ = tokio::time::timeout(DRAIN_TIME, async { while connections.join_next().await.is_some() {} }).await;
@@ -133,10 +139,11 @@ impl ZooKeeperFrontend {
     async fn bind_with_retry(
         &self,
         tree: &TreeHandle,
-        namespace: &str,
+        group: &GroupEntry,
         port: Option<u16>,
         own_error: &mut Option<String>,
     ) -> Vec<Acceptor> {
+        let namespace = &group.name;
         let acceptors = loop {
             match self.bind(tree, port) {
                 Ok(acceptors) => break acceptors,
@@ -145,6 +152,7 @@ impl ZooKeeperFrontend {
                     if own_error.replace(error.clone()).as_ref() != Some(&error) {
                         tracing::warn!("{error}; retrying");
                     }
+                    port.into_iter().for_each(|port| group.record_port(port, Err(error.clone())));
                     tree.port_state().error = Some(error);
                 }
             }
@@ -154,6 +162,7 @@ impl ZooKeeperFrontend {
         for (address, uses_tls) in &addresses {
             tracing::info!(namespace, %address, tls = uses_tls, "listening for ZooKeeper clients");
         }
+        port.into_iter().for_each(|port| group.record_port(port, Ok(())));
         let first_port = |uses_tls| addresses.iter().find(|address| address.1 == uses_tls).map(|(address, _)| address.port());
         let mut state = tree.port_state();
         (state.plain_port, state.tls_port, state.error) = (first_port(false), first_port(true), None);

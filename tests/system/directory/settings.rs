@@ -2,8 +2,8 @@
 
 use super::Fleet;
 use crate::{cluster, concur};
-use concur_testkit::{CommandExt, free_address, http, wait_until};
-use std::net::TcpStream;
+use concur_testkit::{CommandExt, free_address, http, text, wait_until};
+use std::net::{TcpListener, TcpStream};
 
 #[test]
 fn directory_adopts_the_jurisdiction_of_the_file_once() {
@@ -25,6 +25,23 @@ fn directory_adopts_the_jurisdiction_of_the_file_once() {
     fleet.cluster.start(0);
     fleet.retry(&format!("region add attic --endpoints {}", fleet.cluster.client_address(0)));
     assert!(fleet.json("namespace describe orders")["jurisdiction"].is_null());
+}
+
+#[test]
+fn settings_are_in_effect_when_the_command_returns() {
+    let fleet = Fleet::start("settings-effect", 3, [0, 1, 2]);
+    let stderr_of = |line: String| text(&fleet.assert_success(&mut fleet.command(&line)).stderr);
+    // On a slow machine, the command warns instead.
+    let confirm = |line: String| fleet.cluster.wait_for(&line, || (!stderr_of(line.clone()).contains("not confirmed")).then_some(()));
+    for (kind, flag, write) in [("store", "--etcd-port", "put key"), ("tree", "--zookeeper-port", "tree create /key")] {
+        let (address, taken) = (free_address(), TcpListener::bind("127.0.0.1:0").unwrap());
+        confirm(format!("namespace create {kind} --kind {kind} --members n2 --quota 1GiB {flag} {}", address.rsplit_once(':').unwrap().1));
+        TcpStream::connect(&address).unwrap();
+        confirm(format!("namespace set {kind} --quota 64KiB"));
+        assert!(!fleet.command(&format!("{write} {} -n {kind}", "v".repeat(100_000))).output().unwrap().status.success());
+        let line = format!("namespace set {kind} {flag} {}", taken.local_addr().unwrap().port());
+        fleet.cluster.wait_for("the port's error", || stderr_of(line.clone()).contains("is closed").then_some(()));
+    }
 }
 
 #[test]

@@ -244,6 +244,9 @@ impl CreateArgs {
             result => result?,
         };
         let started = progress.follow(&admin, view, Goal::NamespaceStarted(&name)).await;
+        if started.is_ok() {
+            follow_settings(&progress, &admin, &name, &new.settings).await;
+        }
         let Some(password) = root_password.filter(|_| progress.waits()) else { return print_result(&progress, &started?, &name) };
         let finish = async {
             let view = started?;
@@ -400,10 +403,22 @@ fn reject_inherited_changes(sources: &FlagSources, update: &NamespaceUpdate, cur
 async fn apply_update(progress: &ProgressArgs, admin: &Admin, name: &str, update: NamespaceUpdate) -> CliResult {
     let changes_placement =
         update.placement.is_some() || update.members.is_some() || update.regions.is_some() || update.observers.is_some();
-    let view = admin.send(progress.request.prepare(DirectoryRequest::update_namespace(name, update))).await?;
+    let view = admin.send(progress.request.prepare(DirectoryRequest::update_namespace(name, update.clone()))).await?;
     let placement_id = view.namespace(name).map(|namespace| namespace.placement_id);
     let goal = if changes_placement { Goal::NamespacePlaced { name, placement_id } } else { Goal::NamespaceListed(name) };
-    print_result(progress, &progress.follow(admin, view, goal).await?, name)
+    let view = progress.follow(admin, view, goal).await?;
+    follow_settings(progress, admin, name, &update.settings).await;
+    print_result(progress, &view, name)
+}
+
+/// A failure is only a warning, because the members keep trying, and several on one machine cannot all bind the same port.
+async fn follow_settings(progress: &ProgressArgs, admin: &Admin, name: &str, settings: &NamespaceSettings) {
+    if progress.waits()
+        && *settings != NamespaceSettings::default()
+        && let Err(error) = admin.wait_for_settings(name).await
+    {
+        print_message(MessageKind::Warning, &format!("the settings of {name} are recorded, but not confirmed by every member: {error}"));
+    }
 }
 
 fn print_result(progress: &ProgressArgs, view: &ClusterView, name: &str) -> CliResult {

@@ -97,6 +97,16 @@ impl Admin {
         self.directory().await?.wait_for(goal, view, wait_time).await
     }
 
+    /// Waits a few seconds until a namespace's reachable members have applied its settings, such as its quota and its port.
+    ///
+    /// # Errors
+    ///
+    /// Names the members that have not applied them. The directory keeps the settings, and those members keep trying.
+    pub async fn wait_for_settings(&self, namespace: &str) -> Result {
+        let view = self.send(DirectoryRequest::update_namespace(namespace, Default::default()).dry_run()).await?;
+        view.namespace(namespace).and_then(|namespace| namespace.blocked.clone()).map_or(Ok(()), |reason| Err(Error::failed(reason)))
+    }
+
     /// Reads the audit log, which [`History`](crate::directory::History) replays and judges, and the cluster's state at its end.
     ///
     /// # Errors

@@ -112,6 +112,7 @@ impl DirectoryHandle {
             }
             match self.prepare(&directory, request.clone(), &environment)? {
                 None => {}
+                Some(_) if request.checked_namespace().is_some() => {}
                 Some(command) if is_dry_run => directory.execute(command)?,
                 Some(command) => match context.execute_for(operator_name(operator), command, Some(directory.fingerprint())).await {
                     Err(AdminError::Rejected(DirectoryError::Conflict)) if Instant::now() < deadline => continue,
@@ -123,6 +124,10 @@ impl DirectoryHandle {
             let availability = self.availability(&directory, &snapshot);
             let mut reply = self.reply(&request, directory, members, availability);
             reply.is_stale = is_stale;
+            #[cfg(feature = "serve")]
+            if let Some(name) = request.checked_namespace().filter(|_| is_dry_run) {
+                self.check_settings(name, &mut reply).await;
+            }
             return Ok(reply);
         }
     }

@@ -87,7 +87,10 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             GroupNotice::Attributes(node, attributes) => drop(local.attributes.insert(node, *attributes)),
             GroupNotice::StorageStatus(status) => self.handle_storage_status(*status),
             GroupNotice::NodeLoad(load) => self.handle_node_load(&load),
-            GroupNotice::Settings(settings) => local.configure(*settings),
+            GroupNotice::Settings(settings) => {
+                local.configure(*settings);
+                self.needs_tick = true;
+            }
             GroupNotice::StaleDisk => local.has_stale_disk = true,
             GroupNotice::BeginShutdown => self.handle_begin_shutdown(),
             GroupNotice::CloseStreams => self.is_closing = true,

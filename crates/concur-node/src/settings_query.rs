@@ -1,0 +1,83 @@
+//! The query with which a node learns whether a namespace's members have applied its settings.
+
+use crate::directory::DirectoryHandle;
+use crate::peer_queries::respond;
+use concur_core::GroupId;
+use concur_directory::AdminReply;
+use concur_http::ResponseFuture;
+use concur_peers::{Member, Role};
+use futures_util::future::join_all;
+use http::Response;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const QUERY: &str = "Settings";
+/// How long a member waits for the settings to take effect, and how long the querying node waits for its reply.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
+const PEER_TIMEOUT: Duration = Duration::from_secs(4);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const REPLY_BYTES_MAX: usize = 4096;
+
+impl DirectoryHandle {
+    /// Waits until the reachable members have applied a namespace's settings. The reply marks it as blocked only if some have not.
+    pub(crate) async fn check_settings(&self, name: &str, reply: &mut AdminReply) {
+        reply.plan.blocked.retain(|(blocked, _)| blocked != name);
+        let Some((id, namespace)) = reply.directory.namespace(name) else { return };
+        let (version, unreachable) = (reply.directory.version, &reply.availability.unreachable);
+        let members = namespace.configuration.members.iter();
+        let members = members.filter(|member| !matches!(member.role, Role::Promised { .. }) && !unreachable.contains(&member.name));
+        let queries: Vec<_> = members.map(|member| self.query_settings(member, id, version)).collect();
+        let failures: Vec<String> = join_all(queries).await.into_iter().flatten().collect();
+        reply.plan.blocked.extend((!failures.is_empty()).then(|| (name.to_owned(), failures.join("; "))));
+    }
+
+    /// Responds to `path`, if it is that of this query.
+    pub(crate) fn handle_settings_query(&self, path: &str) -> Option<ResponseFuture> {
+        let (id, version) = path.strip_prefix(&self.query_path(QUERY))?.strip_prefix('/')?.split_once('/')?;
+        let (directory, id, version) = (self.clone(), GroupId(id.parse().ok()?), version.parse().ok()?);
+        Some(respond(async move { Some(Response::new(directory.await_settings(id, version).await)) }))
+    }
+
+    /// Why a member has not applied the settings.
+    async fn query_settings(&self, member: &Member, id: GroupId, version: u64) -> Option<String> {
+        let failure = if member.name == self.0.node.local_identity.name {
+            self.await_settings(id, version).await
+        } else {
+            let path = format!("{}/{}/{version}", self.query_path(QUERY), id.0);
+            match timeout(PEER_TIMEOUT, self.query_peer(&member.peer, &path, REPLY_BYTES_MAX)).await {
+                Ok(Some(response)) => response.into_body(),
+                _ => Some("it did not answer, and may run an earlier release".into()),
+            }
+        };
+        Some(format!("{}: {}", member.name, failure?))
+    }
+
+    /// Waits until this node has applied the settings of this version of the directory, or of a later one. Returns why it has not.
+    async fn await_settings(&self, id: GroupId, version: u64) -> Option<String> {
+        let wait = async {
+            loop {
+                if let Poll::Ready(failure) = self.settings_progress(id, version).await {
+                    return failure;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(APPLY_TIMEOUT, wait).await.unwrap_or_else(|_| Some("it has not applied them yet".into()))
+    }
+
+    async fn settings_progress(&self, id: GroupId, version: u64) -> Poll<Option<String>> {
+        let Some(directory) = self.local_copy().filter(|directory| directory.version >= version) else { return Poll::Pending };
+        let Some(namespace) = directory.namespaces.get(&id) else { return Poll::Ready(Some("the namespace has been removed".into())) };
+        let Some(entry) = self.0.groups.get(&namespace.name).filter(|entry| entry.id == id) else { return Poll::Pending };
+        let Ok(status) = entry.any_handle().status().await else { return Poll::Pending };
+        let mut wanted = namespace.spec.settings.clone();
+        wanted.lead = wanted.lead.map(|preferences| directory.resolve_leaders(&preferences, &status.configuration));
+        let (applied, ports) = (entry.settings(), entry.ports());
+        let has_quota = status.quota_bytes == 0 || wanted.quota_bytes.is_none_or(|quota_bytes| quota_bytes == status.quota_bytes);
+        match wanted.or(&applied) == applied && has_quota && ports.keys().copied().eq(applied.own_port()) {
+            true => Poll::Ready(ports.into_values().find_map(Result::err)),
+            false => Poll::Pending,
+        }
+    }
+}
