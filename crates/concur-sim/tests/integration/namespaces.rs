@@ -39,7 +39,7 @@ fn orders_are_withdrawn_under_faults() {
 
 #[test]
 fn member_catches_up_after_all_others_were_replaced() {
-    assert_valid_and_covers(namespaces::run, &options("raft"), 115, &["all other members unknown"]);
+    assert_valid_and_covers(namespaces::run, &options("raft"), 256, &["all other members unknown"]);
 }
 
 /// `namespace-forgotten-node-stays`
@@ -51,7 +51,7 @@ fn node_that_is_forgotten_while_it_is_added_leaves_the_directory() {
 /// `namespace-rebuild-awaits-every-group`
 #[test]
 fn rebuilt_node_joins_although_a_namespace_lists_it_as_a_voter() {
-    assert_valid_and_covers(namespaces::run, &options("raft"), 10, &["joined while listed as a voter"]);
+    assert_valid_and_covers(namespaces::run, &options("raft"), 18, &["joined while listed as a voter"]);
 }
 
 #[test]
