@@ -199,6 +199,8 @@ fn full_disk_reason(node: &str) -> String {
 }
 
 fn describe_directory_change(reply: &AdminReply) -> Option<String> {
+    // A tenant's reply has only a part of the cluster.
+    reply.directory.primary_namespace()?;
     let members = Some(&reply.directory_members).filter(|members| !members.members.is_empty())?;
     let name = |id| members.member(id).map_or("", |member| &member.name);
     let change = match next_directory_change(&reply.directory, members, &reply.reachable_nodes(), &reply.availability.absent)? {

@@ -208,7 +208,7 @@ impl AccessControl {
             self.store_with_auth(primary).await;
         }
         match self.protection(check).await {
-            Protection::Local(_) | Protection::Remote if self.is_tenant_token(credentials) => {
+            Protection::Local(_) | Protection::Remote if self.is_tenant_token(credentials).await => {
                 Err(kv_error_status(KvError::PermissionDenied))
             }
             Protection::Local(primary) if self.namespaces.is_listed_holder(primary.id) => {
@@ -259,12 +259,13 @@ impl AccessControl {
     }
 
     /// Whether the client has a valid token of a tenant, so that another login would not help it.
-    fn is_tenant_token(&self, credentials: &Credentials) -> bool {
-        let is_issuer = |group: &GroupEntry| self.recognizes(group, credentials);
-        credentials.token.is_some()
-            && self.mirrored_version().is_enabled
-            && !self.namespaces.primary().is_some_and(|primary| is_issuer(&primary))
-            && self.namespaces.groups.all().iter().any(|group| is_issuer(group))
+    async fn is_tenant_token(&self, credentials: &Credentials) -> bool {
+        let Some(token) = credentials.token.as_deref().filter(|_| self.mirrored_version().is_enabled) else { return false };
+        let groups = self.namespaces.groups.all();
+        match SignedToken::parse(token).and_then(|token| groups.iter().find(|group| token.claims.group == Some(group.id))) {
+            Some(group) => self.is_namespace_root(group, credentials).await,
+            None => groups.iter().any(|group| !self.namespaces.is_primary(group.id) && self.recognizes(group, credentials)),
+        }
     }
 
     /// Authorises a call that would need the operator if the cluster were protected. It needs `root` of every protected namespace, and
