@@ -17,6 +17,7 @@ mod machines;
 mod pending_orders;
 mod protection;
 mod recovery;
+mod root_reference;
 mod settings;
 mod tenants;
 mod trees;

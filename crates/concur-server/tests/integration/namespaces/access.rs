@@ -242,7 +242,7 @@ fn directory_changes(namespace: &str) -> Vec<DirectoryRequest> {
 }
 
 /// Sends a request to one node, without the client's retries at others.
-async fn administer(cluster: &TestCluster, i: usize, token: &str, request: DirectoryRequest) -> Result<(), Status> {
+pub(super) async fn administer(cluster: &TestCluster, i: usize, token: &str, request: DirectoryRequest) -> Result<(), Status> {
     let (request, dry_run) = request.into_parts(77);
     let request = Caller { namespace: "", token }.request(native::AdministerRequest { request: request.to_bytes(), dry_run });
     let reply = native::directory_client::DirectoryClient::new(cluster.channel(i)).administer(request).await?.into_inner();
@@ -257,11 +257,11 @@ async fn execute_auth(cluster: &TestCluster, i: usize, caller: Caller<'_>, comma
 }
 
 /// A change that needs the operator. The group rejects it, because there is no such member.
-fn relocation() -> Change {
+pub(super) fn relocation() -> Change {
     Change::Move { id: ReplicaId(9), peer: free_address(), client: String::new() }
 }
 
-async fn change(cluster: &TestCluster, i: usize, caller: Caller<'_>, change: Change) -> Result<(), Status> {
+pub(super) async fn change(cluster: &TestCluster, i: usize, caller: Caller<'_>, change: Change) -> Result<(), Status> {
     let request = native::ChangeRequest { namespace: caller.namespace.into(), change: change.to_bytes(), ..Default::default() };
     ConcurClient::new(cluster.channel(i)).change(caller.request(request)).await.map(drop)
 }

@@ -2,6 +2,7 @@
 
 mod access;
 mod admin_api;
+mod operators;
 mod per_key;
 mod routing;
 mod watch;

@@ -1,0 +1,43 @@
+//! A tenant whose `root` has the operator's password by reference, in restores, recoveries and exports.
+
+use super::Fleet;
+use super::protection::{ROOT, enable_auth};
+use crate::cluster;
+use concur_testkit::CommandExt;
+
+#[tokio::test]
+async fn reference_is_resolved_or_replaced_by_a_new_password() {
+    let mut fleet = Fleet::start("root-reference", 3, [0, 1, 2]);
+    enable_auth(&fleet).await;
+    fleet.retry(&format!("namespace create orders --members n2 {ROOT}"));
+    fleet.run(&format!("namespace set default --members n0,n1 {ROOT}"));
+    fleet.retry(&format!("put key value -n orders {ROOT}"));
+    let [backup, export, config] = ["backup", "export", "other.toml"].map(|name| fleet.cluster.dir().file(name));
+    fleet.run(&format!("backup save {backup} {ROOT}"));
+    let save = format!("snapshot save {export} --format etcd -n orders {ROOT}");
+    let refusal = fleet.command(&save).output().unwrap();
+    assert!(!refusal.status.success() && concur_testkit::text(&refusal.stderr).contains("--root-password"), "{refusal:?}");
+    fleet.run(&format!("{save} --root-password new"));
+    (0..3).for_each(|i| fleet.cluster.kill(i));
+
+    for (restore, login) in [
+        (format!("backup restore {backup}"), "-n orders --user root:secret"),
+        (format!("backup restore {backup} --root-password new"), "-n orders --user root:new"),
+        (format!("snapshot restore {export}"), "--user root:new"),
+    ] {
+        let mut new = cluster("root-restored", 1);
+        fleet.run(&format!("{restore} --name n0 --initial-cluster {} --data-dir {}", new.initial_cluster(), new.data_dir(0).display()));
+        new.start(0);
+        assert!(fleet.retry(&format!("get key {login} --endpoints {}", new.client_address(0))).contains("value"));
+    }
+    let other = cluster("root-other", 1).with_config("[etcd]\nnamespace = \"other\"\n[[namespace]]\nname = \"other\"\n");
+    std::fs::copy(other.dir().join("system.toml"), &config).unwrap();
+    let restore = format!("backup restore {backup} --config {config} --data-dir {}", other.data_dir(0).display());
+    fleet.command(&restore).assert_fails_with(1, &["`root` of orders", "--root-password"]);
+
+    let recover = format!("recover --force-new-cluster --yes --data-dir {}", fleet.cluster.data_dir(2).display());
+    fleet.command(&recover).assert_fails_with(1, &["`root` of orders", "--root-password"]);
+    fleet.run(&format!("{recover} --root-password new"));
+    fleet.cluster.start(2);
+    assert!(fleet.retry(&format!("get key -n orders --user root:new --endpoints {}", fleet.cluster.client_address(2))).contains("value"));
+}
