@@ -1,7 +1,7 @@
-//! Checks that the alert rules, the dashboard and their documentation refer only to metrics that a node exports.
+//! The metrics to which the alert rules, the dashboard and their documentation refer, and the status of a custom state machine.
 
 use crate::{SHORT_TIMEOUTS, cluster, concur, repository_path};
-use concur_testkit::{http, wait_until};
+use concur_testkit::{CommandExt, free_address, http, wait_until};
 use std::collections::BTreeSet;
 
 /// The prefixes of a node's metric names.
@@ -39,4 +39,15 @@ async fn monitoring_files_refer_only_to_exported_metrics() {
         let missing_names: Vec<_> = missing_names.collect();
         assert!(missing_names.is_empty(), "{file} refers to metrics that are not exported: {missing_names:?}");
     }
+}
+
+#[tokio::test]
+async fn status_shows_a_custom_state_machine() {
+    let members = vec![concur::Member::new("n1", free_address(), free_address())];
+    let system = concur::System { members, quorum_size: 1, ..Default::default() };
+    // Without its kind, a tree is a state machine like any other.
+    let cluster = system.concur_with(|_| concur_tree::Tree::new()).await.unwrap();
+    cluster.ready().await.unwrap();
+    let nodes = concur().args(["status", "--endpoints", &system.members[0].client]).json_output();
+    assert_eq!([&nodes[0]["role"], &nodes[0]["namespaces"][0]["health"]], ["leader", "available"], "{nodes:#}");
 }

@@ -187,17 +187,18 @@ fn namespaces_text(status: &ClusterStatus, is_wide: bool) -> String {
     let healths: BTreeMap<_, _> = status.health.namespaces.iter().map(|namespace| (&namespace.name, namespace.health())).collect();
     let state_of = |namespace: &NamespaceView| state_name(namespace.state, healths.get(&namespace.name).copied().unwrap_or_default());
     let mut text = status.directory.as_ref().map(|view| format!("\n{}", namespaces_table(view, is_wide, state_of))).unwrap_or_default();
+    let mut warnings = String::new();
     for NamespaceStatus { name, problems, .. } in &status.health.namespaces {
         // A node that is down has a row, and may vote in hundreds of namespaces.
         for Problem { is_error, message, .. } in problems.iter().filter(|it| is_wide || it.kind() != problem::Kind::VoterUnreachable) {
-            text += &match name.as_str() {
-                _ if *is_error => format!("{message}\n"),
-                DIRECTORY_NAME => format!("warning in the directory: {message}\n"),
-                _ => format!("warning in namespace {name}: {message}\n"),
-            };
+            match name.as_str() {
+                _ if *is_error => text += &format!("{message}\n"),
+                DIRECTORY_NAME => warnings += &format!("warning in the directory: {message}\n"),
+                _ => warnings += &format!("warning in namespace {name}: {message}\n"),
+            }
         }
     }
-    text
+    text + &warnings
 }
 
 fn group_json(group: &GroupStatus) -> Value {

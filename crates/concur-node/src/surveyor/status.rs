@@ -1,6 +1,6 @@
 //! The gathering of every node's report for `Admin.Status`.
 
-use super::{STATUS_TIMEOUT, Surveyor, own_region};
+use super::{Surveyor, own_region};
 use crate::control::NodeSnapshot;
 use crate::group_table::GroupEntry;
 use crate::handle::{GroupStatus, MemberState};
@@ -18,9 +18,11 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const QUERY: &str = "Status";
-const PEER_TIMEOUT: Duration = Duration::from_millis(2500);
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(2700);
 /// How long a voter without a quorum waits for one. After a pause of its process, it must first hear from its peers again.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// It then waits as long for an election.
+const QUORUM_TIMEOUT: Duration = Duration::from_millis(1100);
 const REPORT_BYTES_MAX: usize = 1 << 20;
 
 impl Surveyor {
@@ -82,7 +84,7 @@ impl Surveyor {
         let region = own_region(snapshot, &name).unwrap_or(context.config.region()).into();
         let mut report = NodeStatus { name, region, version: env!("CARGO_PKG_VERSION").into(), ..Default::default() };
         report.set_health(NodeHealth::Healthy);
-        for result in join_all(groups.iter().map(|group| timeout(STATUS_TIMEOUT, settled_status(group)))).await {
+        for result in join_all(groups.iter().map(|group| timeout(REPORT_TIMEOUT, settled_status(group)))).await {
             match result {
                 Ok(Some(status)) => {
                     report.errors.extend_from_slice(&status.errors);
@@ -102,13 +104,16 @@ impl Surveyor {
 
 /// A group's status, after a short wait if it has no quorum; `None` if the group has stopped.
 async fn settled_status(group: &GroupEntry) -> Option<GroupStatus> {
-    let status = group.any_handle().status().await.ok()?;
-    if !status.is_voter() || (status.has_quorum && status.leader != 0) {
-        return Some(status);
+    let mut status = group.any_handle().status().await.ok()?;
+    for is_first_wait in [true, false] {
+        let should_wait = if status.has_quorum { status.leader == 0 } else { is_first_wait };
+        if status.is_voter() && should_wait {
+            let has_served_read = group.any_handle().probe_quorum(QUORUM_TIMEOUT).await.is_ok();
+            status = group.any_handle().status().await.ok()?;
+            status.has_quorum |= has_served_read;
+        }
     }
-    let has_served_read = group.any_handle().probe_quorum(QUORUM_TIMEOUT).await.is_ok();
-    let status = group.any_handle().status().await.ok()?;
-    Some(GroupStatus { has_quorum: status.has_quorum || has_served_read, ..status })
+    Some(status)
 }
 
 fn replica_status(status: GroupStatus, directory: Option<&Directory>) -> ReplicaStatus {
