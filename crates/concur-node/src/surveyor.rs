@@ -116,7 +116,8 @@ impl Surveyor {
         if let Some(directory) = self.directory.local_copy() {
             directory.nodes.iter().for_each(|(name, node)| drop(add(name, &node.peer, &node.region)));
         } else {
-            let other_groups = node.config.groups.iter().filter(|group| !snapshot.groups.contains_key(&group.id));
+            let other_groups =
+                node.config.groups.iter().filter(|group| snapshot.groups.get(&group.id).is_none_or(|local| local.is_removed));
             let voters =
                 other_groups.flat_map(|group| group.quorums.voters.iter()).filter_map(|id| node.config.members.get(usize::from(id.0)));
             voters.for_each(|member| drop(add(&member.name, &member.peer, &member.region)));

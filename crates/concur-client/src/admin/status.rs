@@ -163,6 +163,12 @@ impl ClusterStatus {
                 (*report, has_changed) = (node.to_report(), true);
             }
         }
+        for node in &self.nodes {
+            if node.native_status.is_some() && health.nodes.iter().all(|report| report.name != node.member_name) {
+                health.nodes.push(node.to_report());
+                has_changed = true;
+            }
+        }
         if has_changed {
             assess_health(health, self.directory.as_ref());
         }
