@@ -202,5 +202,5 @@ fn certificate_identifies_an_operator() {
     expect("app", &backup, 1);
     expect("client", "operator add app --role backup --no-password", 0);
     expect("app", &backup, 0);
-    expect("app", "put key value -n acme", 1);
+    expect("app", "put key value -n acme", 3);
 }

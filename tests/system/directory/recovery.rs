@@ -107,6 +107,9 @@ async fn backup_restores_every_namespace_with_its_users_and_settings() {
     old.cluster.kill(3);
     let output = old.command(&format!("backup save {failed} {ROOT}")).output().unwrap();
     assert!(!output.status.success() && text(&output.stderr).contains("orders was not saved"), "{output:?}");
+    let mut restore = old.command(&format!("backup restore {failed} --data-dir {}", old.cluster.dir().file("partial")));
+    assert!(text(&old.assert_success(&mut restore).stderr).contains("the backup lacks the namespace orders"));
+    std::fs::remove_file(format!("{failed}/manifest.json")).unwrap();
     old.command(&format!("backup restore {failed} --data-dir {unused}")).assert_fails_with(3, &["not a complete backup"]);
     (0..3).for_each(|i| old.cluster.kill(i));
 
