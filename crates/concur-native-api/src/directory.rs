@@ -15,11 +15,13 @@ use concur_node::{AdminError, GroupEntry};
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::directory_server::Directory;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant, SystemTime};
 use tonic::{Request, Response, Status};
 
 /// The number of its waiting erasures from which a tenant cannot order another. All namespaces share the directory's limit.
 const TENANT_ERASURES_MAX: usize = 32;
+/// The number of erasures that a tenant can order in an hour once the audit log is long. Every node keeps that log for ever.
+const HOURLY_ERASURES_MAX: usize = 16;
 
 /// The sender of a request to the directory.
 pub(crate) struct Sender {
@@ -143,6 +145,13 @@ impl NativeFrontend {
         if directory.erasures.iter().filter(|(other, erasure)| erasure.group == tenant.id && *other != id).count() >= TENANT_ERASURES_MAX {
             let reason =
                 format!("{TENANT_ERASURES_MAX} erasures of `{}` are waiting for nodes, which is the limit; retry later", tenant.name);
+            return Err(DirectoryError::NotReady(reason).into());
+        }
+        let hour_ago = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_secs(3600));
+        if directory.audit.is_long()
+            && directory.audit.recent_erasure_count(tenant.id.0, hour_ago.as_millis() as u64) >= HOURLY_ERASURES_MAX
+        {
+            let reason = format!("the audit log is long, so a tenant can order {HOURLY_ERASURES_MAX} erasures an hour; retry later");
             return Err(DirectoryError::NotReady(reason).into());
         }
         Ok(())

@@ -75,6 +75,12 @@ impl AuditLog {
         self.len() >= REPEATED_BACKUPS_LEN_MAX
     }
 
+    /// The number of a namespace's erasures since `time_ms`, among the recent entries.
+    pub fn recent_erasure_count(&self, namespace_id: u64, time_ms: u64) -> usize {
+        let recent = self.entries_from(self.len().saturating_sub(REPETITION_WINDOW)).filter(|entry| entry.time_ms >= time_ms);
+        recent.filter(|entry| entry.namespace_id == namespace_id && matches!(entry.event, AuditEvent::KeysErased { .. })).count()
+    }
+
     /// Whether the log is long, and has recorded this backup with only other backups since.
     pub(crate) fn omits_backup(&self, namespace_id: u64, region: &str) -> bool {
         let is_recorded = |was_recorded, entry: AuditEntry| match entry.event {
@@ -133,6 +139,17 @@ wire_struct!(AuditPage { entries, total_count });
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn erasures_are_counted_by_namespace_and_time() {
+        let mut log = AuditLog::default();
+        for (namespace_id, time_ms) in [(1, 10), (1, 20), (2, 20), (1, 30)] {
+            for event in [AuditEvent::KeysErased { erasure: 1, key_count: 1, revision: 1 }, AuditEvent::ErasureCompleted { erasure: 1 }] {
+                log.push(AuditEntry { time_ms, operator: String::new(), namespace: "a".into(), namespace_id, event });
+            }
+        }
+        assert_eq!(log.recent_erasure_count(1, 20), 2);
+    }
 
     #[test]
     fn long_log_omits_only_repeated_backups() {
