@@ -19,10 +19,12 @@ use std::time::Duration;
 
 const QUERY: &str = "Protection";
 const PROTECTION_HEADER: &str = "concur-protected";
-/// Marks an answer that no quorum has confirmed, in a cluster with a directory.
+/// Marks an answer that no quorum has confirmed.
 const UNCONFIRMED_HEADER: &str = "concur-unconfirmed";
 /// How long a member tries to catch up before it responds from its applied state.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(750);
+/// How long a query waits for silent members if it has an unconfirmed answer. Clients give a node two seconds to report its status.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(1250);
 /// How long a member tries to catch up for a survey.
 const SURVEY_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1500);
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -71,19 +73,12 @@ impl ProtectionSurvey {
 impl DirectoryHandle {
     /// Asks the members of the primary namespace whether the cluster is protected. Returns `None` if none responds within `timeout`.
     pub async fn query_protection(&self, timeout: Duration) -> Option<ReportedProtection> {
-        let mut answer = None;
-        let query = async {
-            let addresses = self.primary_peer_addresses().await;
-            let mut replies: FuturesUnordered<_> = addresses.iter().map(|address| self.fetch_protection(address)).collect();
-            // A member on the majority's side of a partition knows better.
-            while matches!(answer, None | Some(ReportedProtection::Unconfirmed))
-                && let Some(reply) = replies.next().await
-            {
-                answer = reply.or(answer);
-            }
-        };
-        let _ = tokio::time::timeout(timeout, query).await;
-        answer
+        let addresses = self.primary_peer_addresses().await;
+        match best_answer(addresses.iter().map(|address| self.fetch_protection(address)).collect(), timeout).await? {
+            // This node decides, because a member with an empty disk does not know that the cluster has a directory.
+            ReportedProtection::Unconfirmed if !self.exists().await => Some(ReportedProtection::Open),
+            answer => Some(answer),
+        }
     }
 
     /// Finds the protected namespaces besides the primary one, and waits up to `timeout` for other nodes. At [`Level::Strong`], a namespace
@@ -213,7 +208,7 @@ impl DirectoryHandle {
         let can_have_users = primary.any_handle().status().await.ok()?.gauges.contains_key(GroupStatus::AUTH_ENABLED_GAUGE);
         Some(match applied_protection(&primary).await? {
             true => ReportedProtection::Protected,
-            false if has_quorum || !can_have_users || !self.exists().await => ReportedProtection::Open,
+            false if has_quorum || !can_have_users => ReportedProtection::Open,
             false if self.local_copy().is_some_and(|copy| copy.operators.primary.is_enabled) => ReportedProtection::Protected,
             false => ReportedProtection::Unconfirmed,
         })
@@ -225,6 +220,22 @@ impl DirectoryHandle {
         let reports = join_all(groups.iter().filter(|group| group.id != primary).map(|group| report(group, level))).await;
         reports.into_iter().flatten().collect()
     }
+}
+
+/// The first confirmed answer, or else an unconfirmed one. Its sender may be on the minority's side of a partition.
+async fn best_answer(
+    mut replies: FuturesUnordered<impl Future<Output = Option<ReportedProtection>>>,
+    mut timeout: Duration,
+) -> Option<ReportedProtection> {
+    let (started_at, mut answer) = (tokio::time::Instant::now(), None);
+    while let Ok(Some(reply)) = tokio::time::timeout_at(started_at + timeout, replies.next()).await {
+        match reply {
+            Some(ReportedProtection::Unconfirmed) => (answer, timeout) = (reply, timeout.min(CONFIRMATION_TIMEOUT)),
+            Some(_) => return reply,
+            None => {}
+        }
+    }
+    answer
 }
 
 async fn report(group: &GroupEntry, level: Level) -> Option<ProtectionReport> {
@@ -241,4 +252,22 @@ async fn applied_protection(group: &GroupEntry) -> Option<bool> {
     let status = group.any_handle().status().await.ok()?;
     let is_member = matches!(status.state, MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch);
     is_member.then_some(status.is_auth_enabled)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ReportedProtection::{Protected, Unconfirmed};
+    use super::*;
+
+    #[tokio::test]
+    async fn unconfirmed_answer_waits_briefly_for_a_better_one() {
+        let reply = async |(delay_ms, answer)| {
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+            Some(answer)
+        };
+        for (delay_ms, expected) in [(10, Protected), (30_000, Unconfirmed)] {
+            let replies = [(0, Unconfirmed), (delay_ms, Protected)].into_iter().map(reply).collect();
+            assert_eq!(best_answer(replies, Duration::from_secs(60)).await, Some(expected));
+        }
+    }
 }
