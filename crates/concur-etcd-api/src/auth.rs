@@ -114,8 +114,11 @@ impl Etcd {
         let context = self.authorize_request(Call::UserAdd, &request).await?;
         let pb::AuthUserAddRequest { name, password, options, .. } = request.into_inner();
         let no_password = options.is_some_and(|options| options.no_password);
-        let password =
-            if no_password { Bytes::new() } else { self.authenticator.password_hasher().hash(password).await.map_err(auth_status)? };
+        let password = if no_password {
+            Bytes::new()
+        } else {
+            self.authenticator.hasher_for(self.token_scope()).hash(password).await.map_err(auth_status)?
+        };
         Ok(self
             .execute_auth_command(AuthCommand::UserAdd { name, password, no_password }, &context)
             .await?
@@ -131,7 +134,7 @@ impl Etcd {
         let password = match password {
             // A hash that the client computed is stored unchanged.
             password if password.is_empty() => decode_password_hash(&hashed_password)?,
-            password => self.authenticator.password_hasher().hash(password).await.map_err(auth_status)?,
+            password => self.authenticator.hasher_for(self.token_scope()).hash(password).await.map_err(auth_status)?,
         };
         Ok(self
             .execute_auth_command(AuthCommand::UserChangePassword { name, password }, &context)
@@ -145,7 +148,7 @@ impl Etcd {
         let login = Login { name: &name, password: &password, deadline: context.deadline };
         let Grant { token, revision, .. } = match &self.hosting {
             Some(hosting) => hosting.access.authenticate(&hosting.group, &self.store, login).await?,
-            None => login.issue_store_token(&self.authenticator, &self.store, self.token_scope().group, None).await?,
+            None => login.issue_store_token(&self.authenticator, &self.store, self.token_scope(), None).await?,
         };
         if token.is_empty() {
             return Err(kv_error_status(KvError::AuthNotEnabled));

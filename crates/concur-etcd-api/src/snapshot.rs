@@ -78,7 +78,7 @@ impl Etcd {
             let password = value.to_bytes().ok().and_then(|bytes| String::from_utf8(bytes.into()).ok()).filter(|text| !text.is_empty());
             let password =
                 password.ok_or_else(|| Status::invalid_argument(format!("{ROOT_PASSWORD_HEADER} must be a password in UTF-8")))?;
-            return self.authenticator.password_hasher().hash(password).await.map_err(concur_kv_grpc::auth_status);
+            return self.authenticator.hasher_for(self.token_scope()).hash(password).await.map_err(concur_kv_grpc::auth_status);
         }
         let has_reference = |kv: &Kv| kv.auth().password_of(ROOT).is_ok_and(|(hash, _)| hash == ROOT_REFERENCE);
         let deadline = Instant::now() + READ_INDEX_TIMEOUT;

@@ -87,8 +87,8 @@ impl AccessControl {
 
     /// This node's replica of the primary store, if it has changes that the directory lacks.
     pub(crate) fn primary_ahead_of(&self, mirrored: AuthVersion) -> Option<StoreHandle> {
-        let primary = self.namespaces.primary()?;
-        primary.service().filter(|store| applied_version(store) > mirrored && self.namespaces.is_listed_holder(primary.id)).cloned()
+        let primary = self.namespaces.listed_primary()?;
+        primary.service().filter(|store| applied_version(store) > mirrored).cloned()
     }
 
     /// Returns a namespace's store if it has auth enabled. Waits for startup first, because a starting node may not yet have applied the

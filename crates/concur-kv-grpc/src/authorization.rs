@@ -124,7 +124,7 @@ impl AccessControl {
     pub async fn admit_as_superuser(&self, group: &GroupEntry, credentials: &Credentials) -> Result<bool, Status> {
         let mut operator = self.identify_operator(credentials).await?;
         if operator.is_none()
-            && self.namespaces.primary().is_some()
+            && self.namespaces.listed_primary().is_some()
             && let Protection::Local(primary) = self.protection(QuorumCheck::Skip).await
         {
             self.store_with_auth(&primary).await;

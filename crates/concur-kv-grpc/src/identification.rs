@@ -3,7 +3,7 @@
 use crate::access_control::{AccessControl, is_auth_enabled, read_auth};
 use crate::status::{auth_status, kv_error_status};
 use bytes::Bytes;
-use concur_directory::{OPERATOR_NAME_BYTES_MAX, Operator, OperatorRole};
+use concur_directory::{Credential, OPERATOR_NAME_BYTES_MAX, Operator, OperatorRole};
 use concur_kv::{Account, Auth, KvError};
 use concur_kv_service::auth::{AuthError, Credentials, SignedToken};
 use concur_kv_service::{ROOT, StoreHandle};
@@ -86,7 +86,7 @@ impl AccessControl {
         if matches!(self.identify_operator(credentials).await, Ok(Some(_))) {
             return true;
         }
-        let Some(primary) = self.namespaces.primary().filter(|primary| self.recognizes(primary, credentials)) else { return false };
+        let Some(primary) = self.namespaces.listed_primary().filter(|primary| self.recognizes(primary, credentials)) else { return false };
         self.identify_primary_root(&primary, credentials).await.is_ok()
     }
 
@@ -142,18 +142,25 @@ impl AccessControl {
         read_auth(store, Level::Eventual, self.timeout, move |auth| check(auth, &account).map(|()| account)).await?.map_err(kv_error_status)
     }
 
-    /// The operator of this name. A member of the primary namespace also honours the revocations that the directory lacks.
+    /// The operator of this name. A member of the primary namespace also honours the revocations and passwords that the directory lacks.
     pub(crate) async fn find_operator(&self, name: &str) -> Result<Option<Operator>, Status> {
         let Some(directory) = self.namespaces.directory.local_copy() else { return Ok(None) };
         let Some(operator) = directory.operators.active(name) else { return Ok(None) };
-        let is_revoked = match self.primary_ahead_of(directory.operators.primary) {
-            Some(primary) if !primary.serving_state().auth().is_enabled() => true,
+        let mut operator = operator.clone();
+        match self.primary_ahead_of(directory.operators.primary) {
+            Some(primary) if !primary.serving_state().auth().is_enabled() => return Ok(None),
             Some(primary) if operator.is_mirrored => {
-                self.administrator_hash(&primary, name).await?.as_ref() != Some(&operator.credential.password_hash.0)
+                let Some(hash) = self.administrator_hash(&primary, name).await? else { return Ok(None) };
+                let Credential { password_hash, signing_key } = &mut operator.credential;
+                if hash != password_hash.0 {
+                    // Another key ends the former password's tokens.
+                    signing_key.0 = [&signing_key.0[..], b"pending", &hash[..]].concat().into();
+                    password_hash.0 = hash;
+                }
             }
-            _ => false,
-        };
-        Ok((!is_revoked).then(|| operator.clone()))
+            _ => {}
+        }
+        Ok(Some(operator))
     }
 
     /// The stored password of a user, if it has the `root` role.

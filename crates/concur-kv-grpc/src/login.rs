@@ -7,11 +7,11 @@ use crate::access_control::{AccessControl, is_auth_enabled, read_auth};
 use crate::protection::{Protection, QuorumCheck, catch_up_briefly};
 use crate::status::{auth_status, kv_error_status, paced, rejection_status};
 use bytes::Bytes;
-use concur_core::{GroupId, Wire};
+use concur_core::Wire;
 use concur_directory::{Operator, OperatorRole};
 use concur_http::scheduling::connection_id;
 use concur_kv::{Auth, AuthCommand, Command, Kv, KvError, Reply, Revision};
-use concur_kv_service::auth::{Authenticator, Claims, IssuedToken};
+use concur_kv_service::auth::{Authenticator, Claims, IssuedToken, PasswordHasher, TokenScope};
 use concur_kv_service::{ROOT, ROOT_REFERENCE, StoreHandle};
 use concur_node::GroupEntry;
 use concur_node::handle::{ClientId, Level};
@@ -46,7 +46,7 @@ impl AccessControl {
         let store = group.and_then(|group| Some((group, group.service::<StoreHandle>()?)));
         if let Some(grant) = self.log_in_operator(login).await? {
             match store {
-                Some((_, store)) if grant.role != Some(OperatorRole::Admin) && self.has_own_password(store, login.name).await? => {}
+                Some((group, store)) if grant.role != Some(OperatorRole::Admin) && self.is_own_user(group, store, login).await => {}
                 _ => return Ok(grant),
             }
         }
@@ -65,9 +65,9 @@ impl AccessControl {
 
     /// Like [`log_in`](Self::log_in), but as in etcd a store's own user takes precedence, and only a quorum can tell that auth is disabled.
     pub async fn authenticate(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Status> {
-        if self.find_operator(login.name).await?.is_some()
-            && !self.has_own_password(store, login.name).await?
+        if self.find_operator(login.name).await?.is_some_and(|operator| !(operator.is_mirrored && self.namespaces.is_primary(group.id)))
             && let Some(grant) = self.log_in_operator(login).await?
+            && !self.is_own_user(group, store, login).await
         {
             return Ok(grant);
         }
@@ -78,12 +78,12 @@ impl AccessControl {
     pub async fn is_operator_password(&self, name: &str, password: &str) -> bool {
         let login = Login { name, password, deadline: Instant::now() };
         if let Ok(Some(operator)) = self.find_operator(name).await {
-            return login.matches(&self.authenticator, operator.credential.password_hash.0).await.unwrap_or(false);
+            return login.matches(self.authenticator.password_hasher(), operator.credential.password_hash.0).await.unwrap_or(false);
         }
-        let primary = self.namespaces.primary().filter(|primary| is_auth_enabled(primary));
+        let primary = self.namespaces.listed_primary().filter(|primary| is_auth_enabled(primary));
         let Some(store) = primary.as_ref().and_then(|primary| primary.service()) else { return false };
         let Ok(Some(hash)) = self.administrator_hash(store, name).await else { return false };
-        login.matches(&self.authenticator, hash).await.unwrap_or(false)
+        login.matches(self.authenticator.password_hasher(), hash).await.unwrap_or(false)
     }
 
     /// Unless a user has logged in, tries the operators of a fresh copy of the directory.
@@ -97,8 +97,14 @@ impl AccessControl {
     }
 
     async fn log_in_operator(&self, login: Login<'_>) -> Result<Option<Grant>, Status> {
-        let Some(Operator { role, credential, version, .. }) = self.find_operator(login.name).await? else { return Ok(None) };
-        if !login.matches(&self.authenticator, credential.password_hash.0).await? {
+        let (directory, mut operator) = (&self.namespaces.directory, self.find_operator(login.name).await?);
+        // The token for a password that this copy lacks would end as soon as the copy has it.
+        if directory.local_copy().is_some_and(|copy| copy.operators.active(login.name) != operator.as_ref()) {
+            directory.catch_up().await;
+            operator = self.find_operator(login.name).await?;
+        }
+        let Some(Operator { role, credential, version, .. }) = operator else { return Ok(None) };
+        if !login.matches(self.authenticator.password_hasher(), credential.password_hash.0).await? {
             return Ok(None);
         }
         let token =
@@ -120,7 +126,7 @@ impl AccessControl {
 
     async fn log_in_user(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Status> {
         let referenced_hash = if login.name == ROOT { self.referenced_hash().await? } else { None };
-        let grant = login.issue_store_token(&self.authenticator, store, group.id, referenced_hash).await?;
+        let grant = login.issue_store_token(&self.authenticator, store, self.token_scope(group), referenced_hash).await?;
         if grant.token.is_empty() && !self.namespaces.is_primary(group.id) {
             self.log_in_to_open_store(group, store, login).await
         } else {
@@ -130,7 +136,7 @@ impl AccessControl {
 
     async fn log_in_to_open_store(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Status> {
         match self.open_store_secrets(store, login.name).await {
-            Some((hash, key)) if login.matches(&self.authenticator, hash.clone()).await? => {
+            Some((hash, key)) if login.matches(self.authenticator.hasher_for(self.token_scope(group)), hash.clone()).await? => {
                 let claims = Claims { name: login.name.into(), group: Some(group.id), version: 0 };
                 Ok(Grant { token: self.authenticator.token_signer().sign(claims, &key), ..Grant::default() })
             }
@@ -161,11 +167,12 @@ impl AccessControl {
         }
     }
 
-    /// Whether a protected store has a user of this name whose password is not a reference.
-    async fn has_own_password(&self, store: &StoreHandle, name: &str) -> Result<bool, Status> {
-        let name = name.to_owned();
-        let read = move |auth: &Auth| auth.password_of(&name).is_ok_and(|(hash, _)| hash != ROOT_REFERENCE);
-        read_auth(store, Level::Eventual, self.timeout, read).await
+    /// Whether a protected store has a user with this name and password. It asks no quorum, which an operator's login must not need.
+    async fn is_own_user(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> bool {
+        let name = login.name.to_owned();
+        let read = move |auth: &Auth| auth.password_of(&name).ok().filter(|(hash, _)| *hash != ROOT_REFERENCE);
+        let Ok(Some((hash, _))) = read_auth(store, Level::Eventual, self.timeout, read).await else { return false };
+        login.matches(self.authenticator.hasher_for(self.token_scope(group)), hash).await.unwrap_or(false)
     }
 }
 
@@ -175,7 +182,7 @@ impl Login<'_> {
         self,
         authenticator: &Authenticator,
         store: &StoreHandle,
-        group: GroupId,
+        scope: TokenScope,
         referenced_hash: Option<Bytes>,
     ) -> Result<Grant, Status> {
         loop {
@@ -190,11 +197,11 @@ impl Login<'_> {
             if self.name == ROOT && hash == ROOT_REFERENCE {
                 hash = referenced_hash.clone().ok_or_else(unresolved_reference_status)?;
             }
-            if !self.matches(authenticator, hash).await? {
+            if !self.matches(authenticator.hasher_for(scope), hash).await? {
                 return Err(kv_error_status(KvError::AuthFailed));
             }
             let IssuedToken { token, token_digest } =
-                authenticator.issue_token(self.name, auth_revision, group).await.map_err(auth_status)?;
+                authenticator.issue_token(self.name, auth_revision, scope.group).await.map_err(auth_status)?;
             let Some(digest) = token_digest else { return Ok(Grant { token, role: None, revision }) };
             let assignment = AuthCommand::Authenticate { user: self.name.into(), token: digest.to_vec().into(), revision: auth_revision };
             match execute_as_node(store, assignment, self.deadline).await? {
@@ -204,8 +211,9 @@ impl Login<'_> {
         }
     }
 
-    async fn matches(self, authenticator: &Authenticator, hash: Bytes) -> Result<bool, Status> {
-        authenticator.password_hasher().verify_password(self.password.to_owned(), hash).await.map_err(auth_status)
+    async fn matches(self, hasher: &PasswordHasher, hash: Bytes) -> Result<bool, Status> {
+        hasher.check_cost(&hash).map_err(Status::invalid_argument)?;
+        hasher.verify_password(self.password.to_owned(), hash).await.map_err(auth_status)
     }
 }
 

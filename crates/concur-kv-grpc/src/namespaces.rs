@@ -60,6 +60,11 @@ impl Namespaces {
         self.primary.get(|| self.directory.primary_entry())
     }
 
+    /// The primary namespace, if this node is a [listed holder](Self::is_listed_holder). Only such a replica's users can be operators.
+    pub(crate) fn listed_primary(&self) -> Option<Arc<GroupEntry>> {
+        self.primary().filter(|primary| self.is_listed_holder(primary.id))
+    }
+
     /// Whether this is the primary namespace's group.
     pub fn is_primary(&self, group: GroupId) -> bool {
         self.primary().is_some_and(|primary| primary.id == group)

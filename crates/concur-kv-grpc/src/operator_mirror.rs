@@ -88,8 +88,8 @@ impl AccessControl {
     }
 
     async fn pending_mirror(&self) -> Result<Option<OperatorChange>, Status> {
-        let (primary, directory) = (self.namespaces.primary(), self.namespaces.directory.local_copy());
-        let Some((primary, directory)) = primary.zip(directory).filter(|(primary, _)| self.namespaces.is_listed_holder(primary.id)) else {
+        let (primary, directory) = (self.namespaces.listed_primary(), self.namespaces.directory.local_copy());
+        let Some((primary, directory)) = primary.zip(directory) else {
             return Err(self.referral_status());
         };
         let Some(store) = primary.service() else { return Ok(None) };

@@ -60,7 +60,7 @@ impl Admin {
         self.call(true, request, |mut admin, request| async move { admin.add_operator(request).await }).await.map(drop)
     }
 
-    /// Changes an operator's role, its credential or both, which ends its tokens.
+    /// Changes an operator's role, its credential or both. A new credential ends its tokens.
     ///
     /// # Errors
     ///

@@ -75,6 +75,7 @@ enum TokenProvider {
 pub struct Authenticator {
     token_provider: TokenProvider,
     password_hasher: PasswordHasher,
+    tenant_hasher: PasswordHasher,
     token_signer: TokenSigner,
 }
 
@@ -83,6 +84,7 @@ impl Default for Authenticator {
         Self {
             token_provider: TokenProvider::Simple,
             password_hasher: PasswordHasher::new(options::BCRYPT_COST),
+            tenant_hasher: PasswordHasher::for_tenants(options::BCRYPT_COST),
             token_signer: TokenSigner::new(crate::TOKEN_TTL),
         }
     }
@@ -107,6 +109,7 @@ impl Authenticator {
         Ok(Self {
             token_provider,
             password_hasher: PasswordHasher::new(options.bcrypt_cost),
+            tenant_hasher: PasswordHasher::for_tenants(options.bcrypt_cost),
             token_signer: TokenSigner::new(options.token_ttl),
         })
     }
@@ -158,7 +161,12 @@ impl Authenticator {
         &self.token_signer
     }
 
-    /// Hashes and verifies passwords.
+    /// Hashes and verifies the passwords of a namespace. Tenants have their own queue, so that they cannot delay an operator's login.
+    pub fn hasher_for(&self, scope: TokenScope) -> &PasswordHasher {
+        if scope.is_primary { &self.password_hasher } else { &self.tenant_hasher }
+    }
+
+    /// Hashes and verifies the passwords of operators.
     pub fn password_hasher(&self) -> &PasswordHasher {
         &self.password_hasher
     }

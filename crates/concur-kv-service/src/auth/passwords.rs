@@ -20,17 +20,38 @@ const PENDING_MAX: usize = 256;
 /// The longest password that bcrypt accepts.
 const PASSWORD_BYTES_MAX: usize = 72;
 
+/// The cost that a tenant's hash may have at any node. It takes about a second, and the highest cost takes more than a day.
+const TENANT_COST_MAX: u32 = 14;
+
 /// Runs bcrypt off the node's thread.
 #[derive(Debug)]
 pub struct PasswordHasher {
     cost: u32,
+    cost_max: u32,
     queue_slots: Semaphore,
     workers: Arc<Semaphore>,
 }
 
 impl PasswordHasher {
     pub(super) fn new(cost: u32) -> Self {
-        Self { cost, queue_slots: Semaphore::new(PENDING_MAX), workers: Arc::new(Semaphore::new(CONCURRENCY_MAX)) }
+        Self { cost, cost_max: u32::MAX, queue_slots: Semaphore::new(PENDING_MAX), workers: Arc::new(Semaphore::new(CONCURRENCY_MAX)) }
+    }
+
+    /// A tenant can supply its own hashes, which must not occupy the workers that all tenants share.
+    pub(super) fn for_tenants(cost: u32) -> Self {
+        Self { cost_max: cost.max(TENANT_COST_MAX), ..Self::new(cost) }
+    }
+
+    /// Checks that verifying a password against this hash would not take too long.
+    pub fn check_cost(&self, hash: &[u8]) -> Result<(), String> {
+        let parts = std::str::from_utf8(hash).ok().and_then(|hash| hash.parse::<bcrypt::HashParts>().ok());
+        match parts.map(|parts| parts.get_cost()) {
+            Some(cost) if cost > self.cost_max => Err(format!(
+                "concur: the password hash has bcrypt cost {cost}, and the limit is {}; set a new password, or raise --bcrypt-cost",
+                self.cost_max
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Hashes a password.
