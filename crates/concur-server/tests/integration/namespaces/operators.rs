@@ -181,3 +181,28 @@ async fn open_cluster_accepts_changes_only_while_its_primary_namespace_has_a_quo
     cluster.tenant_snapshot("").await.unwrap();
     cluster.cluster.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn neither_a_tenant_nor_an_outage_locks_operators_out() {
+    let (cluster, root) = TestCluster::with_remote_tenant().await;
+    cluster.move_to("tenant", &["n1", "n2"]).await;
+    let role = admin::OperatorRole::Backup as i32;
+    let request = admin::AddOperatorRequest { name: "bob".into(), role, password: "pw".into(), certificate_only: false };
+    retry(async || cluster.admin(0).add_operator(bearer(&root).request(request.clone())).await).await;
+    cluster.change_password(1, tenant(&root), "own").await;
+    let password = bcrypt::hash("other", 4).unwrap().replace("$04$", "$15$").into();
+    let namesake = Command::Auth(AuthCommand::UserAdd { name: "bob".into(), password, no_password: false }).by_node();
+    cluster.cluster.members()[0].store("tenant").unwrap().execute(&namesake).await.unwrap();
+    assert_refused(cluster.log_in(0, "tenant", "bob:other").await, "bcrypt cost 15");
+
+    // The tenant and the directory lose their quorums.
+    tokio::join!(cluster.stop_node(1), cluster.stop_node(2));
+    retry(async || cluster.view(0, bearer(&root)).await.ok().filter(|view| view.is_stale).ok_or("the directory has a quorum")).await;
+    assert!(cluster.change_password(0, bearer(&root), "pending").await);
+    for login in ["bob:pw", "root:pending"] {
+        let result = tokio::time::timeout(cluster.system.timeouts.request, cluster.log_in(0, "tenant", login)).await;
+        let token = result.expect("the login waits for no quorum").unwrap();
+        MaintenanceClient::new(cluster.channel(0)).status(tenant(&token).request(pb::StatusRequest {})).await.unwrap();
+    }
+    cluster.cluster.stop().await.unwrap();
+}
