@@ -8,17 +8,15 @@
 
 use crate::attempt::with_timeout;
 use crate::members::{MemberChannels, NodeChannel};
+use crate::scope::probe_request;
 use crate::{Options, client::ClientInner};
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
-use tonic::Request;
-use tonic::metadata::MetadataValue;
 
-/// The metadata key that turns a `Locate` call into a probe. The response has the member's region under the same key, with `-bin`.
-const PROBE_METADATA_KEY: &str = "concur-probe";
+/// The metadata key of the member's region in the response to a probe.
 const REGION_METADATA_KEY: &str = "concur-probe-bin";
 /// A client that ends sooner than this measures nothing.
 const FIRST_ROUND_DELAY: Duration = Duration::from_secs(1);
@@ -113,12 +111,6 @@ async fn run_round(
     let results = nodes.into_iter().map(measure).collect::<JoinSet<_>>().join_all().await;
     let others = results.into_iter().flatten().map(|(measurement, _)| measurement).collect();
     select(&current, incumbent.as_ref().map(|node| node.address.as_str()), others)
-}
-
-pub(crate) fn probe_request(namespace: &str) -> Request<pb::LocateRequest> {
-    let mut request = Request::new(pb::LocateRequest { namespace: namespace.into() });
-    request.metadata_mut().insert(PROBE_METADATA_KEY, MetadataValue::from_static("true"));
-    request
 }
 
 /// Measures the round trip to a member that serves the namespace. Also returns the members that it knows.

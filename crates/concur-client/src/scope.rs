@@ -4,7 +4,6 @@
 //! therefore asks the node itself, anonymously and over the connection that would carry the credentials.
 
 use crate::ClientError;
-use crate::nearest::probe_request;
 use concur_directory::PRIMARY_ALIAS;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
@@ -14,7 +13,7 @@ use concur_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 use std::error::Error as _;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 /// The start of a member's reason for rejecting a probe. A proxy may send the same code.
 const NO_QUORUM_PREFIX: &str = "this member has no quorum";
@@ -76,6 +75,13 @@ impl Scope {
 /// Asks a node's copy of the directory for a namespace's members.
 pub(crate) async fn locate(channel: &Channel, namespace: &str) -> Result<Vec<MemberLocation>, Status> {
     Ok(DirectoryClient::new(channel.clone()).locate(LocateRequest { namespace: namespace.into() }).await?.into_inner().members)
+}
+
+/// A `Locate` call that succeeds only at a member that has a quorum and is caught up.
+pub(crate) fn probe_request(namespace: &str) -> Request<LocateRequest> {
+    let mut request = Request::new(LocateRequest { namespace: namespace.into() });
+    request.metadata_mut().insert("concur-probe", AsciiMetadataValue::from_static("true"));
+    request
 }
 
 pub(crate) async fn probe_namespace(channel: &Channel, name: &str) -> Result<Probe, Status> {
