@@ -135,13 +135,13 @@ pub(crate) fn choose_voters(
     let usable = planner.allowed_nodes(&spec.regions) & (current | planner.receivers());
     while voters.count_ones() < replicas {
         let key = |&node: &usize| {
-            let is_short_of_space = planner.short_of_space & bit(node) != 0;
-            (planner.count_in_region_of(node, voters), current & bit(node) == 0, is_short_of_space, planner.loads[node])
+            let is_last_resort = (planner.short_of_space | planner.learners) & bit(node) != 0;
+            (planner.count_in_region_of(node, voters), current & bit(node) == 0, is_last_resort, planner.loads[node])
         };
         let Some(next) = nodes_in(usable & !voters).min_by_key(key) else {
             let names = if voters == 0 { "none".to_owned() } else { Vec::from_iter(planner.names_of(voters)).join(", ") };
             return Err(DirectoryError::Impossible(format!(
-                "{replicas} replicas need as many nodes that are active, reachable, not learners, in an allowed region and below {NAMESPACES_PER_NODE_MAX} \
+                "{replicas} replicas need as many nodes that are active, reachable, in an allowed region and below {NAMESPACES_PER_NODE_MAX} \
                  namespaces, and those are: {names}; add nodes, or ask for fewer replicas"
             )));
         };
@@ -407,6 +407,7 @@ impl<'a> Planner<'a> {
                 is_in(self.out_of_space),
                 self.count_in_region_of(node, staying),
                 is_in(self.short_of_space),
+                is_in(self.learners),
                 self.loads[node],
                 is_in(self.busy),
             )
@@ -428,7 +429,7 @@ impl<'a> Planner<'a> {
         if group.voters & self.unreachable != 0 || group.lacks_quorum {
             return None;
         }
-        let candidates = self.candidates(group) & !self.busy & !self.short_of_space;
+        let candidates = self.candidates(group) & !(self.busy | self.short_of_space | self.learners);
         let best_pair = |from: usize| {
             let is_worthwhile = |to: &usize| {
                 let difference = self.loads[from].saturating_sub(self.loads[*to]);
@@ -478,7 +479,7 @@ impl<'a> Planner<'a> {
     }
 
     fn receivers(&self) -> NodeSet {
-        self.all_nodes() & !(self.unreachable | self.absent | self.leaving | self.draining | self.without_disk | self.full | self.learners)
+        self.all_nodes() & !(self.unreachable | self.absent | self.leaving | self.draining | self.without_disk | self.full)
     }
 
     fn candidates(&self, group: &Group<'_>) -> NodeSet {

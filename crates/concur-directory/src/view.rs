@@ -80,7 +80,7 @@ pub struct NodeView {
     pub scrub_error: Option<String>,
     /// Whether it has an order to scrub its files.
     pub awaits_scrub: bool,
-    /// Whether it came as a learner of a namespace and votes in none, so that the planner does not use it.
+    /// Whether it came as a learner of a namespace and votes in none, so that the planner prefers other nodes.
     pub is_learner: bool,
     /// The namespaces in which it should vote, and does not yet.
     pub rebuilding: Vec<String>,

@@ -1,7 +1,7 @@
 //! The voters of the directory's own group, and regions that nodes report after they became members.
 
 use crate::model::{Model, names};
-use concur_directory::{Command, DirectoryRequest, NewNode, Placement, Survival};
+use concur_directory::{Command, Placement, Survival};
 use concur_peers::{Change, Newcomer};
 
 fn report_region(model: &mut Model, name: &str, region: &str) {
@@ -40,14 +40,15 @@ fn placement_and_preferred_leaders_follow_a_reported_region() {
 }
 
 #[test]
-fn learner_gets_no_namespace_and_no_vote_until_it_is_added_as_a_node() {
+fn learner_gets_only_the_namespaces_that_need_it() {
     let mut model = Model::with_nodes(&["a"; 2]);
     let id = model.create("default", |new| new.members = names(&["n0", "n1"])).unwrap();
     let add = Change::Add { newcomer: Newcomer { name: "n2".into(), peer: "n2:2380".into(), ..Newcomer::default() }, votes: false };
     model.report(id, model.namespace("default").configuration.next(&add, concur_decision::find).unwrap());
     model.register("n2", 1);
     assert!(model.view().nodes[2].is_learner && !model.view().nodes[2].is_directory_voter);
-    assert!(model.create("orders", |_| {}).unwrap_err().to_string().contains("not learners"));
-    model.send(DirectoryRequest::add_node(NewNode::new("n2", "n2:2380"))).unwrap();
+    let pair = Placement::Planned { replicas: 2, survive: Survival::Node };
+    model.create("pair", |new| new.placement = pair).unwrap();
+    assert_eq!(model.view().nodes[2].namespaces, ["default"]);
     assert!(model.create("orders", |_| {}).is_ok() && model.view().nodes[2].is_directory_voter);
 }

@@ -468,7 +468,7 @@ pub struct Node {
     pub is_reachable: bool,
     #[prost(bool, tag = "8")]
     pub is_directory_voter: bool,
-    /// Whether it came only as a learner of a pinned namespace, so that the planner does not use it.
+    /// Whether it came only as a learner of a pinned namespace, so that the planner prefers other nodes.
     #[prost(bool, tag = "9")]
     pub is_learner: bool,
     /// The namespaces of which it is a member, or is about to become one.
