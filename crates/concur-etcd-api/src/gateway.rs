@@ -38,7 +38,7 @@ use concur_http::overload::PUSHBACK_HEADER;
 use concur_http::scheduling::{mark_bulk, request_task, same_class_task};
 use concur_http::{HttpRules, RequestMemoryBudget, ResponseFuture, text_response};
 use concur_kv_grpc::not_applied;
-use concur_proto::metadata::{MEMBERS, NAMESPACE_ID, NOT_APPLIED, REASON};
+use concur_proto::metadata::{MEMBERS, NAMESPACE, NAMESPACE_ID, NOT_APPLIED, REASON};
 use paths::Route;
 
 const JSON: &str = "application/json";
@@ -265,7 +265,7 @@ fn grpc_metadata(headers: &HeaderMap) -> HeaderMap {
         if let Some(name) = metadata_name {
             metadata.append(name, value.clone());
         } else if name == AUTHORIZATION
-            || matches!(name.as_str(), crate::NAMESPACE_HEADER | NAMESPACE_ID)
+            || matches!(name.as_str(), NAMESPACE | NAMESPACE_ID)
             || matches!(name.as_str(), "grpc-timeout" | "token" | read_levels::LEVEL_HEADER | read_levels::TOKEN_HEADER)
         {
             metadata.append(name.clone(), value.clone());

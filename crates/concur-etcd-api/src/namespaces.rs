@@ -28,7 +28,7 @@ use tonic::body::Body;
 use tower_service::Service;
 
 /// The metadata or header that selects a namespace.
-pub const NAMESPACE_HEADER: &str = "concur-namespace";
+pub const NAMESPACE_HEADER: &str = concur_proto::metadata::NAMESPACE;
 /// The form in which clients of the JSON gateway send metadata.
 const GATEWAY_NAMESPACE_HEADER: &str = "grpc-metadata-concur-namespace";
 /// The largest JSON request to the administration service.

@@ -15,6 +15,8 @@ pub const DESCRIPTORS: &[u8] = include_bytes!("descriptors.bin");
 
 /// The names of the gRPC metadata that all of Concur's APIs share.
 pub mod metadata {
+    /// The name of the namespace that a request addresses.
+    pub const NAMESPACE: &str = "concur-namespace";
     /// A namespace's id, in decimal. A response names the namespace that served it, and a request fails in any other.
     pub const NAMESPACE_ID: &str = "concur-namespace-id";
     /// `true` in an error whose request certainly had no effect.

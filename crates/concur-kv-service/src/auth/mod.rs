@@ -83,8 +83,8 @@ impl Default for Authenticator {
     fn default() -> Self {
         Self {
             token_provider: TokenProvider::Simple,
-            password_hasher: PasswordHasher::new(options::BCRYPT_COST),
-            tenant_hasher: PasswordHasher::for_tenants(options::BCRYPT_COST),
+            password_hasher: PasswordHasher::new(passwords::BCRYPT_COST),
+            tenant_hasher: PasswordHasher::for_tenants(passwords::BCRYPT_COST),
             token_signer: TokenSigner::new(crate::TOKEN_TTL),
         }
     }

@@ -6,10 +6,8 @@ use std::time::Duration;
 use jsonwebtoken::Algorithm;
 
 use super::jwt::Jwt;
+use super::passwords::BCRYPT_COST;
 use crate::auth_cache::TOKEN_TTL;
-
-/// The default bcrypt cost.
-pub(super) const BCRYPT_COST: u32 = 10;
 
 /// The default lifetime of a JWT.
 const JWT_TTL: Duration = Duration::from_secs(300);

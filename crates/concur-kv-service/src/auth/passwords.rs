@@ -11,6 +11,9 @@ use tokio::sync::Semaphore;
 use super::error::AuthError;
 use crate::handle::StoreRequestError;
 
+/// The default bcrypt cost.
+pub(super) const BCRYPT_COST: u32 = 10;
+
 /// The number of hashes computed concurrently.
 const CONCURRENCY_MAX: usize = 2;
 
@@ -86,7 +89,7 @@ impl PasswordHasher {
 /// Hashes a password on this thread, with a salt that follows from `seed`. Returns `None` if the password is too long.
 pub fn reproducible_hash(password: &str, seed: u64) -> Option<Bytes> {
     let password = Some(password).filter(|password| password.len() <= PASSWORD_BYTES_MAX)?;
-    Some(bcrypt::hash_with_salt(password, super::options::BCRYPT_COST, u128::from(seed).to_le_bytes()).ok()?.to_string().into())
+    Some(bcrypt::hash_with_salt(password, BCRYPT_COST, u128::from(seed).to_le_bytes()).ok()?.to_string().into())
 }
 
 #[cfg(test)]
