@@ -33,8 +33,13 @@ pub enum StoreAccess {
 impl AccessControl {
     /// The account with which a client's request reaches a namespace's data.
     pub async fn identify(&self, group: &GroupEntry, credentials: &Credentials) -> Result<Account, Status> {
+        self.identify_for(group, credentials, StoreAccess::Data).await
+    }
+
+    /// Like [`identify`](Self::identify), for any kind of access.
+    pub async fn identify_for(&self, group: &GroupEntry, credentials: &Credentials, access: StoreAccess) -> Result<Account, Status> {
         match self.store_with_auth(group).await {
-            Some(store) => self.identify_in_store(group, store, credentials, StoreAccess::Data, Instant::now() + self.timeout).await,
+            Some(store) => self.identify_in_store(group, store, credentials, access, Instant::now() + self.timeout).await,
             None => Ok(Account::Nobody),
         }
     }

@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use concur_core::Wire;
-use concur_kv::{AuthCommand, Command};
+use concur_kv::{AuthCommand, Command, Query};
 use concur_peers::Change;
 use tonic::{Request, Status};
 
 use super::NativeFrontend;
 use crate::tree_access::tree_of;
 pub(super) use concur_kv_grpc::is_auth_enabled;
-use concur_kv_grpc::{AdminScope, Protection, QuorumCheck};
+use concur_kv_grpc::{AdminScope, Protection, QuorumCheck, StoreAccess};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
@@ -128,8 +128,15 @@ impl NativeFrontend {
             return Ok(query);
         }
         reject_tree_request(group, &query)?;
-        concur_kv::query_with_account(&self.shared.access.identify(group, credentials).await?, &query).ok_or_else(embedded_user_error)
+        let account = self.shared.access.identify_for(group, credentials, store_access_of(&query)).await?;
+        concur_kv::query_with_account(&account, &query).ok_or_else(embedded_user_error)
     }
+}
+
+/// A status query is only a format byte and a tag, so longer queries are not decoded.
+fn store_access_of(query: &Bytes) -> StoreAccess {
+    let is_status = query.len() == 2 && matches!(Query::from_bytes(query), Ok(Query::Status | Query::Alarms | Query::AuthStatus));
+    if is_status { StoreAccess::Status } else { StoreAccess::Data }
 }
 
 /// Decodes a command if it changes a store's users or its quota.
