@@ -39,6 +39,7 @@ use concur_http::scheduling::{mark_bulk, request_task, same_class_task};
 use concur_http::{HttpRules, RequestMemoryBudget, ResponseFuture, text_response};
 use concur_kv_grpc::not_applied;
 use concur_proto::metadata::{MEMBERS, NAMESPACE, NAMESPACE_ID, NOT_APPLIED, REASON};
+pub use paths::GATEWAY_PATHS;
 use paths::Route;
 
 const JSON: &str = "application/json";

@@ -15,6 +15,7 @@ mod life_cycle;
 mod log_privacy;
 mod machines;
 mod pending_orders;
+mod permissions;
 mod protection;
 mod recovery;
 mod root_reference;

@@ -18,7 +18,7 @@ pub(super) struct Route {
 /// Looks up the method for a gateway path.
 pub(super) fn find_route(path: &str) -> Option<Route> {
     let path = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
-    let (_, service, method) = PATHS.iter().find(|(candidate, ..)| *candidate == path)?;
+    let (_, service, method) = GATEWAY_PATHS.iter().find(|(candidate, ..)| *candidate == path)?;
     let descriptor = DESCRIPTOR_POOL.as_ref()?.get_service_by_name(service)?.methods().find(|descriptor| descriptor.name() == *method)?;
     Some(Route {
         path: format!("/{service}/{method}"),
@@ -39,7 +39,8 @@ const LOCKS: &str = "concur.lock.v1.Locks";
 const ADMIN: &str = "concur.admin.v1.Admin";
 const ELECTION: &str = "v3electionpb.Election";
 
-const PATHS: &[(&str, &str, &str)] = &[
+/// Each path below `/v3/`, with its gRPC service and method.
+pub const GATEWAY_PATHS: &[(&str, &str, &str)] = &[
     ("kv/range", KV, "Range"),
     ("kv/range/stream", KV, "RangeStream"),
     ("kv/put", KV, "Put"),
@@ -150,10 +151,10 @@ mod tests {
 
     #[test]
     fn every_call_has_a_path_and_every_path_a_call() {
-        for (path, service, method) in PATHS {
+        for (path, service, method) in GATEWAY_PATHS {
             assert!(find_route(&format!("/v3/{path}")).is_some_and(|route| route.path == format!("/{service}/{method}")), "{path}");
         }
-        let routed_methods: BTreeSet<String> = PATHS.iter().map(|(_, service, method)| format!("{service}/{method}")).collect();
+        let routed_methods: BTreeSet<String> = GATEWAY_PATHS.iter().map(|(_, service, method)| format!("{service}/{method}")).collect();
         let services = [KV, LEASE, CLUSTER, MAINTENANCE, AUTH, LOCK, LOCKS, ADMIN, ELECTION, "etcdserverpb.Watch"];
         for service in services {
             let service = DESCRIPTOR_POOL.as_ref().unwrap().get_service_by_name(service).unwrap();
@@ -168,7 +169,7 @@ mod tests {
     /// One line for each call, field and enum value of the administration service.
     fn admin_listing() -> BTreeSet<String> {
         let (pool, mut lines) = (DESCRIPTOR_POOL.as_ref().unwrap(), Vec::new());
-        for (path, _, method) in PATHS.iter().filter(|(_, service, _)| *service == ADMIN) {
+        for (path, _, method) in GATEWAY_PATHS.iter().filter(|(_, service, _)| *service == ADMIN) {
             let Route { input, output, .. } = find_route(&format!("/v3/{path}")).unwrap();
             lines.push(format!("rpc {method} {} {} /v3/{path}", input.full_name(), output.full_name()));
         }

@@ -1,100 +1,20 @@
 //! No call reads or changes a protected namespace, or the directory of a protected cluster, without a right in it.
 
 use super::*;
-use crate::test_server::{bytes, delete, txn};
-use bytes::Bytes;
 use concur::directory::NewNode;
 use concur_core::{ReplicaId, Wire};
-use concur_kv::{AuthCommand, Command, Put, Query, RangeQuery};
+use concur_kv::{AuthCommand, Command};
 use concur_peers::Change;
-use concur_proto::concur::lock::v1 as locks;
 use concur_proto::concur::v1 as native;
-use concur_proto::etcdserverpb::lease_client::LeaseClient;
-use concur_proto::etcdserverpb::request_op::Request as Op;
-use concur_proto::{v3electionpb as election, v3lockpb as lock};
-use http_body_util::{BodyExt, Full};
-use prost::Message;
-use prost_reflect::DescriptorPool;
-use tonic::body::Body;
-use tower_service::Service;
-
-/// The calls that reveal only whether and where a namespace is served, and whether it needs credentials.
-const PUBLIC_METHODS: [&str; 2] = ["etcdserverpb.Auth.AuthStatus", "concur.v1.Directory.Locate"];
-const PUBLIC_SERVICE: &str = "grpc.health.v1.Health";
-
-/// The texts with which a status, a reply or the end of a stream refuses a caller.
-const REFUSALS: [&str; 7] = [
-    "user name is empty",
-    "invalid auth token",
-    "permission denied",
-    "authentication failed",
-    "this node cannot verify the caller",
-    "is not on this node; use one of",
-    "does not host the etcd API's namespace; use one of",
-];
-
-const LEASE_ID: i64 = 7;
 
 #[tokio::test]
-async fn every_rpc_refuses_a_caller_without_a_right() {
-    let cluster = TestCluster::start(3, Vec::new(), "").await;
-    cluster.move_to("default", &["n1"]).await;
-    cluster.create("tenant", &["n1", "n2"]).await;
-    cluster.create("rival", &["n1", "n2"]).await;
-    // Only n1 has the primary namespace, and n3 hosts nothing.
-    await_error("does not host", async || cluster.get(2, anonymous(""), "k").await).await;
+async fn token_opens_only_the_data_of_the_namespace_that_issued_it() {
+    let cluster = TestCluster::start(1, Vec::new(), "").await;
+    cluster.create("rival", &["n1"]).await;
     let operator_token = cluster.protect(0, anonymous("")).await;
-    let tenant_token = cluster.protect(0, Caller { namespace: "tenant", token: &operator_token }).await;
     let rival_token = cluster.protect(0, Caller { namespace: "rival", token: &operator_token }).await;
 
-    let pool = DescriptorPool::decode(concur_proto::DESCRIPTORS).unwrap();
-    let mut failures = Vec::new();
-    for (namespace, token, node_count) in [("tenant", &tenant_token, 2), ("default", &operator_token, 1)] {
-        let root = Caller { namespace, token };
-        let grant = pb::LeaseGrantRequest { id: LEASE_ID, ttl: 3600 };
-        LeaseClient::new(cluster.channel(0)).lease_grant(root.request(grant)).await.unwrap();
-        KvClient::new(cluster.channel(0)).put(root.request(pb::PutRequest { lease: LEASE_ID, ..put("k", "secret") })).await.unwrap();
-        for i in 0..node_count {
-            cluster.get(i, root, "k").await.unwrap();
-        }
-        for service in pool.services().filter(|service| service.full_name() != PUBLIC_SERVICE) {
-            for method in service.methods().filter(|method| !PUBLIC_METHODS.contains(&method.full_name())) {
-                for (i, token) in (0..3).flat_map(|i| [(i, ""), (i, &*rival_token)]) {
-                    let (path, message) =
-                        (format!("/{}/{}", service.full_name(), method.name()), valid_request(method.name(), &service, namespace));
-                    let (is_error, text) = call(cluster.channel(i), &path, Caller { namespace, token }, &message).await;
-                    let is_own_status = method.full_name() == "concur.v1.Concur.Status" && !is_error && !token.is_empty();
-                    let is_refused = match is_own_status {
-                        true => text.contains("rival") && !text.contains(namespace),
-                        false => REFUSALS.iter().any(|refusal| text.contains(refusal)),
-                    };
-                    if !is_refused || text.contains("secret") {
-                        failures.push(format!("{path} for {namespace} at n{} with token {token:?}: {text:?}", i + 1));
-                    }
-                }
-            }
-        }
-        assert_eq!(cluster.get(0, root, "k").await.unwrap().unwrap(), "secret");
-    }
-    for request in directory_changes("tenant").into_iter().chain([DirectoryRequest::list()]) {
-        for request in [request.clone(), request.dry_run()] {
-            for (i, token) in (0..3).flat_map(|i| [(i, ""), (i, &*rival_token), (i, &*tenant_token)]) {
-                let result = administer(&cluster, i, token, request.clone()).await;
-                if !result.as_ref().is_err_and(|status| REFUSALS.iter().any(|refusal| status.message().contains(refusal))) {
-                    failures.push(format!("{request:?} at n{} with token {token:?}: {result:?}", i + 1));
-                }
-            }
-        }
-    }
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
-
-    // A namespace's own root manages its consensus at any member, but not the links that all namespaces share.
-    let tenant = Caller { namespace: "tenant", token: &tenant_token };
-    change(&cluster, 1, tenant, Change::Lead { id: ReplicaId(1) }).await.unwrap();
-    for i in 0..2 {
-        assert_refused(change(&cluster, i, tenant, relocation()).await, "permission denied");
-    }
-    let operator = Caller { namespace: "tenant", token: &operator_token };
+    let operator = Caller { namespace: "rival", token: &operator_token };
     change(&cluster, 0, operator, relocation()).await.unwrap();
     assert_refused(cluster.get(0, operator, "k").await, "invalid auth token");
 
@@ -264,87 +184,4 @@ pub(super) fn relocation() -> Change {
 pub(super) async fn change(cluster: &TestCluster, i: usize, caller: Caller<'_>, change: Change) -> Result<(), Status> {
     let request = native::ChangeRequest { namespace: caller.namespace.into(), change: change.to_bytes(), ..Default::default() };
     ConcurClient::new(cluster.channel(i)).change(caller.request(request)).await.map(drop)
-}
-
-/// A request that passes validation, so that only a missing right can refuse it. For most methods the empty message does.
-fn valid_request(method: &str, service: &prost_reflect::ServiceDescriptor, namespace: &str) -> Vec<u8> {
-    let (namespace, key) = (namespace.to_owned(), bytes("k"));
-    let leader = Some(election::LeaderKey { name: key.clone(), key: key.clone(), rev: 1, lease: LEASE_ID });
-    match (service.name(), method) {
-        ("KV", "Range" | "RangeStream") => range("k").encode_to_vec(),
-        ("KV", "Put") => put("k", "changed").encode_to_vec(),
-        ("KV", "DeleteRange") => delete("k").encode_to_vec(),
-        ("KV", "Txn") => txn(vec![Op::RequestRange(range("k"))]).encode_to_vec(),
-        ("Watch", _) => {
-            let create = pb::WatchCreateRequest { key, start_revision: 1, ..Default::default() };
-            pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }.encode_to_vec()
-        }
-        ("Lease", "LeaseGrant") => pb::LeaseGrantRequest { id: 0, ttl: 60 }.encode_to_vec(),
-        ("Lease", "LeaseRevoke" | "LeaseKeepAlive" | "LeaseTimeToLive") => pb::LeaseRevokeRequest { id: LEASE_ID }.encode_to_vec(),
-        ("Auth", "Authenticate") => pb::AuthenticateRequest { name: "root".into(), password: "wrong".into() }.encode_to_vec(),
-        ("Lock", "Lock") => lock::LockRequest { name: key, lease: LEASE_ID }.encode_to_vec(),
-        ("Lock", "Unlock") => lock::UnlockRequest { key }.encode_to_vec(),
-        ("Election", "Campaign" | "Leader" | "Observe") => election::LeaderRequest { name: key }.encode_to_vec(),
-        ("Election", "Proclaim" | "Resign") => election::ResignRequest { leader }.encode_to_vec(),
-        ("Locks", "OpenSession") => locks::OpenSessionRequest { ttl_s: 60, lock_delay_s: 0 }.encode_to_vec(),
-        ("Locks", "KeepAlive" | "CloseSession") => locks::SessionRequest { lease: LEASE_ID }.encode_to_vec(),
-        ("Locks", "Acquire" | "Campaign" | "Release" | "Resign" | "Leader" | "Observe") => {
-            locks::ReleaseRequest { name: "k".into(), lease: LEASE_ID, ..Default::default() }.encode_to_vec()
-        }
-        ("Locks", "Check" | "Proclaim") => {
-            locks::CheckRequest { sequencer: format!("exclusive:0.2:{LEASE_ID}:k"), wait_ms: 0 }.encode_to_vec()
-        }
-        ("Concur", "OpenSession") => native::OpenSessionRequest { namespace, session: 1, ..Default::default() }.encode_to_vec(),
-        ("Concur", "Execute") => {
-            let command = Command::Put(Put { key, ..Put::default() }).to_bytes();
-            native::ExecuteRequest { namespace, command, ..Default::default() }.encode_to_vec()
-        }
-        ("Concur", "Read") => {
-            let query = Query::Range(RangeQuery { key, ..RangeQuery::default() }).to_bytes();
-            native::ReadRequest { namespace, query, ..Default::default() }.encode_to_vec()
-        }
-        ("Concur", "Watch") => {
-            let create = native::WatchCreate { namespace, key, revision: 1, ..Default::default() };
-            native::WatchRequest { request: Some(native::watch_request::Request::Create(create)) }.encode_to_vec()
-        }
-        ("Concur", "Change") => {
-            native::ChangeRequest { namespace, change: Change::Lead { id: ReplicaId(0) }.to_bytes(), ..Default::default() }.encode_to_vec()
-        }
-        ("Concur", "Snapshot") => native::SnapshotRequest { namespace }.encode_to_vec(),
-        ("Directory", "Administer") => {
-            native::AdministerRequest { request: DirectoryRequest::list().into_parts(1).0.to_bytes(), dry_run: false }.encode_to_vec()
-        }
-        _ => Vec::new(),
-    }
-}
-
-/// Calls a method. Returns whether it failed, and the status message or the first response as text.
-async fn call(mut channel: Channel, path: &str, caller: Caller<'_>, message: &[u8]) -> (bool, String) {
-    let frame = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat();
-    let mut request = http::Request::post(path).body(Body::new(Full::new(Bytes::from(frame)))).unwrap();
-    *request.headers_mut() = caller.request(()).into_parts().0.into_headers();
-    request.headers_mut().insert("content-type", "application/grpc".parse().unwrap());
-    std::future::poll_fn(|cx| channel.poll_ready(cx)).await.unwrap();
-    let (head, mut body) = channel.call(request).await.unwrap().into_parts();
-    let status = match Status::from_header_map(&head.headers) {
-        Some(status) => status,
-        None => match body.frame().await.unwrap().unwrap().into_data() {
-            Ok(data) => return (false, reply_text(path, data.slice(5..))),
-            Err(frame) => Status::from_header_map(frame.trailers_ref().unwrap()).unwrap(),
-        },
-    };
-    (true, status.message().to_owned())
-}
-
-/// The store's refusals of native commands and queries are encoded replies.
-fn reply_text(path: &str, message: Bytes) -> String {
-    let reply = match path {
-        "/concur.v1.Concur/Execute" => native::ExecuteReply::decode(message).unwrap().reply,
-        "/concur.v1.Concur/Read" => native::ReadReply::decode(message).unwrap().answer,
-        _ => return String::from_utf8_lossy(&message).into_owned(),
-    };
-    match concur_kv::Reply::from_bytes(&reply).unwrap() {
-        concur_kv::Reply::Refused(error) | concur_kv::Reply::Read(concur_kv::Answer::Refused(error)) => error.text().to_owned(),
-        reply => format!("{reply:?}"),
-    }
 }
