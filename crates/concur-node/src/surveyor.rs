@@ -33,6 +33,7 @@ const REPLY_BYTES_MAX: usize = 8 << 20;
 const SURVEYS_MAX: usize = 2;
 /// The same for the status, which is cheaper, but waits in an outage.
 const STATUS_CALLS_MAX: usize = 16;
+const REPORTS_MAX: usize = 4 * STATUS_CALLS_MAX;
 const THREAD_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How many thread samples pass between two compactions of the groups' recorders.
 const COMPACTION_SAMPLES: u64 = 30;
@@ -46,6 +47,9 @@ pub struct Surveyor {
     resources: Arc<ResourceRecorder>,
     permits: Arc<Semaphore>,
     status_permits: Arc<Semaphore>,
+    /// For the peers' queries. If they shared the permits above, two busy nodes would wait for each other.
+    measurement_permits: Arc<Semaphore>,
+    report_permits: Arc<Semaphore>,
 }
 
 /// The measurements that a survey asks for.
@@ -59,8 +63,9 @@ struct Selection {
 impl Surveyor {
     /// Creates the surveyor of a node.
     pub fn new(directory: DirectoryHandle, monitor: &Monitor) -> Self {
-        let [permits, status_permits] = [SURVEYS_MAX, STATUS_CALLS_MAX].map(|count| Arc::new(Semaphore::new(count)));
-        Self { directory, resources: monitor.resources(), permits, status_permits }
+        let [permits, status_permits, measurement_permits, report_permits] =
+            [SURVEYS_MAX, STATUS_CALLS_MAX, SURVEYS_MAX, REPORTS_MAX].map(|count| Arc::new(Semaphore::new(count)));
+        Self { directory, resources: monitor.resources(), permits, status_permits, measurement_permits, report_permits }
     }
 
     /// The measurements of all nodes over the last `window`, for one namespace or for all. `None` if this node is stopping or stalled.
@@ -142,7 +147,7 @@ impl Surveyor {
         let window = Duration::from_millis(window_ms.parse().ok()?).min(WINDOW_MAX);
         let (surveyor, selection) = (self.clone(), Selection { window, namespace: namespace.parse().ok().map(GroupId) });
         Some(respond(async move {
-            let _permit = surveyor.permits.acquire().await.ok()?;
+            let _permit = surveyor.measurement_permits.acquire().await.ok()?;
             let snapshot = surveyor.directory.0.control.snapshot().await.ok()?;
             Some(Response::new((SURVEY_FORMAT, surveyor.measure(&snapshot, selection).await?)))
         }))

@@ -56,3 +56,21 @@ async fn tenant_problems_are_reported_and_leave_the_node_ready() {
     fleet.cluster.kill(2);
     wait_until!(fleet.cluster, !passes("/readyz") && passes("/livez"));
 }
+
+#[test]
+fn node_with_an_empty_disk_is_not_ready_before_its_rebuild() {
+    let mut fleet = Fleet::start("empty-disk-readiness", 4, [0, 1, 2]);
+    fleet.add_node(3);
+    fleet.retry("namespace create orders --members n1,n2,n3");
+    fleet.cluster.kill(3);
+    std::fs::remove_dir_all(fleet.cluster.data_dir(3)).unwrap();
+    let rebuild = || http::post(fleet.cluster.client_address(0), "/v3/concur/admin/node/rebuild", r#"{"name":"n3"}"#);
+    fleet.cluster.wait_for("the order", || rebuild().contains("RUNNING").then_some(()));
+    fleet.start_node(3);
+    let address = fleet.cluster.client_address(3);
+    let page = fleet.cluster.wait_for("readiness", || {
+        std::net::TcpStream::connect(address).ok()?;
+        Some(http::get(address, "/readyz?verbose")).filter(|page| page.contains(" 200 OK"))
+    });
+    assert!(page.contains("[+]orders ok"), "{page}");
+}

@@ -10,12 +10,13 @@
 use super::Monitor;
 use crate::group_table::GroupEntry;
 use crate::handle::{GroupStatus, MemberState};
-use concur_directory::DIRECTORY_NAME;
+use concur_directory::{Availability, DIRECTORY_NAME, Holder, Lifecycle};
 use concur_http::probe::{self, CheckResult, HealthQuery, PLAIN_TEXT};
 use concur_http::text_response;
 use concur_peers::Role;
 use futures_util::future::join_all;
 use http::{Response, StatusCode};
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::body::Body;
@@ -90,7 +91,34 @@ impl Monitor {
             };
             checks.extend((!is_ignored).then(|| (self.label(group.id, &group.name).into(), result.map_err(|(reason, _)| reason))));
         }
+        if matches!(probe, Probe::Readiness | Probe::Serving) && query.namespace.is_none() {
+            checks.extend(self.check_missing_copies(groups, query));
+        }
         checks
+    }
+
+    /// A node with an empty disk runs no group at first, and so would pass every other check.
+    fn check_missing_copies(&self, checked: &[Arc<GroupEntry>], query: &HealthQuery) -> Vec<CheckResult> {
+        let Some(handle) = &self.directory else { return Vec::new() };
+        let (node, name, directory) = (&handle.0.node, handle.node_name(), handle.local_copy().unwrap_or_default());
+        let is_registered = directory.nodes.get(name).is_some_and(|listed| listed.incarnation == node.local_identity.disk.incarnation);
+        if !is_registered && self.groups.all().is_empty() {
+            return vec![("membership".into(), Err("this node has not joined the cluster yet".into()))];
+        }
+        // A namespace that has lost too many disks is not rebuilt, and must not take the node from the other tenants.
+        let lost = LazyCell::new(|| directory.outages(&Availability::default(), node.config.find_strategy));
+        let missing = directory.namespaces.iter().filter(|(id, namespace)| {
+            let awaits_copy = namespace.configuration.member_by_name(name).is_some_and(|member| match member.role {
+                Role::Voter => directory.has_lost_disk(member),
+                Role::Promised { .. } => !namespace.target.as_ref().is_some_and(|target| target.contains(name)),
+                Role::Observer => false,
+            });
+            let is_holder =
+                namespace.lifecycle == Lifecycle::Ready && matches!(namespace.holders.get(name), Some(Holder::Founder | Holder::Member));
+            let is_unchecked = || checked.iter().all(|group| group.id != **id) && !query.excludes(&namespace.name);
+            awaits_copy && is_holder && is_unchecked() && !lost.contains_key(*id)
+        });
+        missing.map(|(id, namespace)| (self.label(*id, &namespace.name).into(), Err("this node has no copy yet".into()))).collect()
     }
 
     /// Fails with the reason, and with the group's status if its driver has responded.

@@ -43,7 +43,7 @@ impl Surveyor {
     pub(crate) fn handle_status_query(&self, path: &str) -> Option<ResponseFuture> {
         let surveyor = (path == self.directory.query_path(QUERY)).then(|| self.clone())?;
         Some(respond(async move {
-            let _permit = surveyor.status_permits.acquire().await.ok()?;
+            let _permit = surveyor.report_permits.acquire().await.ok()?;
             let snapshot = surveyor.directory.0.control.snapshot().await.ok()?;
             Some(Response::new(Bytes::from(surveyor.report(&snapshot).await.encode_to_vec())))
         }))
