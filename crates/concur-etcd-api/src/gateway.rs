@@ -22,7 +22,7 @@ mod json;
 mod paths;
 
 use bytes::{Bytes, BytesMut};
-use http::header::{AUTHORIZATION, CONTENT_TYPE, TE};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, ORIGIN, TE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::Frame;
@@ -59,11 +59,23 @@ pub fn is_admin_api_path(path: &str) -> bool {
     path.starts_with("/v3/concur/admin/")
 }
 
+/// Whether a browser or a proxy has sent a request for somebody else, whom the connection's certificate does not identify.
+pub(crate) fn is_relayed(headers: &HeaderMap) -> bool {
+    ["origin", "forwarded", "via", "x-forwarded-for", "x-real-ip", "grpcgateway-accept"].into_iter().any(|name| headers.contains_key(name))
+}
+
 /// Serves a plain HTTP request if the rules allow it, and adds the CORS headers.
 pub(crate) fn with_rules(rules: &HttpRules, request: Request<Body>, serve: impl FnOnce(Request<Body>) -> ResponseFuture) -> ResponseFuture {
     let is_disabled = !rules.gateway && is_gateway_path(request.uri().path());
     if let Some(response) = rules.early_response(&request).or_else(|| is_disabled.then(concur_http::probe::not_found)) {
         return Box::pin(std::future::ready(Ok(response)));
+    }
+    // A browser sends a page's POST without asking first, also to a port that only its own machine can reach.
+    if let Some(origin) = request.headers().get(ORIGIN).filter(|_| is_admin_api_path(request.uri().path()))
+        && rules.cors.iter().all(|allowed| origin != allowed)
+    {
+        let status = Status::permission_denied("a web page may use the administration API only if --cors names its origin");
+        return Box::pin(std::future::ready(Ok(admin_error_response(&not_applied(status)))));
     }
     match (rules.allowed_origin(&request), serve(request)) {
         (None, response) => response,
@@ -117,8 +129,10 @@ async fn to_grpc_request(request: Request<Body>, budget: &RequestMemoryBudget, b
     *grpc_request.version_mut() = http::Version::HTTP_2;
     *grpc_request.headers_mut() = grpc_metadata(&parts.headers);
     *grpc_request.extensions_mut() = parts.extensions;
-    // As in etcd's gateway, a certificate only admits the connection. The user is identified by a token.
-    grpc_request.extensions_mut().remove::<concur_tls::ClientName>();
+    // In etcd's gateway, a certificate only admits the connection. The user is identified by a token.
+    if !is_admin_api_path(parts.uri.path()) || is_relayed(&parts.headers) {
+        grpc_request.extensions_mut().remove::<concur_tls::ClientName>();
+    }
     Ok((route, grpc_request))
 }
 
@@ -376,6 +390,20 @@ mod tests {
         }
         assert_eq!(messages, [&b"one"[..], b"", b"three"]);
         assert!(take_message(&mut BytesMut::from(&[1, 0, 0, 0, 0][..])).is_err());
+    }
+
+    #[tokio::test]
+    async fn certificate_identifies_only_a_direct_caller_of_the_admin_api() {
+        for (path, header, is_identified) in [
+            ("/v3/concur/admin/status", "accept", true),
+            ("/v3/concur/admin/status", "origin", false),
+            ("/v3/concur/admin/status", "x-forwarded-for", false),
+            ("/v3/kv/range", "accept", false),
+        ] {
+            let request = Request::post(path).header(header, "a").extension(concur_tls::ClientName("root".into()));
+            let (_, call) = to_grpc_request(request.body(Body::empty()).unwrap(), &RequestMemoryBudget::default(), 1).await.unwrap();
+            assert_eq!(call.extensions().get::<concur_tls::ClientName>().is_some(), is_identified, "{path} {header}");
+        }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! With `--private-metrics`, client listeners have a redacted monitor. This module lifts the redaction for operators.
 
+use crate::gateway::is_relayed;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use concur_http::probe::PLAIN_TEXT;
@@ -21,7 +22,8 @@ pub(crate) fn with_caller_monitor<B>(
 ) -> ResponseFuture {
     let request = request.map(drop);
     let Some(access) = access.filter(|_| monitor.is_redacted()) else { return respond(monitor, request) };
-    let credentials = credentials_from(&MetadataMap::from_headers(request.headers().clone()), request.extensions());
+    let mut credentials = credentials_from(&MetadataMap::from_headers(request.headers().clone()), request.extensions());
+    credentials.common_name.take_if(|_| is_relayed(request.headers()));
     Box::pin(async move {
         let has_secret = credentials.token.is_some();
         let is_operator = is_operator(&access, credentials).await;

@@ -60,6 +60,12 @@ impl NativeService {
 
     /// Handles a request that this API [accepts](Self::accepts).
     pub fn handle_request(&self, request: Request<Body>) -> ResponseFuture {
+        // A web page can make a browser send any other request, with the user's certificate.
+        if !concur_http::is_grpc(&request) {
+            let mut response = Status::invalid_argument("the content type must be application/grpc").into_http();
+            *response.status_mut() = http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
+            return Box::pin(std::future::ready(Ok(mark_rejection(response))));
+        }
         // A watch stream sends requests indefinitely, so it is exempt from the budget.
         let is_streaming = request.uri().path().strip_prefix(PATH_PREFIX) == Some("Watch");
         let request = request.map(|body| if is_streaming { body } else { Body::new(self.request_budget.wrap_body(body)) });

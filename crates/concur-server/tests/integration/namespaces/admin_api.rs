@@ -75,6 +75,10 @@ async fn check_invalid_requests(cluster: &TestCluster) {
     ] {
         cluster.assert_rejected(0, path, body, text).await;
     }
+    for (path, code) in [("/v3/concur/admin/bootstrap", " 403 "), ("/concur.admin.v1.Admin/Bootstrap", " 415 ")] {
+        let response = cluster.post(0, path, "Origin: http://page.invalid\r\n", json!({})).await;
+        assert!(response.contains(code), "{response}");
+    }
     assert_eq!(cluster.call(0, "cluster", json!({})).await["has_directory"], false);
 }
 
