@@ -8,7 +8,7 @@ use crate::members::NodeChannel;
 use crate::retry::random_nonzero;
 use crate::scope::Scope;
 use crate::{Client, ClientError, Options};
-use concur_directory::{AdminRequest, PRIMARY_ALIAS};
+use concur_directory::{AdminRequest, NamespaceChange, PRIMARY_ALIAS};
 use std::sync::Arc;
 use transport::{AttemptError, DirectoryReply};
 
@@ -77,7 +77,15 @@ impl Directory {
     /// timeout expires.
     pub async fn send(&self, request: DirectoryRequest) -> Result<ClusterView, AdminError> {
         let (request, dry_run) = request.into_parts(random_nonzero());
-        Ok(self.administer(request, dry_run).await?.view)
+        Ok(self.administer(self.with_namespace_id(request).await?, dry_run).await?.view)
+    }
+
+    /// Adds the namespace's id to a removal, so that a retry or a delayed attempt cannot remove a later namespace of that name.
+    async fn with_namespace_id(&self, request: AdminRequest) -> Result<AdminRequest, AdminError> {
+        let AdminRequest::RemoveNamespace { name, force } = request else { return Ok(request) };
+        let view = self.administer(AdminRequest::List, false).await?.view;
+        let id = view.namespace(&name).filter(|_| !view.is_stale).map(|namespace| namespace.id);
+        Ok(NamespaceChange::Remove { force }.into_request(name, id))
     }
 
     /// Reads the audit log, which [`History::replay`] interprets, and the cluster's state at its end. If the cluster has no directory, the
@@ -129,7 +137,8 @@ impl Directory {
     }
 
     async fn administer(&self, request: AdminRequest, dry_run: bool) -> Result<DirectoryReply, AdminError> {
-        let (request, is_removal) = (&request, matches!(request, AdminRequest::RemoveNamespace { .. } | AdminRequest::RemoveNode { .. }));
+        let request = &request;
+        let is_removal = matches!(transport::split_id(request).0, AdminRequest::RemoveNamespace { .. } | AdminRequest::RemoveNode { .. });
         let attempt = |node: Arc<NodeChannel>, may_be_applied| async move {
             match transport::send(&node, request, dry_run).await {
                 // An earlier attempt has removed it.

@@ -82,7 +82,9 @@ impl AccessControl {
         if is_copy {
             self.access_log.record(&self.namespaces, group, caller.audit_name()).await;
             let change = AuthCommand::UserChangePassword { name: ROOT.into(), password: Bytes::from_static(ROOT_REFERENCE) };
-            execute_as_node(store, change, Instant::now() + self.timeout).await?.map_err(kv_error_status)?;
+            let result = execute_as_node(store, change, Instant::now() + self.timeout).await;
+            // etcd's code for a timeout would tell a client of the native API that the change had no effect.
+            result.map_err(|status| Status::deadline_exceeded(status.message()))?.map_err(kv_error_status)?;
         }
         Ok(is_copy)
     }

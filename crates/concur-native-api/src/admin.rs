@@ -192,9 +192,7 @@ impl Admin for NativeFrontend {
     }
 
     async fn scrub(&self, request: Request<pb::ScrubRequest>) -> CallResult<pb::EraseResponse> {
-        let pb::ScrubRequest { namespace, erasure_id, epoch, key_count, revision, dry_run, include_cluster } = request.get_ref().clone();
-        let call = self.directory_call(&request).with_options(dry_run, include_cluster);
-        call.order_scrubs(or_default(&namespace), erasure_id, epoch, key_count, revision).await
+        self.directory_call(&request).scrub(request.get_ref()).await
     }
 
     async fn list_audit_entries(&self, request: Request<pb::ListAuditEntriesRequest>) -> CallResult<pb::ListAuditEntriesResponse> {

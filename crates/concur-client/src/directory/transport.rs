@@ -27,7 +27,8 @@ pub(super) enum AttemptError {
 }
 
 pub(super) async fn send(node: &NodeChannel, request: &AdminRequest, dry_run: bool) -> Result<DirectoryReply, AttemptError> {
-    match Box::pin(send_typed(node.admin_client().await?, request, dry_run)).await {
+    let (request, id) = &split_id(request);
+    match Box::pin(send_typed(node.admin_client().await?, request, *id, dry_run)).await {
         Ok(Some(reply)) => Ok(reply),
         Ok(None) => send_encoded(node, request, dry_run).await,
         Err(AttemptError::Status(status)) if lacks_admin_service(&status) => send_encoded(node, request, dry_run).await,
@@ -35,8 +36,21 @@ pub(super) async fn send(node: &NodeChannel, request: &AdminRequest, dry_run: bo
     }
 }
 
+/// Separates a request from the id of its namespace, which releases without the administration service cannot check.
+pub(super) fn split_id(request: &AdminRequest) -> (AdminRequest, Option<u64>) {
+    match request.clone() {
+        AdminRequest::ChangeNamespace { name, id, change } => (change.into_request(name, None), Some(id.0)),
+        request => (request, None),
+    }
+}
+
 /// Returns `None` for an invalid request that no message can express.
-async fn send_typed(mut admin: AdminServiceClient, request: &AdminRequest, dry_run: bool) -> Result<Option<DirectoryReply>, AttemptError> {
+async fn send_typed(
+    mut admin: AdminServiceClient,
+    request: &AdminRequest,
+    id: Option<u64>,
+    dry_run: bool,
+) -> Result<Option<DirectoryReply>, AttemptError> {
     let (include_cluster, mut entries, mut total_count) = (true, Vec::new(), 0);
     let node = |name| pb::NodeRequest { name, dry_run, include_cluster };
     let cluster = match request.clone() {
@@ -63,14 +77,14 @@ async fn send_typed(mut admin: AdminServiceClient, request: &AdminRequest, dry_r
         }
         AdminRequest::UpdateNamespace { name, update } => {
             let Some(message) = update_to_proto(&update) else { return Ok(None) };
-            admin.update_namespace(pb::UpdateNamespaceRequest { name, dry_run, include_cluster, ..message }).await?.into_inner().cluster
+            admin.update_namespace(pb::UpdateNamespaceRequest { name, id, dry_run, include_cluster, ..message }).await?.into_inner().cluster
         }
         AdminRequest::RemoveNamespace { name, force } => {
-            let message = pb::RemoveNamespaceRequest { name, id: None, force, dry_run, include_cluster };
+            let message = pb::RemoveNamespaceRequest { name, id, force, dry_run, include_cluster };
             admin.remove_namespace(message).await?.into_inner().cluster
         }
         AdminRequest::CancelNamespaceChange(name) => {
-            let message = pb::CancelNamespaceChangeRequest { name, id: None, dry_run, include_cluster };
+            let message = pb::CancelNamespaceChangeRequest { name, id, dry_run, include_cluster };
             admin.cancel_namespace_change(message).await?.into_inner().cluster
         }
         AdminRequest::Erase { id, name, epoch, key_count, revision } => {

@@ -5,7 +5,10 @@ use super::{CallResult, Reason, id_or_random, pb, unknown_namespace};
 use crate::NativeFrontend;
 use crate::directory::Sender;
 use concur_core::GroupId;
-use concur_directory::{AdminReply, AdminRequest, AuditEntry, AuditEvent, ClusterView, NamespaceChange, RegionView, replaced_error};
+use concur_directory::{
+    AdminReply, AdminRequest, AuditEntry, AuditEvent, ClusterView, DirectoryError, NamespaceChange, NamespaceView, RegionView,
+    replaced_error,
+};
 use concur_kv_grpc::{directory_error_status, namespace_response, rejection, requested_namespace_id};
 use http::HeaderMap;
 use std::time::{Duration, Instant};
@@ -18,7 +21,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 /// One client's call, which may take several requests to the directory. Each of them is authorised.
 pub(super) struct DirectoryCall<'a> {
-    frontend: &'a NativeFrontend,
+    pub(super) frontend: &'a NativeFrontend,
     headers: &'a HeaderMap,
     sender: Sender,
     is_dry_run: bool,
@@ -31,15 +34,24 @@ impl NativeFrontend {
         DirectoryCall { frontend: self, headers, sender, is_dry_run: false, includes_cluster: false }
     }
 
-    /// The audit log's entry of an erasure. One search runs at a time, because it may decode the whole log.
+    /// The audit log's entry of an erasure.
     pub(super) async fn find_erasure(&self, id: u64) -> Result<Option<AuditEntry>, Status> {
+        self.find_audit_entry(move |entry| matches!(entry.event, AuditEvent::KeysErased { erasure, .. } if erasure == id)).await
+    }
+
+    async fn was_removed(&self, name: &str, id: GroupId) -> Result<bool, Status> {
+        let removal = self.find_audit_entry(move |entry| entry.namespace_id == id.0 && entry.event == AuditEvent::NamespaceRemoved);
+        Ok(removal.await?.is_some_and(|entry| entry.namespace == name))
+    }
+
+    /// One search runs at a time, because it may decode the whole log.
+    async fn find_audit_entry(&self, is_match: impl Fn(&AuditEntry) -> bool + Send + 'static) -> Result<Option<AuditEntry>, Status> {
         static WORKER: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
         let Some(directory) = self.shared.directory.newest_copy().await else { return Ok(None) };
-        let has_id = move |entry: &AuditEntry| matches!(entry.event, AuditEvent::KeysErased { erasure, .. } if erasure == id);
         let permit = WORKER.acquire().await;
         let search = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            directory.audit.entries_from(0).find(has_id)
+            directory.audit.entries_from(0).find(is_match)
         });
         search.await.map_err(|_| Status::unavailable("the node is stopping"))
     }
@@ -99,10 +111,20 @@ impl DirectoryCall<'_> {
     }
 
     pub(super) async fn get_namespace(self, name: &str) -> CallResult<pb::GetNamespaceResponse> {
-        let view = self.for_tenant(name).list().await?;
-        let namespace = view.namespace(name).ok_or_else(|| unknown_namespace(name))?;
+        let call = self.for_tenant(name);
+        let view = call.list().await?;
+        let namespace = call.find_namespace(&view, name)?;
         let response = pb::GetNamespaceResponse { namespace: Some(namespace.clone().into()), is_stale: view.is_stale };
         Ok(namespace_response(namespace.id, response))
+    }
+
+    /// The namespace with this name, unless the call's metadata names another id.
+    pub(super) fn find_namespace<'v>(&self, view: &'v ClusterView, name: &str) -> Result<&'v NamespaceView, Status> {
+        let namespace = view.namespace(name).ok_or_else(|| unknown_namespace(name))?;
+        match requested_namespace_id(self.headers, None)? {
+            Some(id) if id != namespace.id => Err(rejection(Reason::NamespaceReplaced, replaced_error(name, id))),
+            _ => Ok(namespace),
+        }
     }
 
     pub(super) async fn create_namespace(&self, mut message: pb::CreateNamespaceRequest) -> CallResult<pb::NamespaceResponse> {
@@ -138,6 +160,11 @@ impl DirectoryCall<'_> {
             Err(error) if id.is_some_and(|id| error == replaced_error(&name, id)) => {
                 return Err(rejection(Reason::NamespaceReplaced, error));
             }
+            // The caller of a repeated removal still needs the operation.
+            Err(error @ DirectoryError::NotFound(_)) if is_removal => match id {
+                Some(id) if self.frontend.was_removed(&name, id).await? => self.list().await?,
+                _ => return Err(directory_error_status(error)),
+            },
             result => result.map_err(directory_error_status)?.into_view(),
         };
         let listed = view.namespace(&name);
@@ -160,9 +187,14 @@ impl DirectoryCall<'_> {
     }
 
     pub(super) async fn await_operation(mut self, handle: &OperationHandle, wait_ms: u32) -> Result<pb::Operation, Status> {
-        if let OperationHandle::Erasure { namespace, .. } = handle {
-            self = self.for_tenant(namespace);
-        }
+        self = match handle {
+            OperationHandle::Erasure { namespace, .. } => self.for_tenant(namespace),
+            // These are done once their subject is absent, which a tenant's part of the directory cannot show.
+            OperationHandle::Node { goal: NodeGoal::Evacuation, .. } | OperationHandle::Namespace { goal: NamespaceGoal::Removal, .. } => {
+                self.for_tenant("")
+            }
+            _ => self,
+        };
         let (deadline, mut interval) = (Instant::now() + Duration::from_millis(wait_ms.into()).min(WAIT_MAX), POLL_INTERVAL_MIN);
         let mut operation = handle.evaluate(&self.list().await?);
         while operation.state() == pb::operation::State::Running && Instant::now() < deadline {
@@ -170,14 +202,22 @@ impl DirectoryCall<'_> {
             interval = (interval * 3 / 2).min(POLL_INTERVAL_MAX);
             operation = handle.evaluate(&self.list().await?);
         }
-        // Only the audit log tells a completed erasure from one that was never ordered.
-        if let OperationHandle::Erasure { namespace, id } = handle
-            && operation.state() == pb::operation::State::Done
-            && self.frontend.find_erasure(*id).await?.is_none_or(|entry| entry.namespace != *namespace)
-        {
-            return Err(rejection(Reason::NotFound, format!("the audit log has no erasure {id} in `{namespace}`")));
+        if operation.state() == pb::operation::State::Done && !self.may_have_been_ordered(handle).await? {
+            return Err(rejection(Reason::NotFound, format!("this node has no record of the operation `{handle}`")));
         }
         Ok(operation)
+    }
+
+    /// A listing does not distinguish a completed erasure or removal from one that was never ordered.
+    async fn may_have_been_ordered(&self, handle: &OperationHandle) -> Result<bool, Status> {
+        Ok(match handle {
+            OperationHandle::Erasure { namespace, id } => {
+                self.frontend.find_erasure(*id).await?.is_some_and(|entry| entry.namespace == *namespace)
+            }
+            OperationHandle::Namespace { name, id, goal: NamespaceGoal::Removal } => self.frontend.was_removed(name, *id).await?,
+            OperationHandle::Namespace { goal: NamespaceGoal::Promotion { .. }, .. } => true,
+            _ => self.frontend.shared.directory.local_copy().is_some(),
+        })
     }
 
     pub(super) fn operation(&self, handle: &OperationHandle, view: &ClusterView) -> Option<pb::Operation> {

@@ -2,11 +2,11 @@
 
 use super::cluster::DirectoryCall;
 use super::operation::OperationHandle;
-use super::{CallResult, Reason, id_or_random, pb};
+use super::{CallResult, Reason, id_or_random, or_default, pb};
 use crate::NativeFrontend;
 use crate::access::store_of;
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_core::{GroupId, Wire};
 use concur_directory::{AdminRequest, AuditEvent, ClusterView};
 use concur_kv::{Answer, Command, KvError, Query, RangeQuery, Reply};
 use concur_kv_grpc::{kv_error_status, namespace_response, rejection};
@@ -25,15 +25,8 @@ impl NativeFrontend {
         let order = AdminRequest::Erase { id, name: name.clone(), epoch: 0, key_count: 0, revision: 0 };
         let preview = call.request(order, true).await?.into_view();
         let range_end = checked_range_end(&group, &message)?;
-        if message.erasure_id != 0
-            && let Some(entry) = self.find_erasure(id).await?
-        {
-            return match entry.event {
-                AuditEvent::KeysErased { key_count, revision, .. } if entry.namespace_id == group.id.0 => {
-                    Ok(call.describe_erasure(name, id, key_count, revision, call.list().await?))
-                }
-                _ => Err(rejection(Reason::AlreadyExists, "another namespace has used this `erasure_id`; choose a random one")),
-            };
+        if let Some(response) = call.find_repetition(name, group.id, message.erasure_id).await? {
+            return Ok(response);
         }
         if message.dry_run {
             let query = Query::Range(RangeQuery { key: message.key, range_end, count_only: true, ..RangeQuery::default() }).to_bytes();
@@ -76,14 +69,32 @@ impl NativeFrontend {
 }
 
 impl DirectoryCall<'_> {
-    pub(super) async fn order_scrubs(
-        &self,
-        name: &str,
-        id: u64,
-        epoch: u64,
-        key_count: u64,
-        revision: u64,
-    ) -> CallResult<pb::EraseResponse> {
+    pub(super) async fn scrub(self, message: &pb::ScrubRequest) -> CallResult<pb::EraseResponse> {
+        let pb::ScrubRequest { erasure_id, epoch, key_count, revision, .. } = *message;
+        let (name, id) = (or_default(&message.namespace), id_or_random(erasure_id));
+        let call = self.for_tenant(name).with_options(message.dry_run, message.include_cluster);
+        let preview = call.request(AdminRequest::Erase { id, name: name.into(), epoch, key_count, revision }, true).await?.into_view();
+        match call.find_repetition(name, call.find_namespace(&preview, name)?.id, erasure_id).await? {
+            Some(response) => Ok(response),
+            None => call.order_scrubs(name, id, epoch, key_count, revision).await,
+        }
+    }
+
+    /// The response to an erasure whose id the audit log already has.
+    async fn find_repetition(&self, name: &str, group: GroupId, id: u64) -> Result<Option<Response<pb::EraseResponse>>, Status> {
+        if id == 0 {
+            return Ok(None);
+        }
+        let Some(entry) = self.frontend.find_erasure(id).await? else { return Ok(None) };
+        match entry.event {
+            AuditEvent::KeysErased { key_count, revision, .. } if entry.namespace_id == group.0 => {
+                Ok(Some(self.describe_erasure(name, id, key_count, revision, self.list().await?)))
+            }
+            _ => Err(rejection(Reason::AlreadyExists, "another namespace has used this `erasure_id`; choose a random one")),
+        }
+    }
+
+    async fn order_scrubs(&self, name: &str, id: u64, epoch: u64, key_count: u64, revision: u64) -> CallResult<pb::EraseResponse> {
         let view = self.send(AdminRequest::Erase { id, name: name.into(), epoch, key_count, revision }).await?;
         Ok(self.describe_erasure(name, id, key_count, revision, view))
     }

@@ -36,7 +36,7 @@ pub(super) enum NamespaceGoal {
 
 impl OperationHandle {
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let (kind, rest) = text.split_once('/')?;
+        let (kind, rest) = text.split_once('/').filter(|(_, rest)| !rest.is_empty())?;
         let node = |goal| Some(Self::Node { name: rest.into(), goal });
         let namespace = |name: &str, id: &str, goal| Some(Self::Namespace { name: name.into(), id: GroupId(id.parse().ok()?), goal });
         match (kind, rest.splitn(4, '/').collect::<Vec<_>>().as_slice()) {
@@ -156,7 +156,7 @@ mod tests {
         {
             assert_eq!(OperationHandle::parse(text).unwrap().to_string(), text);
         }
-        for text in ["", "join", "other/a", "create/a", "create/a/b", "create/a/1/2", "erase/a/-1"] {
+        for text in ["", "join", "evacuate/", "other/a", "create/a", "create/a/b", "create/a/1/2", "erase/a/-1"] {
             assert_eq!(OperationHandle::parse(text), None, "{text}");
         }
     }

@@ -71,7 +71,8 @@ async fn check_invalid_requests(cluster: &TestCluster) {
         ("node/add", json!({"name": "n4", "peer_url": free_address()}), "expected http://"),
         ("quorums/set", json!({}), "must be MAJORITY"),
         ("erase", json!({"prefix": true}), "key is not provided"),
-        ("operation", json!({"name": "erase/default/1"}), "no erasure 1"),
+        ("operation", json!({"name": "erase/default/1"}), "no record"),
+        ("operation", json!({"name": "evacuate/n4"}), "no record"),
     ] {
         cluster.assert_rejected(0, path, body, text).await;
     }
@@ -120,6 +121,9 @@ async fn check_erasure(cluster: &TestCluster) {
     cluster.put(2, anonymous("a"), "k2", "new").await.unwrap();
     assert_eq!(cluster.complete(2, "erase", erasure(false)).await["key_count"], "1");
     assert_eq!(cluster.get(2, anonymous("a"), "k2").await.unwrap().unwrap(), "new");
+    assert_eq!(cluster.complete(0, "scrub", json!({"namespace": "a", "erasure_id": 5})).await["key_count"], "1");
+    cluster.assert_rejected(0, "scrub", json!({"erasure_id": 5}), "ALREADY_EXISTS").await;
+    assert_ne!(cluster.call(0, "scrub", json!({"dry_run": true})).await["erasure_id"].as_str().unwrap(), "0");
     assert_eq!(cluster.call(1, "audit/list", json!({})).await.to_string().matches("KEYS_ERASED").count(), 1);
 }
 
@@ -129,7 +133,9 @@ async fn check_recreation(cluster: &TestCluster) {
     for store in [&pinned, &unpinned] {
         store.put("k", "").await.unwrap();
     }
+    cluster.assert_rejected(0, "operation", json!({"name": "remove/a/9"}), "no record").await;
     cluster.complete(0, "namespace/remove", json!({"name": "a"})).await;
+    cluster.complete(0, "namespace/remove", json!({"name": "a", "id": 1})).await;
     cluster.complete(0, "namespace/create", json!({"name": "a", "id": 2, "members": ["n3"]})).await;
 
     cluster.assert_rejected(0, "namespace/remove", json!({"name": "a", "id": 1}), "NAMESPACE_REPLACED").await;
@@ -141,8 +147,10 @@ async fn check_recreation(cluster: &TestCluster) {
         let result = KvClient::new(cluster.channel(2)).put(request).await;
         assert_eq!(result.as_ref().map_or_else(Status::metadata, tonic::Response::metadata).get(name).unwrap(), value);
         let headers = format!("concur-namespace: a\r\n{NAMESPACE_ID}: {id}\r\n");
-        let response = cluster.post(2, "/v3/kv/put", &headers, json!({"key": "aw=="})).await;
-        assert!(response.contains(&format!("grpc-metadata-{name}: {value}")), "{response}");
+        for (path, body) in [("/v3/kv/put", json!({"key": "aw=="})), ("/v3/concur/admin/namespace/get", json!({"name": "a"}))] {
+            let response = cluster.post(2, path, &headers, body).await;
+            assert!(response.contains(&format!("grpc-metadata-{name}: {value}")), "{response}");
+        }
     }
 
     let is_replaced = |error| matches!(error, ClientError::Refused(reason) if reason.contains("created again"));
