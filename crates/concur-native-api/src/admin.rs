@@ -178,7 +178,7 @@ impl Admin for NativeFrontend {
     async fn switch_strategy(&self, request: Request<pb::SwitchStrategyRequest>) -> CallResult<pb::ConfigurationResponse> {
         let pb::SwitchStrategyRequest { namespace, namespace_id, epoch, strategy } = request.get_ref();
         let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
-        call.propose(Change::Switch { strategy: strategy.clone() }).await
+        call.propose(Change::Switch { strategy: self.strategy_name(strategy) }).await
     }
 
     async fn set_quorums(&self, request: Request<pb::SetQuorumsRequest>) -> CallResult<pb::ConfigurationResponse> {
@@ -222,6 +222,15 @@ impl Admin for NativeFrontend {
 
     async fn convert_root_password(&self, request: Request<pb::ConvertRootPasswordRequest>) -> CallResult<pb::ConvertRootPasswordResponse> {
         self.handle_convert_root_password(request).await
+    }
+}
+
+impl NativeFrontend {
+    /// The name of the strategy with this name or title, ignoring case and separators. Any other text is returned unchanged.
+    fn strategy_name(&self, text: &str) -> String {
+        let normalize = |text: &str| text.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase();
+        let mut names = self.shared.strategies.iter().map(|strategy| [strategy.traits.name, strategy.traits.title]);
+        names.find(|names| names.map(normalize).contains(&normalize(text))).map_or(text, |[name, _]| name).into()
     }
 }
 

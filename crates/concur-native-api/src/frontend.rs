@@ -39,6 +39,8 @@ pub struct NativeContext {
     pub unrestricted_namespaces: BTreeSet<String>,
     /// Looks up a strategy by name.
     pub find_strategy: fn(&str) -> Option<Strategy>,
+    /// The strategies that a request may also name by title, or in another spelling.
+    pub strategies: &'static [Strategy],
     /// The known cloud regions.
     pub region_catalog: RegionCatalog,
 }

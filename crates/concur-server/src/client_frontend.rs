@@ -39,6 +39,8 @@ pub struct ClientFrontend {
     pub unrestricted_namespaces: BTreeSet<String>,
     /// The options of the trees, whose superusers guard an open cluster.
     pub trees: Option<ConfiguredTrees>,
+    /// The strategies that a request may also name by title, or in another spelling.
+    pub strategies: &'static [concur_core::Strategy],
     /// The known cloud regions.
     pub region_catalog: RegionCatalog,
     authenticator: Arc<Authenticator>,
@@ -63,6 +65,7 @@ impl ClientFrontend {
             unrestricted_namespaces: BTreeSet::new(),
             trees: None,
             private_metrics: false,
+            strategies: &[],
             region_catalog: RegionCatalog::default(),
             authenticator: Arc::new(authenticator),
             rules: options.http.clone(),
@@ -132,6 +135,7 @@ impl Frontend for ClientFrontend {
             default_read_levels: self.default_read_levels,
             unrestricted_namespaces: self.unrestricted_namespaces,
             find_strategy: config.find_strategy,
+            strategies: self.strategies,
             region_catalog: self.region_catalog,
         };
         let router = ClientRouter { native: NativeService::new(native_context, request_budget), etcd: etcd.clone() };

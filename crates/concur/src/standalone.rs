@@ -378,6 +378,7 @@ impl System {
     pub(crate) fn client_frontend(&self, name: &str, options: &NodeOptions, listeners: Listeners) -> Result<ClientFrontend, RunError> {
         let mut frontend = ClientFrontend::new(options, listeners).map_err(|error| RunError::Node { name: name.into(), error })?;
         (frontend.default_read_levels, frontend.unrestricted_namespaces) = (self.read_levels(), self.unrestricted_namespaces());
+        frontend.strategies = crate::strategies();
         frontend.region_catalog.canonical_name = crate::regions::canonical_name;
         frontend.region_catalog.jurisdictions = |name| match crate::regions::ambiguity(name) {
             Some(ambiguity) => Err(ambiguity),

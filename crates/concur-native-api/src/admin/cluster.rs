@@ -129,6 +129,7 @@ impl DirectoryCall<'_> {
 
     pub(super) async fn create_namespace(&self, mut message: pb::CreateNamespaceRequest) -> CallResult<pb::NamespaceResponse> {
         message.id = id_or_random(message.id);
+        message.strategy = self.frontend.strategy_name(&message.strategy);
         let (name, id) = (message.name.clone(), GroupId(message.id));
         let view = self.send(message.try_into().map_err(directory_error_status)?).await?;
         Ok(self.describe_namespace(name, id, NamespaceGoal::Creation, view))

@@ -106,8 +106,10 @@ async fn check_members(cluster: &TestCluster) {
     let epoch = cluster.complete(2, "member/add", addition.clone()).await["configuration"]["epoch"].clone();
     assert_eq!(cluster.call(2, "member/add", addition).await["unchanged"], "n2 is already a member");
     cluster.assert_rejected(2, "member/remove", json!({"namespace": "a", "name": "n2", "epoch": epoch}), "CONFLICT").await;
-    let response = cluster.call(2, "strategy/switch", json!({"namespace": "a", "strategy": "raft"})).await;
+    let response = cluster.call(2, "strategy/switch", json!({"namespace": "a", "strategy": "Raft"})).await;
     assert_eq!(response["unchanged"], "the strategy is already raft", "{response}");
+    let preview = cluster.call(0, "namespace/create", json!({"name": "b", "strategy": "classic-paxos", "dry_run": true})).await;
+    assert_eq!(preview["namespace"]["strategy"], "paxos", "{preview}");
     let preview = cluster.call(0, "namespace/update", json!({"name": "a", "survive": "NODE", "dry_run": true})).await;
     assert_eq!((&preview["namespace"]["replicas"], &preview["operation"]), (&json!(2), &Value::Null), "{preview}");
 }
