@@ -212,7 +212,14 @@ impl AccessControl {
                 Err(kv_error_status(KvError::PermissionDenied))
             }
             Protection::Local(primary) if self.namespaces.is_listed_holder(primary.id) => {
-                self.identify_primary_root(&primary, credentials).await.map(Caller::Operator)
+                let result = self.identify_primary_root(&primary, credentials).await;
+                // The certificate of an operator whose role is too low need not name a user.
+                if result.as_ref().is_err_and(|status| KvError::UserNotFound.text() == status.message())
+                    && self.is_operator(credentials).await
+                {
+                    return Err(kv_error_status(KvError::PermissionDenied));
+                }
+                result.map(Caller::Operator)
             }
             Protection::Local(_) | Protection::Remote => Err(self.unidentified_status(credentials).await),
             Protection::Open => self.authorize_in_open_cluster(group, credentials, scope).await,
