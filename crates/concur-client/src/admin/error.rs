@@ -84,6 +84,15 @@ impl Error {
         self.kind == kind
     }
 
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(self.downcast_ref(), Some(DirectoryError::NotFound(_)))
+    }
+
+    /// For logins, snapshots and etcd's API, a namespace that is not found is a failure like any other missing object.
+    pub(crate) fn not_found_as_failure(self) -> Self {
+        if self.is_not_found() { Self { kind: ErrorKind::Failed, ..self } } else { self }
+    }
+
     pub(crate) fn with_context(self, context: &str) -> Self {
         Self { message: format!("{context}: {}", self.message), ..self }
     }

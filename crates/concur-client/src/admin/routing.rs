@@ -4,7 +4,7 @@ use super::connection::Connection;
 use super::connector::Purpose;
 use super::error::{Error, Result};
 use super::handle::Admin;
-use crate::directory::{DirectoryError, DirectoryRequest};
+use crate::directory::DirectoryRequest;
 use crate::scope::Scope;
 use crate::{KeepAlive, Store};
 use concur_kv::LeaseId;
@@ -49,10 +49,7 @@ impl Admin {
             Target::Namespace(name) => (Scope::of(name), Purpose::Data),
             Target::NamespaceAsRoot(name) => (Scope::of(name), Purpose::Root),
         };
-        // In etcd's API, a namespace that is not found is a failure like any other missing object.
-        let is_not_found = |error: &Error| matches!(error.downcast_ref(), Some(DirectoryError::NotFound(_)));
-        let result = self.connector.within(scope, purpose).connect().await;
-        result.map_err(|error| if is_not_found(&error) { Error::failed(error.to_string()) } else { error })
+        self.connector.within(scope, purpose).connect().await.map_err(Error::not_found_as_failure)
     }
 
     /// Logs in to a namespace, and returns a client of its data.
@@ -61,7 +58,8 @@ impl Admin {
     ///
     /// Fails if the name is invalid, or the login fails.
     pub async fn store(&self, namespace: &str) -> Result<Store> {
-        Ok(Store::of(self.connector.within(Scope::of(namespace), Purpose::Data).for_client().await?.open_client()?))
+        let connector = self.connector.within(Scope::of(namespace), Purpose::Data).for_client().await;
+        Ok(Store::of(connector.map_err(Error::not_found_as_failure)?.open_client()?))
     }
 
     /// Like [`KeepAlive::open_etcd`], with the server, the namespace and the token of `connection`.

@@ -70,9 +70,8 @@ impl Destination<'_> {
     ) -> Result<S, SaveError> {
         let response = match connection.attempt(call).await {
             Ok(response) => response,
-            Err(status) if status.message().starts_with("there is no region") => return Err(Error::invalid(status.message()).into()),
             Err(status) if status.metadata().contains_key(REFUSAL_HEADER) => return Err(SaveError::Refused(status.message().into())),
-            Err(status) => return Err(connection.diagnose_operation(RequestKind::Read, &status).await.into()),
+            Err(status) => return Err(connection.diagnose(RequestKind::Read, &status).await.into()),
         };
         if matches!(self, Self::Region(_)) && response.metadata().get_bin(REGION_HEADER).is_none() {
             let message = format!("{} runs a release that cannot check --region: upgrade it, or use another member", connection.endpoint);
