@@ -71,8 +71,13 @@ impl AccessControl {
     pub async fn primary_administrators(&self) -> Result<Vec<(String, bool)>, Status> {
         let primary = self.namespaces.primary();
         let Some(store) = primary.as_ref().and_then(|primary| primary.service()) else { return Ok(Vec::new()) };
-        let (version, hashes) = read_auth(store, Level::Eventual, self.timeout, |auth| administrators(auth, false)).await?;
-        Ok(hashes.into_iter().filter(|_| version >= self.mirrored_version()).map(|(name, hash)| (name, hash.is_empty())).collect())
+        let mirrored = self.mirrored_version();
+        let read = move |auth: &Auth| {
+            let is_current = auth.is_enabled() && AuthVersion { revision: auth.revision().0, is_enabled: true } >= mirrored;
+            let users = auth.users().filter(|(_, user)| is_current && user.roles.contains(ROOT));
+            users.map(|(name, user)| (name.to_owned(), user.password.is_empty())).collect()
+        };
+        read_auth(store, Level::Eventual, self.timeout, read).await
     }
 
     /// Replaces a store's copy of the operator's password hash with a reference. Returns whether it had one.

@@ -41,7 +41,8 @@ impl NativeFrontend {
             mirrored: operator.is_mirrored,
         }));
         for (name, certificate_only) in self.shared.access.primary_administrators().await? {
-            if let Err(index) = operators.binary_search_by(|operator| operator.name.cmp(&name)) {
+            // A user is an `admin` even if an added operator has the same name.
+            if let Err(index) = operators.binary_search_by_key(&(&name, true), |operator| (&operator.name, operator.mirrored)) {
                 operators.insert(index, pb::Operator { name, role: role_to_proto(OperatorRole::Admin), certificate_only, mirrored: true });
             }
         }

@@ -31,12 +31,23 @@ pub enum Credential<'a> {
 }
 
 impl Admin {
-    /// Lists the operators. It needs no quorum.
+    /// Lists the operators. It needs no quorum, but warns if no member of the primary namespace responds: only those know all of its users.
     ///
     /// # Errors
     ///
     /// Fails if no node responds, the cluster is not upgraded, or it is protected and the user is not an operator.
     pub async fn operators(&self) -> Result<OperatorList> {
+        let list = self.operators_known_to_node().await?;
+        if !list.protected {
+            return Ok(list);
+        }
+        let primary = self.connector.within(Scope::Primary, Purpose::Operator).with_status_timeout();
+        let complete_list = async { Self::new(primary.logged_in().await?).operators_known_to_node().await }.await;
+        let warning = "the list may lack users of the primary namespace with the `root` role";
+        Ok(complete_list.inspect_err(|error| self.connector.warn(&format!("{warning}: {error}"))).unwrap_or(list))
+    }
+
+    async fn operators_known_to_node(&self) -> Result<OperatorList> {
         self.call(false, pb::ListOperatorsRequest {}, |mut admin, request| async move { admin.list_operators(request).await }).await
     }
 
@@ -106,7 +117,7 @@ impl Admin {
     ///
     /// Fails if the cluster cannot be reached, or the login fails.
     pub async fn is_protected(&self) -> Result<bool> {
-        if self.operators().await.is_ok_and(|list| list.protected) {
+        if self.operators_known_to_node().await.is_ok_and(|list| list.protected) {
             return Ok(true);
         }
         let connection = self.connect(Target::Primary).await?;
