@@ -1,13 +1,15 @@
 //! `concur compact` and `concur alarm`: reclaim space in a namespace that has reached its quota.
 
 use crate::connection::{ConnectArgs, block_on, client};
-use crate::exit::CliResult;
+use crate::exit::{CliResult, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::store::{NamespaceArgs, StoreClient, UNEXPECTED_RESPONSE};
 use clap::{Args, Subcommand};
 use concur_client::admin::etcd::{Connection, RequestKind};
 use concur_client::kv::{Alarm, AlarmKind, Answer, Command, KvError, Query, Revision};
 use concur_client::{ClientError, Level, Store};
+use concur_proto::concur::admin::v1::admin_client::AdminClient;
+use concur_proto::concur::admin::v1::{StatusRequest, problem};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::alarm_request::AlarmAction;
 use concur_proto::etcdserverpb::kv_client::KvClient;
@@ -120,6 +122,7 @@ impl AlarmCommand {
                         }
                         alarm_names.push(alarm.alarm().as_str_name());
                     }
+                    warn_of_other_namespaces(&connection).await;
                 }
             }
             alarm_names.sort_unstable();
@@ -130,6 +133,15 @@ impl AlarmCommand {
                 false => alarm_names.iter().map(|name| format!("{name} is {state}\n")).collect(),
             })
         })
+    }
+}
+
+/// Without `--namespace`, the result covers only the primary namespace. An operator also learns of the others' alarms.
+async fn warn_of_other_namespaces(connection: &Connection) {
+    let status = connection.call(RequestKind::Read, client!(AdminClient, connection).status(StatusRequest {})).await.unwrap_or_default();
+    let problems = status.namespaces.iter().filter(|namespace| !namespace.is_primary).flat_map(|namespace| &namespace.problems);
+    for alarm in problems.filter(|it| matches!(it.kind(), problem::Kind::QuotaExceeded | problem::Kind::Corrupt)) {
+        print_message(MessageKind::Warning, &alarm.message);
     }
 }
 

@@ -186,6 +186,11 @@ impl Assessment<'_> {
             Some((true, false)) => self.add(Kind::ClusterOpen, false, open_cluster_warning(&name)),
             _ => {}
         }
+        // Without a directory the kind is unknown, but a voter's own report of a store says whether auth is enabled.
+        let lacks_users = newest.is_voter && newest.namespace_id != 0 && newest.auth_enabled.is_none() && name != DIRECTORY_NAME;
+        if is_cluster_protected == Some(true) && self.listed.map_or(lacks_users, |listed| listed.kind == "tree") {
+            self.add(Kind::Open, false, open_tree_warning(&name));
+        }
         if newest.has_copied_root_hash {
             let problem = "its `root` has a copy of an operator's password, which a change of that password does not reach";
             self.add(Kind::CopiedRootHash, false, format!("{problem}; run `concur operator convert {name}`"));
@@ -227,6 +232,11 @@ pub fn open_namespace_warning(name: &str) -> String {
         "the namespace `{name}` is open to all clients, although the cluster is protected; add its `root` user and run `concur auth enable \
          --namespace {name}`"
     )
+}
+
+/// The warning for a tree in a protected cluster.
+fn open_tree_warning(name: &str) -> String {
+    format!("authentication does not cover `{name}`: a tree is guarded only by its ACLs, which are open by default")
 }
 
 /// The warning for a protected namespace in an open cluster.

@@ -96,7 +96,13 @@ impl AccessControl {
     pub async fn authorize_admin(&self, group: &GroupEntry, credentials: &Credentials, scope: AdminScope) -> Result<Caller, Status> {
         let caller = match self.authorize_operator(credentials, scope).await? {
             Some(operator) => Caller::Operator(operator),
-            None => self.authorize_by_namespace(group, credentials, scope).await?,
+            None => match self.authorize_by_namespace(group, credentials, scope).await {
+                // The certificate names an operator whose role is too low, and no user.
+                Err(status) if status.message() == KvError::UserNotFound.text() && self.is_operator(credentials).await => {
+                    return Err(kv_error_status(KvError::PermissionDenied));
+                }
+                result => result?,
+            },
         };
         if let (Caller::Operator(operator), AdminScope::Data) = (&caller, scope) {
             self.access_log.record(&self.namespaces, group, &operator.name).await;
