@@ -1,6 +1,6 @@
 //! `concur member list` and `concur status`: the membership, and the status of each member.
 
-use crate::connection::{ConnectArgs, block_on};
+use crate::connection::{ConnectArgs, OnlyNamespaceArgs, block_on};
 use crate::directory::namespaces_table;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table, or_dash};
@@ -88,6 +88,8 @@ fn members_text(rows: &[ListedMember], is_wide: bool) -> String {
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
+    only: OnlyNamespaceArgs,
+    #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -96,7 +98,11 @@ pub(crate) struct StatusArgs {
 impl StatusArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let status = self.connect_args.admin()?.status().await?;
+            let admin = self.connect_args.admin()?;
+            let status = match &self.only.namespace {
+                Some(name) => admin.namespace_status(name).await?,
+                None => admin.status().await?,
+            };
             let value = status.nodes.iter().map(|node| status_json(node, &status)).collect();
             self.output.print(&value, |is_wide| status_text(&status.nodes, is_wide) + &namespaces_text(&status, is_wide))?;
             status.check_namespaces()?;

@@ -36,6 +36,14 @@ pub(crate) struct ConnectArgs {
     tls: ClientTlsArgs,
 }
 
+/// The flag that limits a view of the cluster. It ignores `CONCUR_NAMESPACE`, which must not narrow a script's health check.
+#[derive(Debug, Args)]
+pub(crate) struct OnlyNamespaceArgs {
+    /// Show only this namespace, and ask only its members; --user may be its `root`
+    #[arg(long, short = 'n', env = "CONCUR_ONLY_NAMESPACE", value_name = "NAME")]
+    pub(crate) namespace: Option<String>,
+}
+
 /// Client TLS; setting any of these flags also enables TLS for endpoints without a scheme
 #[derive(Debug, Clone, Default, Args)]
 struct ClientTlsArgs {
@@ -67,6 +75,12 @@ impl ConnectArgs {
             ..Options::new(self.endpoints())
         };
         Ok(Admin::open(options)?.with_listener(print_notice))
+    }
+
+    /// A client for listings. If they are limited to a namespace, the user may be its `root`.
+    pub(crate) async fn admin_for(&self, namespace: Option<&str>) -> CliResult<Admin> {
+        let Some(name) = namespace else { return self.admin() };
+        Ok(self.admin()?.for_namespace(name).await?)
     }
 
     /// Connects to the etcd API of a namespace, or else of the endpoints.

@@ -30,6 +30,7 @@ mod routing;
 mod search;
 mod snapshot;
 mod status;
+mod tenant;
 
 pub use backup::{BackupOptions, IncompleteBackup};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};

@@ -28,13 +28,17 @@ async fn start_fleet(label: &str) -> Fleet {
     enable_auth(&fleet).await;
     (0..2).for_each(|_| drop(fleet.run(&create)));
     fleet.run(&format!("put customer Ada {TENANT}"));
-    fleet.run(&format!("namespace create app --kind tree --members n1,n2 {ROOT}"));
+    assert!(warnings_of(&fleet, &format!("namespace create app --kind tree --members n1,n2 {ROOT}")).contains("only by its ACLs"));
     fleet.run(&format!("operator add nightly:secret --role backup {ROOT}"));
     fleet
 }
 
 fn options(endpoint: &str, user: &str, password: &str) -> Options {
     Options { namespace: "acme".into(), login: Some(Login::new(user, password)), timeout: TIMEOUT, ..Options::new([endpoint]) }
+}
+
+fn warnings_of(fleet: &Fleet, arguments: &str) -> String {
+    String::from_utf8(fleet.assert_success(&mut fleet.command(arguments)).stderr).unwrap()
 }
 
 fn has_received(tap: &Tap, bytes: &[u8]) -> bool {
@@ -63,12 +67,25 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     for command in data_commands.into_iter().chain(["user list", "role list", "members", "auth disable", "auth enable"]) {
         fleet.run(&as_tenant(command));
     }
+    let views = ["status", "where", "audit list", "backup list", "namespace list", "namespace describe"];
+    for view in views {
+        for output in [as_tenant(view), format!("{view} -n acme --user nightly:secret")].map(|command| fleet.retry(&command)) {
+            assert!(output.contains("acme") && !output.contains("n0"), "{view}: {output}");
+        }
+        let mistyped = format!("{view} {TENANT}-typo --endpoints {outside}");
+        fleet.command(&mistyped).assert_fails_with(3, &["invalid user ID or password"]);
+    }
+    fleet.run(&format!("namespace describe acme --user root:{TENANT_PASSWORD} --endpoints {outside}"));
+    for status in ["status", "status -n app"] {
+        assert!(fleet.retry(&format!("{status} {ROOT}")).contains("`app`: a tree is guarded only by its ACLs"));
+    }
     fleet.retry(&as_tenant("strategy switch zab"));
     fleet.run(&(as_tenant("lock name") + " -- true"));
     assert!(!fleet.command(&as_tenant("member remove n2")).output().unwrap().status.success());
     fleet.run(&as_tenant(&format!("user add clerk:{TENANT_PASSWORD}")));
     let erase_as_clerk = format!("erase customer -n acme --user clerk:{TENANT_PASSWORD} --endpoints {outside}");
     fleet.command(&erase_as_clerk).assert_fails_with(1, &["permission denied"]);
+    fleet.command(&erase_as_clerk.replace("erase customer", "where")).assert_fails_with(3, &["permission denied"]);
     fleet.command("get customer -n acme").assert_fails_with(3, &["user name is empty"]);
     let store = Store::open(options(&outside, "root", TENANT_PASSWORD)).unwrap();
     store.get("customer", Level::Strong).await.unwrap();
@@ -86,6 +103,8 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     fleet.retry(&format!("{save} -n acme --user nightly:secret"));
     fleet.cluster.kill(1);
     ["get customer", "user list", "members", "erase key", &save].iter().for_each(|command| await_outage(&fleet, &as_tenant(command), 2));
+    views.iter().for_each(|view| await_outage(&fleet, &as_tenant(view), 2));
+    fleet.retry(&format!("namespace describe acme {ROOT}"));
     for token in ["", "token.1"] {
         let options = Options { token: token.into(), timeout: Duration::from_millis(200), ..options(&outside, "root", TENANT_PASSWORD) };
         assert!(Store::open(options).unwrap().get("customer", Level::Strong).await.unwrap_err().is_transient());
@@ -107,16 +126,16 @@ async fn operators_work_without_the_region_of_the_primary_namespace() {
     let snapshot = format!("snapshot save {}", fleet.cluster.dir().file("snapshot"));
     let backup = |name: &str| format!("backup save {} --region paris", fleet.cluster.dir().file(name));
     let (whole_backup, partial_backup) = (backup("whole"), backup("partial"));
-    for command in [&snapshot, &whole_backup, "where"] {
-        fleet.command(command).assert_fails_with(1, &["user name is empty"]);
-        fleet.command(&format!("{command} --user app:secret")).assert_fails_with(1, &["permission denied"]);
-        fleet.command(&format!("{command} --user root:wrong")).assert_fails_with(3, &["invalid user ID or password"]);
-    }
-    for command in [format!("{snapshot} -n absent"), format!("{snapshot} -n acme --region absent"), "where -n absent".into()] {
-        fleet.command(&as_root(&command)).assert_fails_with(3, &["`absent`"]);
-    }
+    check_released_exit_codes(&fleet);
+    list_every_admin(&fleet);
     assert_eq!(fleet.json(&as_root(&whole_backup))["namespaces"].as_array().unwrap().len(), 4);
     renew_ended_tokens(fleet.cluster.client_address(1)).await;
+
+    fleet.run(&as_root("namespace set bolt --quota 1MiB"));
+    let put = as_root(&format!("put key {} -n bolt", "x".repeat(100_000)));
+    fleet.cluster.wait_for("the quota", || (!fleet.command(&put).output().unwrap().status.success()).then_some(()));
+    let names_alarm = || warnings_of(&fleet, "alarm list --user nightly:secret").contains("namespace bolt has exceeded its quota");
+    fleet.cluster.wait_for("the alarm", || names_alarm().then_some(()));
 
     // A command that waited for the paused node would outlast the test's timeout.
     fleet.cluster.pause(0);
@@ -131,6 +150,8 @@ async fn operators_work_without_the_region_of_the_primary_namespace() {
     let manifest: Value = serde_json::from_slice(&std::fs::read(fleet.cluster.dir().join("partial/manifest.json")).unwrap()).unwrap();
     assert!(manifest["namespaces"].as_array().unwrap().len() == 3 && manifest["failed"]["default"].is_string(), "{manifest}");
 
+    fleet.run(&as_root("where -n default"));
+    assert!(warnings_of(&fleet, &as_root("operator list")).contains("may lack users"));
     fleet.run(&as_root("operator passwd nightly:next"));
     fleet.run(&as_root("operator set nightly --role viewer"));
     let listed = json!({ "name": "nightly", "role": "viewer", "certificate_only": false, "mirrored": false });
@@ -138,6 +159,41 @@ async fn operators_work_without_the_region_of_the_primary_namespace() {
     fleet.command(&format!("{snapshot} -n app --user nightly:next")).assert_fails_with(1, &["permission denied"]);
     fleet.run(&as_root("operator remove nightly"));
     fleet.command(&as_root("operator remove nightly")).assert_fails_with(3, &["nightly"]);
+}
+
+/// Scripts depend on the exit codes of release 87b69355, even where those are inconsistent.
+fn check_released_exit_codes(fleet: &Fleet) {
+    let users = ["", " --user root:present", " --user root:wrong", " --user app:secret"];
+    for (command, codes) in [
+        ("get key -n absent", &[3, 1, 1, 1][..]),
+        ("user list -n absent", &[1, 1, 1, 1]),
+        ("erase key -n absent", &[1, 3, 3]),
+        ("snapshot save FILE", &[3, 0, 3, 1]),
+        ("snapshot save FILE -n absent", &[1, 1, 1, 1]),
+        ("snapshot save FILE -n acme --region absent", &[3, 1, 3, 3]),
+        ("snapshot save FILE -n acme --region virginia", &[3, 1, 3, 3]),
+        ("backup save FILE.d --region absent", &[1, 3, 3, 1]),
+        ("where", &[1, 0, 3, 1]),
+        ("where -n acme", &[1, 0, 3]),
+        ("where -n absent", &[1, 3, 3, 1]),
+    ] {
+        for (user, code) in users.iter().zip(codes) {
+            let output = fleet.command(&(command.replace("FILE", &fleet.cluster.dir().file("codes")) + user)).output().unwrap();
+            assert_eq!(output.status.code(), Some(*code), "{command}{user}: {output:?}");
+        }
+    }
+}
+
+/// The directory lacks these users, and n1 is not a member of their namespace.
+fn list_every_admin(fleet: &Fleet) {
+    let as_root = |arguments: &str| fleet.json(&format!("{arguments} --user root:present --endpoints {}", fleet.cluster.client_address(1)));
+    for name in ["nightly", &"x".repeat(65)] {
+        as_root(&format!("user add {name}:other"));
+        as_root(&format!("user grant-role {name} root"));
+        let list = as_root("operator list");
+        assert!(list.as_array().unwrap().iter().any(|operator| operator["name"] == name && operator["role"] == "admin"), "{list}");
+        as_root(&format!("user remove {name}"));
+    }
 }
 
 /// The console and every wait make these calls with one client.
@@ -162,4 +218,6 @@ async fn password_change_is_pending_while_the_directory_has_no_quorum() {
     (1..3).for_each(|i| fleet.cluster.kill(i));
     let output = fleet.assert_success(&mut fleet.command(&format!("user passwd root:next {ROOT} -o json")));
     assert!(text(&output.stderr).contains("pending") && text(&output.stdout).contains("\"pending\": true"), "{output:?}");
+    let erase = || fleet.command("erase key -n default --user root:next --timeout 2s").output().unwrap();
+    fleet.cluster.wait_for("the reason", || text(&erase().stderr).contains("which an erasure needs").then_some(()));
 }

@@ -44,7 +44,7 @@ impl AuditListArgs {
 
     /// The selected entries, numbered as in an export.
     async fn fetch(&self, is_selected: impl Fn(&AuditEvent) -> bool) -> CliResult<Vec<(u64, AuditEntry)>> {
-        let (entries, view) = self.list.connect_args.admin()?.audit_entries().await?;
+        let (entries, view) = self.list.connect_args.admin_for(self.namespace.as_deref()).await?.audit_entries().await?;
         if !view.has_directory {
             print_message(MessageKind::Warning, super::audit::NO_AUDIT_LOG);
             return Ok(Vec::new());

@@ -2,7 +2,7 @@
 
 use super::args::{ListArgs, ProgressArgs};
 use super::evidence::{findings, join};
-use crate::connection::{block_on, parse_seconds};
+use crate::connection::{OnlyNamespaceArgs, block_on, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::flag_sources::FlagSources;
 use crate::output::{Table, or_dash};
@@ -25,7 +25,12 @@ pub(crate) enum NamespaceCommand {
     /// Create a namespace
     Create(CreateArgs),
     /// List the namespaces with their members
-    List(ListArgs),
+    List {
+        #[command(flatten)]
+        only: OnlyNamespaceArgs,
+        #[command(flatten)]
+        args: ListArgs,
+    },
     /// Show a namespace's specification and members
     Describe(DescribeArgs),
     /// Change a namespace's placement or settings
@@ -62,7 +67,10 @@ pub(crate) struct CreateArgs {
 #[derive(Debug, Args)]
 pub(crate) struct DescribeArgs {
     /// Name of the namespace
-    name: String,
+    #[arg(required_unless_present = "namespace")]
+    name: Option<String>,
+    #[command(flatten)]
+    only: OnlyNamespaceArgs,
     #[command(flatten)]
     list: ListArgs,
 }
@@ -180,7 +188,7 @@ impl NamespaceCommand {
     pub(crate) fn run(self) -> CliResult {
         match self {
             Self::Create(args) => block_on(args.run()),
-            Self::List(args) => block_on(list(args)),
+            Self::List { only, args } => block_on(list(only.namespace.as_deref(), args)),
             Self::Describe(args) => block_on(args.run()),
             Self::Set(args) => block_on(args.run()),
             Self::Move(args) => block_on(args.run()),
@@ -243,6 +251,12 @@ impl CreateArgs {
             }
             result => result?,
         };
+        if kind == KindArg::Tree && admin.is_protected().await.unwrap_or(false) {
+            print_message(
+                MessageKind::Warning,
+                "authentication does not cover a tree: it is guarded only by its ACLs, which are open by default",
+            );
+        }
         let started = progress.follow(&admin, view, Goal::NamespaceStarted(&name)).await;
         if started.is_ok() {
             follow_settings(&progress, &admin, &name, &new.settings).await;
@@ -463,8 +477,11 @@ impl RemoveArgs {
     }
 }
 
-async fn list(args: ListArgs) -> CliResult {
-    let view = args.fetch().await?;
+async fn list(only: Option<&str>, args: ListArgs) -> CliResult {
+    let mut view = args.connect_args.admin_for(only).await?.list().await?;
+    if let Some(name) = only {
+        view.namespaces = vec![require_namespace(&view, name)?.clone()];
+    }
     args.output.print(&view.namespaces.iter().map(namespace_json).collect(), |is_wide| namespaces_text(&view, is_wide))
 }
 
@@ -515,7 +532,14 @@ pub(crate) fn namespaces_table(view: &ClusterView, is_wide: bool, state_of: impl
 
 impl DescribeArgs {
     async fn run(self) -> CliResult {
-        let value = namespace_json(require_namespace(&self.list.fetch().await?, &self.name)?);
+        let (admin, only) = (self.list.connect_args.admin()?, self.only.namespace.as_deref());
+        let name = self.name.as_deref().or(only).unwrap_or_default();
+        let admin = match admin.for_namespace(only.unwrap_or(name)).await {
+            // An operator needs the description most while the members are down.
+            Err(error) if only.is_none() && error.kind() == ErrorKind::Unreachable => admin,
+            result => result?,
+        };
+        let value = namespace_json(require_namespace(&admin.list().await?, name)?);
         self.list.output.print(&value, |_| {
             let mut table = Table::default();
             for (key, field) in value.as_object().into_iter().flatten() {

@@ -7,6 +7,7 @@ use super::connection::{RequestKind, client};
 use super::connector::Purpose;
 use super::error::Result;
 use super::handle::Admin;
+use super::tenant::list_at;
 use crate::ClientError;
 use crate::Level;
 use crate::directory::{ClusterView, DirectoryRequest};
@@ -81,7 +82,13 @@ impl Admin {
 
     async fn erase_at_member(&self, request: EraseRequest) -> Result<Erasure> {
         let connector = self.connector.within(Scope::of(&request.namespace), Purpose::Root);
-        let connection = connector.connect().await?;
+        let connection = match connector.connect().await {
+            // The directory rejects a caller without credentials before it looks at the name.
+            Err(error) if error.is_not_found() && connector.options.login.is_none() && connector.options.token.is_empty() => {
+                return self.send(DirectoryRequest::list()).await.and(Err(error));
+            }
+            result => result?,
+        };
         let connector = connector.following(&connection);
         let status =
             match connection.attempt(client!(AdminClient, connection).erase(request.clone())).await.map(tonic::Response::into_inner) {
@@ -102,7 +109,9 @@ impl Admin {
         if is_referral || (may_be_operator && operator.connect().await.is_ok_and(|connection| connection.has_token())) {
             return self.erase_in_two_steps(self, request).await;
         }
-        Err(connection.diagnose_operation(if request.dry_run { RequestKind::Read } else { RequestKind::Write }, &status).await)
+        let failure = connection.diagnose_operation(if request.dry_run { RequestKind::Read } else { RequestKind::Write }, &status).await;
+        let lacks_directory = failure.is_transient() && list_at(&connection).await.is_ok_and(|view| view.is_stale);
+        Err(if lacks_directory { failure.with_context("the directory has no quorum, which an erasure needs") } else { failure })
     }
 
     /// Erases the keys as `tenant`, and orders the scrubs as this client's user.

@@ -4,10 +4,12 @@
 //! address, and covers etcd, earlier releases, and the nodes that the first one cannot reach.
 
 use super::connection::{Connection, client};
-use super::connector::Connector;
+use super::connector::{Connector, Purpose};
 use super::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
+use super::member_list::ListedMember;
+use super::tenant::list_at;
 use crate::directory::{ClusterView, NodeView};
 use crate::scope::Scope;
 use concur_core::MemberState;
@@ -69,18 +71,21 @@ impl Admin {
         // The assessment waits briefly for elections, so the nodes are asked after it.
         let (health, directory) = tokio::join!(fetch_health(&connection), fetch_directory(&connector));
         let mut tasks = Vec::new();
-        if let Some(cluster) = &directory {
+        if let Some(Ok(cluster)) = &directory {
             let primary = cluster.namespaces.iter().find(|namespace| namespace.is_primary).map(|namespace| namespace.name.clone());
             let report = |node: &NodeView| tokio::spawn(fetch_node_report(connector.clone(), node.clone(), primary.clone()));
             tasks.extend(cluster.nodes.iter().map(report));
         } else {
             let members = list_members(&connector).await?;
+            if let Some(Err(reason)) = &directory {
+                connector.warn(&format!("only the members of the primary namespace are shown; the directory: {reason}"));
+            }
             let member_ids: Vec<_> = members.iter().map(|member| member.id).collect();
             // etcd's tokens may be valid only at the member that issued them.
             let connector = if health.is_some() { &connector } else { &self.connector };
             tasks.extend(members.into_iter().map(|member| tokio::spawn(fetch_report(connector.clone(), member, member_ids.clone()))));
         }
-        let mut status = ClusterStatus { nodes: Vec::new(), health: health.unwrap_or_default(), directory };
+        let mut status = ClusterStatus { nodes: Vec::new(), health: health.unwrap_or_default(), directory: directory.and_then(Result::ok) };
         for report in tasks {
             status.nodes.push(report.await.map_err(|error| Error::failed(error.to_string()))?);
         }
@@ -91,6 +96,32 @@ impl Admin {
         }
         status.nodes.iter_mut().for_each(|node| node.adopt_health(&status.health));
         Ok(status)
+    }
+
+    /// The status of one namespace, which its own users may see. It asks only the members, and their reports describe this namespace in
+    /// place of the primary one.
+    ///
+    /// # Errors
+    ///
+    /// As for [`members`](Self::members).
+    pub async fn namespace_status(&self, name: &str) -> Result<ClusterStatus> {
+        let members = self.members(name).await?.members;
+        let connector =
+            Connector { purpose: Purpose::Root, ..self.connector.within(Scope::of(name), Purpose::Consensus).logged_in().await? };
+        let connection = connector.connect().await?;
+        let (health, directory) = tokio::join!(fetch_health(&connection), list_at(&connection));
+        let (mut health, mut directory) = (health.unwrap_or_default(), directory.ok().filter(|view| view.has_directory));
+        let reports = members.into_iter().map(|member| fetch_member_report(connector.clone(), member, name.to_owned()));
+        let mut nodes = tokio::task::JoinSet::from_iter(reports).join_all().await;
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        if health.nodes.is_empty() {
+            health.nodes = nodes.iter().map(NodeStatus::to_report).collect();
+            assess_health(&mut health, directory.as_ref());
+        }
+        health.namespaces.retain(|namespace| namespace.name == name);
+        directory.iter_mut().for_each(|view| view.namespaces.retain(|namespace| namespace.name == name));
+        nodes.iter_mut().for_each(|node| node.adopt_health(&health));
+        Ok(ClusterStatus { nodes, health, directory })
     }
 
     /// The [health](ClusterStatus::health) alone. After [`measure`](Self::measure), it takes one call on the same connection.
@@ -314,13 +345,10 @@ async fn fetch_health(connection: &Connection) -> Option<admin_pb::StatusRespons
     Some(connection.attempt(client!(AdminClient, connection).status(admin_pb::StatusRequest {})).await.ok()?.into_inner())
 }
 
-/// Lists the directory, if the cluster has one and the user may.
-async fn fetch_directory(connector: &Connector) -> Option<ClusterView> {
+/// Lists the directory, if the cluster has one.
+async fn fetch_directory(connector: &Connector) -> Option<Result<ClusterView>> {
     connector.with_directory().await.ok()??;
-    let result = async { DirectorySession::open(connector).await?.list().await }.await;
-    result
-        .inspect_err(|reason| connector.warn(&format!("only the members of the primary namespace are shown; the directory: {reason}")))
-        .ok()
+    Some(async { DirectorySession::open(connector).await?.list().await }.await)
 }
 
 /// The members of the primary namespace. If the server has no primary store, those of its own namespaces.
@@ -382,6 +410,23 @@ async fn fetch_node_report(connector: Connector, node: NodeView, primary_namespa
     let (id, name) = own_entry.unwrap_or((status.id, node.name.clone()));
     let health = if status.is_reachable() && status.native_status.is_none() { NodeHealth::Unknown } else { status.health };
     NodeStatus { id, name, region: node.region, health, member_name: node.name, primary_namespace, ..status }
+}
+
+/// Fetches the status of a member's replica of one namespace.
+async fn fetch_member_report(connector: Connector, member: ListedMember, namespace: String) -> NodeStatus {
+    let endpoint = member.client.split(',').next().unwrap_or_default();
+    let fetch = async {
+        let connection = connector.with_status_timeout().connect_to(endpoint).await.map_err(|error| error.to_string())?;
+        let mut native = connection.native_status().await.map_err(|status| status.message().to_owned())?;
+        native.groups.retain(|group| group.namespace == namespace);
+        let derived = derive_etcd_status(&native, native.groups.first().ok_or("it does not run this namespace")?);
+        let pb::StatusResponse { db_size, db_size_quota, .. } = fetch_etcd_status(&connection).await.unwrap_or_default();
+        Ok::<_, String>((pb::StatusResponse { db_size, db_size_quota, ..derived }, native))
+    };
+    let (etcd_status, native) = fetch.await.map_or_else(|error| (Err(error), None), |(status, native)| (Ok(status), Some(native)));
+    let member_ids = Vec::from_iter(native.iter().flat_map(|native| &native.groups).flat_map(|group| group.voters.clone()));
+    let status = NodeStatus::new(&member.name, endpoint.into(), etcd_status, native, &member_ids);
+    NodeStatus { id: member.id, region: member.region, primary_namespace: Some(namespace), ..status }
 }
 
 /// Fills in the client addresses of members that have not contacted the others, by probing `--endpoints`.
