@@ -60,6 +60,11 @@ def call_anonymously():
                 checks.expect(f"anonymous `{line}` fails at {name}", concur(f"{line} --timeout 1", old, name, None).returncode != 0)
 
 
+def await_anonymous_result(line, program, name):
+    """Retries while the node is unreachable or has no quorum."""
+    return testkit.wait_for(line, lambda: (result := concur(line, program, name, None)).returncode not in (2, 4) and result)
+
+
 def check_access(step):
     print(step, flush=True)
     for program in (old, new):
@@ -67,7 +72,7 @@ def check_access(step):
             for line in ("namespace list", "put key value", "user list -n acme", "put key value -n acme"):
                 succeed(line, program=program, at=name)
             for line in guarded_commands:
-                result = testkit.wait_for(line, lambda arguments=(line, program, name, None): (result := concur(*arguments)).returncode not in (2, 4) and result)
+                result = await_anonymous_result(line, program, name)
                 checks.expect_contains(f"anonymous `{line}` is refused at {name}", "user name is empty", result.stderr)
         for line in ("status", "members -n acme", "erase other -n acme"):
             succeed(line, program=program)
