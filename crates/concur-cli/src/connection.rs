@@ -3,8 +3,8 @@
 use crate::exit::{CliResult, ExitStatus, Failure, print_notice};
 use clap::Args;
 use concur::{TlsOptions, TlsPolicy};
-use concur_client::admin::Admin;
 use concur_client::admin::etcd::{Connection, Target};
+use concur_client::admin::{Admin, ErrorKind};
 use concur_client::{Login, Options};
 use concur_tls::Dialer;
 use std::path::PathBuf;
@@ -81,6 +81,16 @@ impl ConnectArgs {
     pub(crate) async fn admin_for(&self, namespace: Option<&str>) -> CliResult<Admin> {
         let Some(name) = namespace else { return self.admin() };
         Ok(self.admin()?.for_namespace(name).await?)
+    }
+
+    /// Like [`admin_for`](Self::admin_for), for a command with which operators inspect a namespace whose members are down.
+    pub(crate) async fn admin_preferring(&self, namespace: Option<&str>) -> CliResult<Admin> {
+        let admin = self.admin()?;
+        let Some(name) = namespace else { return Ok(admin) };
+        match admin.for_namespace(name).await {
+            Err(error) if error.kind() == ErrorKind::Unreachable => Ok(admin),
+            result => Ok(result?),
+        }
     }
 
     /// Connects to the etcd API of a namespace, or else of the endpoints.

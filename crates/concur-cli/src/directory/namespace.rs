@@ -532,13 +532,9 @@ pub(crate) fn namespaces_table(view: &ClusterView, is_wide: bool, state_of: impl
 
 impl DescribeArgs {
     async fn run(self) -> CliResult {
-        let (admin, only) = (self.list.connect_args.admin()?, self.only.namespace.as_deref());
+        let (args, only) = (&self.list.connect_args, self.only.namespace.as_deref());
         let name = self.name.as_deref().or(only).unwrap_or_default();
-        let admin = match admin.for_namespace(only.unwrap_or(name)).await {
-            // An operator needs the description most while the members are down.
-            Err(error) if only.is_none() && error.kind() == ErrorKind::Unreachable => admin,
-            result => result?,
-        };
+        let admin = if only.is_some() { args.admin_for(only).await? } else { args.admin_preferring(Some(name)).await? };
         let value = namespace_json(require_namespace(&admin.list().await?, name)?);
         self.list.output.print(&value, |_| {
             let mut table = Table::default();
