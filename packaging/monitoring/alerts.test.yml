@@ -1,4 +1,4 @@
-# Tests of alerts.yml, for `promtool test rules`. Each test lists all alerts that fire after 20 minutes, so its other series are quiet cases.
+# Tests of alerts.yml, for `promtool test rules`. Each test lists all alerts that fire at its end, so its other series are quiet cases.
 rule_files: [alerts.yml]
 tests:
   - name: a quorum depends on votes, not on the number of targets
@@ -183,3 +183,20 @@ tests:
           - {labels: '{alertname="ConcurRequestsFail", instance="b"}', value: 1}
           - {labels: '{alertname="ConcurFilesLow", instance="b"}', value: 1}
           - {labels: '{alertname="ConcurRestarts", instance="b"}', value: 1}
+
+  - name: a backup from any member counts, and new and removed namespaces need none
+    interval: 5m
+    input_series:
+      - {series: 'up{job="concur", instance="a"}', values: 1x330}
+      - {series: 'concur_last_backup_timestamp_seconds{job="concur", instance="a", namespace="old"}', values: 0 300x329}
+      - {series: 'concur_last_backup_timestamp_seconds{job="concur", instance="a", namespace="never"}', values: 0x330}
+      - {series: 'concur_last_backup_timestamp_seconds{job="concur", instance="a", namespace="saved"}', values: 0x330}
+      - {series: 'concur_last_backup_timestamp_seconds{job="concur", instance="b", namespace="saved"}', values: 0x99 30000x100 stale}
+      - {series: 'concur_last_backup_timestamp_seconds{job="concur", instance="a", namespace="new"}', values: _x300 0x30}
+      - {series: 'concur_last_backup_timestamp_seconds{job="concur", instance="a", namespace="removed"}', values: 0x200 stale}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 27h
+        exp_samples:
+          - {labels: '{alertname="ConcurBackupOverdue", namespace="old"}', value: 1}
+          - {labels: '{alertname="ConcurBackupOverdue", namespace="never"}', value: 1}

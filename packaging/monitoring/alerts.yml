@@ -151,6 +151,18 @@ groups:
           summary: "Namespace {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota"
           description: At 100%, the namespace rejects requests that add data. Compact, delete keys or raise the quota.
 
+      # Only the member that sent a backup knows its time, and it may have stopped since. A new namespace has one period for its first backup.
+      - alert: ConcurBackupOverdue
+        expr: |
+          time() - max by (job, namespace, exported_namespace) (max_over_time(concur_last_backup_timestamp_seconds{job="concur"}[26h])) > 26 * 3600
+          and on (job, namespace, exported_namespace) concur_last_backup_timestamp_seconds{job="concur"}
+          and on (job, namespace, exported_namespace) max_over_time(concur_last_backup_timestamp_seconds{job="concur"}[1d] offset 26h)
+        labels:
+          severity: warning
+        annotations:
+          summary: "Namespace {{ or $labels.exported_namespace $labels.namespace }} has had no successful backup for 26 hours"
+          description: Check the job that runs `concur backup save`. Failed, skipped and stale snapshots do not count.
+
       - alert: ConcurRequestsFail
         expr: |
           sum by (job, instance) (rate(grpc_server_handled_total{job="concur", grpc_code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal|DataLoss"}[5m]))

@@ -235,13 +235,13 @@ impl Directory {
         }
     }
 
-    /// Checks that a namespace may be backed up in a region, and returns the command that records it; `None` if the directory does not list
-    /// the namespace, or a very long audit log already has this backup. An empty region is undeclared.
+    /// Checks that a namespace may be backed up in a region, and returns the command that records the backup's start or end; `None` if the
+    /// directory does not list the namespace, or a very long audit log already has that entry. An empty region is undeclared.
     ///
     /// # Errors
     ///
     /// Fails if the region is unknown, or is outside the namespace's rule.
-    pub fn prepare_backup(&self, id: GroupId, region: &str) -> Result<Option<Command>, DirectoryError> {
+    pub fn prepare_backup(&self, id: GroupId, region: &str, is_saved: bool) -> Result<Option<Command>, DirectoryError> {
         let Some(Namespace { name, spec, .. }) = self.namespaces.get(&id) else { return Ok(None) };
         if !region.is_empty() {
             check_name("region", region, NAME_CHARS_MAX)?;
@@ -253,7 +253,11 @@ impl Directory {
                 )));
             }
         }
-        Ok((!self.audit.omits_backup(id.0, region)).then(|| Command::RecordBackup { id, region: region.to_owned() }))
+        let (event, command) = match is_saved {
+            true => (crate::AuditEvent::BackupSaved { region: region.into() }, Command::RecordBackup { id, region: region.into() }),
+            false => (crate::AuditEvent::BackupStarted { region: region.into() }, Command::RecordBackupStart { id, region: region.into() }),
+        };
+        Ok((!self.audit.omits_backup(id.0, &event)).then_some(command))
     }
 
     pub(crate) fn require_node(&self, name: &str) -> Result<&Node, DirectoryError> {

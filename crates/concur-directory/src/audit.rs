@@ -77,7 +77,7 @@ pub enum AuditEvent {
     NamespaceRecovered,
     /// An operator removed the namespace.
     NamespaceRemoved,
-    /// A node began to send a snapshot to a client in this region, which is empty if the client declared none.
+    /// A client in this region saved a snapshot. Before feature level 5, this was recorded in place of the start.
     BackupSaved { region: String },
     /// This many keys were erased from the namespace's state, with all history up to this revision.
     KeysErased {
@@ -109,12 +109,14 @@ pub enum AuditEvent {
     OperatorRemoved { name: String },
     /// An operator began to access the namespace's data through this node. One entry covers many requests.
     DataAccessed { node: String },
+    /// A node began to send a snapshot to a client in this region, which is empty if the client declared none.
+    BackupStarted { region: String },
 }
 
 impl AuditEvent {
     /// Whether clients from before feature level 5 can decode it.
     fn is_level_4(&self) -> bool {
-        !matches!(self, Self::OperatorSet { .. } | Self::OperatorRemoved { .. } | Self::DataAccessed { .. })
+        !matches!(self, Self::OperatorSet { .. } | Self::OperatorRemoved { .. } | Self::DataAccessed { .. } | Self::BackupStarted { .. })
     }
 }
 
@@ -165,6 +167,7 @@ wire_enum!(AuditEvent {
     40 => OperatorSet { name, role },
     41 => OperatorRemoved { name },
     42 => DataAccessed { node },
+    90 => BackupStarted { region },
 });
 wire_enum!(Origin { 0 => Created, 1 => Adopted, 2 => Restored });
 wire_enum!(HolderCause { 0 => Placed, 1 => Existing, 2 => NewDisk });

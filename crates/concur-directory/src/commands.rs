@@ -59,6 +59,8 @@ pub enum Command {
     /// A node cannot scrub, for this reason.
     ReportScrubError { node: String, reason: String },
     /// A node is about to send a snapshot of a namespace to a client in this region.
+    RecordBackupStart { id: GroupId, region: String },
+    /// The client has saved it. Below feature level 5, this is proposed in place of the start.
     RecordBackup { id: GroupId, region: String },
     /// Changes the operators.
     ChangeOperators(OperatorChange),
@@ -83,6 +85,7 @@ impl Command {
             | Self::Erase { id, .. }
             | Self::RecordAccess { id, .. }
             | Self::ReportOrphan { id, .. }
+            | Self::RecordBackupStart { id, .. }
             | Self::RecordBackup { id, .. } => Some(*id),
             _ => None,
         }
@@ -190,6 +193,10 @@ impl Directory {
             Command::RecordAccess { id, node } => {
                 let name = self.namespaces.get(&id).ok_or(DirectoryError::Conflict)?.name.clone();
                 self.record(author, id, &name, AuditEvent::DataAccessed { node });
+            }
+            Command::RecordBackupStart { id, region } => {
+                let name = self.namespaces.get(&id).ok_or(DirectoryError::Conflict)?.name.clone();
+                self.record(author, id, &name, AuditEvent::BackupStarted { region });
             }
             Command::RecordBackup { id, region } => {
                 let name = self.namespaces.get(&id).ok_or(DirectoryError::Conflict)?.name.clone();
@@ -541,4 +548,5 @@ wire_enum!(Command {
     41 => RecordAccess { id, node },
     50 => ChangePlacement { id, spec, target },
     51 => CancelRemoval { name },
+    90 => RecordBackupStart { id, region },
 });

@@ -71,16 +71,15 @@ impl Maintenance for Etcd {
             let was_protected = self.store.serving_state().auth().is_enabled();
             let mut caller = self.authorize_snapshot(&request).await?;
             let destination = concur_kv_grpc::BackupDestination::from_metadata(request.metadata())?;
-            // No byte reaches the client before the response is returned.
-            let response = self.handle_snapshot(request.metadata()).await?;
-            // The member may have learnt only while it caught up that auth is enabled.
-            if !was_protected && self.store.serving_state().auth().is_enabled() {
-                caller = self.authorize_snapshot(&request).await?;
-            }
-            if let Some(hosting) = &self.hosting {
-                hosting.access.admit_backup(&hosting.group, &destination, &caller).await?;
-            }
-            Ok(destination.confirm(response))
+            let admission = async {
+                // The member may have learnt only while it caught up that auth is enabled.
+                if !was_protected && self.store.serving_state().auth().is_enabled() {
+                    caller = self.authorize_snapshot(&request).await?;
+                }
+                let Some(hosting) = &self.hosting else { return Ok(None) };
+                hosting.access.admit_backup(&hosting.group, &destination, &caller).await.map(Some)
+            };
+            self.handle_snapshot(request.metadata(), admission).await
         };
         self.metrics.record_call(Call::Snapshot, snapshot).await
     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use concur_bolt::BoltError;
 use concur_http::chunked_response::{self, ProducerError};
 use concur_kv::{Kv, KvError, Ordering};
+use concur_kv_grpc::BackupRecorder;
 use concur_kv_service::{ROOT, ROOT_REFERENCE};
 use concur_node::handle::Level;
 use concur_proto::etcdserverpb as pb;
@@ -29,7 +30,12 @@ const ROOT_PASSWORD_HEADER: &str = "concur-root-password-bin";
 type Stream = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
 
 impl Etcd {
-    pub(super) async fn handle_snapshot(&self, request_metadata: &MetadataMap) -> Result<Response<Stream>, Status> {
+    /// Awaits `admission` after the member has caught up, and before it sends anything.
+    pub(super) async fn handle_snapshot(
+        &self,
+        request_metadata: &MetadataMap,
+        admission: impl Future<Output = Result<Option<BackupRecorder>, Status>>,
+    ) -> Result<Response<Stream>, Status> {
         let busy_status = || {
             Status::resource_exhausted(
                 "concur: this member is sending other snapshots; retry when they have finished, or use another member",
@@ -52,6 +58,8 @@ impl Etcd {
             root_hash: self.exported_root_hash(request_metadata).await?,
             now_ms: u64::try_from(now_ms).unwrap_or(u64::MAX),
         };
+        let (recorder, mut headers) = (admission.await?, MetadataMap::new());
+        recorder.iter().for_each(|recorder| recorder.add_headers(&mut headers));
         let remaining_counter = Arc::new(AtomicU64::new(0));
         let producer_counter = remaining_counter.clone();
         let to_response = move |blob: Bytes| {
@@ -60,7 +68,7 @@ impl Etcd {
             remaining_counter.store(remaining_bytes, AtomicOrdering::Relaxed);
             pb::SnapshotResponse { header: None, remaining_bytes, blob, version: ETCD_VERSION.into() }
         };
-        Ok(Response::new(chunked_response::stream(permit, to_response, move |out| {
+        let chunks = chunked_response::stream(permit, to_response, move |out| {
             let view = source.view().map_err(|error| ProducerError::Internal(error.to_string()))?;
             let exporter = Exporter::measure(view, metadata).map_err(export_failure)?;
             producer_counter.store(exporter.size_bytes(), AtomicOrdering::Relaxed);
@@ -68,8 +76,13 @@ impl Etcd {
             // The hash goes in a separate chunk.
             out.flush()?;
             out.write_all(&hash)?;
+            out.flush()?;
+            if let Some(recorder) = recorder {
+                recorder.finish(source.caught_up);
+            }
             Ok(())
-        })))
+        });
+        Ok(Response::from_parts(headers, chunks, Default::default()))
     }
 
     /// The hash that replaces a reference to the operator's password, which etcd could not resolve.

@@ -1,19 +1,27 @@
-//! The residency check of a snapshot call, and its entry in the audit log.
+//! The residency check of a snapshot call, and its entries in the audit log.
 //!
 //! A client declares the region in which it stores the snapshot in the request's metadata. Without that the backup is *undeclared*, and
 //! allowed, because etcd's clients know no regions.
+//!
+//! The log records a snapshot's start before its first byte. The snapshot counts as saved once the client confirms that, or, for a client
+//! that does not promise to, once the connection has its last byte.
 
 use crate::{AccessControl, Caller};
+use concur_core::{GroupId, Wire};
 use concur_directory::RegionRule;
-use concur_node::{AdminError, GroupEntry};
+use concur_node::{AdminError, DirectoryHandle, GroupEntry};
 use std::time::Duration;
+use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
-use tonic::{Response, Status};
 
 /// The request's header with the region. A successful response repeats it, so that a client can tell that the node has checked it.
 const REGION_HEADER: &str = "concur-backup-region-bin";
 /// The request's header that makes the node refuse an undeclared backup of a restricted namespace.
 const UNRESTRICTED_ONLY_HEADER: &str = "concur-backup-unrestricted-only";
+/// The request's header with which a client promises to call `ConfirmBackup`.
+const CONFIRMS_HEADER: &str = "concur-backup-confirms";
+/// The response's header with the namespace's id, its members' [disks](DirectoryHandle::member_disks) and its name, in Concur's encoding.
+const ORIGIN_HEADER: &str = "concur-backup-origin-bin";
 /// The header that marks a status as a refusal by the residency rule.
 const REFUSAL_HEADER: &str = "concur-residency-refusal";
 /// How long a backup that does not depend on the audit log waits for it.
@@ -25,6 +33,17 @@ pub struct BackupDestination {
     /// The region, or empty if it is undeclared.
     region: String,
     is_unrestricted_only: bool,
+    is_confirmed_by_client: bool,
+}
+
+/// Records the end of an admitted snapshot.
+#[derive(Debug, Clone)]
+pub struct BackupRecorder {
+    directory: DirectoryHandle,
+    group: GroupId,
+    destination: BackupDestination,
+    operator: String,
+    origin: Vec<u8>,
 }
 
 impl BackupDestination {
@@ -43,15 +62,38 @@ impl BackupDestination {
             None => Some(String::new()),
         };
         let region = region.ok_or_else(|| Status::invalid_argument(format!("{REGION_HEADER} must be a region's name in UTF-8")))?;
-        Ok(Self { region, is_unrestricted_only: metadata.contains_key(UNRESTRICTED_ONLY_HEADER) })
+        Ok(Self {
+            region,
+            is_unrestricted_only: metadata.contains_key(UNRESTRICTED_ONLY_HEADER),
+            is_confirmed_by_client: metadata.contains_key(CONFIRMS_HEADER),
+        })
+    }
+}
+
+impl BackupRecorder {
+    /// Marks a response as checked for its destination, and names its origin.
+    pub fn add_headers(&self, metadata: &mut MetadataMap) {
+        if !self.destination.region.is_empty() {
+            metadata.insert_bin(REGION_HEADER, MetadataValue::from_bytes(self.destination.region.as_bytes()));
+        }
+        if self.destination.is_confirmed_by_client {
+            metadata.insert_bin(ORIGIN_HEADER, MetadataValue::from_bytes(&self.origin));
+        }
     }
 
-    /// Marks a response as checked for this destination.
-    pub fn confirm<T>(&self, mut response: Response<T>) -> Response<T> {
-        if !self.region.is_empty() {
-            response.metadata_mut().insert_bin(REGION_HEADER, MetadataValue::from_bytes(self.region.as_bytes()));
+    /// Call it on the thread that has produced the last byte, which it blocks. `is_current` says whether the member had a quorum.
+    pub fn finish(self, is_current: bool) {
+        if self.destination.is_confirmed_by_client {
+            return;
         }
-        response
+        tokio::runtime::Handle::current().block_on(async {
+            if is_current {
+                self.directory.record_backup_time(self.group).await;
+            }
+            let record = self.directory.record_backup_end(self.group, &self.destination.region, &self.operator);
+            // Without the entry, the backup stays unconfirmed.
+            let _ = tokio::time::timeout(OPTIONAL_RECORD_TIMEOUT, record).await;
+        });
     }
 }
 
@@ -63,7 +105,19 @@ impl AccessControl {
     ///
     /// `PermissionDenied` if the rule forbids it, and `Unavailable` if the namespace is restricted, the directory has no quorum, and the
     /// caller is not an operator.
-    pub async fn admit_backup(&self, group: &GroupEntry, destination: &BackupDestination, caller: &Caller) -> Result<(), Status> {
+    pub async fn admit_backup(
+        &self,
+        group: &GroupEntry,
+        destination: &BackupDestination,
+        caller: &Caller,
+    ) -> Result<BackupRecorder, Status> {
+        self.record_backup_start(group, destination, caller).await?;
+        let directory = self.namespaces.directory.clone();
+        let origin = (group.id.0, directory.member_disks(group.id).await, group.name.clone()).to_bytes().to_vec();
+        Ok(BackupRecorder { directory, group: group.id, destination: destination.clone(), operator: caller.audit_name().into(), origin })
+    }
+
+    async fn record_backup_start(&self, group: &GroupEntry, destination: &BackupDestination, caller: &Caller) -> Result<(), Status> {
         let (name, region, directory) = (&group.name, &destination.region, &self.namespaces.directory);
         let status = group.any_handle().status().await.map_err(|rejection| Status::unavailable(rejection.to_string()))?;
         let listed_rule = directory.local_copy().and_then(|copy| Some(copy.namespaces.get(&group.id)?.spec.regions.clone()));
@@ -84,7 +138,7 @@ impl AccessControl {
         }
         // Operators need backups most in an outage.
         let needs_record = is_restricted && !matches!(caller, Caller::Operator(_));
-        let record = directory.record_backup(group.id, region, caller.audit_name());
+        let record = directory.record_backup_start(group.id, region, caller.audit_name());
         let result = match needs_record {
             true => record.await,
             false => {
@@ -102,7 +156,7 @@ impl AccessControl {
                     // The copy may be old, so the namespace's own configuration must allow the region too.
                     directory
                         .local_copy()
-                        .map_or(Ok(None), |copy| copy.prepare_backup(group.id, region))
+                        .map_or(Ok(None), |copy| copy.prepare_backup(group.id, region, false))
                         .map_err(|error| refusal(error.to_string()))?;
                     check_own_regions()?;
                 }

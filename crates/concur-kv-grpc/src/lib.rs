@@ -23,7 +23,7 @@ mod status;
 pub use access_control::{AccessControl, ConfiguredSuperusers, is_auth_enabled};
 pub use access_log::AccessLog;
 pub use authorization::{AdminScope, Caller};
-pub use backups::BackupDestination;
+pub use backups::{BackupDestination, BackupRecorder};
 pub use credentials::credentials_from;
 pub use identification::{StoreAccess, VerifiedOperator};
 pub use login::{Grant, Login};

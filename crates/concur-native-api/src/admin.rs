@@ -200,6 +200,10 @@ impl Admin for NativeFrontend {
         self.directory_call(&request).with_options(false, include_cluster).list_audit_entries(offset, limit).await
     }
 
+    async fn confirm_backup(&self, request: Request<pb::ConfirmBackupRequest>) -> CallResult<pb::ConfirmBackupResponse> {
+        self.handle_confirm_backup(request).await
+    }
+
     async fn login(&self, request: Request<pb::LoginRequest>) -> CallResult<pb::LoginResponse> {
         self.handle_login(request).await
     }

@@ -45,6 +45,7 @@ mod watch;
 
 pub use frontend::{NativeContext, RegionCatalog};
 pub use service::NativeService;
+pub use snapshot::snapshot_namespace;
 pub use tree_access::{ConfiguredTrees, is_tree_superuser};
 
 use access::{is_auth_enabled, store_of};
@@ -178,9 +179,16 @@ impl Concur for NativeFrontend {
         if !was_protected && is_auth_enabled(&group) {
             caller = authorize().await?;
         }
-        self.shared.access.admit_backup(&group, &destination, &caller).await?;
-        let origin = snapshot::SnapshotOrigin { cluster: self.identity().cluster, node: self.identity().member, group: status.group };
-        Ok(destination.confirm(namespace_response(group.id, snapshot::stream(origin, source, permit))))
+        let recorder = self.shared.access.admit_backup(&group, &destination, &caller).await?;
+        let origin = snapshot::SnapshotOrigin {
+            cluster: self.identity().cluster,
+            node: self.identity().member,
+            group: status.group,
+            namespace: group.name.clone(),
+        };
+        let mut response = namespace_response(group.id, snapshot::stream(origin, source, permit, recorder.clone()));
+        recorder.add_headers(response.metadata_mut());
+        Ok(response)
     }
 
     async fn open_session(&self, request: Request<pb::OpenSessionRequest>) -> Result<Response<pb::OpenSessionReply>, Status> {

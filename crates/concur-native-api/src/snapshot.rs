@@ -1,19 +1,34 @@
-//! Streams a namespace's state from the engine as a snapshot file, in chunks.
+//! Streams a namespace's state from the engine as a snapshot file, in chunks, and records that the client has saved it.
 
+use crate::NativeFrontend;
+use crate::access::credentials_of;
 use concur_core::GroupId;
 use concur_http::chunked_response::{self, ProducerError};
+use concur_kv_grpc::{AdminScope, BackupRecorder, check_namespace_id, directory_error_status};
+use concur_node::AdminError;
 use concur_node::handle::SnapshotSource;
+use concur_proto::concur::admin::v1::{ConfirmBackupRequest, ConfirmBackupResponse};
 use concur_proto::concur::v1 as pb;
 use concur_store::engine::EngineError;
 use concur_store::snapshot::{SnapshotError, SnapshotHeader, SnapshotWriter};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Request, Response, Status};
+
+/// Precedes the namespace's name at the end of a header's mark. No release decodes a file's mark, so earlier ones still read the file.
+const NAME_SEPARATOR: &[u8] = b"\xffnamespace\xff";
+
+/// The name of a snapshot's namespace, unless an earlier release sent it.
+pub fn snapshot_namespace(header: &SnapshotHeader) -> Option<String> {
+    let offset = header.mark.windows(NAME_SEPARATOR.len()).rposition(|window| window == NAME_SEPARATOR)?;
+    String::from_utf8(header.mark[offset + NAME_SEPARATOR.len()..].to_vec()).ok()
+}
 
 pub(super) struct SnapshotOrigin {
     pub(super) cluster: u64,
     pub(super) node: u64,
     pub(super) group: GroupId,
+    pub(super) namespace: String,
 }
 
 /// Starts the stream. The permit is released when the last chunk has been sent.
@@ -21,19 +36,43 @@ pub(super) fn stream(
     origin: SnapshotOrigin,
     source: SnapshotSource,
     permit: OwnedSemaphorePermit,
+    recorder: BackupRecorder,
 ) -> ReceiverStream<Result<pb::SnapshotPart, Status>> {
     let is_caught_up = source.caught_up;
     let to_chunk = move |payload| pb::SnapshotPart { payload, caught_up: is_caught_up };
     chunked_response::stream(permit, to_chunk, move |out| {
         let view = source.view().map_err(engine_failure)?;
-        let header = SnapshotHeader { cluster: origin.cluster, node: origin.node, group: origin.group, mark: view.mark.clone() };
+        let mark = [&view.mark[..], NAME_SEPARATOR, origin.namespace.as_bytes()].concat().into();
+        let header = SnapshotHeader { cluster: origin.cluster, node: origin.node, group: origin.group, mark };
         let mut writer = SnapshotWriter::new(out, &header).map_err(snapshot_failure)?;
         for entry in view.entries().map_err(engine_failure)? {
             let (key, value) = entry.map_err(engine_failure)?;
             writer.write_entry(&key, &value).map_err(snapshot_failure)?;
         }
-        writer.finish().map(drop).map_err(snapshot_failure)
+        writer.finish().map_err(snapshot_failure)?;
+        recorder.finish(is_caught_up);
+        Ok(())
     })
+}
+
+impl NativeFrontend {
+    pub(crate) async fn handle_confirm_backup(
+        &self,
+        request: Request<ConfirmBackupRequest>,
+    ) -> Result<Response<ConfirmBackupResponse>, Status> {
+        let ConfirmBackupRequest { namespace, namespace_id, region, is_stale } = request.get_ref();
+        let (group, directory) = (self.find_group(namespace)?, &self.shared.directory);
+        check_namespace_id(request.metadata().as_ref(), *namespace_id, &group)?;
+        let caller = self.shared.access.authorize_admin(&group, &credentials_of(&request), AdminScope::Backup).await?;
+        let is_recorded = match directory.record_backup_end(group.id, region, caller.audit_name()).await {
+            Err(AdminError::Rejected(error)) => return Err(directory_error_status(error)),
+            result => result.is_ok(),
+        };
+        if !is_stale {
+            directory.record_backup_time(group.id).await;
+        }
+        Ok(Response::new(ConfirmBackupResponse { is_recorded }))
+    }
 }
 
 fn engine_failure(error: EngineError) -> ProducerError {

@@ -10,6 +10,7 @@
 mod admin;
 mod adoption;
 mod agent;
+mod backups;
 mod hosted_groups;
 mod kind;
 mod leader_duties;
@@ -21,6 +22,7 @@ pub(crate) use crate::ids::{DIRECTORY_KIND, is_created_by_directory};
 pub use admin::DirectoryHandle;
 pub use adoption::PendingPlacements;
 pub(crate) use agent::Agent;
+pub(crate) use backups::BackupTimes;
 pub use hosted_groups::{HostedGroups, HostedRecord};
 pub(crate) use kind::DirectoryKind;
 pub use restore_planner::{RestorePlanner, SavedPlacement};
@@ -59,6 +61,7 @@ pub(crate) struct DirectoryContext {
     pub(crate) availability: watch::Sender<Availability>,
     /// The kinds that a new namespace may name.
     pub(crate) other_kinds: Vec<&'static str>,
+    pub(crate) backup_times: BackupTimes,
 }
 
 impl DirectoryContext {

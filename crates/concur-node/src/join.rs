@@ -42,7 +42,8 @@ pub struct JoinedGroup {
     pub id: GroupId,
     /// The group's namespace.
     pub namespace: String,
-    pub(crate) is_per_key: bool,
+    /// Whether it is ordered per key.
+    pub is_per_key: bool,
     pub(crate) configuration: Configuration,
 }
 

@@ -135,7 +135,15 @@ impl Monitor {
         let traffic = group.requests().lock().total(Window::ending_at(measurement_time(Instant::now()), FAILURE_WINDOW));
         let failure_count = traffic.failed + traffic.refused;
         let failed_request_ratio = failure_count as f64 / (failure_count + traffic.request_count()).max(1) as f64;
-        Some(GroupSample { label: self.label(group.id, &group.name), is_redacted: self.redacts(group.id), status, failed_request_ratio })
+        let directory = self.directory.as_ref().filter(|_| group.id != directory_id());
+        let last_backup_seconds = directory.map(|directory| directory.last_backup_seconds(group.id));
+        Some(GroupSample {
+            label: self.label(group.id, &group.name),
+            is_redacted: self.redacts(group.id),
+            status,
+            failed_request_ratio,
+            last_backup_seconds,
+        })
     }
 
     /// The labels of the namespaces that have no quorum among the nodes to which this one is connected. A namespace whose members are

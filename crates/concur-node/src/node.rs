@@ -88,6 +88,7 @@ impl Node {
             local_copy,
             availability,
             other_kinds,
+            backup_times: crate::directory::BackupTimes::load(&context.config.data_dir),
         };
         Ok(Self {
             local_identity: context.local_identity.clone(),

@@ -29,7 +29,7 @@ fn member_flags(fleet: &Fleet, i: usize) -> String {
 
 /// The regions of the backups in an audit log.
 fn recorded_regions(log: &str) -> Vec<String> {
-    let entries = log.lines().filter(|line| line.contains("backup") && line.contains("orders"));
+    let entries = log.lines().filter(|line| line.contains("backup_started") && line.contains("orders"));
     entries.map(|line| line.split("\"region\":\"").nth(1).unwrap().split('"').next().unwrap().to_owned()).collect()
 }
 

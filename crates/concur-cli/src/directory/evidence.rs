@@ -58,12 +58,18 @@ pub(crate) fn backups_by_region(backups: &[Backup]) -> BTreeMap<&str, Vec<&Backu
     by_region
 }
 
+pub(crate) fn backup_state(backup: &Backup) -> &'static str {
+    if backup.is_saved { "saved" } else { "unconfirmed" }
+}
+
 /// The backups in each region, such as "2 in paris (the last on 2026-01-31 12:00 UTC)".
 pub(crate) fn backups_text(backups: &[Backup]) -> String {
     let describe = |(region, backups): (&str, Vec<&Backup>)| {
         let (region, last_ms) =
             (if region.is_empty() { "an undeclared region" } else { region }, backups.last().map_or(0, |last| last.time_ms));
-        format!("{} in {region} ({}{})", backups.len(), if backups.len() > 1 { "the last on " } else { "" }, date(last_ms))
+        let unconfirmed_count = backups.iter().filter(|backup| !backup.is_saved).count();
+        let note = if unconfirmed_count > 0 { format!("; {unconfirmed_count} unconfirmed") } else { String::new() };
+        format!("{} in {region} ({}{}{note})", backups.len(), if backups.len() > 1 { "the last on " } else { "" }, date(last_ms))
     };
     join(&backups_by_region(backups).into_iter().map(describe).collect::<Vec<_>>())
 }
@@ -96,7 +102,10 @@ pub(crate) fn namespace_json(history: &History, id: u64, namespace: &NamespaceHi
     };
     let backup = |backup: &Backup| {
         let region = &backup.region;
-        json!({ "time": timestamp(backup.time_ms), "region": region, "jurisdictions": jurisdictions(region), "operator": backup.operator })
+        json!({
+            "time": timestamp(backup.time_ms), "region": region, "jurisdictions": jurisdictions(region), "operator": backup.operator,
+            "state": backup_state(backup),
+        })
     };
     let finding = |finding: Finding| json!({ "violation": finding.is_violation, "text": finding.text });
     json!({

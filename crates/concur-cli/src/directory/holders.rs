@@ -1,7 +1,7 @@
 //! `concur where`: the present and former holders of each namespace.
 
 use super::args::ListArgs;
-use super::evidence::{backups_by_region, findings, namespace_json, sorted_namespaces, timestamp};
+use super::evidence::{backup_state, backups_by_region, findings, namespace_json, sorted_namespaces, timestamp};
 use crate::connection::block_on;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{Table, escape_bytes, or_dash};
@@ -71,7 +71,11 @@ fn holders_text(history: &History, namespaces: &[(u64, &NamespaceHistory)], view
             add_row(&period.node, &period.region, state, period.added_ms, if has_ended { period.changed_ms } else { 0 });
         }
         for (region, backups) in backups_by_region(&namespace.backups) {
-            add_row(&pluralise(backups.len(), "backup"), region, "saved".into(), backups.first().map_or(0, |first| first.time_ms), 0);
+            let (saved, unconfirmed): (Vec<_>, Vec<_>) = backups.into_iter().partition(|backup| backup.is_saved);
+            for backups in [saved, unconfirmed] {
+                let Some(first) = backups.first() else { continue };
+                add_row(&pluralise(backups.len(), "backup"), region, backup_state(first).into(), first.time_ms, 0);
+            }
         }
         notes.extend(findings(history, namespace).iter().map(|finding| format!("{name}: {}\n", finding.text)));
     }

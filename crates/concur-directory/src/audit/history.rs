@@ -6,6 +6,9 @@ use super::{AuditEntry, AuditEvent, HolderCause, Origin};
 use crate::RegionRule;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The number of a namespace's latest backups among which the start of a saved one is found.
+const OVERLAPPING_BACKUPS_MAX: usize = 64;
+
 /// Everything that an audit log says. All times are in milliseconds since 1970.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -90,7 +93,7 @@ pub enum CopyState {
     Lost,
 }
 
-/// A snapshot that a client has saved.
+/// A snapshot that a node has begun to send to a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Backup {
@@ -102,6 +105,8 @@ pub struct Backup {
     pub operator: String,
     /// Whether the declared region was outside the rule of that time.
     pub breaks_rule: bool,
+    /// Whether it is known to be saved. Otherwise it has failed or is still running, and the client may have any part of the data.
+    pub is_saved: bool,
 }
 
 /// How far an erasure of keys has come.
@@ -160,9 +165,10 @@ impl History {
             AuditEvent::OperatorSet { .. } | AuditEvent::OperatorRemoved { .. } => {}
             event => {
                 let is_outside = match (&event, self.namespaces.get(&namespace_id)) {
-                    (AuditEvent::HolderAdded { region, .. } | AuditEvent::BackupSaved { region }, Some(namespace)) => {
-                        !self.allows(namespace.rule(), region)
-                    }
+                    (
+                        AuditEvent::HolderAdded { region, .. } | AuditEvent::BackupSaved { region } | AuditEvent::BackupStarted { region },
+                        Some(namespace),
+                    ) => !self.allows(namespace.rule(), region),
                     _ => false,
                 };
                 // A log without the namespace's first entry is still shown, as far as it goes.
@@ -222,8 +228,21 @@ impl NamespaceHistory {
             }
             AuditEvent::NamespaceRecovered => self.recoveries_ms.push(time_ms),
             AuditEvent::NamespaceRemoved => self.removed_ms = Some(time_ms),
+            AuditEvent::BackupStarted { region } => {
+                self.backups.push(Backup { time_ms, breaks_rule: is_outside && !region.is_empty(), region, operator, is_saved: false });
+            }
             AuditEvent::BackupSaved { region } => {
-                self.backups.push(Backup { time_ms, breaks_rule: is_outside && !region.is_empty(), region, operator });
+                let mut recent = self.backups.iter_mut().rev().take(OVERLAPPING_BACKUPS_MAX);
+                match recent.find(|backup| !backup.is_saved && backup.region == region && backup.operator == operator) {
+                    Some(started) => started.is_saved = true,
+                    None => self.backups.push(Backup {
+                        time_ms,
+                        breaks_rule: is_outside && !region.is_empty(),
+                        region,
+                        operator,
+                        is_saved: true,
+                    }),
+                }
             }
             AuditEvent::KeysErased { erasure: id, key_count, revision } => {
                 let lost = self.stays.iter().filter(|period| period.state == CopyState::Lost).map(|period| period.node.clone()).collect();

@@ -81,10 +81,12 @@ impl AuditLog {
         recent.filter(|entry| entry.namespace_id == namespace_id && matches!(entry.event, AuditEvent::KeysErased { .. })).count()
     }
 
-    /// Whether the log is long, and has recorded this backup with only other backups since.
-    pub(crate) fn omits_backup(&self, namespace_id: u64, region: &str) -> bool {
+    /// Whether the log is long, and has recorded this event of a backup with only other backups since.
+    pub(crate) fn omits_backup(&self, namespace_id: u64, event: &AuditEvent) -> bool {
         let is_recorded = |was_recorded, entry: AuditEntry| match entry.event {
-            AuditEvent::BackupSaved { region: recorded } => was_recorded || (entry.namespace_id == namespace_id && recorded == region),
+            AuditEvent::BackupStarted { .. } | AuditEvent::BackupSaved { .. } => {
+                was_recorded || (entry.namespace_id == namespace_id && entry.event == *event)
+            }
             AuditEvent::DataAccessed { .. } => was_recorded,
             _ => false,
         };
@@ -153,13 +155,14 @@ mod tests {
 
     #[test]
     fn long_log_omits_only_repeated_backups() {
+        let saved = |region: &str| AuditEvent::BackupSaved { region: region.into() };
         let entry = |event| AuditEntry { time_ms: 0, operator: String::new(), namespace: "a".into(), namespace_id: 1, event };
         let mut log = AuditLog::default();
-        (0..BLOCK_ENTRIES).for_each(|_| log.push(entry(AuditEvent::BackupSaved { region: "paris".into() })));
-        assert!(!log.omits_backup(1, "paris"));
+        (0..BLOCK_ENTRIES).for_each(|_| log.push(entry(saved("paris"))));
+        assert!(!log.omits_backup(1, &saved("paris")));
         log.full_blocks = vec![log.full_blocks[0].clone(); REPEATED_BACKUPS_LEN_MAX / BLOCK_ENTRIES].into();
-        assert!(log.omits_backup(1, "paris") && !log.omits_backup(1, "tokyo") && !log.omits_backup(2, "paris"));
+        assert!(log.omits_backup(1, &saved("paris")) && !log.omits_backup(1, &saved("tokyo")) && !log.omits_backup(2, &saved("paris")));
         log.push(entry(AuditEvent::CopyLost { node: "n1".into() }));
-        assert!(!log.omits_backup(1, "paris"));
+        assert!(!log.omits_backup(1, &saved("paris")));
     }
 }

@@ -39,6 +39,7 @@ impl From<AuditEntry> for pb::AuditEntry {
             AuditEvent::CopyLost { node } => Self { node: Some(node), ..base(Event::CopyLost) },
             AuditEvent::NamespaceRecovered => base(Event::NamespaceRecovered),
             AuditEvent::NamespaceRemoved => base(Event::NamespaceRemoved),
+            AuditEvent::BackupStarted { region } => Self { region: Some(region), ..base(Event::BackupStarted) },
             AuditEvent::BackupSaved { region } => Self { region: Some(region), ..base(Event::BackupSaved) },
             AuditEvent::KeysErased { erasure, key_count, revision } => {
                 Self { erasure_id: Some(erasure), key_count: Some(key_count), revision: Some(revision), ..base(Event::KeysErased) }
@@ -104,6 +105,7 @@ fn event_from_proto(entry: pb::AuditEntry) -> Option<AuditEvent> {
         Event::CopyLost => AuditEvent::CopyLost { node: entry.node? },
         Event::NamespaceRecovered => AuditEvent::NamespaceRecovered,
         Event::NamespaceRemoved => AuditEvent::NamespaceRemoved,
+        Event::BackupStarted => AuditEvent::BackupStarted { region: entry.region? },
         Event::BackupSaved => AuditEvent::BackupSaved { region: entry.region? },
         Event::KeysErased => AuditEvent::KeysErased { erasure: entry.erasure_id?, key_count: entry.key_count?, revision: entry.revision? },
         Event::ScrubOrdered => AuditEvent::ScrubOrdered { erasure: entry.erasure_id?, node: entry.node? },

@@ -102,7 +102,7 @@ fn erasure_changes_the_epoch_and_waits_for_holders_that_join_before_that() {
 #[test]
 fn receipt_names_lost_disks_and_earlier_backups() {
     let (mut model, id) = restricted_model();
-    let back_up = |model: &mut Model, region| model.directory.execute(model.directory.prepare_backup(id, region)?.unwrap());
+    let back_up = |model: &mut Model, region| model.directory.execute(model.directory.prepare_backup(id, region, false)?.unwrap());
     assert!(back_up(&mut model, "us").is_err() && back_up(&mut model, "moon").is_err());
     back_up(&mut model, "eu").unwrap();
     model.register("n0", 2);

@@ -137,6 +137,7 @@ pub const GATEWAY_PATHS: &[(&str, &str, &str)] = &[
     ("concur/admin/erase", ADMIN, "Erase"),
     ("concur/admin/scrub", ADMIN, "Scrub"),
     ("concur/admin/audit/list", ADMIN, "ListAuditEntries"),
+    ("concur/admin/backup/confirm", ADMIN, "ConfirmBackup"),
     ("concur/admin/operator/list", ADMIN, "ListOperators"),
     ("concur/admin/operator/add", ADMIN, "AddOperator"),
     ("concur/admin/operator/update", ADMIN, "UpdateOperator"),

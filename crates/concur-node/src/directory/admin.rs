@@ -132,25 +132,6 @@ impl DirectoryHandle {
         }
     }
 
-    /// Checks that a client in `region` may save a snapshot of a group, and records that in the audit log. An empty region is undeclared.
-    /// Without a directory, it does nothing.
-    ///
-    /// # Errors
-    ///
-    /// [`AdminError::Rejected`] if the region is unknown or outside the rule, and [`AdminError::Unavailable`] without a quorum.
-    pub async fn record_backup(&self, group: GroupId, region: &str, operator: &str) -> Result<(), AdminError> {
-        let deadline = Instant::now() + self.0.timeout();
-        while let Some(copy) = self.local_copy() {
-            let directory = self.refresh(&copy).await?;
-            let Some(command) = directory.prepare_backup(group, region)? else { break };
-            match self.0.execute_for(operator_name(operator), command, Some(directory.fingerprint())).await {
-                Err(AdminError::Rejected(DirectoryError::Conflict)) if Instant::now() < deadline => {}
-                result => return result,
-            }
-        }
-        Ok(())
-    }
-
     fn reply(&self, request: &AdminRequest, directory: Directory, members: Configuration, availability: Availability) -> AdminReply {
         let mut reply = AdminReply::new(directory, members, availability);
         if let AdminRequest::ReadAudit(index) = request {
@@ -162,7 +143,7 @@ impl DirectoryHandle {
     }
 
     /// Reads the directory linearizably, and copies it only if it differs from `copy`.
-    async fn refresh(&self, copy: &Arc<Directory>) -> Result<Arc<Directory>, Refused> {
+    pub(super) async fn refresh(&self, copy: &Arc<Directory>) -> Result<Arc<Directory>, Refused> {
         let copy = copy.clone();
         let read = move |current: &Directory| if current.version == copy.version { copy } else { Arc::new(current.clone()) };
         Ok(self.0.handle()?.read_with(Level::Strong, Footprint::Everything, LOOKUP_TIMEOUT, read).await?.0)

@@ -30,6 +30,8 @@ pub(crate) struct GroupSample {
     pub(crate) is_redacted: bool,
     pub(crate) status: GroupStatus,
     pub(crate) failed_request_ratio: f64,
+    /// `None` for the directory, which has no backups.
+    pub(crate) last_backup_seconds: Option<u64>,
 }
 
 /// The metrics of one type, each with its help text.
@@ -63,6 +65,10 @@ pub(super) fn registry(scrape: &Scrape<'_>, epoch_totals: &mut BTreeMap<GroupId,
         metrics.add_consensus(&sample.status, &labels);
         metrics.add_load(sample, &labels, epoch_totals.entry(sample.status.group).or_default());
         metrics.add_state(sample, &labels);
+        if let Some(seconds) = sample.last_backup_seconds {
+            let help = "When a current snapshot from this member was last saved, or 0";
+            metrics.gauges.series("last_backup_timestamp_seconds", help, &labels).set(seconds);
+        }
     }
     for label in &scrape.unreachable {
         let labels = vec![("namespace", label.clone()), region.clone()];

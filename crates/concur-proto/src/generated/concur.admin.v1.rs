@@ -1348,6 +1348,8 @@ pub mod audit_entry {
         OperatorRemoved = 18,
         /// node: an operator has accessed the namespace's data there.
         DataAccessed = 19,
+        /// region: a node began to send a snapshot. BACKUP_SAVED follows if it succeeds.
+        BackupStarted = 20,
     }
     impl Event {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1376,6 +1378,7 @@ pub mod audit_entry {
                 Self::OperatorSet => "OPERATOR_SET",
                 Self::OperatorRemoved => "OPERATOR_REMOVED",
                 Self::DataAccessed => "DATA_ACCESSED",
+                Self::BackupStarted => "BACKUP_STARTED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1401,6 +1404,7 @@ pub mod audit_entry {
                 "OPERATOR_SET" => Some(Self::OperatorSet),
                 "OPERATOR_REMOVED" => Some(Self::OperatorRemoved),
                 "DATA_ACCESSED" => Some(Self::DataAccessed),
+                "BACKUP_STARTED" => Some(Self::BackupStarted),
                 _ => None,
             }
         }
@@ -1485,6 +1489,25 @@ pub mod audit_entry {
             }
         }
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmBackupRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "2")]
+    pub namespace_id: ::core::option::Option<u64>,
+    /// The region that the snapshot's request declared, or empty.
+    #[prost(string, tag = "3")]
+    pub region: ::prost::alloc::string::String,
+    /// Whether the member had no quorum. The snapshot then does not count as the namespace's last successful backup.
+    #[prost(bool, tag = "4")]
+    pub is_stale: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmBackupResponse {
+    /// False if the audit log may lack the confirmation, because the directory has no quorum.
+    #[prost(bool, tag = "1")]
+    pub is_recorded: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoginRequest {
@@ -2563,6 +2586,32 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("concur.admin.v1.Admin", "ListAuditEntries"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reports that a snapshot is stored, to the member that sent it. Only a snapshot that was requested with the metadata
+        /// `concur-backup-confirms` awaits this call. It needs the same right as the snapshot.
+        pub async fn confirm_backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfirmBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmBackupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/ConfirmBackup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ConfirmBackup"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn list_operators(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOperatorsRequest>,
@@ -2972,6 +3021,17 @@ pub mod admin_server {
             request: tonic::Request<super::ListAuditEntriesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListAuditEntriesResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Reports that a snapshot is stored, to the member that sent it. Only a snapshot that was requested with the metadata
+        /// `concur-backup-confirms` awaits this call. It needs the same right as the snapshot.
+        async fn confirm_backup(
+            &self,
+            request: tonic::Request<super::ConfirmBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmBackupResponse>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -4539,6 +4599,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListAuditEntriesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/ConfirmBackup" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfirmBackupSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ConfirmBackupRequest>
+                    for ConfirmBackupSvc<T> {
+                        type Response = super::ConfirmBackupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfirmBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::confirm_backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfirmBackupSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

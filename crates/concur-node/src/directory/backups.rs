@@ -1,0 +1,105 @@
+//! The records of a namespace's snapshots: their start and their end in the audit log, and the time of the last one for the metrics.
+//!
+//! Each node keeps the times of the snapshots that it has sent in the file `backups`, because a cluster may have no directory.
+
+use super::{AdminError, DirectoryHandle};
+use crate::ids::member_id;
+use concur_core::{GroupId, Wire};
+use concur_directory::DirectoryError;
+use concur_store::dir::{read_checksummed, write_checksummed};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Instant, UNIX_EPOCH};
+
+const FILE_NAME: &str = "backups";
+const VERSION: u8 = 1;
+
+/// When each group's last current snapshot from this node was saved, in seconds since 1970.
+#[derive(Debug)]
+pub(crate) struct BackupTimes {
+    by_group: Mutex<BTreeMap<GroupId, u64>>,
+    /// Orders the writes of the file, for which a scrape must not wait.
+    file_lock: Mutex<()>,
+}
+
+impl BackupTimes {
+    /// A damaged file counts as empty, so that the alert asks for new backups.
+    pub(crate) fn load(data_dir: &Path) -> Self {
+        let contents = read_checksummed(&data_dir.join(FILE_NAME)).ok().flatten().unwrap_or_default();
+        let by_group = if let Ok((VERSION, times)) = Wire::from_bytes(&contents.into()) { times } else { BTreeMap::new() };
+        Self { by_group: Mutex::new(by_group), file_lock: Mutex::default() }
+    }
+}
+
+impl DirectoryHandle {
+    /// Checks that a client in `region` may save a snapshot of a group, and records its start in the audit log. An empty region is
+    /// undeclared. Without a directory, it does nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`AdminError::Rejected`] if the region is unknown or outside the rule, and [`AdminError::Unavailable`] without a quorum.
+    pub async fn record_backup_start(&self, group: GroupId, region: &str, operator: &str) -> Result<(), AdminError> {
+        // Below feature level 5, the entry that says "saved" is the only one that shows that data has left.
+        self.record_backup(group, region, operator, !self.supports_operators().await).await
+    }
+
+    /// Records in the audit log that the snapshot was saved.
+    ///
+    /// # Errors
+    ///
+    /// As for [`record_backup_start`](Self::record_backup_start).
+    pub async fn record_backup_end(&self, group: GroupId, region: &str, operator: &str) -> Result<(), AdminError> {
+        if self.supports_operators().await { self.record_backup(group, region, operator, true).await } else { Ok(()) }
+    }
+
+    /// When a current snapshot of the group from this node was last saved, in seconds since 1970; 0 if never.
+    pub fn last_backup_seconds(&self, group: GroupId) -> u64 {
+        self.0.backup_times.by_group.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied().unwrap_or(0)
+    }
+
+    /// Sets the [time of the group's last backup](Self::last_backup_seconds) to now.
+    pub async fn record_backup_time(&self, group: GroupId) {
+        let context = self.0.clone();
+        let write = move || {
+            let _file_lock = context.backup_times.file_lock.lock();
+            let hosted: BTreeSet<GroupId> = context.groups.all().iter().map(|entry| entry.id).collect();
+            let mut times = context.backup_times.by_group.lock().unwrap_or_else(PoisonError::into_inner);
+            times.insert(group, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+            times.retain(|id, _| hosted.contains(id));
+            let contents = (VERSION, times.clone()).to_bytes();
+            drop(times);
+            write_checksummed(&context.node.config.data_dir.join(FILE_NAME), &contents)
+        };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+            tracing::warn!("cannot write the file `{FILE_NAME}`, so a restart will forget the time of this backup: {error}");
+        }
+    }
+
+    /// The incarnations of this node's disk, and of the group's connected members. Two clusters with the same id share none.
+    pub async fn member_disks(&self, group: GroupId) -> BTreeSet<u64> {
+        let identity = &self.0.node.local_identity;
+        let mut disks = BTreeSet::from([identity.disk.incarnation]);
+        if let Ok(snapshot) = self.0.control.snapshot().await {
+            let members = snapshot.groups.get(&group).into_iter().flat_map(|group| &group.configuration.members);
+            let nodes = members.map(|member| member_id(identity.link_cluster_id, &member.name));
+            let connected = nodes.filter(|node| snapshot.connected_nodes.contains(node));
+            disks.extend(connected.filter_map(|node| snapshot.peer_incarnations.get(&node).copied()));
+        }
+        disks.remove(&0);
+        disks
+    }
+
+    async fn record_backup(&self, id: GroupId, region: &str, operator: &str, is_saved: bool) -> Result<(), AdminError> {
+        let deadline = Instant::now() + self.0.timeout();
+        while let Some(copy) = self.local_copy() {
+            let directory = self.refresh(&copy).await?;
+            let Some(command) = directory.prepare_backup(id, region, is_saved)? else { break };
+            match self.0.execute_for(operator, command, Some(directory.fingerprint())).await {
+                Err(AdminError::Rejected(DirectoryError::Conflict)) if Instant::now() < deadline => {}
+                result => return result,
+            }
+        }
+        Ok(())
+    }
+}
