@@ -127,6 +127,8 @@ async fn stale_state_is_saved_only_if_no_member_has_a_quorum() {
         let output = save_command(&cluster, arguments, &[0]).output().unwrap();
         assert!(output.status.success() && text(&output.stderr).contains("could not reach a quorum"), "{arguments}: {output:?}");
     }
+    let report = concur().args(["backup", "verify", &cluster.dir().file("backup")]).json_output();
+    assert!(report["backups"][0]["stale"] == true && report["namespaces"][0]["stale"] == true, "{report}");
 }
 
 /// Covers a flipped bit, a truncated file and trailing data.

@@ -171,7 +171,7 @@ fn sorted_dir_entries(dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
-fn unpack(archive: &str, target_dir: &Path) {
+pub(crate) fn unpack(archive: &str, target_dir: &Path) {
     let mut tar = Vec::new();
     lzma_rs::xz_decompress(&mut &std::fs::read(archive).unwrap()[..], &mut tar).unwrap();
     tar::Archive::new(&tar[..]).unpack(target_dir).unwrap();

@@ -64,7 +64,7 @@ pub(crate) const GROUPS: &[(&str, &[(&str, &str)])] = &[
     (
         "Back up and recover",
         &[
-            ("backup", "Save and restore all namespaces"),
+            ("backup", "Save, verify and restore all namespaces"),
             ("snapshot", "Save, verify and restore one namespace"),
             ("recover", "Turn one node into a new cluster after a loss of quorum"),
             ("import", "Import the data of etcd or ZooKeeper"),

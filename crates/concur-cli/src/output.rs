@@ -29,7 +29,11 @@ pub(crate) struct OutputArgs {
 impl OutputArgs {
     /// Prints data in the selected format. `text` renders the table form, and its argument is true for `wide`.
     pub(crate) fn print(&self, value: &Value, text: impl FnOnce(bool) -> String) -> CliResult {
-        write_stdout(&match self.format {
+        write_stdout(self.render(value, text)?)
+    }
+
+    pub(crate) fn render(&self, value: &Value, text: impl FnOnce(bool) -> String) -> CliResult<String> {
+        Ok(match self.format {
             Format::Table => text(false),
             Format::Wide => text(true),
             Format::Json => format!("{value:#}\n"),

@@ -29,7 +29,7 @@ pub(crate) struct RootPasswordArgs {
     root_password: Option<String>,
     /// Read that password from the first line of standard input
     #[arg(long, env = "CONCUR_ROOT_PASSWORD_STDIN", conflicts_with = "root_password")]
-    root_password_stdin: bool,
+    pub(crate) root_password_stdin: bool,
     /// Read that password from the first line of this file
     #[arg(long, env = "CONCUR_ROOT_PASSWORD_FILE", conflicts_with_all = ["root_password", "root_password_stdin"], value_name = "FILE")]
     root_password_file: Option<PathBuf>,

@@ -21,7 +21,7 @@ use concur::{Member, RunError, System};
 use save::SaveArgs;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use summary::{concur_details, concur_headline, concur_json, namespace_of, recovery_json, recovery_text, restored_json, restored_text};
+use summary::{concur_details, concur_headline, concur_json, recovery_json, recovery_text, restored_json, restored_text};
 
 /// Save, verify and restore snapshots
 #[derive(Debug, Subcommand)]
@@ -57,6 +57,9 @@ pub(crate) struct RestoreArgs {
     /// Snapshot files, one per namespace; the other namespaces start empty
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
+    /// Namespaces to restore the files into, one for each [default: those that they were saved from]
+    #[arg(long, short = 'n', env = "CONCUR_RESTORE_NAMESPACE", value_delimiter = ',', value_name = "NAME,…")]
+    namespace: Vec<String>,
     #[command(flatten)]
     new_member: NewMemberArgs,
     /// Skip the SHA-256 check of an etcd snapshot; a database copied from a data directory has no hash
@@ -194,7 +197,7 @@ impl SnapshotStatusArgs {
         let file = self.file.display();
         match &contents {
             SnapshotInfo::Concur(summary) => self.output.print(&concur_json(summary, &self.file, size_bytes), |_| {
-                let namespace = namespace_of(summary).map(|name| format!("   {name}")).unwrap_or_default();
+                let namespace = summary.namespace().map(|name| format!("   {}", name.escape_debug())).unwrap_or_default();
                 format!("{file} is intact{namespace}   {}\n{}", concur_headline(summary, size_bytes), concur_details(summary))
             }),
             SnapshotInfo::Etcd(summary) => self.output.print(&summary::etcd_json(summary, &self.file, size_bytes), |_| {
@@ -207,7 +210,11 @@ impl SnapshotStatusArgs {
 impl RestoreArgs {
     fn run(self) -> CliResult {
         let file_options = FileOptions { skip_hash: self.skip_hash_check, ..self.bump_args.file_options() };
-        let overrides = self.rule_args.to_overrides()?;
+        if ![0, self.files.len()].contains(&self.namespace.len()) {
+            return Err(Failure::new(ExitStatus::UsageError, "--namespace needs one name for each file"));
+        }
+        let mut overrides = self.rule_args.to_overrides()?;
+        overrides.namespaces.extend(self.files.iter().cloned().zip(self.namespace.iter().cloned()));
         let member = self
             .new_member
             .restore_with(|system, name, data_dir| system.restore_with_overrides(name, data_dir, &self.files, file_options, &overrides))?;

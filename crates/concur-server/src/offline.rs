@@ -20,7 +20,7 @@ pub use concur_etcd_api::storage_format::{
 pub use concur_etcd_api::storage_format::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
 pub use concur_node::etcd_guard::{EtcdDirectory, reject_etcd_directory};
 pub use concur_node::{SavedPlacement, group_id};
-pub use force_new_cluster::{RecoveredGroup, RecoveryOptions, force_new_cluster, recover, recover_as_sole_member};
+pub use force_new_cluster::{RecoveredGroup, RecoveryOptions, force_new_cluster, recover, recover_as_sole_member, recover_with};
 pub use residency::RuleOverrides;
 pub use root_password::RootPassword;
 pub use snapshot::{
@@ -66,7 +66,7 @@ pub enum OfflineError {
         error: FileError,
     },
     /// The revision cannot be raised.
-    #[error("{}: the revision cannot be raised, because the namespace is a tree or is ordered per key, or the number is too large", path.display())]
+    #[error("{}: the revision cannot be raised, because the namespace is not a totally ordered store, or the number is too large", path.display())]
     NotRaised {
         /// The file.
         path: PathBuf,
@@ -83,9 +83,8 @@ pub enum OfflineError {
     },
     /// A snapshot belongs to a namespace that is not configured.
     #[error(
-        "{} belongs to the namespace with id {group:016x}, which is not the id of a configured namespace ({namespaces}). If `concur \
-        namespace create` made it, its id is random and no configuration can name it: use `concur backup save` and `concur backup \
-        restore`. Use them for the tree of `concur zookeeper` too. Otherwise add the namespace to the configuration, or omit the file",
+        "{} belongs to the namespace with id {group:016x}, which is not the id of a configured namespace ({namespaces}). The file \
+        does not name it: pass --namespace NAME",
         path.display()
     )]
     NoNamespace {

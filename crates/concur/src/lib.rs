@@ -32,6 +32,8 @@
 
 mod aliases;
 #[cfg(feature = "serve")]
+mod backup;
+#[cfg(feature = "serve")]
 mod certificates;
 mod cluster;
 pub mod directory;
@@ -39,8 +41,6 @@ mod explanations;
 mod finding;
 mod group_spec;
 mod launch;
-#[cfg(feature = "serve")]
-mod manifest;
 #[cfg(feature = "serve")]
 mod observers;
 mod prediction;
@@ -113,7 +113,7 @@ pub mod membership {
 /// These operations bypass consensus. The operator is responsible for any data loss.
 #[cfg(feature = "serve")]
 pub mod offline {
-    pub use crate::manifest::{Manifest, ManifestEntry};
+    pub use crate::backup::{Manifest, ManifestEntry, MergedBackup, PrunedBackups, SavedBackup, prune_backups};
     pub use concur_server::offline::*;
     #[doc(hidden)]
     pub use concur_server::offline::{

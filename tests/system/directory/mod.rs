@@ -5,6 +5,7 @@
 mod admin_api;
 mod auditor;
 mod backup_residency;
+mod backups;
 mod growth;
 mod health;
 #[cfg(target_os = "linux")]

@@ -97,9 +97,8 @@ async fn backup_restores_every_namespace_with_its_users_and_settings() {
     let (backup, snapshot, unused, failed) = (path("backup"), path("orders.snapshot"), path("unused"), path("failed"));
 
     let notes = text(&old.assert_success(&mut old.command(&format!("snapshot save {snapshot} --namespace orders {ROOT}"))).stderr);
-    assert!(notes.contains("leaves out default, sessions") && notes.contains("cannot restore orders"), "{notes}");
-    old.command(&format!("snapshot restore {snapshot} --data-dir {unused}"))
-        .assert_fails_with(3, &["its id is random", "concur backup restore"]);
+    assert!(notes.contains("leaves out default, sessions"), "{notes}");
+    old.command(&format!("snapshot restore {snapshot} --data-dir {unused}")).assert_fails_with(1, &["`root` of orders", "--root-password"]);
 
     old.command(&format!("backup save {backup}")).assert_fails_with(1, &["user name is empty"]);
     assert_eq!(namespace_names(&old.json(&format!("backup save {backup} {ROOT}")), "name"), namespaces);

@@ -35,6 +35,22 @@ async fn reference_is_resolved_or_replaced_by_a_new_password() {
     let restore = format!("backup restore {backup} --config {config} --data-dir {}", other.data_dir(0).display());
     fleet.command(&restore).assert_fails_with(1, &["`root` of orders", "--root-password"]);
 
+    // Without its primary namespace, the cluster stays protected.
+    let manifest_path = format!("{backup}/manifest.json");
+    let mut manifest: serde_json::Value = serde_json::from_slice(&std::fs::read(&manifest_path).unwrap()).unwrap();
+    let mut new = cluster("root-partial", 1);
+    let flags = format!("--name n0 --initial-cluster {} --data-dir {}", new.initial_cluster(), new.data_dir(0).display());
+    fleet.command(&format!("snapshot restore {backup}/0000-default.snapshot -n tenant {flags}")).assert_fails_with(1, &["was protected"]);
+    assert!(manifest["namespaces"].as_array_mut().unwrap().remove(0)["name"] == "default" && manifest["protected"] == true);
+    std::fs::write(manifest_path, manifest.to_string()).unwrap();
+    fleet.run(&format!("backup restore {backup} --root-password new {flags}"));
+    new.start(0);
+    for command in ["put key value", "namespace create later --replicas 1", "get key -n orders"] {
+        let command = format!("{command} --endpoints {}", new.client_address(0));
+        fleet.retry(&format!("{command} --user root:new"));
+        assert!(concur_testkit::text(&fleet.command(&command).output().unwrap().stderr).contains("user name is empty"), "{command}");
+    }
+
     let recover = format!("recover --force-new-cluster --yes --data-dir {}", fleet.cluster.data_dir(2).display());
     fleet.command(&recover).assert_fails_with(1, &["`root` of orders", "--root-password"]);
     fleet.run(&format!("{recover} --root-password new"));

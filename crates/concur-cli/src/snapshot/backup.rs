@@ -1,17 +1,23 @@
-//! `concur backup`: saves one snapshot per namespace and a manifest into a directory, and restores a member from them.
+//! `concur backup`: saves all namespaces, verifies backups, and restores a member from them.
+
+mod cleanup;
+mod save;
 
 use super::{BumpRevisionArgs, NewMemberArgs, RESTORE_NEXT_STEPS, RuleOverrideArgs};
-use crate::connection::{ConnectArgs, block_on};
+use crate::connection::block_on;
+use crate::directory::evidence::{date, join, timestamp};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
-use crate::output::{OutputArgs, Table};
-use clap::builder::NonEmptyStringValueParser;
+use crate::output::{OutputArgs, Table, escape_bytes};
 use clap::{Args, Subcommand};
-use concur::offline::{Manifest, ManifestEntry};
-use concur_client::admin::{BackupOptions, IncompleteBackup};
+use concur::offline::{Manifest, ManifestEntry, MergedBackup, SavedBackup};
+use save::BackupSaveArgs;
 use serde_json::json;
-use std::path::PathBuf;
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
 
-/// Save and restore all namespaces of a cluster
+const ENTRY_HEADERS: [&str; 6] = ["NAMESPACE", "STRATEGY", "ORDER", "REVISION", "BYTES", "STATE"];
+
+/// Save, verify and restore all namespaces of a cluster
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
     /// Save a snapshot of every namespace, the audit log and a manifest
@@ -20,39 +26,40 @@ pub(crate) enum BackupCommand {
     Save(BackupSaveArgs),
     /// List the snapshots that were saved, alone or in a backup, according to the audit log
     List(crate::directory::AuditListArgs),
-    /// Create a new cluster member's data directory from a backup
+    /// Check backups without a cluster, and show what a restore would bring back
     ///
-    /// Restore every member of the new cluster from the same backup, each with its own name and directory, then start them with `concur
-    /// serve` and the same member list. Regions and placements are kept where the new members can satisfy them. A namespace with a
-    /// residency rule is written only on members in its regions, and the other members do not need its file.
+    /// Exits with 3 if a file is missing or damaged, and with 1 if a namespace that should have been saved is in none of the backups.
+    Verify(BackupVerifyArgs),
+    /// Create a new cluster member's data directory from one or more backups
+    ///
+    /// Restore every member of the new cluster from the same backups, each with its own name and directory, then start them with `concur
+    /// serve` and the same member list. Each namespace gets its newest snapshot. A member needs every backup's manifest.json, but only the
+    /// snapshots of the namespaces that it will hold. Regions and placements are kept where the new members can satisfy them.
     Restore(BackupRestoreArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct BackupSaveArgs {
-    /// Output directory, which must be empty or absent
-    #[arg(value_name = "DIR", required_unless_present = "out")]
-    directory: Option<PathBuf>,
-    /// The same as DIR
-    #[arg(long, env = "CONCUR_BACKUP_OUT", conflicts_with = "directory", value_name = "DIR")]
-    out: Option<PathBuf>,
-    /// Region in which the backup is stored; namespaces that may not be there are skipped [default: skip all with a residency rule]
-    #[arg(long, env = "CONCUR_BACKUP_REGION", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
-    region: Option<String>,
-    /// Also save namespaces without a quorum, which may lack acknowledged writes
-    #[arg(long, env = "CONCUR_ALLOW_STALE")]
-    allow_stale: bool,
+struct BackupInputArgs {
+    /// Directories or tar files that `concur backup save` wrote; `-` reads a tar stream from standard input
+    #[arg(required = true, value_name = "BACKUP")]
+    backups: Vec<PathBuf>,
+    /// A later audit log, in which to look for erasures that a restore undoes
+    #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
+    audit_log: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BackupVerifyArgs {
     #[command(flatten)]
-    connect_args: ConnectArgs,
+    input: BackupInputArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupRestoreArgs {
-    /// Directory that `concur backup save` wrote
-    #[arg(value_name = "DIR")]
-    directory: PathBuf,
+    #[command(flatten)]
+    input: BackupInputArgs,
     #[command(flatten)]
     new_member: NewMemberArgs,
     #[command(flatten)]
@@ -65,64 +72,122 @@ pub(crate) struct BackupRestoreArgs {
 
 impl BackupCommand {
     pub(crate) fn run(self) -> CliResult {
+        cleanup::remove_temporary_files_on_signal();
         match self {
             Self::Save(save) => block_on(save.run()),
             Self::List(list) => block_on(list.list_backups()),
+            Self::Verify(verify) => verify.run(),
             Self::Restore(restore) => restore.run(),
         }
     }
 }
 
-impl BackupSaveArgs {
-    async fn run(self) -> CliResult {
-        let directory = self.directory.or(self.out).unwrap_or_default();
-        let options = BackupOptions { region: self.region.clone(), allow_stale: self.allow_stale };
-        let result = self.connect_args.admin()?.save_backup(&directory, &options).await;
-        let Manifest { namespaces: entries, skipped, failed, .. } = match result.as_ref().err().and_then(|error| error.downcast_ref()) {
-            Some(IncompleteBackup { manifest, .. }) => manifest.clone(),
-            None => result.clone()?,
-        };
-        let (directory, skipped_names) = (directory.display(), skipped.keys().map(String::as_str).collect::<Vec<_>>().join(", "));
-        let value = json!({
-            "directory": directory.to_string(), "region": self.region, "namespaces": entries, "skipped": skipped, "failed": failed,
-        });
-        self.output.print(&value, |_| {
-            let mut table = Table::new(&["NAMESPACE", "STRATEGY", "ORDER", "REVISION", "BYTES"]);
-            for ManifestEntry { name, strategy, order, revision, bytes, .. } in entries {
-                table.add_row([name, strategy, order, revision.to_string(), bytes.to_string()]);
-            }
-            let reasons: String = skipped.iter().map(|(name, reason)| format!("skipped {name}: {reason}\n")).collect();
-            let exception = if skipped.is_empty() { String::new() } else { format!(", except for {skipped_names}") };
-            let state = if failed.is_empty() { format!("complete{exception}") } else { "incomplete".into() };
-            format!("{}{reasons}{directory} is {state}\n", table.render())
-        })?;
-        result?;
-        if self.region.is_none() && !skipped.is_empty() {
-            let message = format!("the backup lacks the namespaces with a residency rule ({skipped_names}): pass --region to save them");
-            return Err(Failure::new(ExitStatus::Failure, message));
+impl BackupInputArgs {
+    fn open(&self, is_stdin_taken: bool) -> CliResult<Vec<SavedBackup>> {
+        let streams_max = usize::from(!is_stdin_taken && !io::stdin().is_terminal());
+        if self.backups.iter().filter(|path| is_standard_stream(path)).count() > streams_max {
+            let message = "`-` needs a file or a pipe on standard input, and cannot share it with another `-` or --root-password-stdin";
+            return Err(Failure::new(ExitStatus::UsageError, message));
         }
-        Ok(())
+        let open = |path: &PathBuf| match is_standard_stream(path) {
+            true => SavedBackup::from_archive("standard input", io::stdin().lock()),
+            false => SavedBackup::open(path),
+        };
+        self.backups.iter().map(open).collect::<Result<_, _>>().map_err(input_failure)
+    }
+
+    /// Merges the backups, and prints and returns the warnings.
+    fn merge<'a>(&self, backups: &'a [SavedBackup]) -> CliResult<(MergedBackup<'a>, Vec<String>)> {
+        let merged = MergedBackup::new(backups).map_err(input_failure)?;
+        let warnings = merged.warnings(self.audit_log.as_deref()).map_err(input_failure)?;
+        warnings.iter().for_each(|warning| print_message(MessageKind::Warning, &warning.replace(char::is_control, " ")));
+        Ok((merged, warnings))
+    }
+}
+
+impl BackupVerifyArgs {
+    fn run(self) -> CliResult {
+        let backups = self.input.open(false)?;
+        backups.iter().try_for_each(SavedBackup::verify).map_err(input_failure)?;
+        let (merged, warnings) = self.input.merge(&backups)?;
+        let missing = merged.missing();
+        let is_complete = backups.iter().flat_map(|backup| backup.manifest.unsaved()).all(|name| !missing.contains_key(name.as_str()));
+        // Backups of several regions are meant to cover the whole cluster.
+        let is_complete =
+            is_complete && (missing.is_empty() || backups.iter().all(|backup| backup.manifest.region == backups[0].manifest.region));
+        let describe = |SavedBackup { name, manifest, .. }: &SavedBackup| {
+            json!({
+                "name": name, "time": timestamp(manifest.time_ms), "region": manifest.region, "complete": manifest.is_complete(),
+                "stale": manifest.is_stale(),
+            })
+        };
+        let (mut table, mut namespaces) = (Table::new(&[&ENTRY_HEADERS[..], &["BACKUP"]].concat()), Vec::new());
+        for (backup, entry) in merged.snapshots() {
+            table.add_row(entry_cells(entry).into_iter().chain([backup.name.clone()]));
+            let mut value = json!(entry);
+            value["backup"] = json!(backup.name);
+            namespaces.push(value);
+        }
+        let value = json!({
+            "backups": Vec::from_iter(backups.iter().map(describe)), "namespaces": namespaces, "missing": missing, "complete": is_complete,
+            "warnings": warnings,
+        });
+        let state = |SavedBackup { name, manifest, .. }: &SavedBackup| {
+            format!("{name}, saved on {}, is intact and {}\n", date(manifest.time_ms), describe_state(manifest))
+        };
+        self.output.print(&value, |_| table.render() + &backups.iter().map(state).collect::<String>())?;
+        if is_complete { Ok(()) } else { Err(Failure::without_message(ExitStatus::Failure)) }
     }
 }
 
 impl BackupRestoreArgs {
     fn run(self) -> CliResult {
-        let (manifest, mut backup) =
-            Manifest::read(&self.directory).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;
-        backup.rule_overrides = self.rule_args.to_overrides()?;
-        for (name, reason) in manifest.failed.iter().chain(&manifest.skipped) {
-            print_message(MessageKind::Warning, &format!("the backup lacks the namespace {name}: {reason}"));
+        let backups = self.input.open(self.rule_args.password_args.root_password_stdin)?;
+        let (merged, mut warnings) = self.input.merge(&backups)?;
+        for (backup, entry) in merged.snapshots().filter(|_| backups.len() > 1) {
+            print_message(MessageKind::Note, &format!("{} comes from {}", entry.name, backup.name));
         }
-        let file_options = self.bump_args.file_options();
+        let (mut backup, file_options) = (merged.to_backup(), self.bump_args.file_options());
+        backup.rule_overrides = self.rule_args.to_overrides()?;
+        let mut warn = |warning: String| {
+            print_message(MessageKind::Warning, &warning);
+            warnings.push(warning);
+        };
         let member = self.new_member.restore_with(|system, name, data_dir| {
             let restored = system.restore_backup(name, data_dir, &backup, file_options)?;
-            restored.warnings.iter().for_each(|warning| print_message(MessageKind::Warning, warning));
+            restored.warnings.into_iter().for_each(&mut warn);
             Ok(restored.namespaces)
         })?;
         for restored in member.namespaces.iter().filter(|restored| restored.from.is_none()) {
-            let message = format!("the backup has no namespace {}, so it starts empty and with auth disabled", restored.namespace);
-            print_message(MessageKind::Warning, &message);
+            // Only a protected primary namespace is written without a snapshot, and so begins in a later epoch.
+            let auth = if restored.after.epoch.0 > 0 { "the new password for `root`" } else { "auth disabled" };
+            warn(format!("the backup has no namespace {}, so it starts empty and with {auth}", restored.namespace));
         }
-        self.output.print(&member.to_json(), |_| member.to_text() + RESTORE_NEXT_STEPS)
+        let mut value = member.to_json();
+        (value["missing"], value["warnings"]) = (json!(merged.missing()), json!(warnings));
+        self.output.print(&value, |_| member.to_text() + RESTORE_NEXT_STEPS)
     }
+}
+
+fn entry_cells(ManifestEntry { name, strategy, order, revision, bytes, stale, .. }: &ManifestEntry) -> [String; 6] {
+    let state = stale.map_or("unknown", |is_stale| if is_stale { "stale" } else { "current" });
+    [name.as_str(), strategy, order, &revision.to_string(), &bytes.to_string(), state].map(|cell| escape_bytes(cell.as_bytes()))
+}
+
+fn describe_state(manifest: &Manifest) -> String {
+    let names = join(manifest.failed.keys().chain(manifest.skipped.keys()));
+    let state = match (manifest.is_complete(), manifest.skipped.is_empty()) {
+        (true, true) => "complete".into(),
+        (true, false) => format!("complete, except for {names}"),
+        (false, _) => format!("incomplete: it lacks {names}"),
+    };
+    if manifest.is_stale() { format!("possibly stale, and {state}") } else { state }
+}
+
+fn is_standard_stream(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+fn input_failure(error: io::Error) -> Failure {
+    Failure::new(ExitStatus::InvalidInput, error.to_string())
 }

@@ -53,7 +53,7 @@ impl SaveArgs {
         }
         let options = SnapshotOptions { namespace, format, region, allow_stale: true, root_password };
         block_on(async {
-            let SavedSnapshot { info, size_bytes, endpoint, .. } = connect_args.admin()?.save_snapshot(&file, &options).await?;
+            let SavedSnapshot { info, size_bytes, endpoint, is_stale, .. } = connect_args.admin()?.save_snapshot(&file, &options).await?;
             let (mut value, headline, details) = match &info {
                 SnapshotInfo::Etcd(summary) => (etcd_json(summary, &file, size_bytes), etcd_headline(summary, size_bytes), String::new()),
                 SnapshotInfo::Concur(summary) => {
@@ -63,7 +63,7 @@ impl SaveArgs {
                     (value, format!("{namespace}   {}", concur_headline(summary, size_bytes)), concur_details(summary))
                 }
             };
-            value["asked"] = endpoint.into();
+            (value["asked"], value["stale"]) = (endpoint.into(), is_stale.into());
             output.print(&value, |is_wide| format!("{}   {headline}\n{}", file.display(), if is_wide { &details } else { "" }))
         })
     }

@@ -5,17 +5,13 @@ use concur::offline::{EtcdSummary, RecoveredGroup, RestoredNamespace, SnapshotIn
 use serde_json::{Value, json};
 use std::path::Path;
 
-pub(super) fn namespace_of(summary: &Summary) -> Option<&'static str> {
-    (summary.group.0 == 0).then_some("default")
-}
-
 pub(super) fn concur_headline(summary: &Summary, size_bytes: u64) -> String {
-    let position = format_position(&summary.configuration, summary.revision);
+    let position = snapshot_position(summary);
     format!("{position}   epoch {}   {} entries   {size_bytes} bytes", summary.configuration.epoch.0, summary.entries)
 }
 
-fn kind_name(summary: &Summary) -> &str {
-    if summary.configuration.kind.is_empty() { "store" } else { &summary.configuration.kind }
+fn snapshot_position(summary: &Summary) -> String {
+    if summary.is_custom() { "custom state machine".into() } else { format_position(&summary.configuration, summary.revision) }
 }
 
 /// A store's revision, or a tree's zxid.
@@ -46,7 +42,7 @@ pub(super) fn concur_details(summary: &Summary) -> String {
 pub(super) fn concur_json(summary: &Summary, file: &Path, size_bytes: u64) -> Value {
     json!({
         "file": file.display().to_string(),
-        "namespace": namespace_of(summary),
+        "namespace": summary.namespace(),
         "group": format!("{:x}", summary.group.0),
         "revision": summary.revision,
         "epoch": summary.configuration.epoch.0,
@@ -55,7 +51,7 @@ pub(super) fn concur_json(summary: &Summary, file: &Path, size_bytes: u64) -> Va
         "hash": format!("{:016x}", summary.hash),
         "cluster": format!("{:x}", summary.cluster),
         "node": format!("{:x}", summary.node),
-        "kind": kind_name(summary),
+        "kind": summary.kind(),
         "strategy": summary.configuration.strategy,
         "order": summary.order,
         "logged_ms": summary.logged_ms,
@@ -82,7 +78,11 @@ pub(super) fn restored_text(name: &str, data_dir: &Path, restored: &[RestoredNam
         text += &match from {
             Some(snapshot) => {
                 let origin = snapshot.epoch().map_or("from etcd".into(), |epoch| format!("epoch {}", epoch.0));
-                let (position, epoch) = (format_position(after, snapshot.revision()), after.epoch.0);
+                let position = match snapshot {
+                    SnapshotInfo::Concur(summary) => snapshot_position(summary),
+                    SnapshotInfo::Etcd(summary) => format_position(after, summary.revision),
+                };
+                let epoch = after.epoch.0;
                 format!(
                     "{namespace}: {position}, {origin} → {}{epoch}, {}: {}\n",
                     if snapshot.epoch().is_none() { "epoch " } else { "" },

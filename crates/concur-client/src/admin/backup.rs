@@ -4,17 +4,18 @@ use super::connector::Connector;
 use super::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
+use super::snapshot::confirmation::Confirmation;
 use super::snapshot::destination::{Destination, SaveError};
 use super::snapshot::files::{io_failure, sync_parent, write_durably};
 use super::snapshot::source::save_from_any_member;
-use super::snapshot::transfer::{SavedSnapshot, SnapshotFormat, Transfer};
+use super::snapshot::transfer::{SnapshotFormat, Transfer};
 use crate::directory::{ClusterView, NamespaceView, NodeView, RegionRule};
-use concur::offline::{Manifest, ManifestEntry, SnapshotInfo};
+use concur::offline::{Manifest, ManifestEntry, SavedBackup, SnapshotInfo};
+use concur_proto::concur::admin::v1::ListOperatorsRequest;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-
-const AUDIT_FILE_NAME: &str = "audit.jsonl";
 
 /// Options of [`Admin::save_backup`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,14 +37,51 @@ pub struct IncompleteBackup {
 
 impl Admin {
     /// Saves every namespace into an empty or absent directory, one after another. Check [`Manifest::skipped`] for those that their
-    /// residency rules kept out. To restore them, begin with [`Manifest::read`].
+    /// residency rules kept out. To restore them, begin with [`SavedBackup::open`].
     ///
     /// # Errors
     ///
     /// As for [`save_snapshot`](Self::save_snapshot). A namespace that fails does not stop the others: the error then has the kind
     /// of the first failure, and the cause [`IncompleteBackup`]. After any other error, the call removes its files.
     pub async fn save_backup(&self, directory: impl AsRef<Path>, options: &BackupOptions) -> Result<Manifest> {
-        BackupWriter { connector: &self.connector, directory: directory.as_ref(), options }.run().await
+        BackupWriter { connector: &self.connector, directory: directory.as_ref(), options }.run().await?.confirm().await
+    }
+
+    /// Like [`save_backup`](Self::save_backup), but writes a `tar` stream. That format needs each file's size first, so the backup passes
+    /// through a private directory in [`std::env::temp_dir`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`save_backup`](Self::save_backup), and if the stream cannot be written. An [`IncompleteBackup`] is written in full.
+    pub async fn save_backup_archive(&self, stream: impl Write + Send + 'static, options: &BackupOptions) -> Result<Manifest> {
+        let temporary = tempfile::TempDir::with_prefix(SavedBackup::temporary_prefix())
+            .map_err(|error| io_failure("write to", &std::env::temp_dir(), &error))?;
+        let directory = temporary.path().join("backup");
+        let backup = BackupWriter { connector: &self.connector, directory: &directory, options }.run().await?;
+        let result = tokio::task::spawn_blocking(move || SavedBackup::open(&directory)?.write_archive(stream)).await;
+        let result = result.unwrap_or_else(|error| Err(error.into()));
+        result.map_err(|error| Error::failed(format!("no backup was made, because the stream cannot be written: {error}")))?;
+        backup.confirm().await
+    }
+}
+
+/// A backup whose files are durable, but that the cluster does not list as saved yet.
+struct UnconfirmedBackup {
+    manifest: Manifest,
+    confirmations: Vec<Confirmation>,
+    /// The kind of the first namespace's failure.
+    failure_kind: Option<ErrorKind>,
+}
+
+impl UnconfirmedBackup {
+    async fn confirm(self) -> Result<Manifest> {
+        for confirmation in self.confirmations {
+            confirmation.send().await;
+        }
+        match self.failure_kind {
+            None => Ok(self.manifest),
+            Some(kind) => Err(Error::caused_by(kind, IncompleteBackup { manifest: self.manifest })),
+        }
     }
 }
 
@@ -57,8 +95,9 @@ struct BackupWriter<'a> {
 type Source = (NamespaceView, Connector);
 
 impl BackupWriter<'_> {
-    async fn run(self) -> Result<Manifest> {
-        let (cluster, session, sources) = self.list_namespaces().await?;
+    async fn run(self) -> Result<UnconfirmedBackup> {
+        let mut unreachable_nodes = Vec::new();
+        let (cluster, session, sources) = self.list_namespaces(&mut unreachable_nodes).await?;
         if let Some(region) = &self.options.region
             && cluster.has_directory
             && cluster.regions.iter().all(|known| known.name != *region)
@@ -67,19 +106,18 @@ impl BackupWriter<'_> {
             return Err(Error::invalid(message));
         }
         create_empty_directory(self.directory)?;
-        let (manifest, failure_kind) = self.save_all(&session, &cluster, &sources).await.inspect_err(|_| {
+        self.save_all(&session, &cluster, &sources, unreachable_nodes).await.inspect_err(|_| {
             // Leave the directory empty, so that the call can be repeated.
             let snapshots = sources.keys().enumerate().map(|(index, name)| file_name(index, name));
-            snapshots.chain([AUDIT_FILE_NAME.into()]).for_each(|name| drop(std::fs::remove_file(self.directory.join(name))));
-        })?;
-        match failure_kind {
-            None => Ok(manifest),
-            Some(kind) => Err(Error::caused_by(kind, IncompleteBackup { manifest })),
-        }
+            snapshots.chain([Manifest::AUDIT_FILE_NAME.into()]).for_each(|name| drop(std::fs::remove_file(self.directory.join(name))));
+        })
     }
 
     /// The most recent view of the cluster, the session that gave it, and the namespaces of the whole cluster, by name.
-    async fn list_namespaces(&self) -> Result<(ClusterView, DirectorySession, BTreeMap<String, Source>)> {
+    async fn list_namespaces(
+        &self,
+        unreachable_nodes: &mut Vec<String>,
+    ) -> Result<(ClusterView, DirectorySession, BTreeMap<String, Source>)> {
         let (mut cluster, mut session) = list(self.connector).await?;
         let mut sources = BTreeMap::new();
         add_sources(&mut sources, &cluster, self.connector);
@@ -106,6 +144,7 @@ impl BackupWriter<'_> {
                 Err(failure) => {
                     let url = concur_tls::url(&endpoint);
                     self.connector.warn(&format!("the backup lacks any namespace that only {url} knows: {failure}"));
+                    unreachable_nodes.push(url);
                 }
             }
         }
@@ -118,18 +157,25 @@ impl BackupWriter<'_> {
         Ok((cluster, session, sources))
     }
 
-    /// Writes the snapshots, the audit log that records them, and then the manifest. Also returns the kind of the first failure.
+    /// Writes the snapshots, the audit log that records them, and then the manifest.
     async fn save_all(
         &self,
         session: &DirectorySession,
         cluster: &ClusterView,
         sources: &BTreeMap<String, Source>,
-    ) -> Result<(Manifest, Option<ErrorKind>)> {
+        unreachable_nodes: Vec<String>,
+    ) -> Result<UnconfirmedBackup> {
         let mut manifest = Manifest::new(cluster, self.options.region.clone());
-        let (mut failure_kind, mut silent_nodes) = (None, BTreeSet::new());
+        manifest.unreachable_nodes = if cluster.has_directory { Vec::new() } else { unreachable_nodes };
+        // A server of an earlier release does not say whether it is protected.
+        manifest.protected = self.connector.options.login.is_some();
+        let (mut failure_kind, mut silent_nodes, mut confirmations) = (None, BTreeSet::new(), Vec::new());
         for (index, (name, source)) in sources.iter().enumerate() {
             match self.save_namespace(cluster, source, &file_name(index, name), &silent_nodes).await {
-                Ok(entry) => manifest.namespaces.push(entry),
+                Ok((entry, confirmation)) => {
+                    manifest.namespaces.push(entry);
+                    confirmations.push(confirmation);
+                }
                 Err(SaveError::Refused(reason)) => drop(manifest.skipped.insert(name.clone(), reason)),
                 Err(error) => {
                     let error = Error::from(error);
@@ -152,10 +198,22 @@ impl BackupWriter<'_> {
             let context = "no backup was made, because the audit log was not saved";
             let lines = session.directory.audit_log().await.map_err(|error| Error::from(error).with_context(context))?;
             let text: String = lines.iter().flat_map(|line| [line.trim_end(), "\n"]).collect();
-            write_durably(&self.directory.join(AUDIT_FILE_NAME), text.as_bytes())?;
+            write_durably(&self.directory.join(Manifest::AUDIT_FILE_NAME), text.as_bytes())?;
+            manifest.audit_entries = lines.len() as u64;
+            self.describe_operators(session, &mut manifest).await;
         }
         write_durably(&self.directory.join(Manifest::FILE_NAME), manifest.to_string().as_bytes())?;
-        Ok((manifest, failure_kind))
+        Ok(UnconfirmedBackup { manifest, confirmations, failure_kind })
+    }
+
+    /// Records the protection, and the operators that do not return with the primary namespace's users.
+    async fn describe_operators(&self, session: &DirectorySession, manifest: &mut Manifest) {
+        let list = session.directory.call(false, |mut admin| async move { admin.list_operators(ListOperatorsRequest {}).await }).await;
+        let list = list.inspect_err(|error| self.connector.warn(&format!("the backup does not name the operators: {error}")));
+        let Ok(Some(list)) = list else { return };
+        manifest.protected = list.protected;
+        let added = list.operators.into_iter().filter(|operator| !operator.mirrored);
+        manifest.operators = added.map(|operator| (operator.name.clone(), operator.role().as_str_name().to_lowercase())).collect();
     }
 
     /// Writes one snapshot, and returns its entry in the manifest.
@@ -165,7 +223,7 @@ impl BackupWriter<'_> {
         (namespace, connector): &Source,
         file_name: &str,
         silent_nodes: &BTreeSet<&String>,
-    ) -> Result<ManifestEntry, SaveError> {
+    ) -> Result<(ManifestEntry, Confirmation), SaveError> {
         let (name, rule) = (&namespace.name, &namespace.spec.regions);
         // The serving node decides. Checking here too means that a skipped namespace need not be reachable.
         let region = cluster.regions.iter().find(|region| Some(&region.name) == self.options.region.as_ref());
@@ -178,12 +236,14 @@ impl BackupWriter<'_> {
         let destination = self.options.region.as_deref().map_or(Destination::UnrestrictedOnly, Destination::Region);
         let file = &self.directory.join(file_name);
         let transfer = Transfer { connector, namespace: name, format: SnapshotFormat::Concur, destination, file, root_password: None };
-        let SavedSnapshot { info, size_bytes, endpoint } = save_from_any_member(&transfer, self.options.allow_stale).await?;
-        match info {
+        let saved = save_from_any_member(&transfer, self.options.allow_stale).await?;
+        match &saved.info {
             SnapshotInfo::Concur(summary) if summary.group == namespace.id => {
-                Ok(ManifestEntry::new(cluster, namespace, file_name, &summary, size_bytes))
+                let mut entry = ManifestEntry::new(cluster, namespace, file_name, summary, saved.size_bytes);
+                (entry.stale, entry.disks) = (Some(saved.is_stale), saved.origin.disks.clone());
+                Ok((entry, Confirmation::new(&transfer, &saved)))
             }
-            _ => Err(Error::failed(format!("{endpoint} serves another namespace of that name; repeat the command")).into()),
+            _ => Err(Error::failed(format!("{} serves another namespace of that name; repeat the command", saved.endpoint)).into()),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Saving one namespace. The snapshot is streamed to a temporary file, verified, and renamed into place.
 
+pub(super) mod confirmation;
 pub(super) mod destination;
 pub(super) mod files;
 pub(super) mod source;
@@ -13,7 +14,7 @@ use super::error::Result;
 use super::handle::Admin;
 use crate::directory::{NamespaceView, RegionRule};
 use crate::scope::Scope;
-use concur::offline;
+use confirmation::Confirmation;
 use destination::Destination;
 use std::path::Path;
 use std::time::Duration;
@@ -57,6 +58,7 @@ impl Admin {
         let destination = region.as_deref().map_or(Destination::Undeclared, Destination::Region);
         let transfer = Transfer { connector: &self.connector, namespace, format: *format, destination, file, root_password };
         let saved = source::save_from_any_member(&transfer, *allow_stale).await?;
+        Confirmation::new(&transfer, &saved).send().await;
         self.report_omissions(options, &saved.endpoint).await;
         Ok(saved)
     }
@@ -92,14 +94,6 @@ impl Admin {
             if options.format == SnapshotFormat::Etcd {
                 self.connector.warn(&format!("{rule}, but etcd's format cannot store that rule, so no restore checks it"));
             }
-        }
-        if let Some(NamespaceView { name, id, .. }) = view.serving_namespaces().find(is_saved)
-            && *id != offline::group_id(name)
-            && options.format == SnapshotFormat::Concur
-        {
-            let message =
-                format!("`concur snapshot restore` cannot restore {name}, which was created at run time: use `concur backup save`");
-            self.connector.warn(&message);
         }
     }
 }

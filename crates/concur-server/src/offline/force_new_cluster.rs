@@ -18,7 +18,7 @@ use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaI
 use concur_kv::{Kv, Revision};
 use concur_node::join::{JoinRecord, added_namespaces, find_running_quorums};
 use concur_node::metadata_files::{
-    begin_recovery, check_state_file, finish_recovery, is_recovery_unfinished, last_alive_ms, record_last_alive,
+    begin_recovery, check_state_file, finish_recovery, is_recovery_unfinished, last_alive_ms, record_last_alive, stored_namespaces,
 };
 use concur_node::random::random_id;
 use concur_node::{HostedGroups, HostedRecord, NodeError, directory_id};
@@ -40,6 +40,9 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 const REPLAY_DURATION: Duration = Duration::from_secs(10);
 
 type StateEntries = Vec<(Bytes, Bytes)>;
+/// Calls [`Survivor::replay_log`] with an application's own state machine.
+type CustomReplay<'a> =
+    dyn Fn(&Survivor<'_>, Configuration, concur_kv::Ordering, StateEntries, Vec<Bytes>) -> Result<(StateEntries, u64), Corrupt> + 'a;
 
 /// The result of a forced recovery for one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,7 +67,7 @@ pub struct RecoveredGroup {
 /// Returns [`OfflineError::Nothing`] if the directory has no applied state, and [`OfflineError::Node`] if it cannot be opened, its data
 /// is corrupt, or a `root` needs a [new password](RecoveryOptions::root_password).
 pub fn recover_as_sole_member(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    recover_groups(data_dir, find_strategy, Mode::Unconditional, None)
+    recover_groups(data_dir, find_strategy, Mode::Unconditional, None, None)
 }
 
 /// Options of [`recover`].
@@ -87,8 +90,41 @@ pub fn recover(
     find_strategy: fn(&str) -> Option<Strategy>,
     options: &RecoveryOptions,
 ) -> Result<Vec<RecoveredGroup>, OfflineError> {
+    recover_with_options(data_dir, find_strategy, options, None)
+}
+
+/// Like [`recover`], for an application's own state machine, without which the log cannot be applied. `factory` gets the name of each
+/// namespace that is not a tree, and returns an empty machine.
+///
+/// # Errors
+///
+/// The same as for [`recover`].
+pub fn recover_with<M: StateMachine>(
+    data_dir: &Path,
+    find_strategy: fn(&str) -> Option<Strategy>,
+    options: &RecoveryOptions,
+    factory: impl Fn(&str) -> M,
+) -> Result<Vec<RecoveredGroup>, OfflineError> {
+    let replay: &CustomReplay<'_> = &|survivor, configuration, ordering, entries, records| {
+        survivor.replay_log(factory(&super::namespace_name(data_dir, survivor.group)), configuration, ordering, entries, records)
+    };
+    recover_with_options(data_dir, find_strategy, options, Some(replay))
+}
+
+fn recover_with_options(
+    data_dir: &Path,
+    find_strategy: fn(&str) -> Option<Strategy>,
+    options: &RecoveryOptions,
+    custom_replay: Option<&CustomReplay<'_>>,
+) -> Result<Vec<RecoveredGroup>, OfflineError> {
     let root_hash = options.root_password.as_ref().map(|password| password.hash(random_id())).transpose()?;
-    recover_groups(data_dir, find_strategy, if options.ignore_quorum { Mode::Unconditional } else { Mode::RequireQuorumLoss }, root_hash)
+    recover_groups(
+        data_dir,
+        find_strategy,
+        if options.ignore_quorum { Mode::Unconditional } else { Mode::RequireQuorumLoss },
+        root_hash,
+        custom_replay,
+    )
 }
 
 /// Like [`recover_as_sole_member`], for a start with etcd's `--force-new-cluster`. That flag may remain set across many starts, so this
@@ -101,7 +137,7 @@ pub fn force_new_cluster(data_dir: &Path, find_strategy: fn(&str) -> Option<Stra
     if DataDir::peek_identity(data_dir)?.is_none() {
         Ok(Vec::new())
     } else {
-        recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter, None)
+        recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter, None, None)
     }
 }
 
@@ -117,6 +153,7 @@ fn recover_groups(
     find_strategy: fn(&str) -> Option<Strategy>,
     mode: Mode,
     root_hash: Option<Bytes>,
+    custom_replay: Option<&CustomReplay<'_>>,
 ) -> Result<Vec<RecoveredGroup>, OfflineError> {
     let skip_if_sole_voter = mode == Mode::SkipSoleVoter;
     let last_alive_ms = last_alive_ms(data_dir);
@@ -135,7 +172,7 @@ fn recover_groups(
     for group in node.namespace_groups()? {
         // Hold only one state in memory.
         drop(last_replayed.take());
-        match node.replay_group(group)? {
+        match node.replay_group(group, custom_replay)? {
             Some(replayed) => {
                 kept_groups.insert(group, replayed.configuration.clone());
                 stored_configurations.insert(group, replayed.result.before.clone());
@@ -176,7 +213,9 @@ fn recover_groups(
         if skip_if_sole_voter && is_sole_voter(configuration, name) && configuration.directory_founders.is_empty() {
             continue;
         }
-        let Some(replayed) = replayed.map_or_else(|| node.replay_group(group), |replayed| Ok(Some(replayed)))? else { continue };
+        let Some(replayed) = replayed.map_or_else(|| node.replay_group(group, custom_replay), |replayed| Ok(Some(replayed)))? else {
+            continue;
+        };
         let entries = replayed.entries.into_iter().map(|(key, value)| (key.clone(), replace_reference(&key, value, root_hash.as_ref())));
         install_state(&mut node.engine, group, entries.collect(), replayed.changed_entries)?;
         recovered_groups.push(replayed.result);
@@ -291,7 +330,7 @@ impl<'a> StoppedNode<'a> {
 
     /// Computes a group's recovered state, and writes nothing. Returns `None` for a namespace that the directory was still creating, or was
     /// moving to or from this node, if the node has no copy to continue from.
-    fn replay_group(&self, group: GroupId) -> Result<Option<ReplayedGroup>, OfflineError> {
+    fn replay_group(&self, group: GroupId, custom_replay: Option<&CustomReplay<'_>>) -> Result<Option<ReplayedGroup>, OfflineError> {
         let corruption_error = |error| self.corruption_error(group, error);
         let entries = match self.engine.reader().view(group)? {
             Some(view) => view.entries()?.collect::<Result<StateEntries, _>>()?,
@@ -306,10 +345,18 @@ impl<'a> StoppedNode<'a> {
             (None, Some(record)) => record.configuration.clone(),
             (None, None) => return Err(corruption_error(Corrupt::new("the state has no membership"))),
         };
-        let (ordering, kept_revision) = ordering_and_revision(&before.kind, &entries, record).map_err(corruption_error)?;
+        let custom_replay = custom_replay.filter(|_| before.kind != concur_tree::KIND);
+        let summarise = |entries: &StateEntries| match ordering_and_revision(&before.kind, entries, record) {
+            _ if custom_replay.is_some() => self.recorded_ordering(group).map(|ordering| (ordering, 0)),
+            Err(error) if before.kind != concur_tree::KIND => Err(self.custom_machine_error(group, &error)),
+            result => result.map_err(corruption_error),
+        };
+        let (ordering, kept_revision) = summarise(&entries)?;
         let survivor = Survivor { identity, has_joined, group, find_strategy: self.find_strategy };
         let records = self.records.get(&group).cloned().unwrap_or_default();
-        let replayed = if before.kind == concur_tree::KIND {
+        let replayed = if let Some(replay) = custom_replay {
+            replay(&survivor, before.clone(), ordering, entries, records)
+        } else if before.kind == concur_tree::KIND {
             survivor.replay_log(Tree::new(), before.clone(), ordering, entries, records)
         } else {
             let store = Kv::new(concur_kv::Config { ordering, ..concur_kv::Config::default() });
@@ -317,10 +364,10 @@ impl<'a> StoppedNode<'a> {
         };
         let (entries, term) = replayed.map_err(corruption_error)?;
         let configuration = configuration_of(&entries).map_err(corruption_error)?.unwrap_or_default();
-        let (_, revision) = ordering_and_revision(&before.kind, &entries, record).map_err(corruption_error)?;
+        let (_, revision) = summarise(&entries)?;
         let is_member = configuration.member_by_name(&identity.name).is_some();
         // A namespace that no client has written to may still lack the users that protect it.
-        let is_unfinished = self.hosted.hidden.contains(&group) && revision <= Revision::EMPTY.0;
+        let is_unfinished = self.hosted.hidden.contains(&group) && revision <= Revision::EMPTY.0 && custom_replay.is_none();
         if is_unfinished || !is_member && self.uses_directory {
             return Ok(None);
         }
@@ -331,6 +378,24 @@ impl<'a> StoppedNode<'a> {
             rebase_to_epoch(&entries, |configuration| survivor.sole_member_configuration(configuration, term)).map_err(corruption_error)?;
         let result = RecoveredGroup { group, before, after, revision, kept_revision };
         Ok(Some(ReplayedGroup { configuration, entries, changed_entries, result }))
+    }
+
+    /// The ordering with which the node runs a group.
+    fn recorded_ordering(&self, group: GroupId) -> Result<concur_kv::Ordering, OfflineError> {
+        let added = added_namespaces::read(self.dir.root())?;
+        let joined = self.join_record.iter().flat_map(|record| &record.groups).chain(&added).find(|joined| joined.id == group);
+        let is_per_key = self.hosted.groups.get(&group).map(|record| record.is_per_key).or(joined.map(|joined| joined.is_per_key));
+        let is_configured_per_key = || stored_namespaces(self.dir.root()).contains(&(super::namespace_name(self.dir.root(), group), true));
+        Ok(if is_per_key.unwrap_or_else(is_configured_per_key) { concur_kv::Ordering::PerKey } else { concur_kv::Ordering::Total })
+    }
+
+    fn custom_machine_error(&self, group: GroupId, cause: &Corrupt) -> OfflineError {
+        let reason = format!(
+            "{} cannot be read as a store ({cause}). If it is an application's own state machine, only that can apply its log: call \
+             `concur::offline::recover_with` from that program",
+            super::namespace_name(self.dir.root(), group)
+        );
+        NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(reason) }.into()
     }
 
     fn corruption_error(&self, group: GroupId, error: Corrupt) -> OfflineError {

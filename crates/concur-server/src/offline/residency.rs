@@ -4,12 +4,12 @@ use super::{OfflineError, RootPassword};
 use concur_core::ReplicaSet;
 use concur_node::{GroupOptions, NodeConfig, RegionRule};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The jurisdictions of each region.
 pub(super) type Regions = BTreeMap<String, BTreeSet<String>>;
 
-/// Deliberate changes to the residency and access rules of restored namespaces. Members form one cluster only if their rules are the same.
+/// Deliberate changes to the names and the rules of restored namespaces. Members form one cluster only if their rules are the same.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RuleOverrides {
@@ -18,7 +18,10 @@ pub struct RuleOverrides {
     /// The namespaces that lose their rule, and may be in any region.
     pub lifted_namespaces: BTreeSet<String>,
     /// Replaces references to the operator's password. They need it unless a protected primary namespace is restored too.
+    /// A primary namespace without a snapshot starts protected by it.
     pub root_password: Option<RootPassword>,
+    /// The namespaces into which these snapshot files are restored, in place of their own. A backup names its namespaces itself.
+    pub namespaces: BTreeMap<PathBuf, String>,
 }
 
 impl RuleOverrides {

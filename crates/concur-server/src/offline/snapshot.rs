@@ -3,13 +3,13 @@
 //! Every member of the new cluster is restored from the same files, and all derive the same cluster id. That id differs from any earlier
 //! cluster's, because it depends on the files' contents as well as on the member names and the token.
 //!
-//! A *backup* names the namespace of each file, so it also restores namespaces that the configuration lacks. They get the ids of their
-//! names, and the file `hosted` makes the node start them. Their placements wait in another file for the new cluster's directory.
+//! Namespaces that the configuration lacks are restored too. They get the ids of their names, and the file `hosted` makes the node start
+//! them. A backup's placements wait in another file for the new cluster's directory.
 //!
 //! A namespace keeps its [residency rule](super::residency). All rules are checked before anything is written.
 
 use super::residency::{RuleOverrides, check_voters, members_in, override_hint, regions_of};
-use super::root_password::{RootPassword, RootState, check_no_references, replace_reference};
+use super::root_password::{RootPassword, RootState, check_no_references, install_protected_store, open_cluster_error, replace_reference};
 use super::staging::Staging;
 use super::{
     CACHE_BYTES, EtcdSummary, FORCED_EPOCH_GAP, FileOptions, OfflineError, bumped_revision, etcd, ordering_name, reject_etcd_directory,
@@ -42,6 +42,8 @@ pub(super) const INSTALL_CHUNK_BYTES: usize = 1 << 20;
 const READ_BUFFER_BYTES: usize = 256 << 10;
 /// The most voters that a namespace gets if the configuration does not list it.
 const VOTERS_MAX: usize = 9;
+/// The kind of an application's own state machine, if its configuration names none.
+const CUSTOM_KIND: &str = "custom";
 
 /// A summary of a Concur snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,6 +74,35 @@ pub struct Summary {
     is_bumped: bool,
     /// `None` if this member has only the snapshot's outline.
     root: Option<RootState>,
+    namespace: Option<String>,
+    is_custom: bool,
+}
+
+impl Summary {
+    /// The name of the namespace, if the file has it.
+    pub fn namespace(&self) -> Option<&str> {
+        self.namespace.as_deref().or((self.group == group_id("default")).then_some("default"))
+    }
+
+    /// Whether it holds an application's own state machine. The file then has neither a revision nor an ordering.
+    pub fn is_custom(&self) -> bool {
+        self.is_custom
+    }
+
+    /// Whether it holds a store with auth enabled.
+    pub fn is_protected(&self) -> bool {
+        self.root.is_some_and(|root| root.is_auth_enabled)
+    }
+
+    /// The kind of its state machine: `store`, `tree`, `custom`, or the name under which an application has registered it.
+    pub fn kind(&self) -> &str {
+        if self.is_custom && self.configuration.kind.is_empty() { CUSTOM_KIND } else { kind_name(&self.configuration.kind) }
+    }
+
+    /// Whether it has one revision that can be raised. A restored tree raises its zxid by itself.
+    fn has_revision(&self) -> bool {
+        self.kind() == "store" && self.order == ordering_name(concur_kv::Ordering::Total)
+    }
 }
 
 /// A summary of a snapshot file in either format.
@@ -132,9 +163,15 @@ impl SnapshotInfo {
         }
     }
 
-    /// Whether it has one revision that can be raised. A restored tree raises its zxid by itself.
     fn has_revision(&self) -> bool {
-        self.kind() != concur_tree::KIND && self.order() == ordering_name(concur_kv::Ordering::Total)
+        match self {
+            Self::Concur(summary) => summary.has_revision(),
+            Self::Etcd(_) => true,
+        }
+    }
+
+    fn is_protected(&self) -> bool {
+        matches!(self, Self::Concur(summary) if summary.is_protected())
     }
 
     fn order(&self) -> &'static str {
@@ -176,6 +213,10 @@ pub struct Backup {
     pub regions: BTreeMap<String, BTreeSet<String>>,
     /// The operator's changes to the residency rules.
     pub rule_overrides: RuleOverrides,
+    /// Whether the cluster required credentials. Without its primary namespace, a restore then needs a [password](RuleOverrides::root_password).
+    pub is_protected: bool,
+    /// A hash of the backups that it combines; 0 for a single one. Members form one cluster only if theirs are equal.
+    pub sources_hash: u64,
 }
 
 /// The facts about a snapshot that a member needs even if it will not hold the namespace. They include no data of the namespace.
@@ -184,7 +225,7 @@ pub struct Backup {
 pub struct SnapshotOutline {
     /// The [cluster id](Summary::cluster).
     pub cluster: u64,
-    /// The namespace's kind; empty for a store.
+    /// The namespace's [kind](Summary::kind); empty for a store.
     pub kind: String,
     /// The strategy's name.
     pub strategy: String,
@@ -229,12 +270,19 @@ impl NamespaceBackup {
     fn inspect(&self, options: FileOptions) -> Result<(Summary, Option<OfflineError>), OfflineError> {
         let expected_hash = |is_bumped| if is_bumped { hash_field(self.hash, &options.raise.to_le_bytes()) } else { self.hash };
         match (inspect_file(&self.file, options), self.outline.clone()) {
-            (Ok(SnapshotInfo::Concur(summary)), _) if summary.hash == expected_hash(summary.is_bumped) => Ok((summary, None)),
+            (Ok(SnapshotInfo::Concur(mut summary)), outline) if summary.hash == expected_hash(summary.is_bumped) => {
+                if summary.is_custom && outline.is_some_and(|outline| outline.is_per_key) {
+                    summary.order = ordering_name(concur_kv::Ordering::PerKey);
+                }
+                Ok((summary, None))
+            }
             (Ok(_), _) => {
                 Err(OfflineError::Snapshot { path: self.file.clone(), error: damaged_error("it is not the file that the backup lists") })
             }
-            (Err(error), Some(SnapshotOutline { cluster, kind, strategy, is_per_key, allowed_regions })) if !self.file.exists() => {
-                let is_bumped = options.raise > 0 && !is_per_key && kind != concur_tree::KIND;
+            (Err(_), Some(SnapshotOutline { cluster, kind, strategy, is_per_key, allowed_regions })) if !self.file.exists() => {
+                let is_bumped = options.raise > 0 && !is_per_key && kind_name(&kind) == "store";
+                let is_custom = !["store", concur_tree::KIND].contains(&kind_name(&kind));
+                let kind = if kind == CUSTOM_KIND { String::new() } else { kind };
                 let summary = Summary {
                     cluster,
                     node: 0,
@@ -249,8 +297,15 @@ impl NamespaceBackup {
                     replica_entries: Vec::new(),
                     is_bumped,
                     root: None,
+                    namespace: None,
+                    is_custom,
                 };
-                Ok((summary, Some(error)))
+                let reason = format!(
+                    "the file is missing, but this member will hold {}, and all its members need the same snapshot",
+                    self.namespace
+                );
+                let error = std::io::Error::new(ErrorKind::NotFound, reason).into();
+                Ok((summary, Some(OfflineError::Snapshot { path: self.file.clone(), error })))
             }
             (Err(error), _) => Err(error),
         }
@@ -270,7 +325,7 @@ pub fn inspect_file(path: &Path, options: FileOptions) -> Result<SnapshotInfo, O
     }
     let mut summary = inspect_snapshot(file).map_err(|error| OfflineError::Snapshot { path: path.to_owned(), error })?;
     // A store ordered per key has no global revision. `restore` rejects a revision bump that applies to no file.
-    if options.raise > 0 && summary.configuration.kind != concur_tree::KIND && summary.order == ordering_name(concur_kv::Ordering::Total) {
+    if options.raise > 0 && summary.has_revision() {
         summary.revision =
             bumped_revision(summary.revision, options.raise).ok_or_else(|| OfflineError::NotRaised { path: path.to_owned() })?;
         (summary.hash, summary.is_bumped) = (hash_field(summary.hash, &options.raise.to_le_bytes()), true);
@@ -282,7 +337,7 @@ pub fn inspect_file(path: &Path, options: FileOptions) -> Result<SnapshotInfo, O
 ///
 /// # Errors
 ///
-/// Fails if the stream cannot be read, is not a Concur snapshot of a store or a tree, or is corrupt.
+/// Fails if the stream cannot be read, is not a Concur snapshot, or is corrupt.
 pub fn inspect_snapshot(stream: impl Read) -> Result<Summary, SnapshotError> {
     summarise(stream).map_err(|error| match error {
         SnapshotError::Io(error) if error.kind() == ErrorKind::UnexpectedEof => damaged_error("it is truncated"),
@@ -312,7 +367,8 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
             }
         }
         if is_replica_key(&key) {
-            replica_entries.push((key, value));
+            // A slice would keep its whole chunk in memory.
+            replica_entries.push((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)));
         }
     }
     if stream.read(&mut [0])? > 0 {
@@ -321,8 +377,12 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
     let to_read_error = |_: Corrupt| damaged_error("the group's metadata cannot be decoded");
     let configuration = configuration_of(&replica_entries).map_err(to_read_error)?.ok_or_else(|| damaged_error("it has no membership"))?;
     let summary = summaries.into_iter().find(|(kind, _)| *kind == kind_name(&configuration.kind)).map_or(Ok(None), |(_, summary)| summary);
-    let summary = summary.map_err(|_| damaged_error("the store's summary cannot be decoded"))?;
-    let (ordering, revision) = summary.ok_or_else(|| damaged_error("it is not a snapshot of a key-value store or a tree"))?;
+    let summary = summary.ok().flatten();
+    if summary.is_none() && configuration.kind == concur_tree::KIND {
+        return Err(damaged_error("the tree's summary cannot be decoded"));
+    }
+    // An application's own machine has a store's empty kind, and may use any key.
+    let (is_custom, (ordering, revision)) = (summary.is_none(), summary.unwrap_or((concur_kv::Ordering::Total, 0)));
     let (order, logged_ms) = (ordering_name(ordering), logged_ms_of(&replica_entries).map_err(to_read_error)?);
     let (cluster, node, group) = (header.cluster, header.node, header.group);
     Ok(Summary {
@@ -339,16 +399,19 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
         replica_entries,
         is_bumped: false,
         root: Some(root),
+        namespace: concur_native_api::snapshot_namespace(&header),
+        is_custom,
     })
 }
 
-/// Creates an initial member's data directory from snapshots, at most one per namespace. Namespaces without a snapshot start empty. The
+/// Creates an initial member's data directory from snapshots, at most one per namespace. Namespaces without a snapshot start empty. A
+/// namespace that the configuration lacks keeps its strategy, and is placed on the first nine members in its regions. The
 /// directory may already exist and may be a mount point. It receives its identity only once it is complete.
 ///
 /// # Errors
 ///
-/// Fails if the directory is not empty or belongs to etcd, if a snapshot is corrupt or does not match a configured namespace and its
-/// ordering, if two snapshots belong to the same namespace, if a voter is outside a snapshot's residency rule, if a `root` needs a
+/// Fails if the directory is not empty or belongs to etcd, if a snapshot is corrupt, names no namespace or has another
+/// ordering than its namespace, if two snapshots belong to the same namespace, if a voter is outside a snapshot's residency rule, if a `root` needs a
 /// [new password](RuleOverrides::root_password), or on an I/O error.
 pub fn restore(options: &NodeOptions, snapshots: &[PathBuf], file_options: FileOptions) -> Result<Vec<RestoredNamespace>, OfflineError> {
     restore_with_overrides(options, snapshots, file_options, &RuleOverrides::default())
@@ -365,21 +428,43 @@ pub fn restore_with_overrides(
     file_options: FileOptions,
     overrides: &RuleOverrides,
 ) -> Result<Vec<RestoredNamespace>, OfflineError> {
-    let config = &options.node_config();
+    let mut config = options.node_config();
     check_available(&config.data_dir)?;
-    let mut files = Vec::new();
+    let (mut files, mut hosted) = (Vec::new(), HostedGroups::default());
+    let mut origin = ClusterOrigin::default();
     for path in snapshots {
         let info = inspect_file(path, file_options)?;
         // etcd has a single keyspace, which maps to the namespace that serves the etcd API.
-        let id = match &info {
-            SnapshotInfo::Concur(summary) => summary.group,
-            SnapshotInfo::Etcd(_) => config.primary_group,
+        let (saved_id, saved_name) = match &info {
+            SnapshotInfo::Concur(summary) => (summary.group, summary.namespace()),
+            SnapshotInfo::Etcd(_) => (config.primary_group, None),
         };
-        let namespace = config.groups.iter().find(|group| group.id == id).map_or("", |group| &group.name);
-        let allowed_regions = overrides.allowed_regions(namespace, info.allowed_regions());
-        add_file(&mut files, config, InspectedFile { id, path, info, allowed_regions })?;
+        let configured_group = config.groups.iter().find(|group| group.id == saved_id);
+        let name = overrides.namespaces.get(path).map(String::as_str);
+        let id = name.map(group_id).or(configured_group.map(|group| group.id)).or(saved_name.map(group_id)).unwrap_or(saved_id);
+        let name = name.or(configured_group.map(|group| group.name.as_str())).or(saved_name).map(str::to_owned);
+        // Earlier releases restored only configured namespaces, and those restores keep their result.
+        if configured_group.is_none() || id != saved_id {
+            origin.is_protected |= info.is_protected();
+            origin.choices_hash ^= hash_field(info.fingerprint(), &id.0.to_le_bytes());
+        }
+        let allowed_regions = overrides.allowed_regions(name.as_deref().unwrap_or_default(), info.allowed_regions());
+        if let Some(name) = name.filter(|_| config.groups.iter().all(|group| group.id != id)) {
+            let SnapshotInfo::Concur(summary) = &info else {
+                return Err(input_error(path, format!("it is in etcd's format, so the configuration must list the namespace `{name}`")));
+            };
+            if name.is_empty() || name.starts_with('@') || name.contains(|c: char| c.is_control() || c.is_whitespace()) {
+                return Err(input_error(path, format!("{name:?} is not a valid name for its namespace")));
+            }
+            let group = unconfigured_group(&config, &name, summary)?;
+            let allowed: ReplicaSet = members_in(&config, allowed_regions.as_ref()).iter().take(VOTERS_MAX).collect();
+            // Without a member in its regions, `add_file` explains the rule.
+            let voters = if allowed.is_empty() { group.quorums.voters } else { allowed };
+            add_group(&mut config, &mut hosted, group, voters);
+        }
+        add_file(&mut files, &config, InspectedFile { id, path, info, allowed_regions })?;
     }
-    restore_files(config, files, file_options, HostedGroups::default(), &PendingPlacements::default(), overrides.root_password.as_ref())
+    restore_files(&config, files, file_options, hosted, &PendingPlacements::default(), origin, overrides.root_password.as_ref())
 }
 
 /// Like [`restore`], for files whose namespaces are named. A namespace that the configuration lists gets the configured voters and
@@ -401,7 +486,7 @@ pub fn restore_backup(options: &NodeOptions, backup: &Backup, file_options: File
         let (id, (summary, missing_file_error)) = (group_id(namespace), saved.inspect(file_options)?);
         let configured_group = config.groups.iter().find(|group| group.id == id).cloned();
         let is_configured = configured_group.is_some();
-        let mut group = configured_group.map_or_else(|| unconfigured_group(&config, namespace, &summary), Ok)?;
+        let group = configured_group.map_or_else(|| unconfigured_group(&config, namespace, &summary), Ok)?;
         let listed_rule = placement.as_ref().map_or(RegionRule::Anywhere, |placement| placement.regions.clone());
         let rule = overrides.rule(namespace, summary.configuration.allowed_regions.as_ref(), &listed_rule, &regions);
         let allowed_regions = regions_of(&rule, &regions);
@@ -418,12 +503,7 @@ pub fn restore_backup(options: &NodeOptions, backup: &Backup, file_options: File
             continue;
         }
         if !is_configured {
-            group.quorums = (group.strategy.quorums)(voters);
-            if group.quorums.voters.contains(config.me) {
-                let (is_per_key, configuration) = (group.order != Ordering::Total, config.initial_configuration(&group));
-                hosted.groups.insert(id, HostedRecord { name: namespace.clone(), is_per_key, configuration, has_joined: false });
-            }
-            config.groups.push(group);
+            add_group(&mut config, &mut hosted, group, voters);
         }
         let is_held_here = config.groups.iter().any(|group| group.id == id && group.quorums.voters.contains(config.me));
         if *settings != NamespaceSettings::default() {
@@ -436,11 +516,23 @@ pub fn restore_backup(options: &NodeOptions, backup: &Backup, file_options: File
     }
     let (placements, mut warnings) = planner.finish();
     warnings.append(&mut omissions);
-    let namespaces = restore_files(&config, files, file_options, hosted, &placements, overrides.root_password.as_ref())?;
+    let is_protected = backup.is_protected || files.iter().any(|file| file.info.is_protected());
+    let origin = ClusterOrigin { is_protected, choices_hash: backup.sources_hash };
+    let namespaces = restore_files(&config, files, file_options, hosted, &placements, origin, overrides.root_password.as_ref())?;
     Ok(RestoredBackup { namespaces, warnings })
 }
 
-/// The options of a namespace that only a backup describes.
+/// Adds a namespace that the configuration lacks.
+fn add_group(config: &mut NodeConfig, hosted: &mut HostedGroups, mut group: GroupOptions, voters: ReplicaSet) {
+    group.quorums = (group.strategy.quorums)(voters);
+    if group.quorums.voters.contains(config.me) {
+        let (is_per_key, configuration) = (group.order != Ordering::Total, config.initial_configuration(&group));
+        hosted.groups.insert(group.id, HostedRecord { name: group.name.clone(), is_per_key, configuration, has_joined: false });
+    }
+    config.groups.push(group);
+}
+
+/// The options of a namespace that only its snapshot describes.
 fn unconfigured_group(config: &NodeConfig, namespace: &str, summary: &Summary) -> Result<GroupOptions, NodeError> {
     let strategy_name = &summary.configuration.strategy;
     let strategy = (config.find_strategy)(strategy_name).ok_or_else(|| NodeError::Corrupt {
@@ -496,10 +588,10 @@ fn add_file<'a>(files: &mut Vec<InspectedFile<'a>>, config: &NodeConfig, file: I
     if found != wanted {
         let reason =
             format!("it holds a {found}, but `{}` is configured as a {wanted}. Configure it with `kind = \"{found}\"`", group.name);
-        return Err(concur_node::io(path.display().to_string())(std::io::Error::new(ErrorKind::InvalidInput, reason)).into());
+        return Err(input_error(path, reason));
     }
     let configured_order = if group.order == Ordering::Total { "total" } else { "per-key" };
-    if info.order() != configured_order {
+    if info.order() != configured_order && !matches!(info, SnapshotInfo::Concur(summary) if summary.is_custom) {
         let (namespace, found) = (group.name.clone(), info.order());
         return Err(OfflineError::OtherOrder { path: path.to_owned(), namespace, found, wanted: configured_order });
     }
@@ -508,12 +600,22 @@ fn add_file<'a>(files: &mut Vec<InspectedFile<'a>>, config: &NodeConfig, file: I
     Ok(())
 }
 
+/// The inputs of a restore that its snapshots do not show.
+#[derive(Clone, Copy, Default)]
+struct ClusterOrigin {
+    /// Whether the new cluster must require credentials.
+    is_protected: bool,
+    /// A hash of the choices on which the members must agree, or 0.
+    choices_hash: u64,
+}
+
 fn restore_files(
     config: &NodeConfig,
     mut files: Vec<InspectedFile<'_>>,
     file_options: FileOptions,
     mut hosted: HostedGroups,
     placements: &PendingPlacements,
+    origin: ClusterOrigin,
     root_password: Option<&RootPassword>,
 ) -> Result<Vec<RestoredNamespace>, OfflineError> {
     files.sort_by_key(|file| file.id);
@@ -521,7 +623,7 @@ fn restore_files(
     if let Some(InspectedFile { path, .. }) = files.first().filter(|_| file_options.raise > 0 && !has_revision) {
         return Err(OfflineError::NotRaised { path: path.to_path_buf() });
     }
-    let fingerprint = files.iter().fold(config.link_cluster_id(), |id, file| id.rotate_left(7) ^ file.fingerprint());
+    let fingerprint = files.iter().fold(config.link_cluster_id() ^ origin.choices_hash, |id, file| id.rotate_left(7) ^ file.fingerprint());
     // Members that were restored with different minimum epochs belong to different clusters, and so reject each other.
     let fingerprint = if file_options.epoch_min > 0 { hash_field(fingerprint, &file_options.epoch_min.to_le_bytes()) } else { fingerprint };
     let root_hash = root_password.map(|password| password.hash(fingerprint)).transpose()?;
@@ -529,6 +631,9 @@ fn restore_files(
     let fingerprint = root_hash.as_ref().map_or(fingerprint, |hash| hash_field(fingerprint, hash));
     if root_hash.is_none() {
         check_references(config, &files)?;
+        if origin.is_protected && files.iter().all(|file| file.id != config.primary_group) {
+            return Err(open_cluster_error());
+        }
     }
     let staging = Staging::begin(&config.data_dir)?;
     let cluster = restored_cluster_id(fingerprint);
@@ -581,7 +686,13 @@ fn build_directory(
     for group in config.groups.iter().filter(|group| group.quorums.voters.contains(config.me)) {
         let initial_configuration = Configuration { cluster_id: config.mix_in_addresses(cluster), ..config.initial_configuration(group) };
         let Some(InspectedFile { path, info, allowed_regions, .. }) = files.iter().find(|file| file.id == group.id) else {
-            restored_namespaces.push(RestoredNamespace { namespace: group.name.clone(), from: None, after: initial_configuration });
+            let is_store = group.kind.is_empty()
+                && !files.iter().any(|file| matches!(&file.info, SnapshotInfo::Concur(summary) if summary.kind() == CUSTOM_KIND));
+            let after = match root_hash.filter(|_| group.id == config.primary_group && is_store) {
+                Some(hash) => install_protected_store(&mut engine, group, initial_configuration, epoch_min, hash)?,
+                None => initial_configuration,
+            };
+            restored_namespaces.push(RestoredNamespace { namespace: group.name.clone(), from: None, after });
             continue;
         };
         let new_configuration = match info {
@@ -662,6 +773,10 @@ fn install_snapshot(
 
 fn kind_name(kind: &str) -> &str {
     if kind.is_empty() { "store" } else { kind }
+}
+
+fn input_error(path: &Path, reason: String) -> OfflineError {
+    concur_node::io(path.display().to_string())(std::io::Error::new(ErrorKind::InvalidInput, reason)).into()
 }
 
 fn damaged_error(what: &'static str) -> SnapshotError {

@@ -2,12 +2,17 @@
 
 use crate::admin::connection::{Connection, RequestKind};
 use crate::admin::error::{Error, ErrorKind};
+use concur_core::Wire;
+use std::collections::BTreeSet;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 /// The request's header with the region, which the response repeats.
 const REGION_HEADER: &str = "concur-backup-region-bin";
 const UNRESTRICTED_ONLY_HEADER: &str = "concur-backup-unrestricted-only";
+/// The request's header that promises a [`Confirmation`](super::confirmation::Confirmation).
+const CONFIRMS_HEADER: &str = "concur-backup-confirms";
+const ORIGIN_HEADER: &str = "concur-backup-origin-bin";
 /// The header that marks a status as a refusal by the residency rule.
 const REFUSAL_HEADER: &str = "concur-residency-refusal";
 
@@ -20,6 +25,15 @@ pub(crate) enum Destination<'a> {
     Undeclared,
     /// In an undeclared region, unless the namespace has a rule.
     UnrestrictedOnly,
+}
+
+/// A member's description of the snapshot that it sends. etcd and earlier releases give none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct SnapshotOrigin {
+    /// The namespace's name and id.
+    pub(crate) namespace: Option<(String, u64)>,
+    /// The ids of its members' disks.
+    pub(crate) disks: BTreeSet<u64>,
 }
 
 /// Why a snapshot was not saved.
@@ -54,6 +68,7 @@ impl Destination<'_> {
     /// The request of a snapshot call for this destination.
     pub(super) fn request<M>(self, message: M) -> Request<M> {
         let mut request = Request::new(message);
+        request.metadata_mut().insert(CONFIRMS_HEADER, MetadataValue::from_static("true"));
         match self {
             Self::Region(region) => drop(request.metadata_mut().insert_bin(REGION_HEADER, MetadataValue::from_bytes(region.as_bytes()))),
             Self::UnrestrictedOnly => drop(request.metadata_mut().insert(UNRESTRICTED_ONLY_HEADER, MetadataValue::from_static("true"))),
@@ -67,7 +82,7 @@ impl Destination<'_> {
         self,
         connection: &Connection,
         call: impl Future<Output = Result<Response<S>, Status>>,
-    ) -> Result<S, SaveError> {
+    ) -> Result<(S, SnapshotOrigin), SaveError> {
         let response = match connection.attempt(call).await {
             Ok(response) => response,
             Err(status) if status.metadata().contains_key(REFUSAL_HEADER) => return Err(SaveError::Refused(status.message().into())),
@@ -77,6 +92,8 @@ impl Destination<'_> {
             let message = format!("{} runs a release that cannot check --region: upgrade it, or use another member", connection.endpoint);
             return Err(Error::failed(message).into());
         }
-        Ok(response.into_inner())
+        let origin = response.metadata().get_bin(ORIGIN_HEADER).and_then(|value| Wire::from_bytes(&value.to_bytes().ok()?).ok());
+        let origin = origin.map(|(id, disks, name)| SnapshotOrigin { namespace: Some((name, id)), disks });
+        Ok((response.into_inner(), origin.unwrap_or_default()))
     }
 }

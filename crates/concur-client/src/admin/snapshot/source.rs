@@ -3,16 +3,14 @@
 use super::destination::SaveError;
 use super::transfer::{SavedSnapshot, Staleness, Transfer};
 use crate::admin::connection::Connection;
-use crate::admin::connector::{Connector, Purpose};
+use crate::admin::connector::Connector;
 use crate::admin::error::Error;
 use crate::admin::search::Search;
 use crate::error::is_token_rejection;
-use crate::scope::Scope;
 
 /// Tries one member after another, until one has a quorum. `allow_stale` applies if none has.
 pub(crate) async fn save_from_any_member(transfer: &Transfer<'_>, allow_stale: bool) -> Result<SavedSnapshot, SaveError> {
-    let scope = if transfer.namespace.is_empty() { Scope::Primary } else { Scope::of(transfer.namespace) };
-    let connector = transfer.connector.within(scope, Purpose::Root).logged_in().await.map_err(Error::not_found_as_failure)?;
+    let connector = transfer.member_connector().logged_in().await.map_err(Error::not_found_as_failure)?;
     let (mut search, mut stale_member, mut first_failure) = (Search::new(&connector), None, None);
     while let Some(node) = search.next().await {
         let connection = connector.connection(node.endpoint, node.channel)?;

@@ -1,10 +1,11 @@
 //! `Transfer` streams one member's snapshot into a file, and verifies it.
 
-use super::destination::{Destination, SaveError};
+use super::destination::{Destination, SaveError, SnapshotOrigin};
 use super::files::{create_private_file, io_failure, rename_durably, temporary_path};
 use crate::admin::connection::{Connection, RequestKind, client};
-use crate::admin::connector::{Connector, Notice};
+use crate::admin::connector::{Connector, Notice, Purpose};
 use crate::admin::error::{Error, Result};
+use crate::scope::Scope;
 use concur::offline::{self, FileOptions, SnapshotInfo};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{SnapshotPart, SnapshotRequest};
@@ -46,6 +47,9 @@ pub struct SavedSnapshot {
     pub size_bytes: u64,
     /// The member that sent it.
     pub endpoint: String,
+    /// Whether no member had a quorum, so that it may lack acknowledged writes.
+    pub is_stale: bool,
+    pub(crate) origin: SnapshotOrigin,
 }
 
 pub(crate) struct Transfer<'a> {
@@ -66,18 +70,29 @@ pub(super) enum Staleness {
 }
 
 impl Transfer<'_> {
+    /// A connector to the namespace's members that has not logged in yet.
+    pub(super) fn member_connector(&self) -> Connector {
+        self.connector.within(if self.namespace.is_empty() { Scope::Primary } else { Scope::of(self.namespace) }, Purpose::Root)
+    }
+
     pub(super) async fn save(&self, connection: &Connection, staleness: Staleness) -> Result<SavedSnapshot, SaveError> {
         let temp_path = temporary_path(self.file);
-        let result = match self.format {
-            SnapshotFormat::Concur => self.write_concur(connection, self.open_concur(connection).await?, staleness, &temp_path).await,
-            SnapshotFormat::Etcd => self.write_etcd(connection, self.open_etcd(connection, staleness).await?, &temp_path).await,
+        let (result, origin) = match self.format {
+            SnapshotFormat::Concur => {
+                let (chunks, origin) = self.open_concur(connection).await?;
+                (self.write_concur(connection, chunks, staleness, &temp_path).await, origin)
+            }
+            SnapshotFormat::Etcd => {
+                let (chunks, origin) = self.open_etcd(connection, staleness).await?;
+                (self.write_etcd(connection, chunks, &temp_path).await, origin)
+            }
         };
         let (info, size_bytes) = result.inspect_err(|_| drop(std::fs::remove_file(&temp_path)))?;
         rename_durably(&temp_path, self.file)?;
-        Ok(SavedSnapshot { info, size_bytes, endpoint: connection.endpoint.clone() })
+        Ok(SavedSnapshot { info, size_bytes, endpoint: connection.endpoint.clone(), is_stale: staleness == Staleness::Allowed, origin })
     }
 
-    async fn open_concur(&self, connection: &Connection) -> Result<Streaming<SnapshotPart>, SaveError> {
+    async fn open_concur(&self, connection: &Connection) -> Result<(Streaming<SnapshotPart>, SnapshotOrigin), SaveError> {
         let mut client = client!(ConcurClient, connection);
         let request = || self.destination.request(SnapshotRequest { namespace: self.namespace.into() });
         let call = async {
@@ -93,7 +108,11 @@ impl Transfer<'_> {
         self.destination.open(connection, call).await
     }
 
-    async fn open_etcd(&self, connection: &Connection, staleness: Staleness) -> Result<Streaming<SnapshotResponse>, SaveError> {
+    async fn open_etcd(
+        &self,
+        connection: &Connection,
+        staleness: Staleness,
+    ) -> Result<(Streaming<SnapshotResponse>, SnapshotOrigin), SaveError> {
         if staleness == Staleness::Rejected {
             // etcd's stream does not say whether the member has caught up, but it has after a linearizable read.
             let request = etcdserverpb::MemberListRequest { linearizable: true };

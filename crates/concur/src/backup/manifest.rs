@@ -4,20 +4,24 @@ use concur_directory::{ClusterView, NamespaceSettings, NamespaceView, Placement,
 use concur_server::offline::{Backup, NamespaceBackup, SavedPlacement, SnapshotOutline, Summary};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeMap;
-use std::io::{Error, ErrorKind};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{Error, ErrorKind, Read};
 use std::path::Path;
 
 const VERSION: u64 = 1;
+const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The contents of a backup. It displays as the text of its file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     version: u64,
+    /// When the backup began, in milliseconds since 1970 by the client's clock; 0 if an earlier release saved it.
+    #[serde(default)]
+    pub time_ms: u64,
     /// The region in which the backup is stored, if it was declared.
     pub region: Option<String>,
     /// The jurisdictions of each region.
-    regions: Option<BTreeMap<String, Vec<String>>>,
+    pub(super) regions: Option<BTreeMap<String, Vec<String>>>,
     /// The saved namespaces.
     pub namespaces: Vec<ManifestEntry>,
     /// The namespaces that their residency rules kept out, each with the reason.
@@ -26,6 +30,21 @@ pub struct Manifest {
     /// The namespaces that could not be saved, each with the error.
     #[serde(default)]
     pub failed: BTreeMap<String, String>,
+    /// Whether the directory had no quorum, so that the cluster may have had further namespaces.
+    #[serde(default)]
+    pub stale_listing: bool,
+    /// The nodes of a cluster without a directory that did not respond. They may have had further namespaces.
+    #[serde(default)]
+    pub unreachable_nodes: Vec<String>,
+    /// Whether the cluster's operators needed credentials.
+    #[serde(default)]
+    pub protected: bool,
+    /// The operators that were added to the directory, each with its role. A backup lacks their credentials.
+    #[serde(default)]
+    pub operators: BTreeMap<String, String>,
+    /// The number of entries in its audit log; 0 if that is unknown.
+    #[serde(default)]
+    pub audit_entries: u64,
 }
 
 /// One saved namespace.
@@ -34,8 +53,10 @@ pub struct Manifest {
 pub struct ManifestEntry {
     /// Its name.
     pub name: String,
-    file: String,
-    hash: String,
+    pub(super) file: String,
+    pub(super) hash: String,
+    /// Whether its member had no quorum, so that it may lack acknowledged writes; `None` if an earlier release saved it.
+    pub stale: Option<bool>,
     /// The size of its snapshot.
     pub bytes: u64,
     /// The store's revision, or the tree's zxid.
@@ -45,7 +66,12 @@ pub struct ManifestEntry {
     pub strategy: String,
     /// Its ordering: "total" or "per-key".
     pub order: String,
-    cluster: String,
+    pub(super) cluster: String,
+    pub(super) id: String,
+    /// The epoch of its last restore or forced recovery.
+    pub(super) history: u64,
+    /// The ids of its members' disks. They tell apart two clusters that were started with the same flags, and so have the same id.
+    pub disks: BTreeSet<u64>,
     allowed_regions: Option<Vec<String>>,
     placement: Option<PlacementEntry>,
     settings: NamespaceSettings,
@@ -67,11 +93,47 @@ struct PlacementEntry {
 impl Manifest {
     /// The manifest's file in a backup's directory.
     pub const FILE_NAME: &str = "manifest.json";
+    /// The audit log's file, if the cluster has a directory.
+    pub const AUDIT_FILE_NAME: &str = "audit.jsonl";
 
     /// A manifest of a cluster, without namespaces.
     pub fn new(cluster: &ClusterView, region: Option<String>) -> Self {
         let regions = Some(cluster.regions.iter().map(|region| (region.name.clone(), region.jurisdictions.clone())).collect());
-        Self { version: VERSION, region, regions, namespaces: Vec::new(), skipped: BTreeMap::new(), failed: BTreeMap::new() }
+        let time_ms = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let (stale_listing, (namespaces, skipped, failed, operators, audit_entries)) = (cluster.is_stale, Default::default());
+        Self {
+            version: VERSION,
+            time_ms,
+            region,
+            regions,
+            namespaces,
+            skipped,
+            failed,
+            stale_listing,
+            operators,
+            audit_entries,
+            unreachable_nodes: Vec::new(),
+            protected: false,
+        }
+    }
+
+    /// The namespaces that it should have, but lacks: those that failed, and the skipped ones unless it declares a region.
+    pub fn unsaved(&self) -> impl Iterator<Item = &String> {
+        self.failed.keys().chain(self.skipped.keys().filter(|_| self.region.is_none()))
+    }
+
+    /// Whether it has every namespace that may be in its region.
+    pub fn is_complete(&self) -> bool {
+        self.unsaved().next().is_none()
+    }
+
+    pub(super) fn lists(&self, name: &str) -> bool {
+        self.namespaces.iter().any(|entry| entry.name == name) || self.skipped.contains_key(name) || self.failed.contains_key(name)
+    }
+
+    /// Whether any part of it was read without a quorum.
+    pub fn is_stale(&self) -> bool {
+        self.stale_listing || self.namespaces.iter().any(|entry| entry.stale == Some(true))
     }
 
     /// Reads the manifest in a backup's directory. Also returns the input of [`System::restore_backup`](crate::System::restore_backup).
@@ -83,10 +145,12 @@ impl Manifest {
         let path = directory.join(Self::FILE_NAME);
         let invalid = |reason: &str| Error::new(ErrorKind::InvalidData, format!("{}: {reason}", path.display()));
         let damaged = |error| invalid(&format!("the file is damaged: {error}"));
-        let contents = std::fs::read(&path).map_err(|error| match error.kind() {
-            ErrorKind::NotFound if directory.is_dir() => {
-                invalid("the file is missing, so this is not a complete backup. Use another backup")
-            }
+        let mut contents = Vec::new();
+        let result = std::fs::File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut contents));
+        result.map_err(|error| match error.kind() {
+            ErrorKind::NotFound if directory.is_dir() => invalid(
+                "the file is missing, so this is not a complete backup. Use another backup, or one of the directories that --keep made",
+            ),
             kind => Error::new(kind, format!("cannot read {}: {error}", path.display())),
         })?;
         // The parts are decoded first, so that an error names its part.
@@ -94,9 +158,11 @@ impl Manifest {
         if value["version"] != VERSION {
             return Err(invalid(&format!("its version is {}, but this release reads only version {VERSION}", value["version"])));
         }
-        let mut backup = Backup::default();
+        let (mut backup, mut names) = (Backup::default(), BTreeSet::new());
+        backup.is_protected = value["protected"] == true;
         for entry in value["namespaces"].as_array().filter(|entries| !entries.is_empty()).ok_or_else(|| invalid("it lists no namespace"))? {
             let namespace = ManifestEntry::deserialize(entry).ok().and_then(|entry| entry.into_backup(directory));
+            let namespace = namespace.filter(|namespace| names.insert(namespace.namespace.clone()));
             backup.namespaces.push(namespace.ok_or_else(|| invalid(&format!("this entry is invalid: {entry}")))?);
         }
         backup.regions = Option::deserialize(&value["regions"]).map_err(|_| invalid("its regions are invalid"))?.unwrap_or_default();
@@ -129,9 +195,13 @@ impl ManifestEntry {
             hash: format!("{:016x}", summary.hash),
             bytes: size_bytes,
             revision: summary.revision,
-            kind: if configuration.kind.is_empty() { "store".into() } else { configuration.kind },
+            kind: summary.kind().into(),
             strategy: configuration.strategy,
-            order: summary.order.into(),
+            order: if summary.is_custom() && namespace.is_per_key { "per-key" } else { summary.order }.into(),
+            stale: None,
+            id: format!("{:016x}", summary.group.0),
+            history: configuration.history.0,
+            disks: BTreeSet::new(),
             cluster: format!("{:016x}", summary.cluster),
             allowed_regions: configuration.allowed_regions,
             placement: cluster.has_directory.then_some(placement),
@@ -139,7 +209,33 @@ impl ManifestEntry {
         }
     }
 
-    fn into_backup(self, directory: &Path) -> Option<NamespaceBackup> {
+    /// Whether both are snapshots of one namespace, which was neither created again, restored nor recovered between them.
+    pub(super) fn is_same_namespace(&self, other: &Self) -> bool {
+        (&self.name, &self.id, &self.cluster, self.history) == (&other.name, &other.id, &other.cluster, other.history)
+            && self.kind == other.kind
+    }
+
+    /// Whether it agrees with a snapshot on everything that a member without the file relies on.
+    pub(super) fn describes(&self, summary: &Summary) -> bool {
+        [&self.hash, &self.cluster].map(|hex| u64::from_str_radix(hex, 16).ok()) == [Some(summary.hash), Some(summary.cluster)]
+            && (self.revision, self.kind.as_str()) == (summary.revision, summary.kind())
+            && (&self.strategy, &self.allowed_regions) == (&summary.configuration.strategy, &summary.configuration.allowed_regions)
+            && (self.order == summary.order || summary.is_custom())
+    }
+
+    /// Whether its rule certainly allowed a backup in this region, or in an undeclared one.
+    pub(super) fn allows(&self, region: Option<&String>) -> bool {
+        match &self.allowed_regions {
+            Some(allowed) => region.is_some_and(|region| allowed.contains(region)),
+            None => self.placement.as_ref().is_some_and(|placement| placement.regions.is_none() && placement.jurisdiction.is_none()),
+        }
+    }
+
+    pub(super) fn shares_disk(&self, other: &Self) -> bool {
+        !self.disks.is_disjoint(&other.disks)
+    }
+
+    pub(super) fn into_backup(self, directory: &Path) -> Option<NamespaceBackup> {
         // Names that begin with `@` are reserved for the cluster's own groups.
         if self.name.is_empty() || self.name.starts_with('@') || self.file.is_empty() || self.file.contains('/') {
             return None;

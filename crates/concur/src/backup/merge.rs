@@ -1,0 +1,244 @@
+//! [`MergedBackup`] chooses one snapshot of each namespace from several backups.
+//!
+//! Members are restored separately and must agree. So the choice depends only on the manifests: neither on their order, nor on the files
+//! that one member has.
+
+use super::manifest::ManifestEntry;
+use super::saved::{SavedBackup, read_audit_file};
+use super::{invalid, with_context};
+use concur_directory::{AuditEntry, AuditEvent};
+use concur_server::offline::Backup;
+use std::collections::BTreeMap;
+use std::io::Result;
+use std::path::Path;
+
+/// The newest state of each namespace in a set of backups.
+#[derive(Debug)]
+pub struct MergedBackup<'a> {
+    /// Oldest first.
+    backups: Vec<&'a SavedBackup>,
+    chosen: BTreeMap<&'a str, Candidate<'a>>,
+    /// The namespaces that are left out, because a later backup shows that they were removed.
+    removed: Vec<&'a str>,
+}
+
+/// One backup's snapshot of a namespace.
+#[derive(Debug, Clone, Copy)]
+struct Candidate<'a> {
+    backup: &'a SavedBackup,
+    entry: &'a ManifestEntry,
+}
+
+impl<'a> MergedBackup<'a> {
+    /// Chooses the snapshots.
+    ///
+    /// # Errors
+    ///
+    /// Fails if unrelated clusters' backups have the same namespace, or if a namespace's only snapshots precede a stricter residency rule.
+    pub fn new(backups: &'a [SavedBackup]) -> Result<Self> {
+        let mut backups = Vec::from_iter(backups);
+        backups.sort_by_cached_key(|SavedBackup { manifest, .. }| (manifest.time_ms, manifest.to_string()));
+        let mut chosen = BTreeMap::new();
+        for candidate in candidates(&backups) {
+            let best = chosen.entry(candidate.entry.name.as_str()).or_insert(candidate);
+            if candidate.supersedes(*best)? {
+                *best = candidate;
+            }
+        }
+        let mut removed = Vec::new();
+        for (&name, Candidate { backup, entry }) in &chosen {
+            for later in backups.iter().filter(|later| later.manifest.time_ms > backup.manifest.time_ms && !later.manifest.stale_listing) {
+                let manifest = &later.manifest;
+                if manifest.skipped.contains_key(name) && entry.allows(manifest.region.as_ref()) {
+                    let (old, new) = (&backup.name, &later.name);
+                    return Err(invalid(format!(
+                        "{name} has a stricter residency rule in {new} than in {old}; add a later backup that has it, or omit one of them"
+                    )));
+                }
+                let is_same_cluster =
+                    |new: &ManifestEntry| backup.manifest.namespaces.iter().any(|old| new.is_same_namespace(old) && new.shares_disk(old));
+                if !manifest.lists(name) && manifest.unreachable_nodes.is_empty() && manifest.namespaces.iter().any(is_same_cluster) {
+                    removed.push(name);
+                    break;
+                }
+            }
+        }
+        chosen.retain(|name, _| !removed.contains(name));
+        Ok(Self { backups, chosen, removed })
+    }
+
+    /// The input of [`System::restore_backup`](crate::System::restore_backup). It refers to the backups' files, so keep them open.
+    pub fn to_backup(&self) -> Backup {
+        let mut merged = Backup::default();
+        merged.is_protected = self.backups.iter().any(|backup| backup.manifest.protected);
+        if self.backups.len() > 1 {
+            merged.sources_hash =
+                concur_core::internal::fnv1a(self.backups.iter().flat_map(|backup| backup.manifest.to_string().into_bytes()));
+        }
+        let regions = self.backups.iter().flat_map(|backup| backup.manifest.regions.clone().unwrap_or_default());
+        merged.regions.extend(regions.map(|(name, jurisdictions)| (name, jurisdictions.into_iter().collect())));
+        merged.namespaces.extend(self.chosen.values().filter_map(|Candidate { backup, entry }| {
+            let mut namespace = (*entry).clone().into_backup(&backup.directory)?;
+            if !namespace.file.exists() {
+                let identical =
+                    candidates(&self.backups).filter(|other| other.entry.hash == entry.hash && other.entry.cluster == entry.cluster);
+                let mut files = identical.map(|other| other.backup.directory.join(&other.entry.file));
+                namespace.file = files.find(|file| file.exists()).unwrap_or(namespace.file);
+            }
+            Some(namespace)
+        }));
+        merged
+    }
+
+    /// The chosen snapshots, each with its backup.
+    pub fn snapshots(&self) -> impl Iterator<Item = (&'a SavedBackup, &'a ManifestEntry)> {
+        self.chosen.values().map(|candidate| (candidate.backup, candidate.entry))
+    }
+
+    /// The namespaces that a backup names but none holds, each with the latest reason.
+    pub fn missing(&self) -> BTreeMap<&'a str, &'a str> {
+        let skipped = self.backups.iter().flat_map(|backup| &backup.manifest.skipped);
+        let omitted = skipped.chain(self.backups.iter().flat_map(|backup| &backup.manifest.failed));
+        omitted
+            .map(|(name, reason)| (name.as_str(), reason.as_str()))
+            .filter(|(name, _)| !self.chosen.contains_key(name) && !self.removed.contains(name))
+            .collect()
+    }
+
+    /// Describes the namespaces, writes and operators that a restore does not bring back, and the removed namespaces and erased keys that
+    /// it does. It finds erasures in the backups' audit logs, and in the exported log `audit_file`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `audit_file` cannot be read or is damaged.
+    pub fn warnings(&self, audit_file: Option<&Path>) -> Result<Vec<String>> {
+        let mut warnings =
+            Vec::from_iter(self.missing().iter().map(|(name, reason)| format!("the backup lacks the namespace {name}: {reason}")));
+        let Some(SavedBackup { name: newest_name, manifest: newest, .. }) = self.backups.last() else { return Ok(warnings) };
+        warnings.extend(self.removed.iter().map(|name| format!("{name} is not restored: a later backup shows that it was removed")));
+        if newest.stale_listing || !newest.unreachable_nodes.is_empty() {
+            warnings.push(format!("{newest_name} may lack namespaces that it does not name, because the cluster could not list them all"));
+        }
+        for (name, Candidate { backup, entry }) in &self.chosen {
+            if entry.stale == Some(true) {
+                warnings.push(format!("{name} is possibly stale: it was saved without a quorum, and may lack acknowledged writes"));
+            }
+            if newest.failed.contains_key(*name) {
+                warnings.push(format!("{name} comes from the older {}, because {newest_name} failed to save it", backup.name));
+            }
+            let is_rival = |other: Candidate<'_>| {
+                other.entry.name == *name && other.entry.revision == entry.revision && other.entry.hash != entry.hash
+            };
+            if newest.time_ms == 0 && candidates(&self.backups).any(is_rival) {
+                warnings.push(format!("{name} comes from {}, but the backups do not show which of its snapshots is newer", backup.name));
+            }
+            if newest.namespaces.iter().all(|other| other.cluster != entry.cluster) {
+                warnings.push(format!("{name} comes from {}, which is a backup of another cluster than {newest_name}", backup.name));
+            } else if !newest.lists(name) {
+                warnings.push(format!("{name} comes from {}, but {newest_name} does not list it: it may have been removed", backup.name));
+            }
+        }
+        for (name, role) in &newest.operators {
+            warnings.push(format!("the operator {name} is not restored: add it again with `concur operator add {name} --role {role}`"));
+        }
+        warnings.extend(self.erasure_warnings(audit_file)?);
+        Ok(warnings)
+    }
+
+    fn erasure_warnings(&self, audit_file: Option<&Path>) -> Result<Vec<String>> {
+        let (mut warnings, mut erasures) = (Vec::new(), BTreeMap::new());
+        let mut visit = |AuditEntry { time_ms, namespace, namespace_id, event, .. }| {
+            let has_id = |chosen: &Candidate<'_>| u64::from_str_radix(&chosen.entry.id, 16) == Ok(namespace_id);
+            if event == AuditEvent::NamespaceRemoved && self.chosen.get(namespace.as_str()).is_some_and(has_id) {
+                erasures.insert(namespace_id, format!("{namespace} returns although it was removed later: remove it again"));
+            }
+            if let AuditEvent::KeysErased { erasure, revision, .. } = event
+                && self.chosen.get(namespace.as_str()).is_some_and(|chosen| chosen.may_precede(namespace_id, revision, time_ms))
+            {
+                erasures.insert(erasure, format!("{namespace} may again have the keys of the later erasure {erasure:x}: erase them again"));
+            }
+        };
+        for backup in &self.backups {
+            // A member may have only the manifest of another region's backup.
+            let error = backup.read_audit_log(&mut visit).err().filter(|error| error.kind() != std::io::ErrorKind::NotFound);
+            warnings.extend(error.map(|error| format!("cannot look for later erasures in {error}")));
+        }
+        if let Some(path) = audit_file {
+            read_audit_file(path, visit).map_err(with_context(path.display()))?;
+        }
+        warnings.extend(erasures.into_values());
+        Ok(warnings)
+    }
+}
+
+fn candidates<'a>(backups: &[&'a SavedBackup]) -> impl Iterator<Item = Candidate<'a>> {
+    backups.iter().flat_map(|&backup| backup.manifest.namespaces.iter().map(move |entry| Candidate { backup, entry }))
+}
+
+impl Candidate<'_> {
+    /// Whether it is preferable to the snapshot of a backup that is not later. Within one history, revisions are more reliable than clocks.
+    fn supersedes(self, earlier: Self) -> Result<bool> {
+        let (new, old) = (self.entry, earlier.entry);
+        let is_same_group = (&new.cluster, &new.id) == (&old.cluster, &old.id);
+        // A member that is cut off names no disk but its own.
+        let has_other_disks = !new.disks.is_empty() && !old.disks.is_empty() && !new.shares_disk(old) && new.stale != Some(true);
+        // A restored cluster has another id and a later history. One that was started afresh has the same id.
+        if new.cluster != old.cluster && new.history <= old.history
+            || is_same_group && has_other_disks && (new.history, new.revision) < (old.history, old.revision)
+        {
+            let (first, second, name) = (&earlier.backup.name, &self.backup.name, &self.entry.name);
+            return Err(invalid(format!("{first} and {second} are backups of different clusters, and both have {name}; pass only one")));
+        }
+        let rank = |entry: &ManifestEntry| (entry.history, entry.revision, entry.stale != Some(true));
+        Ok(!is_same_group || rank(new) >= rank(old))
+    }
+
+    /// Whether it may have been taken before an erasure. The time decides only where revisions cannot.
+    fn may_precede(self, namespace_id: u64, revision: u64, time_ms: u64) -> bool {
+        let (entry, saved_revision) = (self.entry, self.entry.revision.cast_unsigned());
+        let is_earlier = if entry.order == "total" && (saved_revision != revision || self.backup.manifest.time_ms == 0) {
+            saved_revision < revision
+        } else {
+            entry.stale == Some(true) || self.backup.manifest.time_ms <= time_ms
+        };
+        is_earlier && (entry.id.is_empty() || u64::from_str_radix(&entry.id, 16) == Ok(namespace_id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// A backup of one namespace: its time, and the namespace's id, revision and staleness.
+    fn backup((time_ms, id, revision, stale): (u64, &str, i64, bool)) -> SavedBackup {
+        let entry = json!({ "name": "a", "file": "a", "hash": "1", "id": id, "disks": [1], "revision": revision, "stale": stale });
+        let (directory, manifest) = (tempfile::tempdir().unwrap(), json!({ "version": 1, "time_ms": time_ms, "namespaces": [entry] }));
+        std::fs::write(directory.path().join("manifest.json"), manifest.to_string()).unwrap();
+        SavedBackup::open(directory.path()).unwrap()
+    }
+
+    #[test]
+    fn cluster_that_was_started_afresh_does_not_replace_its_predecessor() {
+        let mut backups = [(1, "0", 9, false), (2, "0", 1, false)].map(backup);
+        backups[1].manifest.namespaces[0].disks = [2].into();
+        assert!(MergedBackup::new(&backups).unwrap_err().to_string().contains("different clusters"));
+    }
+
+    #[test]
+    fn newest_state_is_chosen_in_any_order() {
+        for (winner, loser, reason) in [
+            ((2, "1", 0, false), (1, "1", 0, false), "it is later"),
+            ((1, "1", 9, false), (2, "1", 5, false), "a clock is wrong"),
+            ((1, "1", 0, false), (2, "1", 0, true), "the later one is stale"),
+            ((2, "1", 9, true), (1, "1", 5, false), "it is stale, but ahead"),
+            ((2, "2", 5, false), (1, "1", 9, false), "the namespace was created again"),
+        ] {
+            for backups in [[winner, loser].map(backup), [loser, winner].map(backup)] {
+                let merged = MergedBackup::new(&backups).unwrap();
+                assert_eq!(merged.snapshots().next().unwrap().0.manifest.time_ms, winner.0, "{reason}");
+                assert_eq!(merged.warnings(None).unwrap().concat().contains("possibly stale"), winner.3, "{reason}");
+            }
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The removal of old backups. In doubt, a backup stays.
+
+use super::manifest::ManifestEntry;
+use super::saved::SavedBackup;
+use super::with_context;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::Result;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+
+/// The result of [`prune_backups`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PrunedBackups {
+    /// The directories that were removed.
+    pub removed: Vec<PathBuf>,
+    /// The directories that stay beyond the limit, each with the reason.
+    pub spared: BTreeMap<PathBuf, String>,
+}
+
+/// Removes the backups that precede the last `keep` complete, current and intact ones, of which `newest` has just been saved. It considers only the
+/// directories beside `newest` whose names begin with `prefix` and are as long as its own,
+/// and that hold an older backup of the same cluster for the same region.
+/// A backup stays if it has other files, or a namespace of which no later backup has a current and intact copy.
+///
+/// # Errors
+///
+/// Fails if `newest` or its parent cannot be read, or a file cannot be removed.
+pub fn prune_backups(newest: &Path, prefix: &str, keep: NonZeroUsize) -> Result<PrunedBackups> {
+    let (newest, mut result) = (SavedBackup::open(newest)?, PrunedBackups::default());
+    let older = list_older_backups(&newest, prefix, &mut result.spared)?;
+    let (mut retained, mut good_copies) = (vec![&newest], Vec::<&ManifestEntry>::new());
+    let is_good = |backup: &SavedBackup| backup.manifest.is_complete() && !backup.manifest.is_stale() && backup.verify().is_ok();
+    let mut good_count = usize::from(is_good(&newest));
+    for backup in &older {
+        if good_count < keep.get() {
+            good_count += usize::from(is_good(backup));
+            retained.push(backup);
+            continue;
+        }
+        let last_copy = backup.manifest.namespaces.iter().find(|entry| {
+            !good_copies.iter().any(|copy| copy.is_same_namespace(entry))
+                && find_good_copy(&retained, entry).inspect(|copy| good_copies.push(copy)).is_none()
+        });
+        let (directory, file_names) = (&backup.directory, BTreeSet::from_iter(backup.file_names()));
+        let removal_error = with_context(format!("cannot remove {}", directory.display()));
+        let is_own_file = |file: Result<fs::DirEntry>| file.is_ok_and(|file| file_names.contains(&*file.file_name().to_string_lossy()));
+        let reason = match last_copy {
+            Some(entry) => format!("it has the last good copy of {}", entry.name),
+            None if !fs::read_dir(directory).map_err(&removal_error)?.all(is_own_file) => "it also has other files".into(),
+            None => {
+                // The manifest goes first, so that an interrupted removal leaves nothing that passes for a backup.
+                let mut files = backup.file_names().map(|name| directory.join(name)).filter(|file| file.exists());
+                files.try_for_each(fs::remove_file).and_then(|()| fs::remove_dir(directory)).map_err(removal_error)?;
+                result.removed.push(directory.clone());
+                continue;
+            }
+        };
+        result.spared.insert(directory.clone(), reason);
+        retained.push(backup);
+    }
+    Ok(result)
+}
+
+/// The same cluster's older backups, newest first.
+fn list_older_backups(newest: &SavedBackup, prefix: &str, spared: &mut BTreeMap<PathBuf, String>) -> Result<Vec<SavedBackup>> {
+    let parent = newest.directory.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let is_own =
+        |entry: &ManifestEntry| newest.manifest.namespaces.iter().any(|own| own.is_same_namespace(entry) && own.shares_disk(entry));
+    let mut older = Vec::new();
+    for child in fs::read_dir(parent).map_err(with_context(format!("cannot read {}", parent.display())))? {
+        let child = child?;
+        if !child.file_type()?.is_dir()
+            || !child.file_name().to_string_lossy().starts_with(prefix)
+            || child.file_name().len() != newest.directory.file_name().unwrap_or_default().len()
+        {
+            continue;
+        }
+        match SavedBackup::open(&child.path()) {
+            Ok(SavedBackup { manifest, .. })
+                if manifest.region != newest.manifest.region || manifest.time_ms >= newest.manifest.time_ms => {}
+            Ok(backup) if backup.manifest.namespaces.iter().any(is_own) => older.push(backup),
+            Ok(_) => drop(spared.insert(child.path(), "nothing shows that it is this cluster's".into())),
+            Err(_) => drop(spared.insert(child.path(), "it has no readable manifest".into())),
+        }
+    }
+    older.sort_by_key(|backup| std::cmp::Reverse(backup.manifest.time_ms));
+    Ok(older)
+}
+
+fn find_good_copy<'a>(backups: &[&'a SavedBackup], entry: &ManifestEntry) -> Option<&'a ManifestEntry> {
+    backups.iter().find_map(|backup| {
+        let copy = backup.manifest.namespaces.iter().find(|copy| copy.is_same_namespace(entry));
+        copy.filter(|copy| copy.stale == Some(false) && backup.verify_snapshot(copy).is_ok())
+    })
+}

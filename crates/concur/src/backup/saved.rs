@@ -1,0 +1,112 @@
+//! [`SavedBackup`] opens one backup, and verifies its files.
+
+use super::manifest::{Manifest, ManifestEntry};
+use super::{archive, invalid, with_context};
+use concur_directory::{AuditChain, AuditEntry};
+use concur_server::offline::inspect_snapshot;
+use std::fs::{File, Permissions};
+use std::io::{BufRead, BufReader, Read, Result, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+
+const AUDIT_LINE_BYTES_MAX: u64 = 1 << 20;
+
+/// A backup whose manifest has been read. An archive is unpacked into a private temporary directory, which lasts as long as this value.
+#[derive(Debug)]
+pub struct SavedBackup {
+    /// Its name in messages.
+    pub name: String,
+    /// Its manifest.
+    pub manifest: Manifest,
+    pub(super) directory: PathBuf,
+    _temporary_directory: Option<TempDir>,
+}
+
+impl SavedBackup {
+    /// Opens a backup's directory, or a `tar` archive of one.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Manifest::read`] and [`from_archive`](Self::from_archive).
+    pub fn open(path: &Path) -> Result<Self> {
+        let name = path.display().to_string();
+        if !path.is_dir() {
+            return Self::from_archive(&name, File::open(path).map_err(with_context(format!("cannot read {name}")))?);
+        }
+        Ok(Self { name, manifest: Manifest::read(path)?.0, directory: path.to_owned(), _temporary_directory: None })
+    }
+
+    /// Reads a `tar` stream to its end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream is truncated, has an unsafe path or a link, or does not hold exactly one backup.
+    pub fn from_archive(name: &str, stream: impl Read) -> Result<Self> {
+        let temporary = tempfile::Builder::new().prefix(&Self::temporary_prefix()).permissions(Permissions::from_mode(0o700)).tempdir()?;
+        let directory = temporary.path().to_owned();
+        let (manifest, _) = archive::unpack(stream, &directory).and_then(|()| Manifest::read(&directory)).map_err(with_context(name))?;
+        Ok(Self { name: name.into(), manifest, directory, _temporary_directory: Some(temporary) })
+    }
+
+    /// The start of the names of this process's temporary directories, for a program that removes them on a signal.
+    pub fn temporary_prefix() -> String {
+        format!("concur-backup-{}-", std::process::id())
+    }
+
+    /// Writes the backup as a `tar` stream, and flushes it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be read, or the stream cannot be written.
+    pub fn write_archive(&self, stream: impl Write) -> Result<()> {
+        archive::pack(&self.directory, self.file_names(), stream)
+    }
+
+    /// Reads every snapshot and the audit log, and checks them against their checksums and the manifest.
+    ///
+    /// # Errors
+    ///
+    /// Names each file that is missing, damaged or from another backup.
+    pub fn verify(&self) -> Result<()> {
+        let snapshots = self.manifest.namespaces.iter().map(|entry| self.verify_snapshot(entry));
+        let errors: Vec<_> = snapshots.chain([self.read_audit_log(drop)]).filter_map(|result| Some(result.err()?.to_string())).collect();
+        if errors.is_empty() { Ok(()) } else { Err(invalid(errors.join("\n"))) }
+    }
+
+    /// The manifest comes first.
+    pub(super) fn file_names(&self) -> impl Iterator<Item = &str> {
+        let audit_log = Some(Manifest::AUDIT_FILE_NAME).filter(|name| self.directory.join(name).exists());
+        [Manifest::FILE_NAME].into_iter().chain(audit_log).chain(self.manifest.namespaces.iter().map(|entry| entry.file.as_str()))
+    }
+
+    pub(super) fn verify_snapshot(&self, entry: &ManifestEntry) -> Result<()> {
+        let verify = || {
+            let summary = inspect_snapshot(File::open(self.directory.join(&entry.file))?).map_err(invalid)?;
+            if entry.describes(&summary) { Ok(()) } else { Err(invalid("it is not the file that the backup lists")) }
+        };
+        verify().map_err(with_context(format!("{}: {}", self.name, entry.file)))
+    }
+
+    /// Verifies the audit log, if the backup should have one, and visits its entries.
+    pub(super) fn read_audit_log(&self, visit: impl FnMut(AuditEntry)) -> Result<()> {
+        let (path, expected_count) = (self.directory.join(Manifest::AUDIT_FILE_NAME), self.manifest.audit_entries);
+        if expected_count == 0 && !path.exists() {
+            return Ok(());
+        }
+        let check_count = |count| if count < expected_count { Err(invalid("it is truncated")) } else { Ok(()) };
+        read_audit_file(&path, visit).and_then(check_count).map_err(with_context(format!("{}: {}", self.name, Manifest::AUDIT_FILE_NAME)))
+    }
+}
+
+/// Verifies an audit file line by line, and returns the number of its entries.
+pub(super) fn read_audit_file(path: &Path, mut visit: impl FnMut(AuditEntry)) -> Result<u64> {
+    let (mut reader, mut chain, mut line) = (BufReader::new(File::open(path)?), AuditChain::default(), String::new());
+    while reader.by_ref().take(AUDIT_LINE_BYTES_MAX).read_line(&mut line)? > 0 {
+        if !line.trim().is_empty() {
+            visit(chain.verify(line.trim_end()).map_err(|error| invalid(format!("entry {}: {error}", chain.count() + 1)))?);
+        }
+        line.clear();
+    }
+    Ok(chain.count())
+}

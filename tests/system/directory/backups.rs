@@ -1,0 +1,191 @@
+//! A backup says what it is, travels as a stream, is pruned safely, and restores together with others.
+
+use super::Fleet;
+use bytes::Bytes;
+use concur::{ApplyContext, Corrupt, Footprint, Member, StateMachine, System};
+use concur_testkit::{CommandExt, TempDir, free_address, http, text};
+use serde_json::json;
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+fn single_node() -> Fleet {
+    Fleet { founders: [0; 3], ..Fleet::in_regions("backups", &["virginia"], "") }
+}
+
+fn restore(fleet: &Fleet, i: usize, arguments: &str) -> Command {
+    let (config, data_dir) = (fleet.cluster.dir().file("system.toml"), fleet.cluster.data_dir(i));
+    fleet.command(&format!("{arguments} --name n{i} --config {config} --data-dir {}", data_dir.display()))
+}
+
+fn has_backup_time(fleet: &Fleet) -> bool {
+    let metrics = http::get(fleet.cluster.client_address(0), "/metrics");
+    !metrics.lines().find(|line| line.starts_with("concur_last_backup_timestamp_seconds{namespace=\"default\"")).unwrap().ends_with(" 0")
+}
+
+#[test]
+fn only_a_stored_backup_counts_and_every_kind_returns() {
+    let mut old = single_node();
+    old.cluster.start(0);
+    old.retry("operator add nightly:secret --role backup");
+    for namespace in ["orders", "sessions --strategy epaxos --order per-key", "forest --kind tree"] {
+        old.run(&format!("namespace create {namespace} --replicas 1"));
+    }
+    for write in ["put key kept -n orders", "put key kept -n sessions", "tree create /key kept -n forest"] {
+        old.run(write);
+    }
+    let (_, closed_pipe) = std::io::pipe().unwrap();
+    old.command("backup save -").stdout(closed_pipe).assert_fails_with(1, &["no backup was made"]);
+    assert!(!has_backup_time(&old) && !old.run("where").contains("saved"));
+    let log = old.run("audit export");
+    assert!(log.contains("backup_started") && !log.contains("backup_saved"), "{log}");
+
+    let (archive, stream) = (old.cluster.dir().file("backup.tar"), old.assert_success(&mut old.command("backup save -")).stdout);
+    let backups = &old.json("where -n orders")[0]["backups"];
+    assert_eq!([0, 1, 2].map(|i| backups[i]["state"].as_str()), [Some("unconfirmed"), Some("saved"), None]);
+    let files = ["orders", "sessions", "forest"].map(|name| {
+        old.run(&format!("snapshot save {archive}.{name} -n {name}"));
+        format!("{archive}.{name}")
+    });
+    old.cluster.kill(0);
+    old.cluster.start(0);
+    old.retry("status");
+    assert!(has_backup_time(&old));
+    old.cluster.kill(0);
+
+    let mut damaged = stream.clone();
+    damaged[stream.windows(4).rposition(|window| window == b"kept").unwrap()] ^= 1;
+    fs::write(&archive, damaged).unwrap();
+    old.command(&format!("backup verify {archive}")).assert_fails_with(3, &["sessions.snapshot", "damaged"]);
+    fs::write(&archive, stream).unwrap();
+    let report = old.json(&format!("backup verify {archive}"));
+    assert!(report["namespaces"][0]["stale"] == false && report["warnings"].to_string().contains("operator nightly"), "{report}");
+    for arguments in ["backup restore -".into(), format!("snapshot restore {}", files.join(" "))] {
+        let mut new = single_node();
+        restore(&new, 0, &arguments).stdin(File::open(&archive).unwrap()).assert_success();
+        new.cluster.start(0);
+        for read in ["get key -n orders", "get key -n sessions", "tree get /key -n forest"] {
+            assert!(new.retry(read).contains("kept"), "{arguments}: {read}");
+        }
+    }
+}
+
+#[test]
+fn pruning_spares_last_copies_other_clusters_and_other_files() {
+    let mut fleet = single_node();
+    let save = |fleet: &Fleet, keep: usize| {
+        let result = fleet.json(&format!("backup save {} --keep {keep}", fleet.cluster.dir().file("series")));
+        (PathBuf::from(result["directory"].as_str().unwrap()), result["removed"].clone())
+    };
+    fleet.cluster.start(0);
+    fleet.retry("put key value");
+    let (predecessor, _) = save(&fleet, 1);
+    // The same flags give the new cluster the same id.
+    fleet.cluster.kill(0);
+    fs::remove_dir_all(fleet.cluster.data_dir(0)).unwrap();
+    fleet.cluster.start(0);
+    fleet.retry("namespace create orders --replicas 1");
+    let [oldest, annotated, last_good, damaged] = [(); 4].map(|()| save(&fleet, 4).0);
+    fs::write(annotated.join("notes.txt"), "keep").unwrap();
+    fs::write(damaged.join("0001-orders.snapshot"), "").unwrap();
+    fleet.run("namespace remove orders");
+    let (first, removed) = save(&fleet, 2);
+    assert!(
+        fleet.json(&format!("backup verify {} {}", first.display(), last_good.display()))["warnings"]
+            .to_string()
+            .contains("orders is not restored")
+    );
+    assert_eq!([removed, save(&fleet, 2).1, save(&fleet, 2).1], [json!([oldest]), json!([]), json!([first])]);
+    assert!([predecessor, annotated, last_good].iter().all(|backup| backup.join("manifest.json").exists()));
+}
+
+#[test]
+fn released_backups_of_two_jurisdictions_restore_together() {
+    let mut fleet = Fleet { founders: [0, 1, 1], ..Fleet::in_regions("jurisdictions", &["virginia", "frankfurt"], "") };
+    let fixture = crate::repository_path("tests/released/data/87b69355/directory/jurisdictions.txz");
+    for (i, backups, foreign_file) in [(0, "in-us in-eu", "in-eu/0001-shop-eu.snapshot"), (1, "in-eu in-us", "in-us/0002-shop-us.snapshot")]
+    {
+        let dir = fleet.cluster.dir().join(format!("copy{i}"));
+        crate::released_data::unpack(fixture.to_str().unwrap(), &dir);
+        assert!(fleet.command("backup verify in-us").current_dir(&dir).json_output()["missing"]["shop-eu"].is_string());
+        fs::remove_file(dir.join(foreign_file)).unwrap();
+        let warnings = text(&fleet.assert_success(restore(&fleet, i, &format!("backup restore {backups}")).current_dir(&dir)).stderr);
+        assert!(warnings.contains("shop-eu may again have the keys") && !warnings.contains("lacks"), "{warnings}");
+        fleet.cluster.start(i);
+    }
+    for (key, value) in [("a", "newer"), ("customer -n shop-eu", "eu"), ("customer -n shop-us", "us")] {
+        assert_eq!(fleet.retry(&format!("get {key} --value-only")).trim(), value);
+    }
+
+    let (other, arguments) = (single_node(), format!("snapshot restore {}", fleet.cluster.dir().file("copy0/shop-us.snapshot")));
+    restore(&other, 0, &arguments).assert_fails_with(3, &["--namespace"]);
+    assert!(restore(&other, 0, &format!("{arguments} --namespace shop")).assert_success().contains("shop: revision 2"));
+}
+
+/// Concatenates its commands, under the key of a store's summary.
+#[derive(Default)]
+struct Journal(Bytes);
+
+impl StateMachine for Journal {
+    fn footprint(&self, _: &[u8]) -> Footprint {
+        Footprint::Everything
+    }
+
+    fn apply(&mut self, command: &Bytes, _: &ApplyContext) -> Bytes {
+        self.0 = [&self.0[..], command].concat().into();
+        self.0.clone()
+    }
+
+    fn query(&self, _: &[u8]) -> Bytes {
+        self.0.clone()
+    }
+
+    fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
+        Box::new(std::iter::once(("m".into(), self.0.clone())))
+    }
+
+    fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        self.0 = entries.next().unwrap_or_default().1;
+        Ok(())
+    }
+
+    fn digest(&self) -> u64 {
+        self.0.len() as u64
+    }
+}
+
+#[tokio::test]
+async fn custom_state_machine_is_saved_restored_and_recovered() {
+    let (dir, member) = (TempDir::new("custom-backup"), Member::new("n1", free_address(), free_address()));
+    let system = |name: &str| System { members: vec![member.clone()], quorum_size: 1, data_dir: dir.join(name), ..System::default() };
+    let cli = |line: &str| {
+        let mut command = crate::concur();
+        command.current_dir(dir.join("")).args(line.split(' ')).env("CONCUR_ENDPOINTS", &member.client);
+        command
+    };
+    // Returns the state after a start, a backup, one command, and the lines.
+    let run = async |name: &str, lines: &[&str]| {
+        let node = system(name).node_with("n1", |_| Journal::default()).await.unwrap();
+        node.ready().await.unwrap();
+        cli("backup save series --keep 1").assert_success();
+        let reply = node.handle("default").unwrap().execute(None, "x".into(), Duration::from_secs(60)).await.unwrap();
+        lines.iter().for_each(|line| drop(cli(line).assert_success()));
+        node.stop().await.unwrap();
+        reply.body
+    };
+    run("old", &["backup save backup", "snapshot save snapshot"]).await;
+    assert_eq!(cli("backup verify backup").json_output()["namespaces"][0]["kind"], "custom");
+    for noun in ["backup", "snapshot"] {
+        let name = format!("from-{noun}");
+        cli(&format!("{noun} restore {noun} --initial-cluster n1=http://{} --data-dir", member.peer))
+            .arg(system(&name).data_dir_of("n1"))
+            .assert_success();
+        assert_eq!(run(&name, &[]).await, "xx");
+    }
+    let data_dir = system("old").data_dir_of("n1");
+    cli("recover --force-new-cluster --yes --data-dir").arg(&data_dir).assert_fails_with(1, &["recover_with"]);
+    let recover = move || concur::offline::recover_with(&data_dir, concur::find, &Default::default(), |_| Journal::default());
+    tokio::task::spawn_blocking(recover).await.unwrap().unwrap();
+    assert_eq!(run("old", &[]).await, "xx");
+}
