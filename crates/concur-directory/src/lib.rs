@@ -22,6 +22,7 @@
 //! - [`hosting_action`] tells a node when to start or erase its copy of a namespace.
 //! - [`next_change`] and [`next_directory_change`] tell a leader how to bring its group closer to the target.
 //! - [`Erasure`] and [`UnscrubbedCopy`] tell a node when to scrub its files.
+//! - [`Lineage`] tells a node which peers belong to its own history.
 //! - [`Operators`] lists who may administer the cluster.
 //! - [`AuditLog`] records rules, holders, backups and receipts, and [`History`] replays it.
 //! - [`Agent`] applies these rules for one node, and returns the [`Operation`]s that the node or the simulator performs.
@@ -38,6 +39,7 @@ mod goal;
 pub mod health;
 mod hosting;
 mod leader;
+mod lineage;
 mod machine;
 mod namespace_change;
 mod operation;
@@ -70,6 +72,7 @@ pub use error::DirectoryError;
 pub use goal::{Goal, Progress};
 pub use hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action, may_join_with_empty_disk};
 pub use leader::LeaderView;
+pub use lineage::{DiskId, ForcedRecovery, HistoryRelation, Lineage};
 pub use namespace_change::{NamespaceChange, replaced_error};
 pub use operation::{Operation, RunningGroup};
 pub use operator_changes::OperatorChange;

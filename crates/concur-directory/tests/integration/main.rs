@@ -2,6 +2,7 @@
 
 mod audit;
 mod life_cycle;
+mod lineage;
 mod model;
 mod operators;
 mod pending_orders;
