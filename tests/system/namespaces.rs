@@ -227,13 +227,15 @@ fn recovery_is_refused_while_a_namespace_has_a_quorum_elsewhere() {
     cluster.process(1).terminate();
     let mut recover = concur();
     recover.args(["recover", "--force-new-cluster", "--yes", "--data-dir"]).arg(cluster.data_dir(1));
-    recover.assert_fails_with(1, &["a quorum is running for default (n0, n2). ", "--ignore-quorum"]);
+    recover.assert_fails_with(1, &["a quorum is running for default (n0, n2)", "--ignore-quorum"]);
     cluster.pause(2);
     recover.assert_fails_with(1, &["default (n0, n2)"]);
     cluster.resume(2);
     start_initial_member(&mut cluster, 1, &[]);
     assert_serves(&cluster, 1, "listed");
     [1, 2].into_iter().for_each(|i| cluster.kill(i));
+    recover.assert_fails_with(1, &["default (n0, and n1 once it starts)", "Start this node again"]);
+    cluster.kill(0);
     recover.assert_success();
 }
 

@@ -259,6 +259,7 @@ async fn disk_of_an_earlier_cluster_does_not_stop_its_successor() {
     let earlier_dir = cluster.dir().join("earlier");
     let is_connected = |cluster: &Cluster| (0..3).all(|i| cluster.log(i).matches("connected to the peer").count() >= 2);
     wait_until!(cluster, is_connected(&cluster));
+    write_keys(&cluster, 0, "earlier", 1).await;
     (0..3).for_each(|i| cluster.kill(i));
     copy_dir(&cluster.data_dir(0), &earlier_dir);
     for i in 0..3 {
@@ -267,11 +268,33 @@ async fn disk_of_an_earlier_cluster_does_not_stop_its_successor() {
         cluster.start(i);
     }
     wait_until!(cluster, is_connected(&cluster));
-    cluster.kill(0);
+    for i in [1, 2] {
+        write_keys(&cluster, i, "k", 1).await;
+    }
+    (0..3).for_each(|i| cluster.kill(i));
     restore_dir(&earlier_dir, &cluster.data_dir(0));
-    cluster.start(0);
-    wait_until!(cluster, [1, 2].iter().all(|&i| cluster.log(i).contains("this node's disk was rejected")));
+    for i in 0..3 {
+        cluster.start(i);
+    }
+    wait_until!(cluster, (0..3).all(|i| cluster.log(i).contains("it belongs to another history")));
     write_keys(&cluster, 1, "k", 5).await;
+    assert_eq!(count_keys(&cluster, 1, "earlier", true).await, 0);
+}
+
+#[tokio::test]
+async fn founder_with_an_empty_disk_is_rebuilt_without_the_join_flag() {
+    let mut cluster = configure_cluster("blank-founder", "raft", 3).start_all();
+    write_keys(&cluster, 2, "k", 5).await;
+    cluster.kill(2);
+    std::fs::remove_dir_all(cluster.data_dir(2)).unwrap();
+    cluster.start(2);
+    cluster.process(2).wait_for_log("this node's disk was rejected");
+    cluster.kill(2);
+    cluster.start(2);
+    change_members(&cluster, &["member", "replace", "n2"], &[0, 1]);
+    cluster.kill(0);
+    write_keys(&cluster, 2, "rebuilt", 1).await;
+    assert_eq!(count_keys(&cluster, 2, "k", true).await, 5);
 }
 
 test_each_strategy!(member_is_rebuilt_after_disk_loss_or_log_corruption, check_member_rebuild, sample = "epaxos");

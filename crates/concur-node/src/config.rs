@@ -8,7 +8,7 @@ use super::join::MembershipQuery;
 use super::join::{JoinRecord, JoinedGroup, added_namespaces};
 use super::peers::LocalIdentity;
 use concur_core::{BootCount, Config, GroupId, Ordering, QuorumRule, QuorumSystem, ReplicaId, Strategy};
-use concur_directory::NamespaceSettings;
+use concur_directory::{Lineage, NamespaceSettings};
 use concur_network::Fanout;
 use concur_peers::{Configuration, Role};
 use concur_replica::Settings;
@@ -194,20 +194,36 @@ impl NodeConfig {
                 link_cluster_id: join_record.link_cluster_id,
                 name: join_record.name.clone(),
                 join_record: Some(join_record),
+                reported_lineage: None,
             });
         }
         if let Some(identity) = DataDir::peek_identity(&self.data_dir)? {
-            return Ok(ClusterIdentity { link_cluster_id: identity.cluster, name: own_member.name.clone(), join_record: None });
+            return Ok(ClusterIdentity {
+                link_cluster_id: identity.cluster,
+                name: own_member.name.clone(),
+                join_record: None,
+                reported_lineage: None,
+            });
         }
         if !self.join_existing {
-            return Ok(ClusterIdentity { link_cluster_id: self.link_cluster_id(), name: own_member.name.clone(), join_record: None });
+            return Ok(ClusterIdentity {
+                link_cluster_id: self.link_cluster_id(),
+                name: own_member.name.clone(),
+                join_record: None,
+                reported_lineage: None,
+            });
         }
-        let join_record = self.request_join()?;
-        Ok(ClusterIdentity { link_cluster_id: join_record.link_cluster_id, name: join_record.name.clone(), join_record: Some(join_record) })
+        let (join_record, reported_lineage) = self.request_join()?;
+        Ok(ClusterIdentity {
+            link_cluster_id: join_record.link_cluster_id,
+            name: join_record.name.clone(),
+            join_record: Some(join_record),
+            reported_lineage,
+        })
     }
 
     #[cfg(feature = "serve")]
-    fn request_join(&self) -> Result<JoinRecord, NodeError> {
+    fn request_join(&self) -> Result<(JoinRecord, Option<Lineage>), NodeError> {
         let own_member = &self.members[usize::from(self.me.0)];
         let member_addresses = self.members.iter().map(|member| member.peer.as_str()).collect();
         JoinRecord::request_from_members(&MembershipQuery {
@@ -220,7 +236,7 @@ impl NodeConfig {
     }
 
     #[cfg(not(feature = "serve"))]
-    fn request_join(&self) -> Result<JoinRecord, NodeError> {
+    fn request_join(&self) -> Result<(JoinRecord, Option<Lineage>), NodeError> {
         Err(NodeError::Join { why: "this binary was built without the `serve` feature, so it cannot connect to other members".into() })
     }
 
@@ -391,6 +407,8 @@ pub(crate) struct ClusterIdentity {
     pub(crate) name: String,
     /// Present if the node joined an existing cluster instead of bootstrapping it.
     pub(crate) join_record: Option<JoinRecord>,
+    /// The lineage of the members, if the node has joined them at this start.
+    pub(crate) reported_lineage: Option<Lineage>,
 }
 
 /// A group that this node is a member of.

@@ -6,6 +6,7 @@ use crate::engine::catch_state_read_error;
 use crate::error::{NodeError, io};
 use crate::group_table::GroupEntry;
 use crate::handle::{Handle, InFlightBudget};
+use crate::lineage::LineageStore;
 use crate::peers::LocalIdentity;
 use crate::random::random;
 use concur_core::{Rng, StateMachine};
@@ -67,6 +68,7 @@ pub struct GroupContext {
     pub state_file: PathBuf,
     pub(crate) clock: Clock,
     pub(crate) local_identity: LocalIdentity,
+    pub(crate) lineage: Arc<LineageStore>,
     pub(crate) budget: Arc<InFlightBudget>,
 }
 

@@ -29,6 +29,7 @@ pub mod ids;
 pub mod join;
 mod kind;
 mod launcher;
+mod lineage;
 mod memberships;
 pub mod metadata_files;
 #[cfg(feature = "serve")]
@@ -67,6 +68,7 @@ pub use frontend::{Frontend, FrontendContext};
 pub use group_table::{GroupEntry, Groups};
 pub use ids::{Identity, group_id};
 pub use kind::{Attachment, GroupContext, Kind, Kinds};
+pub use lineage::record_forced_recovery;
 pub use node::Node;
 #[cfg(feature = "serve")]
 pub use peers::StreamProtocol;

@@ -74,6 +74,7 @@ pub(super) fn discover_added(
     engine: &RedbEngine,
     memberships: &[Membership],
     disk: &concur_store::dir::Identity,
+    lineage: &super::lineage::LineageStore,
     hosted: &mut HostedGroups,
 ) -> Result<Vec<Membership>, NodeError> {
     use super::join::{added_namespaces, new_namespaces};
@@ -106,7 +107,7 @@ pub(super) fn discover_added(
             .get(&group.id)
             .is_none_or(|known_configurations| known_configurations.cluster_id == group.configuration.cluster_id)
     };
-    let mut reported = query.query_groups(identity.link_cluster_id, is_own_cluster)?;
+    let mut reported = query.query_groups(identity.link_cluster_id, lineage, is_own_cluster)?;
     let mut added_memberships = Vec::new();
     if let Some(sibling) = known_configurations.values().next().filter(|_| identity.join_record.is_some()) {
         let initial_groups = new_namespaces::initial_groups(config)?;

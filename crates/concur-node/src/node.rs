@@ -208,8 +208,14 @@ impl Node {
             #[cfg(feature = "serve")]
             PeerTransport::Streams(listeners, protocol) => {
                 tracing::info!(addresses = ?listeners.addresses(), transport = protocol.name(), "listening for peers");
-                let (peers, acceptor) =
-                    Peers::over_streams(self.local_identity.clone(), self.data_dir.root(), config, protocol, monitor.peer_metrics());
+                let (peers, acceptor) = Peers::over_streams(
+                    self.local_identity.clone(),
+                    context.lineage.clone(),
+                    self.data_dir.root(),
+                    config,
+                    protocol,
+                    monitor.peer_metrics(),
+                );
                 let (listeners, limits) = (listeners.with_interceptor(acceptor.interceptor()), crate::peers::listener_limits());
                 let (surveyor, directory) = (surveyor.clone(), self.directory.clone());
                 let queries = move |path: &str| {
@@ -260,6 +266,7 @@ impl Node {
             data_dir: self.data_dir,
             engine_events: self.engine_events,
             peers,
+            lineage: context.lineage.clone(),
             launcher: Box::new(self.launcher),
             group_table: self.groups,
             control_requests: self.control.1,

@@ -20,6 +20,9 @@ impl DirectoryHandle {
 
     /// Returns `None` unless the peer responds with a `T` of at most `bytes_max`.
     pub(crate) async fn query_peer<T: Wire>(&self, address: &str, path: &str, bytes_max: usize) -> Option<Response<T>> {
+        if self.0.node.lineage.is_refused(address) {
+            return None;
+        }
         let mut channel = GrpcChannel::connect(&self.0.node.config.dialer, address).await.ok()?;
         let request = Request::post(path).header("content-type", "application/grpc").body(Body::empty()).ok()?;
         let (head, body) = channel.call(request).await.ok()?.into_parts();

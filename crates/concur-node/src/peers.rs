@@ -24,10 +24,10 @@ use tokio::sync::mpsc;
 pub use in_process::InProcessTransport;
 pub(crate) use peer_info::{Attributes, GroupListing, LocalIdentity, MembershipReport, Peer, PeerEvent, PeerInfo};
 use peer_info::{INBOX_MAX, PeerVerdicts, lock};
-#[cfg(feature = "serve")]
-pub(crate) use streams::GrpcChannel;
 #[cfg(fuzzing)]
 pub use streams::fuzzing::read_frames;
+#[cfg(feature = "serve")]
+pub(crate) use streams::{DiskHistory, GrpcChannel};
 
 /// The transport between members.
 #[derive(Debug)]

@@ -9,6 +9,7 @@ use crate::handle::InFlightBudget;
 use crate::ids::{Identity, member_id, public_cluster_id, public_member_id};
 use crate::kind::{GroupContext, Kinds};
 use crate::launcher::GroupLauncher;
+use crate::lineage::{LineageRecord, LineageStore};
 use crate::peers::{LocalIdentity, PeerTransport};
 use crate::random::{random, random_id};
 use crate::{engine, memberships, metadata_files, region};
@@ -54,6 +55,8 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
     #[cfg_attr(not(feature = "serve"), allow(unused_mut))]
     let mut hosted = HostedGroups::read(&config.data_dir)?;
     let has_directory = memberships::apply_hosted(&mut memberships, &hosted, &config, &cluster_identity, &engine)?;
+    let lineage = Arc::new(LineageStore::open(&data_dir)?);
+    lineage.set_groups(memberships.iter().map(|membership| (membership.group.id, &membership.configuration)));
     if is_restart && !has_directory && !matches!(transport, PeerTransport::InProcess(_)) {
         #[cfg(feature = "serve")]
         memberships.extend(memberships::discover_added(
@@ -62,6 +65,7 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
             &engine,
             &memberships,
             data_dir.identity(),
+            &lineage,
             &mut hosted,
         )?);
     } else if !is_restart && cluster_identity.join_record.is_some() {
@@ -75,7 +79,8 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
     let local_identity = build_local_identity(&config, &cluster_identity, &data_dir, recovered_log.end.0);
     let (cluster_id, budget) =
         (config.mix_in_addresses(cluster_identity.link_cluster_id), Arc::new(InFlightBudget::new(config.in_flight_bytes_max)));
-    let context = Arc::new(GroupContext { config, last_alive_ms, state_file: data_dir.state_file(), clock, local_identity, budget });
+    let context =
+        Arc::new(GroupContext { config, last_alive_ms, state_file: data_dir.state_file(), clock, local_identity, lineage, budget });
     let (stored_states, initial_feature_level) = (engine.stored_states(), data_dir.identity().feature_level);
     let mut launcher =
         GroupLauncher { context: context.clone(), kinds, cluster_identity, stored_states, initial_feature_level, cluster_id };
@@ -108,7 +113,7 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
 }
 
 fn open_data_dir(config: &NodeConfig, cluster_identity: &ClusterIdentity, clock: Clock) -> Result<DataDir, NodeError> {
-    let ClusterIdentity { link_cluster_id, name, join_record } = cluster_identity;
+    let ClusterIdentity { link_cluster_id, name, join_record, reported_lineage } = cluster_identity;
     let owner = Owner {
         cluster: *link_cluster_id,
         node: member_id(*link_cluster_id, name),
@@ -118,8 +123,15 @@ fn open_data_dir(config: &NodeConfig, cluster_identity: &ClusterIdentity, clock:
         feature_level: FEATURE_LEVEL,
     };
     // Record the join before the disk gets its identity. Otherwise it could be mistaken for an initial member's disk and vote.
-    let write_join_record = |root: &std::path::Path| join_record.as_ref().map_or(Ok(()), |record| record.write(root));
-    let mut dir = DataDir::open_with_init(&config.data_dir, &owner, write_join_record)?;
+    let write_initial_files = |root: &std::path::Path| {
+        // An interrupted first start has written both files.
+        if root.join("joined").exists() {
+            return Ok(());
+        }
+        LineageRecord::of_new_disk(&owner, join_record.as_ref(), reported_lineage.clone()).write(root)?;
+        join_record.as_ref().map_or(Ok(()), |record| record.write(root))
+    };
+    let mut dir = DataDir::open_with_init(&config.data_dir, &owner, write_initial_files)?;
     metadata_files::check_join_record(&mut dir, join_record.is_some())?;
     Ok(dir)
 }

@@ -8,6 +8,7 @@ mod backup_residency;
 mod backups;
 mod growth;
 mod health;
+mod histories;
 #[cfg(target_os = "linux")]
 mod idle_cost;
 mod jurisdiction;

@@ -211,7 +211,7 @@ impl Host {
             match event {
                 PeerEvent::Frames(..) if self.log_state.is_stalled => {}
                 PeerEvent::Frames(from, mut frames) => {
-                    if has_lost_votes {
+                    if has_lost_votes || self.membership.has_lost_votes {
                         frames.retain(|bytes| !self.could_vote_twice(bytes));
                     }
                     for bytes in frames {
@@ -235,6 +235,7 @@ impl Host {
     }
 
     fn handle_hello(&mut self, node: u64, peer_info: PeerInfo) {
+        self.check_lost_votes();
         self.peer_info.insert(node, peer_info.clone());
         self.notify_all_groups(GroupNotice::PeerInfo(node, Box::new(peer_info)));
     }

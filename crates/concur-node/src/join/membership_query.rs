@@ -4,8 +4,10 @@ use super::{JoinRecord, JoinedGroup};
 use crate::directory::{directory_id, is_created_by_directory};
 use crate::error::{NodeError, io};
 use crate::ids::group_id;
+use crate::lineage::{LineageStore, decode_lineage};
 use crate::peers::{GrpcChannel, MembershipReport};
 use concur_core::{GroupId, Wire};
+use concur_directory::{HistoryRelation, Lineage};
 use concur_peers::{Configuration, FEATURE_LEVEL};
 use concur_proto::concur::peer::v1::peer_client::PeerClient;
 use concur_proto::concur::peer::v1::{ClusterReply, ClusterRequest, Group};
@@ -47,7 +49,7 @@ pub(crate) struct ReportedGroups {
 impl JoinRecord {
     /// Queries the members until one accepts this node, so the operator can still run `concur member add` in the meantime. Must be called
     /// outside a runtime.
-    pub(crate) fn request_from_members(query: &MembershipQuery<'_>) -> Result<Self, NodeError> {
+    pub(crate) fn request_from_members(query: &MembershipQuery<'_>) -> Result<(Self, Option<Lineage>), NodeError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(io("cannot start a runtime"))?;
         runtime.block_on(query.run())
     }
@@ -96,7 +98,7 @@ impl JoinRecord {
 }
 
 impl MembershipQuery<'_> {
-    async fn run(&self) -> Result<JoinRecord, NodeError> {
+    async fn run(&self) -> Result<(JoinRecord, Option<Lineage>), NodeError> {
         let deadline = Instant::now() + JOIN_TIMEOUT;
         let mut reason = "no other members are configured: list them with --initial-cluster".to_owned();
         let mut logged_reasons = BTreeSet::new();
@@ -105,15 +107,15 @@ impl MembershipQuery<'_> {
             let (mut replies, mut errors) = self.query_all(RESPONSE_TIMEOUT).await;
             if let Some(cluster) = replies.first().map(|reply| reply.cluster) {
                 replies.retain(|reply| reply.cluster == cluster);
-                match JoinRecord::from_replies(self, cluster, &replies) {
-                    Ok(join_record) => {
+                match select_history(&mut replies).and_then(|lineage| Ok((JoinRecord::from_replies(self, cluster, &replies)?, lineage))) {
+                    Ok((join_record, lineage)) => {
                         let listed_namespaces: Vec<String> = join_record.groups.iter().map(|group| group.namespace.clone()).collect();
                         if listed_namespaces != namespaces {
                             tracing::info!(namespaces = listed_namespaces.join(", "), "the cluster lists this node");
                             (namespaces, stable_since) = (listed_namespaces, Instant::now());
                         }
                         if stable_since.elapsed() >= join_record.required_stable_period(&replies) {
-                            return Ok(join_record);
+                            return Ok((join_record, lineage));
                         }
                         tokio::time::sleep(RETRY_INTERVAL).await;
                         continue;
@@ -158,14 +160,42 @@ impl MembershipQuery<'_> {
 
     /// Queries once for the groups of `cluster`. `is_own_cluster` excludes the groups of another cluster with the
     /// same names.
-    pub(crate) fn query_groups(&self, cluster: u64, is_own_cluster: impl Fn(&JoinedGroup) -> bool) -> Result<ReportedGroups, NodeError> {
+    pub(crate) fn query_groups(
+        &self,
+        cluster: u64,
+        lineage: &LineageStore,
+        is_own_cluster: impl Fn(&JoinedGroup) -> bool,
+    ) -> Result<ReportedGroups, NodeError> {
         let (mut replies, _) = run_queries(|| self.query_all(RESTART_RESPONSE_TIMEOUT))?;
         replies.retain(|reply| {
-            reply.cluster == cluster && newest_groups(std::slice::from_ref(reply)).is_some_and(|groups| groups.iter().all(&is_own_cluster))
+            reply.cluster == cluster
+                && newest_groups(std::slice::from_ref(reply)).is_some_and(|groups| groups.iter().all(&is_own_cluster))
+                && lineage.accept_reply(&reply.lineage)
         });
         let without_this_node = replies.iter().flat_map(|reply| &reply.other_groups).map(|&id| GroupId(id)).collect();
         Ok(ReportedGroups { with_this_node: newest_groups(&replies).unwrap_or_default(), without_this_node })
     }
+}
+
+/// Keeps the replies of the history that a new disk should join, and returns its lineage unless no member has sent one.
+fn select_history(replies: &mut Vec<ClusterReply>) -> Result<Option<Lineage>, QueryError> {
+    let lineages: Result<Vec<_>, _> = replies.iter().map(|reply| decode_lineage(&reply.lineage)).collect();
+    let lineages = lineages.map_err(QueryError::Permanent)?;
+    let rank = |lineage: &&Lineage| (!lineage.is_blank, lineage.recoveries.len(), lineage.founders.len());
+    let Some(newest) = lineages.iter().flatten().max_by_key(rank) else { return Ok(None) };
+    if lineages.iter().flatten().any(|other| newest.relation_to(other) == HistoryRelation::Foreign) {
+        return Err(QueryError::Retryable(
+            "the listed members belong to different histories: list only those of the cluster to join".into(),
+        ));
+    }
+    // A blank node knows less than the members of an earlier release.
+    let newest = Some(newest).filter(|newest| !newest.is_blank);
+    let mut selections = lineages.iter().map(|lineage| match (newest, lineage) {
+        (Some(newest), Some(lineage)) => newest.relation_to(lineage) == HistoryRelation::Same,
+        (newest, _) => newest.is_none_or(Lineage::trusts_legacy_peers),
+    });
+    replies.retain(|_| selections.next() == Some(true));
+    Ok(newest.map(|newest| Lineage { legacy_incarnation: None, ..newest.clone() }))
 }
 
 /// Runs queries on a thread of their own, because the caller's may have a runtime already.
@@ -202,8 +232,14 @@ pub(crate) async fn query_configurations(
     name: &str,
     token: &str,
     own_address: &str,
+    lineage: &LineageStore,
+    link_cluster_id: u64,
 ) -> Result<MembershipReport, String> {
     match tokio::time::timeout(RESPONSE_TIMEOUT, query_peer(dialer, address, name, token, own_addresses(own_address))).await {
+        // Another cluster may now use the same address and the same names.
+        Ok(Ok(reply)) if reply.cluster != link_cluster_id || !lineage.accept_reply(&reply.lineage) => {
+            Err("it has not shown that it belongs to this node's history".into())
+        }
         Ok(Ok(reply)) => {
             let decode_configuration = |group: &Group| Some((GroupId(group.id), Configuration::from_bytes(&group.configuration).ok()?));
             Ok(MembershipReport {

@@ -1,4 +1,4 @@
-//! The quorum probe finds the groups of a stopped node that can commit without it.
+//! The quorum probe finds the groups of a stopped node that can commit without it, or together with other voters once it starts.
 //!
 //! It asks each known voter for its configurations, and then the voters that those name, because the node may have missed changes. It has
 //! neither the cluster's certificates nor its token, so a voter that listens but demands one of them counts as running. So does a
@@ -8,9 +8,11 @@ use super::JoinedGroup;
 use super::membership_query::{QueryError, RESPONSE_TIMEOUT, newest_groups, query_peer, run_queries};
 use crate::error::NodeError;
 use crate::ids::directory_id;
-use concur_core::{GroupId, Phase, Strategy};
+use crate::lineage::{LineageRecord, decode_lineage};
+use concur_core::{GroupId, Phase, ReplicaSet, Strategy};
+use concur_directory::{HistoryRelation, Lineage};
 use concur_peers::{Configuration, Member};
-use concur_store::dir::Identity;
+use concur_store::dir::DataDir;
 use concur_tls::Dialer;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,21 +21,23 @@ use tokio::time::timeout;
 /// How often the probe follows newer configurations to further voters.
 const ROUNDS_MAX: usize = 4;
 
-/// Returns the groups in which the running voters are a quorum, with those voters' names. `groups` has the node's own configurations.
+/// Returns the groups in which other voters run, and are a quorum with or without this node, with the quorum's names. `groups` has the
+/// node's own configurations.
 ///
 /// # Errors
 ///
-/// Fails if no thread or runtime can be started.
+/// Fails if the node's lineage cannot be read, or no thread or runtime can be started.
 pub fn find_running_quorums(
-    node: &Identity,
+    dir: &DataDir,
     mut groups: BTreeMap<GroupId, Configuration>,
     find_strategy: fn(&str) -> Option<Strategy>,
 ) -> Result<BTreeMap<GroupId, Vec<String>>, NodeError> {
+    let (node, lineage) = (dir.identity(), LineageRecord::load(dir)?.lineage);
     let (mut probed, mut running_replicas, mut unverified_nodes) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for _ in 0..ROUNDS_MAX {
         let others = groups.values().flat_map(|group| &group.members).filter(|member| member.name != node.name);
         let members: Vec<Member> = others.filter(|member| probed.insert((member.name.clone(), member.peer.clone()))).cloned().collect();
-        let responses = run_queries(|| join_all(members.iter().map(|member| query_member(node.cluster, member))))?;
+        let responses = run_queries(|| join_all(members.iter().map(|member| query_member(node.cluster, &lineage, member))))?;
         for (Member { name, .. }, response) in members.into_iter().zip(responses) {
             let Response::Groups(reported_groups) = response else {
                 unverified_nodes.insert(name);
@@ -56,8 +60,15 @@ pub fn find_running_quorums(
         let is_running = |name: &String| unverified_nodes.contains(name) || running_replicas.contains(&(id, name.clone()));
         let voters = configuration.members.iter().filter(|member| member.role.votes() && is_running(&member.name));
         let quorums = configuration.quorums(&find_strategy(&configuration.strategy)?);
-        let is_quorum = quorums.is_quorum(Phase::Accept, voters.clone().map(|member| member.id).collect());
-        is_quorum.then(|| (id, voters.map(|member| member.name.clone()).collect()))
+        let (ids, mut names): (ReplicaSet, Vec<_>) =
+            (voters.clone().map(|member| member.id).collect(), voters.map(|member| member.name.clone()).collect());
+        if quorums.is_quorum(Phase::Accept, ids) {
+            return Some((id, names));
+        }
+        let own_entry = configuration.member_by_name(&node.name).filter(|own| configuration.may_vote(own.id, node.incarnation))?;
+        names.push(format!("and {} once it starts", node.name));
+        let is_quorum = [Phase::Prepare, Phase::Accept].into_iter().all(|phase| quorums.is_quorum(phase, ids.with(own_entry.id)));
+        (is_quorum && !ids.is_empty()).then_some((id, names))
     };
     Ok(groups.iter().filter_map(running_quorum).collect())
 }
@@ -69,7 +80,7 @@ enum Response {
     Unverified,
 }
 
-async fn query_member(link_cluster_id: u64, Member { name, peer, .. }: &Member) -> Response {
+async fn query_member(link_cluster_id: u64, lineage: &Lineage, Member { name, peer, .. }: &Member) -> Response {
     let dialer = Dialer::default();
     if !matches!(timeout(RESPONSE_TIMEOUT, dialer.dial(concur_tls::host_port(peer))).await, Ok(Ok(_))) {
         return Response::Groups(Vec::new());
@@ -77,8 +88,10 @@ async fn query_member(link_cluster_id: u64, Member { name, peer, .. }: &Member) 
     if concur_tls::is_tls(peer) {
         return Response::Unverified;
     }
+    let is_unrelated = |peer: Lineage| matches!(lineage.relation_to(&peer), HistoryRelation::Foreign | HistoryRelation::BlankPeer);
     // The reply has the groups that list the given member, so this asks the member about itself.
     match timeout(RESPONSE_TIMEOUT, query_peer(&dialer, peer, name, "", vec![peer.clone()])).await {
+        Ok(Ok(reply)) if decode_lineage(&reply.lineage).is_ok_and(|peer| peer.is_some_and(is_unrelated)) => Response::Groups(Vec::new()),
         Ok(Ok(reply)) if reply.cluster == link_cluster_id => newest_groups(&[reply]).map_or(Response::Unverified, Response::Groups),
         Ok(Ok(_) | Err(QueryError::Retryable(_))) => Response::Groups(Vec::new()),
         _ => Response::Unverified,

@@ -6,8 +6,8 @@
 //! learner may use any disk. A stale copy of a disk is always rejected: [`DiskRecord`](concur_peers::DiskRecord) detects it from the node's
 //! record of each peer (`disk_history`), and both sides of a stream check.
 //!
-//! Clusters with the same names have the same link ids, so a dialling peer must also prove that it is the listed member (`handshake`). A
-//! node that cannot be dialled opens the stream for the other direction as well (`reverse_connections`).
+//! Clusters with the same names have the same link ids, so a peer must also have this node's history, and prove that it is the listed member
+//! (`handshake`). A node that cannot be dialled opens the stream for the other direction as well (`reverse_connections`).
 //!
 //! The dialling node chooses the [`StreamProtocol`], and a listener accepts both. A TCP stream consists of frames on the raw connection
 //! (`framing`), which the driver writes directly. A gRPC stream is one bidirectional call on its own HTTP/2 connection (`grpc_channel`). If
@@ -42,11 +42,13 @@ mod reverse_connections;
 mod sending;
 
 pub(crate) use acceptor::Acceptor;
+pub(crate) use disk_history::DiskHistory;
 pub(crate) use grpc_channel::GrpcChannel;
 
 use super::peer_info::{GroupListing, INBOX_MAX, LocalIdentity, Peer, PeerEvent, PeerVerdicts, lock};
 use super::{Links, Peers, StreamProtocol};
 use crate::config::NodeConfig;
+use crate::lineage::LineageStore;
 use crate::metrics::PeerMetrics;
 use acceptor::InboundHandler;
 use attributes::AttributeStore;
@@ -54,7 +56,6 @@ use bytes::Bytes;
 use concur_network::LinkLoad;
 use concur_tls::Dialer;
 use dial_task::DialTask;
-use disk_history::DiskHistory;
 use handshake::{PeerDirectory, SharedPeerState};
 use outbox::Outbox;
 use std::collections::BTreeMap;
@@ -82,6 +83,7 @@ impl Peers {
     /// Creates the dialling side and the acceptor. Must be called on a runtime.
     pub(crate) fn over_streams(
         identity: LocalIdentity,
+        lineage: Arc<LineageStore>,
         data_dir: &Path,
         config: &NodeConfig,
         protocol: StreamProtocol,
@@ -102,6 +104,7 @@ impl Peers {
             verified_runs: Arc::default(),
             reverse_connections: Arc::default(),
             disk_history,
+            lineage,
             peer_verdicts: peer_verdicts.clone(),
             inbox: sender,
             metrics,
@@ -175,10 +178,10 @@ impl Links for Streams {
     }
 
     fn query_membership(&self, address: String) {
-        let (dialer, sender) = (self.dialer.clone(), self.shared.inbox.clone());
-        let LocalIdentity { name, token, peer_address, .. } = self.shared.local_identity.clone();
+        let (dialer, sender, lineage) = (self.dialer.clone(), self.shared.inbox.clone(), self.shared.lineage.clone());
+        let LocalIdentity { name, token, peer_address, link_cluster_id, .. } = self.shared.local_identity.clone();
         tokio::spawn(async move {
-            match crate::join::query_configurations(&dialer, &address, &name, &token, &peer_address).await {
+            match crate::join::query_configurations(&dialer, &address, &name, &token, &peer_address, &lineage, link_cluster_id).await {
                 Ok(report) => drop(sender.send(PeerEvent::MembershipReport(report)).await),
                 Err(reason) => tracing::info!(address, "an unknown node connected, and the query for its membership failed: {reason}"),
             }

@@ -96,6 +96,7 @@ impl Surveyor {
                 Err(_) => report.errors.push("one of its threads does not respond".into()),
             }
         }
+        report.errors.extend(context.lineage.describe_refusals());
         report.errors.sort_unstable();
         report.errors.dedup();
         report

@@ -63,6 +63,9 @@ pub struct Hello {
     /// The region in the sender's identity file, or empty. Absent if its release does not report it.
     #[prost(string, optional, tag = "21")]
     pub region: ::core::option::Option<::prost::alloc::string::String>,
+    /// The sender's `Lineage` in Concur's binary encoding, which identifies its history. Empty if its release has none.
+    #[prost(bytes = "bytes", tag = "22")]
+    pub lineage: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DecisionRules {
@@ -150,6 +153,9 @@ pub struct ClusterReply {
     /// The ids of the responding node's groups that do not list the caller.
     #[prost(uint64, repeated, tag = "3")]
     pub other_groups: ::prost::alloc::vec::Vec<u64>,
+    /// As in `Hello`.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub lineage: ::prost::bytes::Bytes,
 }
 /// A group in which the caller is a member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -21,7 +21,7 @@ use concur_node::metadata_files::{
     begin_recovery, check_state_file, finish_recovery, is_recovery_unfinished, last_alive_ms, record_last_alive, stored_namespaces,
 };
 use concur_node::random::random_id;
-use concur_node::{HostedGroups, HostedRecord, NodeError, directory_id};
+use concur_node::{HostedGroups, HostedRecord, NodeError, directory_id, record_forced_recovery};
 use concur_peers::{Configuration, Role};
 use concur_replica::{
     Event, Output, RecoveredState, Replica, Settings, configuration_of, logged_ms_of, machine_key, read_replica_entries, rebase_to_epoch,
@@ -84,7 +84,8 @@ pub struct RecoveryOptions {
 ///
 /// # Errors
 ///
-/// Also returns [`OfflineError::Node`], and recovers nothing, if the running voters of one of the node's namespaces are a quorum.
+/// Also returns [`OfflineError::Node`], and recovers nothing, if the running voters of one of the node's namespaces are a quorum, or
+/// would be one with this node.
 pub fn recover(
     data_dir: &Path,
     find_strategy: fn(&str) -> Option<Strategy>,
@@ -206,6 +207,7 @@ fn recover_groups(
     }
 
     begin_recovery(&dir)?;
+    record_forced_recovery(&dir, kept_groups.keys().chain(&dropped_groups).copied())?;
     let mut recovered_groups = Vec::new();
     // The last group comes first, because its state is still in memory.
     for (&group, configuration) in kept_groups.iter().rev() {
@@ -240,7 +242,7 @@ fn check_quorum_loss(
 ) -> Result<(), NodeError> {
     let describe =
         |(group, voters): (GroupId, Vec<String>)| format!("{} ({})", super::namespace_name(dir.root(), group), voters.join(", "));
-    let quorums: Vec<String> = find_running_quorums(dir.identity(), groups, find_strategy)?.into_iter().map(describe).collect();
+    let quorums: Vec<String> = find_running_quorums(dir, groups, find_strategy)?.into_iter().map(describe).collect();
     if quorums.is_empty() {
         return Ok(());
     }

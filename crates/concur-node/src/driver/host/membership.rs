@@ -42,6 +42,9 @@ impl Host {
     pub(super) fn handle_condition(&mut self, id: GroupId, condition: GroupCondition) {
         let GroupCondition { has_leader: had_leader, is_leader: was_leader, .. } =
             std::mem::replace(&mut self.hosted_group_mut(id).condition, condition);
+        if condition.has_leader && !had_leader {
+            self.resources.lineage.record_quorum();
+        }
         if condition.is_leader && !was_leader {
             self.resources.group_changes.notify_one();
         }
@@ -66,7 +69,18 @@ impl Host {
     pub(super) fn could_vote_twice(&self, bytes: &Bytes) -> bool {
         let Ok(Envelope { group, epoch, .. }) = Envelope::decode(bytes) else { return false };
         let listing = self.membership.listings.iter().find(|listing| listing.id == group && listing.configuration.epoch == epoch);
-        let own_entry = listing.and_then(|listing| listing.configuration.member_by_name(&self.resources.peers.local_identity().name));
+        listing.is_some_and(|listing| self.accepts_any_disk(&listing.configuration))
+    }
+
+    /// Runs when a configuration changes, and after each handshake, in which the node may have adopted a history.
+    pub(super) fn check_lost_votes(&mut self) {
+        let mut listings = self.membership.listings.iter();
+        self.membership.has_lost_votes =
+            listings.any(|listing| self.resources.lineage.has_lost_votes(listing.id) && self.accepts_any_disk(&listing.configuration));
+    }
+
+    fn accepts_any_disk(&self, configuration: &Configuration) -> bool {
+        let own_entry = configuration.member_by_name(&self.resources.peers.local_identity().name);
         own_entry.is_some_and(|member| member.role.votes() && member.incarnation == 0)
     }
 
@@ -89,10 +103,6 @@ impl Host {
     /// Handles the configurations reported by a member. Newer ones are used only to connect to their members, from which the replica then
     /// fetches the committed entries.
     pub(super) fn handle_membership_report(&mut self, report: MembershipReport) {
-        // Another cluster may now use the same address and the same namespace name.
-        if report.link_cluster_id != self.resources.peers.link_cluster_id() {
-            return;
-        }
         let mut members = BTreeMap::new();
         for (id, configuration) in report.configurations {
             if id == directory_id() && !self.groups.contains_key(&id) {
@@ -120,6 +130,8 @@ impl Host {
 
     /// Updates the set of peers to dial and accept from the members of all groups.
     pub(super) fn update_peers(&mut self) {
+        self.resources.lineage.set_groups(self.membership.listings.iter().map(|listing| (listing.id, &*listing.configuration)));
+        self.check_lost_votes();
         let mut members: BTreeMap<u64, Peer> = BTreeMap::new();
         for configuration in self.membership.listings.iter().map(|listing| &listing.configuration) {
             // The initial members may reach one member at different addresses. Automatic reconfigurations must not replace these with the

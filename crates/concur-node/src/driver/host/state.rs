@@ -11,6 +11,7 @@ use crate::driver::write_behind::SharedWriteBehind;
 use crate::error::NodeError;
 use crate::group_table::{GroupEntry, Groups};
 use crate::handle::DefragmentError;
+use crate::lineage::LineageStore;
 use crate::peers::{Attributes, GroupListing, Peer, PeerEvent, PeerInfo, Peers};
 use crate::sync_observer::SyncObserver;
 use bytes::Bytes;
@@ -47,6 +48,7 @@ pub(crate) struct HostResources {
     pub(crate) data_dir: DataDir,
     pub(crate) engine_events: mpsc::UnboundedReceiver<EngineEvent>,
     pub(crate) peers: Peers,
+    pub(crate) lineage: Arc<LineageStore>,
     pub(crate) launcher: Box<dyn LaunchGroup>,
     pub(crate) group_table: Groups,
     pub(crate) control_requests: mpsc::Receiver<ControlRequest>,
@@ -233,6 +235,8 @@ impl PendingEngineRequests {
 pub(crate) struct NodeMembership {
     /// The groups, each with its last applied configuration. The primary group comes first.
     pub(crate) listings: Vec<GroupListing>,
+    /// Whether a group would let this disk vote, although the node's history began with another disk under its name.
+    pub(crate) has_lost_votes: bool,
     pub(crate) current_peers: BTreeMap<u64, Peer>,
     pub(crate) removed_peers: BTreeMap<u64, (Peer, Instant)>,
     pub(crate) removed_at: Option<Instant>,

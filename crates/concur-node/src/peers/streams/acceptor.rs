@@ -101,6 +101,7 @@ pub(super) struct InboundHandler {
 struct InboundStream {
     node: u64,
     sequence_number: u64,
+    lineage_generation: u64,
     path: DeliveryPath,
     received_bytes: Counter,
     _guard: IncomingGuard,
@@ -118,7 +119,7 @@ impl InboundHandler {
         };
         let hello = Hello::decode(body)?;
         if let Err(HelloRejection { kind, reason }) = self.handle_hello(&hello).await {
-            return send_frame(&mut writer, Tag::REJECTION, format!("{}\n{reason}", kind.code()).into()).await;
+            return send_frame(&mut writer, Tag::REJECTION, format!("{}\n{reason}", kind.code_for(&hello)).into()).await;
         }
         let inbound_stream = (!hello.reverse).then(|| self.register_stream(hello.node));
         send_frame(&mut writer, Tag::HELLO, self.shared.build_hello(hello.node).encode_to_vec().into()).await?;
@@ -150,7 +151,7 @@ impl InboundHandler {
     /// Admits or rejects a dialling peer, and notifies the driver.
     async fn handle_hello(&self, hello: &Hello) -> Result<(), HelloRejection> {
         let peer_info = self.admit(hello).await.inspect_err(|rejection| {
-            if self.is_unknown_peer(hello) {
+            if rejection.kind != RejectionKind::OtherHistory && self.is_unknown_peer(hello) {
                 let _ = self.shared.inbox.try_send(PeerEvent::UnknownPeer(hello.peer.clone()));
             }
             self.log_rejection(hello, &rejection.reason);
@@ -167,6 +168,7 @@ impl InboundHandler {
         InboundStream {
             node,
             sequence_number,
+            lineage_generation: shared.lineage.generation(),
             path,
             received_bytes: shared.metrics.received_bytes(node),
             _guard: shared.reverse_connections.count_incoming(node),
@@ -313,7 +315,9 @@ impl InboundHandler {
 
     /// Passes envelopes and a durable log position to the node. Returns whether the node still reads this stream.
     async fn deliver(&self, inbound_stream: &InboundStream, envelopes: Vec<Bytes>, log_durable: u64) -> bool {
-        if !self.is_newest_stream(inbound_stream.node, inbound_stream.sequence_number) {
+        if !self.is_newest_stream(inbound_stream.node, inbound_stream.sequence_number)
+            || inbound_stream.lineage_generation != self.shared.lineage.generation()
+        {
             return false;
         }
         if log_durable > 0 {
@@ -329,10 +333,10 @@ async fn send_frame(writer: &mut Writer, tag: Tag, body: Bytes) -> io::Result<()
     timeout(HELLO_TIMEOUT, writer.send(tag, body)).await?
 }
 
-fn rejection_status(HelloRejection { kind, reason }: HelloRejection) -> Status {
+fn rejection_status(HelloRejection { kind, reason }: HelloRejection, hello: &Hello) -> Status {
     let mut metadata = MetadataMap::new();
     if kind != RejectionKind::Other
-        && let Ok(code) = kind.code().parse()
+        && let Ok(code) = kind.code_for(hello).parse()
     {
         metadata.insert(REJECTION_METADATA_KEY, code);
     }
@@ -351,7 +355,7 @@ impl PeerService for InboundHandler {
         let hello = first_message
             .and_then(|first_message| first_message.hello)
             .ok_or_else(|| Status::invalid_argument("a stream must start with a hello"))?;
-        self.handle_hello(&hello).await.map_err(rejection_status)?;
+        self.handle_hello(&hello).await.map_err(|rejection| rejection_status(rejection, &hello))?;
         let greeting = stream::iter([Frames { hello: Some(self.shared.build_hello(hello.node)), ..Frames::default() }]);
         if hello.reverse {
             let (response_body, outgoing_stream) = oneshot::channel();
@@ -398,6 +402,7 @@ impl PeerService for InboundHandler {
         }
         let mut other_groups: Vec<u64> = lock(&self.shared.directory).groups.iter().map(|listing| listing.id.0).collect();
         other_groups.retain(|id| groups.iter().all(|group| group.id != *id));
-        Ok(Response::new(ClusterReply { cluster: self.shared.local_identity.link_cluster_id, groups, other_groups }))
+        let lineage = self.shared.lineage.current().to_bytes();
+        Ok(Response::new(ClusterReply { cluster: self.shared.local_identity.link_cluster_id, groups, other_groups, lineage }))
     }
 }

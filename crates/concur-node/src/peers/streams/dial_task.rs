@@ -4,7 +4,7 @@ use super::acceptor::{InboundHandler, REPLIES_MAX};
 use super::fragments::MESSAGE_BYTES_MAX;
 use super::framing::{self, Reader, Tag, Writer};
 use super::grpc_channel::{CONNECT_TIMEOUT, GrpcChannel, describe_status};
-use super::handshake::{GRPC_VERSION, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
+use super::handshake::{CHECKED_PREFIX, GRPC_VERSION, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
 use super::outbox::Outbox;
 use super::reverse_connections::{REVERSE_CONNECTION_FEATURE_LEVEL, ReverseConnection, ReverseStream};
 use super::sending::{drive_framed, drive_grpc, drive_legacy_grpc};
@@ -79,9 +79,18 @@ impl DialTask {
                 peer.address.clone_from(&peer.fallback_addresses[fallback_index]);
             }
             self.outbox.begin_dial();
+            let mut generation = self.shared.lineage.watch_generation();
+            let history_change = async {
+                let _ = generation.changed().await;
+                "this node has adopted a history, and reconnects".to_owned()
+            };
             let reason = match reverse_connection.take() {
-                Some(connection) => self.send_on_reverse_connection(&peer, connection, &mut retry).await,
+                Some(connection) => tokio::select! {
+                    reason = history_change => reason,
+                    reason = self.send_on_reverse_connection(&peer, connection, &mut retry) => reason,
+                },
                 None => tokio::select! {
+                    reason = history_change => reason,
                     Err(reason) = self.run_connection(&peer, &mut retry) => reason,
                     Some(connection) = reverse_connections.recv() => {
                         reverse_connection = Some(connection);
@@ -275,6 +284,7 @@ impl DialTask {
         }
         let peer_info = self.shared.admit(&hello, Side::Acceptor).await.map_err(|rejection| rejection.reason)?;
         lock(&self.shared.peer_verdicts).record_acceptance(peer.node_id);
+        self.shared.lineage.clear_refusals(&peer.address);
         let _ = self.shared.inbox.send(PeerEvent::Hello(peer.node_id, peer_info)).await;
         Ok(hello)
     }
@@ -291,9 +301,20 @@ impl DialTask {
     /// Returns the reason for a rejection. If the peer rejects this node's disk, records that for the driver.
     fn handle_rejection(&self, peer: &Peer, code: &str, reason: &str) -> String {
         let reason = reason.to_owned();
+        let is_trusted = code.starts_with(CHECKED_PREFIX) || self.shared.lineage.current().trusts_legacy_peers();
         let mut peer_verdicts = lock(&self.shared.peer_verdicts);
         let previous_reason = match RejectionKind::from_code(code) {
             RejectionKind::Other => return reason,
+            RejectionKind::Removed | RejectionKind::ReplacedDisk if !is_trusted => {
+                return format!("it runs an earlier release and may belong to another history, so this node ignores its verdict: {reason}");
+            }
+            RejectionKind::OtherHistory => {
+                if self.shared.lineage.record_refusal(&peer.address, true) {
+                    tracing::warn!(peer = peer.name, address = peer.address, "{reason}");
+                }
+                peer_verdicts.disk_rejections.remove(&peer.node_id);
+                return "it belongs to another history".into();
+            }
             RejectionKind::Unverified { run } => {
                 lock(&self.shared.verified_runs).insert(peer.node_id, run);
                 return reason;

@@ -59,6 +59,11 @@ impl DiskHistory {
         lock(&self.records).get(&node).copied().unwrap_or_default()
     }
 
+    /// The node id and the last known incarnation of each peer.
+    pub(crate) fn incarnations(&self) -> Vec<(u64, u64)> {
+        lock(&self.records).iter().map(|(&node, record)| (node, record.incarnation)).collect()
+    }
+
     /// Records the start of an admitted peer.
     pub(crate) fn record_start(&self, node: u64, disk_report: &DiskReport) {
         lock(&self.records).entry(node).or_default().record_boot(disk_report);

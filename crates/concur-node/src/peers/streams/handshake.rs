@@ -7,9 +7,12 @@ use super::disk_history::DiskHistory;
 use super::reverse_connections::ReverseConnections;
 use crate::directory::directory_id;
 use crate::ids::member_id;
+use crate::lineage::{LineageStore, decode_lineage, describe_other_history};
 use crate::metrics::PeerMetrics;
 use crate::peers::peer_info::{Attributes, GroupListing, LocalIdentity, Peer, PeerEvent, PeerInfo, PeerVerdicts, lock, stale_disk_message};
 use crate::region::is_valid_region;
+use concur_core::{GroupId, Wire};
+use concur_directory::{HistoryRelation, Lineage};
 use concur_peers::{DiskRecord, DiskReport, Member, Role};
 use concur_proto::concur::peer::v1::{Hello, Membership};
 use concur_replica::PeerIdentity;
@@ -24,6 +27,8 @@ pub(super) const FRAMES_VERSION: u32 = 1;
 pub(super) const GRPC_VERSION: u32 = 1;
 /// The gRPC metadata key that carries the code of a rejection.
 pub(super) const REJECTION_METADATA_KEY: &str = "concur-refused";
+/// Precedes the code of a rejection if the rejecting node has compared both lineages.
+pub(super) const CHECKED_PREFIX: &str = "checked:";
 
 /// The peers that this node accepts, and the groups that it reports to joining nodes.
 #[derive(Debug, Default)]
@@ -38,6 +43,7 @@ pub(crate) struct SharedPeerState {
     pub(crate) local_identity: LocalIdentity,
     pub(crate) directory: Arc<Mutex<PeerDirectory>>,
     pub(crate) disk_history: Arc<DiskHistory>,
+    pub(crate) lineage: Arc<LineageStore>,
     pub(crate) attributes: Arc<AttributeStore>,
     pub(crate) reverse_connections: Arc<ReverseConnections>,
     /// For each peer, the run id (a random id for one lifetime of a process) of the process that responded at its listed address.
@@ -90,6 +96,18 @@ impl PeerDirectory {
         Err(HelloRejection { kind: RejectionKind::Removed, reason: reason.into() })
     }
 
+    /// Whether the peer is a voter of this node's groups that runs a first epoch with a new disk, at its listed address.
+    fn is_founded_again_by(&self, hello: &Hello, disk_record: &DiskRecord) -> bool {
+        let is_at_listed_address = |peer: &&Peer| peer.addresses().any(|address| *address == hello.peer);
+        let is_first_epoch = |epoch| epoch == 0 || hello.memberships.iter().any(|membership| membership.history == epoch);
+        hello.rules.first().is_some_and(|rules| is_first_epoch(rules.epoch))
+            && self
+                .peers
+                .get(&hello.node)
+                .filter(is_at_listed_address)
+                .is_some_and(|peer| has_lost_votes(hello.incarnation, peer, &[], disk_record))
+    }
+
     /// Whether these attributes belong to the current member on that node.
     fn is_current_member(&self, node: u64, attributes: &Attributes) -> bool {
         let Some(peer) = self.peers.get(&node) else { return false };
@@ -123,9 +141,10 @@ impl SharedPeerState {
     /// Admits a peer on an incoming or outgoing connection, or returns the rejection. Persists the identity of the peer's disk before any
     /// of its messages is processed.
     pub(super) async fn admit(&self, hello: &Hello, side: Side) -> Result<PeerInfo, HelloRejection> {
-        let (name, new_attributes) = {
+        let (name, new_attributes, generation) = {
             let directory = lock(&self.directory);
             let (peer, disk_record) = (directory.peers.get(&hello.node), self.disk_history.get(hello.node));
+            let peer_lineage = self.check_history(&directory, hello, side, &disk_record)?;
             directory.check_removed(&self.local_identity, hello, &disk_record)?;
             let peer = check_hello(&self.local_identity, hello, peer)?;
             if side == Side::Dialler {
@@ -137,17 +156,68 @@ impl SharedPeerState {
             if let Some(reason) = decision_rules::find_mismatch(&directory.groups, &hello.rules, &self.local_identity.name, &peer.name) {
                 return Err(HelloRejection { kind: RejectionKind::Other, reason });
             }
+            if let Some(peer_lineage) = peer_lineage {
+                self.lineage.follow(&peer_lineage);
+            }
             self.disk_history.record_start(hello.node, &disk_report_of(hello));
-            (peer.name.clone(), self.learn_attributes(&directory, hello))
+            (peer.name.clone(), self.learn_attributes(&directory, hello), self.lineage.generation())
         };
         self.disk_history.persist().await;
         self.attributes.persist().await;
         for (node, attributes) in new_attributes {
             let _ = self.inbox.send(PeerEvent::Attributes(node, attributes)).await;
         }
+        if generation != self.lineage.generation() {
+            return Err(HelloRejection {
+                kind: RejectionKind::Other,
+                reason: format!("{} has just adopted a history", self.local_identity.name),
+            });
+        }
         let region = hello.region.as_ref().map(|region| if is_valid_region(region) { region.clone() } else { String::new() });
         let identity = PeerIdentity { region, incarnation: hello.incarnation };
         Ok(PeerInfo { name, identity, feature_level: hello.level, cluster_id: hello.cluster_id })
+    }
+
+    /// Rejects a peer of another history. This check comes first, because the other rejections are orders that the peer obeys.
+    fn check_history(
+        &self,
+        directory: &PeerDirectory,
+        hello: &Hello,
+        side: Side,
+        disk_record: &DiskRecord,
+    ) -> Result<Option<Lineage>, HelloRejection> {
+        let identity = &self.local_identity;
+        // `check_hello` rejects this peer.
+        if hello.cluster != identity.link_cluster_id {
+            return Ok(None);
+        }
+        let reported = decode_lineage(&hello.lineage).map_err(|reason| HelloRejection { kind: RejectionKind::Other, reason })?;
+        let peer = reported.clone().unwrap_or_else(|| Lineage {
+            legacy_incarnation: Some(hello.incarnation),
+            groups: hello.memberships.iter().map(|membership| GroupId(membership.group)).collect(),
+            ..Lineage::default()
+        });
+        let mut kind = RejectionKind::OtherHistory;
+        match (self.lineage.current().relation_to(&peer), side) {
+            // A blank node adopts a history only from a peer that has accepted it.
+            (HistoryRelation::Same, _) | (HistoryRelation::BlankPeer, Side::Dialler) | (HistoryRelation::Adoptable, Side::Acceptor) => {
+                return Ok(reported);
+            }
+            (HistoryRelation::BlankPeer | HistoryRelation::Adoptable, _) => {
+                let reason = format!("{} or its peer has an empty data directory, which the cluster has not accepted yet", identity.name);
+                return Err(HelloRejection { kind: RejectionKind::Other, reason });
+            }
+            (HistoryRelation::Ancestor, _) => directory.check_removed(identity, hello, disk_record)?,
+            (HistoryRelation::Foreign, _)
+                if !peer.founders.contains_key(&identity.node_id) && directory.is_founded_again_by(hello, disk_record) =>
+            {
+                kind = RejectionKind::ReplacedDisk;
+            }
+            (HistoryRelation::Foreign | HistoryRelation::Descendant, _) => {}
+        }
+        let address = stated_address(hello);
+        self.lineage.record_refusal(&address, side == Side::Acceptor);
+        Err(HelloRejection { kind, reason: describe_other_history(&identity.name, &address) })
     }
 
     /// Rejects a dialling peer from another cluster that has the same token and member names. Any one proof is enough: the stored cluster
@@ -214,6 +284,7 @@ impl SharedPeerState {
             name: identity.display_name.clone(),
             cluster_id: directory.cluster_id(),
             memberships: directory.groups.iter().filter(|group| !group.is_bootstrapping).filter_map(membership).collect(),
+            lineage: self.lineage.current().to_bytes(),
             reverse: false,
             grpc_version: GRPC_VERSION,
             accepts_fragments: true,
@@ -259,6 +330,8 @@ pub(crate) enum RejectionKind {
     StaleDisk,
     /// The peer's data belongs to a member that was removed.
     Removed,
+    /// The peer was bootstrapped, restored or recovered separately.
+    OtherHistory,
     /// The peer may belong to another cluster. The rejecting process includes its run id, so that the peer can recognise it when it dials
     /// back.
     Unverified { run: u64 },
@@ -272,13 +345,20 @@ impl RejectionKind {
             Self::ReplacedDisk => "other-disk".into(),
             Self::StaleDisk => "old-copy".into(),
             Self::Removed => "removed".into(),
+            Self::OtherHistory => "other-history".into(),
             Self::Unverified { run } => format!("unverified:{run}"),
         }
     }
 
+    /// The code for the sender of this hello.
+    pub(super) fn code_for(self, hello: &Hello) -> String {
+        format!("{}{}", if hello.lineage.is_empty() { "" } else { CHECKED_PREFIX }, self.code())
+    }
+
     pub(crate) fn from_code(code: &str) -> Self {
+        let code = code.strip_prefix(CHECKED_PREFIX).unwrap_or(code);
         let unverified = code.strip_prefix("unverified:").and_then(|run| run.parse().ok()).map(|run| Self::Unverified { run });
-        [Self::ReplacedDisk, Self::StaleDisk, Self::Removed]
+        [Self::ReplacedDisk, Self::StaleDisk, Self::Removed, Self::OtherHistory]
             .into_iter()
             .find(|kind| kind.code() == code)
             .or(unverified)
@@ -354,7 +434,6 @@ fn check_disk(hello: &Hello, peer: &Peer, memberships: &[&Member], disk_record: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::GroupId;
     use concur_peers::{Configuration, FEATURE_LEVEL};
 
     #[test]
