@@ -6,9 +6,11 @@
 //! log entry and no feature level, and works for nodes that have no group in common.
 //!
 //! One history can disagree on a name too, if a founder lost its disk before all had met it. Two histories can agree on one, if both
-//! greeted a late founder at once. So nodes that disagree belong together only if they agree on more names.
+//! greeted a late founder at once. So nodes that disagree belong together only if they agree on more names, or if both are blank and so have
+//! no history yet.
 //!
-//! A forced recovery keeps the founders, and appends a random id. The lineage without that id is its parent.
+//! A forced recovery keeps the founders, and adds a random id. The lineage without that id is its parent. Recoveries of different
+//! namespaces are independent, so one history can include both.
 
 use concur_core::{GroupId, wire_struct};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +23,7 @@ const FOUNDERS_MAX: usize = 4 * crate::NODES_MAX;
 pub struct Lineage {
     /// The first known disk of each founder, by node id.
     pub founders: BTreeMap<u64, DiskId>,
-    /// The forced recoveries, oldest first.
+    /// The forced recoveries, in the order in which the node learned of them.
     pub recoveries: Vec<ForcedRecovery>,
     /// Whether the node started empty and has been part of no quorum, so that it has nothing to lose.
     pub is_blank: bool,
@@ -45,8 +47,10 @@ pub struct DiskId {
 pub struct ForcedRecovery {
     /// A random id.
     pub id: u64,
-    /// The groups that it rewrote or dropped, including the directory.
+    /// The namespaces that it rewrote or dropped.
     pub groups: BTreeSet<GroupId>,
+    /// The directory's group, which it supersedes even if the survivor knew of no directory.
+    pub directory: GroupId,
     /// The incarnation of the recovered disk.
     pub survivor_incarnation: u64,
     /// Its time in milliseconds.
@@ -66,7 +70,7 @@ pub enum HistoryRelation {
     Ancestor,
     /// The peer's history is a forced recovery of this node's.
     Descendant,
-    /// They have different founders, or come from different forced recoveries.
+    /// They have different founders, or come from conflicting forced recoveries.
     Foreign,
 }
 
@@ -78,20 +82,19 @@ impl Lineage {
 
     /// Classifies a peer. The peer reaches the mirrored result.
     pub fn relation_to(&self, peer: &Self) -> HistoryRelation {
-        let have_branched = self.recoveries.iter().zip(&peer.recoveries).any(|(own, other)| own.id != other.id);
-        let relation = if have_branched || self.has_other_founders(peer) {
-            HistoryRelation::Foreign
-        } else if self.supersedes(peer) {
-            HistoryRelation::Ancestor
-        } else if peer.supersedes(self) {
-            HistoryRelation::Descendant
-        } else {
-            return HistoryRelation::Same;
+        let has_conflict = |own: &ForcedRecovery| peer.recoveries_unknown_to(self).any(|other| !own.groups.is_disjoint(&other.groups));
+        let is_foreign = self.recoveries_unknown_to(peer).any(has_conflict) || self.has_other_founders(peer);
+        let relation = match (is_foreign, self.supersedes(peer), peer.supersedes(self)) {
+            (false, false, false) => return HistoryRelation::Same,
+            (false, true, false) => HistoryRelation::Ancestor,
+            (false, false, true) => HistoryRelation::Descendant,
+            _ => HistoryRelation::Foreign,
         };
         match (self.is_blank, peer.is_blank) {
             (true, false) => HistoryRelation::Adoptable,
             (false, true) => HistoryRelation::BlankPeer,
-            _ => relation,
+            (true, true) => HistoryRelation::Same,
+            (false, false) => relation,
         }
     }
 
@@ -103,14 +106,20 @@ impl Lineage {
             HistoryRelation::Adoptable => self.founders.retain(|node, _| *node == own_node && !peer.founders.contains_key(node)),
             _ => return false,
         }
+        self.merge(peer);
+        true
+    }
+
+    /// Adds what a peer of the same history knows.
+    pub fn merge(&mut self, peer: &Self) {
         for (&node, &disk) in &peer.founders {
             if self.founders.len() < FOUNDERS_MAX {
                 self.founders.entry(node).or_insert(disk);
             }
         }
-        self.recoveries.extend(peer.recoveries.iter().skip(self.recoveries.len()).cloned());
+        let new_recoveries: Vec<_> = peer.recoveries_unknown_to(self).cloned().collect();
+        self.recoveries.extend(new_recoveries);
         self.is_blank &= peer.is_blank;
-        true
     }
 
     /// Whether the node believes what a release without lineages says about its membership. Such a release founded no history that has
@@ -132,15 +141,21 @@ impl Lineage {
         conflicts > 0 && conflicts >= agreements
     }
 
+    fn recoveries_unknown_to(&self, peer: &Self) -> impl Iterator<Item = &ForcedRecovery> {
+        let known_ids: BTreeSet<u64> = peer.recoveries.iter().map(|recovery| recovery.id).collect();
+        self.recoveries.iter().filter(move |recovery| !known_ids.contains(&recovery.id))
+    }
+
     /// Whether the peer runs a group from before a recovery that only this node knows.
     fn supersedes(&self, peer: &Self) -> bool {
-        self.recoveries.iter().skip(peer.recoveries.len()).any(|recovery| {
+        self.recoveries_unknown_to(peer).any(|recovery| {
             let is_inside = |incarnation| incarnation == recovery.survivor_incarnation || incarnation > recovery.wall_ms;
-            !recovery.groups.is_disjoint(&peer.groups) && !peer.legacy_incarnation.is_some_and(is_inside)
+            let is_affected = peer.groups.contains(&recovery.directory) || !recovery.groups.is_disjoint(&peer.groups);
+            is_affected && !peer.legacy_incarnation.is_some_and(is_inside)
         })
     }
 }
 
 wire_struct!(Lineage { founders, recoveries, is_blank, legacy_incarnation, groups });
 wire_struct!(DiskId { incarnation, nonce });
-wire_struct!(ForcedRecovery { id, groups, survivor_incarnation, wall_ms });
+wire_struct!(ForcedRecovery { id, groups, directory, survivor_incarnation, wall_ms });

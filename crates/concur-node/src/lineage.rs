@@ -47,7 +47,8 @@ pub fn record_forced_recovery(dir: &DataDir, groups: impl Iterator<Item = GroupI
     record.lineage.is_blank = false;
     record.lineage.recoveries.push(ForcedRecovery {
         id: random_id(),
-        groups: groups.chain([directory_id()]).collect(),
+        groups: groups.collect(),
+        directory: directory_id(),
         survivor_incarnation: dir.identity().incarnation,
         wall_ms: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
     });

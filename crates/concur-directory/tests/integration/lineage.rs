@@ -4,6 +4,7 @@ use concur_core::{GroupId, Rng};
 use concur_directory::HistoryRelation::{Adoptable, Ancestor, BlankPeer, Descendant, Foreign, Same};
 use concur_directory::{DiskId, ForcedRecovery, Lineage};
 
+const DIRECTORY: GroupId = GroupId(9);
 const RECOVERY_MS: u64 = 100;
 
 /// All disks are created in the same millisecond.
@@ -17,7 +18,13 @@ fn cluster(nodes: impl IntoIterator<Item = u64>, nonce: u64) -> Lineage {
 }
 
 fn recover(mut lineage: Lineage, id: u64) -> Lineage {
-    lineage.recoveries.push(ForcedRecovery { id, groups: [GroupId(0)].into(), survivor_incarnation: 1, wall_ms: RECOVERY_MS });
+    lineage.recoveries.push(ForcedRecovery {
+        id,
+        groups: lineage.groups.clone(),
+        directory: DIRECTORY,
+        survivor_incarnation: 1,
+        wall_ms: RECOVERY_MS,
+    });
     lineage
 }
 
@@ -62,6 +69,24 @@ fn recovery_excludes_only_the_copies_that_it_supersedes() {
     assert_eq!(child.relation_to(&Lineage { groups: [GroupId(7)].into(), ..parent.clone() }), Same);
     let legacy_relation = |incarnation| child.relation_to(&Lineage { legacy_incarnation: Some(incarnation), ..parent.clone() });
     assert_eq!([1, 2, RECOVERY_MS + 1].map(legacy_relation), [Same, Ancestor, Same]);
+}
+
+#[test]
+fn recoveries_of_different_namespaces_belong_to_one_history() {
+    let member_of = |group| Lineage { groups: [group].into(), ..cluster(0..3, 1) };
+    let (mut first, mut second) = (recover(member_of(GroupId(0)), 1), recover(member_of(GroupId(1)), 2));
+    assert!(first.follow(0, &second) && second.follow(1, &first));
+    assert_eq!([GroupId(0), GroupId(1), DIRECTORY].map(|group| first.relation_to(&member_of(group))), [Ancestor; 3]);
+    assert_eq!([first.relation_to(&second), first.relation_to(&recover(member_of(GroupId(1)), 3))], [Same, Foreign]);
+}
+
+#[test]
+fn founders_that_met_different_disks_of_a_third_still_bootstrap() {
+    let (mut first, mut second) = (founder(0, 1, true), founder(1, 1, true));
+    assert!(first.follow(0, &founder(2, 1, true)) && second.follow(1, &founder(2, 2, true)));
+    assert!(first.follow(0, &second) && second.follow(1, &first));
+    (first.is_blank, second.is_blank) = (false, false);
+    assert_eq!(first.relation_to(&second), Same);
 }
 
 #[test]

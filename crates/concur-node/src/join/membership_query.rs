@@ -182,14 +182,19 @@ fn select_history(replies: &mut Vec<ClusterReply>) -> Result<Option<Lineage>, Qu
     let lineages: Result<Vec<_>, _> = replies.iter().map(|reply| decode_lineage(&reply.lineage)).collect();
     let lineages = lineages.map_err(QueryError::Permanent)?;
     let rank = |lineage: &&Lineage| (!lineage.is_blank, lineage.recoveries.len(), lineage.founders.len());
-    let Some(newest) = lineages.iter().flatten().max_by_key(rank) else { return Ok(None) };
-    if lineages.iter().flatten().any(|other| newest.relation_to(other) == HistoryRelation::Foreign) {
-        return Err(QueryError::Retryable(
-            "the listed members belong to different histories: list only those of the cluster to join".into(),
-        ));
+    let Some(mut newest) = lineages.iter().flatten().max_by_key(rank).cloned() else { return Ok(None) };
+    for other in lineages.iter().flatten().filter(|other| !other.is_blank) {
+        match newest.relation_to(other) {
+            HistoryRelation::Same => newest.merge(other),
+            HistoryRelation::Ancestor => {}
+            _ => {
+                let reason = "the listed members belong to different histories: list only those of the cluster to join";
+                return Err(QueryError::Retryable(reason.into()));
+            }
+        }
     }
     // A blank node knows less than the members of an earlier release.
-    let newest = Some(newest).filter(|newest| !newest.is_blank);
+    let newest = Some(&newest).filter(|newest| !newest.is_blank);
     let mut selections = lineages.iter().map(|lineage| match (newest, lineage) {
         (Some(newest), Some(lineage)) => newest.relation_to(lineage) == HistoryRelation::Same,
         (newest, _) => newest.is_none_or(Lineage::trusts_legacy_peers),
