@@ -82,6 +82,21 @@ fn forced_recovery_keeps_hosted_namespaces_and_drops_the_directory() {
 }
 
 #[tokio::test]
+async fn operator_reaches_a_tenant_with_its_own_password_after_a_forced_recovery() {
+    let mut fleet = Fleet::start("recover-operator", 3, [0, 1, 2]);
+    enable_auth(&fleet).await;
+    fleet.retry(&format!("namespace create orders --members n0 {ROOT}"));
+    fleet.retry(&format!("user passwd root:tenant -n orders {ROOT}"));
+    fleet.retry("put key value -n orders --user root:tenant");
+    (0..3).for_each(|i| fleet.cluster.kill(i));
+    fleet.run(&format!("recover --force-new-cluster --yes --data-dir {}", fleet.cluster.data_dir(0).display()));
+    fleet.cluster.start(0);
+    assert!(fleet.retry(&format!("get key -n orders {ROOT}")).contains("value"));
+    let backup = fleet.json(&format!("backup save {} {ROOT}", fleet.cluster.dir().file("backup")));
+    assert_eq!(namespace_names(&backup, "name"), ["default", "orders"]);
+}
+
+#[tokio::test]
 async fn backup_restores_every_namespace_with_its_users_and_settings() {
     let mut old = Fleet::start("directory-backup", 4, [0, 1, 2]);
     old.add_node(3);

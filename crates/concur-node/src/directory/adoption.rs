@@ -1,6 +1,6 @@
 //! Adoption gives the directory the placements of the namespaces that existed before it.
 //!
-//! They come from the `jurisdiction` in the configuration, and from the file `placements`, which the restore of a backup writes. While that
+//! They come from the `jurisdiction` in the configuration, and from the file `placements`, which a restore or recovery writes. While that
 //! file exists, the leader of the primary namespace bootstraps the directory without an operator's request. The directory adopts each
 //! namespace's placement once, so a restart cannot undo an operator's change.
 
@@ -43,6 +43,17 @@ impl PendingPlacements {
         }
         let path = data_dir.join(FILE_NAME);
         write_checksummed(&path, &(VERSION, self.clone()).to_bytes()).map_err(io(format!("cannot write {}", path.display())))
+    }
+
+    /// Makes a stopped node bootstrap a directory at its next start. Keeps the placements that are already pending.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the disk cannot be written.
+    pub fn request_directory(data_dir: &Path, primary_group: GroupId) -> Result<(), NodeError> {
+        let mut pending = Self::read(data_dir).unwrap_or_default();
+        pending.namespaces.entry(primary_group).or_insert((Placement::Pinned, RegionRule::Anywhere));
+        pending.write(data_dir)
     }
 
     /// The placements of the file and of the configuration, which takes precedence.

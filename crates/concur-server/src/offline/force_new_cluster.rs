@@ -5,8 +5,8 @@
 //! be committed. Writes that other members acknowledged and this node never received are lost. If those members returned, they would
 //! continue a separate history.
 //!
-//! The cluster's directory is dropped, because it describes nodes and namespaces that are lost. The next request to the directory
-//! bootstraps a new one, which adopts the recovered namespaces.
+//! The cluster's directory is dropped, because it describes nodes and namespaces that are lost. A member of the primary namespace
+//! bootstraps a new one when it starts, which adopts the recovered namespaces.
 //!
 //! Every group is checked before the first is rewritten. From then until the end, a marker file keeps the node from starting, and each step
 //! may be repeated.
@@ -21,7 +21,7 @@ use concur_node::metadata_files::{
     begin_recovery, check_state_file, finish_recovery, is_recovery_unfinished, last_alive_ms, record_last_alive, stored_namespaces,
 };
 use concur_node::random::random_id;
-use concur_node::{HostedGroups, HostedRecord, NodeError, directory_id, record_forced_recovery};
+use concur_node::{HostedGroups, HostedRecord, NodeError, PendingPlacements, directory_id, record_forced_recovery};
 use concur_peers::{Configuration, Role};
 use concur_replica::{
     Event, Output, RecoveredState, Replica, Settings, configuration_of, logged_ms_of, machine_key, read_replica_entries, rebase_to_epoch,
@@ -208,6 +208,10 @@ fn recover_groups(
 
     begin_recovery(&dir)?;
     record_forced_recovery(&dir, kept_groups.keys().chain(&dropped_groups).copied())?;
+    // Operators need a directory. Only the primary namespace lists its founders, and only until it is rewritten.
+    if let Some((&primary_group, _)) = kept_groups.iter().find(|(_, configuration)| !configuration.directory_founders.is_empty()) {
+        PendingPlacements::request_directory(data_dir, primary_group)?;
+    }
     let mut recovered_groups = Vec::new();
     // The last group comes first, because its state is still in memory.
     for (&group, configuration) in kept_groups.iter().rev() {
