@@ -172,7 +172,9 @@ impl AccessControl {
         let name = login.name.to_owned();
         let read = move |auth: &Auth| auth.password_of(&name).ok().filter(|(hash, _)| *hash != ROOT_REFERENCE);
         let Ok(Some((hash, _))) = read_auth(store, Level::Eventual, self.timeout, read).await else { return false };
-        login.matches(self.authenticator.hasher_for(self.token_scope(group)), hash).await.unwrap_or(false)
+        let hasher = self.authenticator.hasher_for(self.token_scope(group));
+        // A tenant must not be able to stall an operator's login with a user of the same name.
+        !hasher.is_expensive(&hash) && login.matches(hasher, hash).await.unwrap_or(false)
     }
 }
 
@@ -212,7 +214,6 @@ impl Login<'_> {
     }
 
     async fn matches(self, hasher: &PasswordHasher, hash: Bytes) -> Result<bool, Status> {
-        hasher.check_cost(&hash).map_err(Status::invalid_argument)?;
         hasher.verify_password(self.password.to_owned(), hash).await.map_err(auth_status)
     }
 }

@@ -84,7 +84,7 @@ impl Default for Authenticator {
         Self {
             token_provider: TokenProvider::Simple,
             password_hasher: PasswordHasher::new(passwords::BCRYPT_COST),
-            tenant_hasher: PasswordHasher::for_tenants(passwords::BCRYPT_COST),
+            tenant_hasher: PasswordHasher::new(passwords::BCRYPT_COST),
             token_signer: TokenSigner::new(crate::TOKEN_TTL),
         }
     }
@@ -109,7 +109,7 @@ impl Authenticator {
         Ok(Self {
             token_provider,
             password_hasher: PasswordHasher::new(options.bcrypt_cost),
-            tenant_hasher: PasswordHasher::for_tenants(options.bcrypt_cost),
+            tenant_hasher: PasswordHasher::new(options.bcrypt_cost),
             token_signer: TokenSigner::new(options.token_ttl),
         })
     }

@@ -23,38 +23,33 @@ const PENDING_MAX: usize = 256;
 /// The longest password that bcrypt accepts.
 const PASSWORD_BYTES_MAX: usize = 72;
 
-/// The cost that a tenant's hash may have at any node. It takes about a second, and the highest cost takes more than a day.
-const TENANT_COST_MAX: u32 = 14;
+/// The highest cost that shares the ordinary queue at any node. It takes about a second, and bcrypt's highest takes more than a day.
+const ORDINARY_COST_MAX: u32 = 14;
 
 /// Runs bcrypt off the node's thread.
 #[derive(Debug)]
 pub struct PasswordHasher {
     cost: u32,
-    cost_max: u32,
-    queue_slots: Semaphore,
+    queue: WorkQueue,
+    /// A client can supply its own hash, which must not delay other users' logins.
+    expensive_queue: WorkQueue,
+}
+
+#[derive(Debug)]
+struct WorkQueue {
+    slots: Semaphore,
     workers: Arc<Semaphore>,
 }
 
 impl PasswordHasher {
     pub(super) fn new(cost: u32) -> Self {
-        Self { cost, cost_max: u32::MAX, queue_slots: Semaphore::new(PENDING_MAX), workers: Arc::new(Semaphore::new(CONCURRENCY_MAX)) }
+        Self { cost, queue: WorkQueue::new(CONCURRENCY_MAX), expensive_queue: WorkQueue::new(1) }
     }
 
-    /// A tenant can supply its own hashes, which must not occupy the workers that all tenants share.
-    pub(super) fn for_tenants(cost: u32) -> Self {
-        Self { cost_max: cost.max(TENANT_COST_MAX), ..Self::new(cost) }
-    }
-
-    /// Checks that verifying a password against this hash would not take too long.
-    pub fn check_cost(&self, hash: &[u8]) -> Result<(), String> {
+    /// Whether verifying a password against this hash takes unusually long.
+    pub fn is_expensive(&self, hash: &[u8]) -> bool {
         let parts = std::str::from_utf8(hash).ok().and_then(|hash| hash.parse::<bcrypt::HashParts>().ok());
-        match parts.map(|parts| parts.get_cost()) {
-            Some(cost) if cost > self.cost_max => Err(format!(
-                "concur: the password hash has bcrypt cost {cost}, and the limit is {}; set a new password, or raise --bcrypt-cost",
-                self.cost_max
-            )),
-            _ => Ok(()),
-        }
+        parts.is_some_and(|parts| parts.get_cost() > self.cost.max(ORDINARY_COST_MAX))
     }
 
     /// Hashes a password.
@@ -63,18 +58,25 @@ impl PasswordHasher {
             return Err(AuthError::PasswordTooLong);
         }
         let cost = self.cost;
-        let hash_result = self.run_blocking(move || bcrypt::hash(password, cost)).await?;
+        let hash_result = self.queue.run_blocking(move || bcrypt::hash(password, cost)).await?;
         hash_result.map(Bytes::from).map_err(|error| AuthError::Internal(format!(" cannot hash the password: {error}")))
     }
 
     /// Whether a password matches a hash. No password matches a malformed hash.
     pub async fn verify_password(&self, password: String, hash: Bytes) -> Result<bool, AuthError> {
+        let queue = if self.is_expensive(&hash) { &self.expensive_queue } else { &self.queue };
         let compare = move || std::str::from_utf8(&hash).is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false));
-        self.run_blocking(compare).await
+        queue.run_blocking(compare).await
+    }
+}
+
+impl WorkQueue {
+    fn new(worker_count: usize) -> Self {
+        Self { slots: Semaphore::new(PENDING_MAX), workers: Arc::new(Semaphore::new(worker_count)) }
     }
 
     async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, AuthError> {
-        let _slot = self.queue_slots.try_acquire().map_err(|_| AuthError::TooManyPasswords)?;
+        let _slot = self.slots.try_acquire().map_err(|_| AuthError::TooManyPasswords)?;
         // The permit moves into the task, because hashing continues even if the caller stops waiting.
         let permit = self.workers.clone().acquire_owned().await.map_err(|_| StoreRequestError::Stopped)?;
         let run = move || {
@@ -95,6 +97,16 @@ pub fn reproducible_hash(password: &str, seed: u64) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn expensive_hashes_have_their_own_queue() {
+        let hasher = PasswordHasher::new(4);
+        let _all_slots = hasher.expensive_queue.slots.try_acquire_many(PENDING_MAX as u32).unwrap();
+        let hash = bcrypt::hash("secret", 4).unwrap();
+        let result = hasher.verify_password("secret".into(), hash.replace("$04$", "$15$").into()).await;
+        assert!(matches!(result, Err(AuthError::TooManyPasswords)));
+        assert!(hasher.verify_password("secret".into(), hash.into()).await.unwrap());
+    }
 
     #[tokio::test]
     async fn a_password_matches_its_own_hash() {

@@ -193,7 +193,6 @@ async fn neither_a_tenant_nor_an_outage_locks_operators_out() {
     let password = bcrypt::hash("other", 4).unwrap().replace("$04$", "$15$").into();
     let namesake = Command::Auth(AuthCommand::UserAdd { name: "bob".into(), password, no_password: false }).by_node();
     cluster.cluster.members()[0].store("tenant").unwrap().execute(&namesake).await.unwrap();
-    assert_refused(cluster.log_in(0, "tenant", "bob:other").await, "bcrypt cost 15");
 
     // The tenant and the directory lose their quorums.
     tokio::join!(cluster.stop_node(1), cluster.stop_node(2));
