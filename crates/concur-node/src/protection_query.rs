@@ -15,12 +15,15 @@ use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::Response;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const QUERY: &str = "Protection";
 const PROTECTION_HEADER: &str = "concur-protected";
 /// Marks an answer that no quorum has confirmed.
 const UNCONFIRMED_HEADER: &str = "concur-unconfirmed";
+/// Whether the responding member knows of a directory.
+const DIRECTORY_HEADER: &str = "concur-has-directory";
 /// How long a member tries to catch up before it responds from its applied state.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(750);
 /// How long a query waits for silent members if it has an unconfirmed answer. Clients give a node two seconds to report its status.
@@ -74,9 +77,13 @@ impl DirectoryHandle {
     /// Asks the members of the primary namespace whether the cluster is protected. Returns `None` if none responds within `timeout`.
     pub async fn query_protection(&self, timeout: Duration) -> Option<ReportedProtection> {
         let addresses = self.primary_peer_addresses().await;
-        match best_answer(addresses.iter().map(|address| self.fetch_protection(address)).collect(), timeout).await? {
-            // This node decides, because a member with an empty disk does not know that the cluster has a directory.
-            ReportedProtection::Unconfirmed if !self.exists().await => Some(ReportedProtection::Open),
+        let member_has_directory = AtomicBool::new(false);
+        let replies = addresses.iter().map(|address| self.fetch_protection(address, &member_has_directory)).collect();
+        match best_answer(replies, timeout).await? {
+            // Either node may have an empty disk, and so not know that the cluster has a directory.
+            ReportedProtection::Unconfirmed if !member_has_directory.load(Ordering::Relaxed) && !self.exists().await => {
+                Some(ReportedProtection::Open)
+            }
             answer => Some(answer),
         }
     }
@@ -169,9 +176,10 @@ impl DirectoryHandle {
         addresses.filter(|address| !address.is_empty() && **address != self.0.node.local_identity.peer_address).cloned().collect()
     }
 
-    async fn fetch_protection(&self, address: &str) -> Option<ReportedProtection> {
+    async fn fetch_protection(&self, address: &str, has_directory: &AtomicBool) -> Option<ReportedProtection> {
         let response = self.query_peer::<()>(address, &self.query_path(QUERY), 0).await?;
         let is_set = |header| response.headers().get(header).map(|value| value != "false");
+        has_directory.fetch_or(is_set(DIRECTORY_HEADER) == Some(true), Ordering::Relaxed);
         Some(match (is_set(PROTECTION_HEADER)?, is_set(UNCONFIRMED_HEADER)) {
             (true, _) => ReportedProtection::Protected,
             (false, Some(true)) => ReportedProtection::Unconfirmed,
@@ -192,6 +200,7 @@ impl DirectoryHandle {
         let reply = async move {
             let protection = directory.local_protection().await?;
             let response = Response::builder().header(PROTECTION_HEADER, (protection == ReportedProtection::Protected).to_string());
+            let response = response.header(DIRECTORY_HEADER, directory.exists().await.to_string());
             response.header(UNCONFIRMED_HEADER, (protection == ReportedProtection::Unconfirmed).to_string()).body(()).ok()
         };
         (path == self.query_path(QUERY)).then(|| respond(reply))
