@@ -148,9 +148,13 @@ impl Lineage {
 
     /// Whether the peer runs a group from before a recovery that only this node knows.
     fn supersedes(&self, peer: &Self) -> bool {
+        // The survivor of an unrelated recovery has bootstrapped a new directory, which a node without its own may join.
+        let is_other_survivor = !peer.recoveries.is_empty() && peer.recoveries_unknown_to(self).count() == peer.recoveries.len();
         self.recoveries_unknown_to(peer).any(|recovery| {
+            let may_join_directory = is_other_survivor && !self.groups.contains(&recovery.directory);
             let is_inside = |incarnation| incarnation == recovery.survivor_incarnation || incarnation > recovery.wall_ms;
-            let is_affected = peer.groups.contains(&recovery.directory) || !recovery.groups.is_disjoint(&peer.groups);
+            let is_affected =
+                (peer.groups.contains(&recovery.directory) && !may_join_directory) || !recovery.groups.is_disjoint(&peer.groups);
             is_affected && !peer.legacy_incarnation.is_some_and(is_inside)
         })
     }

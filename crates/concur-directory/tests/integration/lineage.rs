@@ -81,6 +81,19 @@ fn recoveries_of_different_namespaces_belong_to_one_history() {
 }
 
 #[test]
+fn survivor_joins_the_new_directory_of_another_unless_it_has_its_own() {
+    let survivor = |id| recover(Lineage { groups: [GroupId(id)].into(), ..cluster(0..3, 1) }, id);
+    let (mut first, mut second) = (survivor(1), survivor(2));
+    first.groups.insert(DIRECTORY);
+    assert_eq!(second.relation_to(&first), Same);
+    let mut former_member = second.clone();
+    former_member.merge(&first);
+    assert_eq!(recover(former_member, 3).relation_to(&first), Ancestor);
+    second.groups.insert(DIRECTORY);
+    assert_eq!(second.relation_to(&first), Foreign);
+}
+
+#[test]
 fn founders_that_met_different_disks_of_a_third_still_bootstrap() {
     let (mut first, mut second) = (founder(0, 1, true), founder(1, 1, true));
     assert!(first.follow(0, &founder(2, 1, true)) && second.follow(1, &founder(2, 2, true)));
