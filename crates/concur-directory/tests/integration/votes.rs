@@ -43,7 +43,10 @@ fn placement_and_preferred_leaders_follow_a_reported_region() {
 fn learner_gets_only_the_namespaces_that_need_it() {
     let mut model = Model::with_nodes(&["a"; 2]);
     let id = model.create("default", |new| new.members = names(&["n0", "n1"])).unwrap();
-    let add = Change::Add { newcomer: Newcomer { name: "n2".into(), peer: "n2:2380".into(), ..Newcomer::default() }, votes: false };
+    let add = Change::Add {
+        newcomer: Newcomer { name: "n2".into(), peer: "n2:2380".into(), region: "a".into(), ..Newcomer::default() },
+        votes: false,
+    };
     model.report(id, model.namespace("default").configuration.next(&add, concur_decision::find).unwrap());
     model.register("n2", 1);
     assert!(model.view().nodes[2].is_learner && !model.view().nodes[2].is_directory_voter);
