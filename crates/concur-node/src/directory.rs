@@ -10,6 +10,7 @@
 mod admin;
 mod adoption;
 mod agent;
+mod backup_times;
 mod backups;
 mod hosted_groups;
 mod kind;
@@ -22,7 +23,7 @@ pub(crate) use crate::ids::{DIRECTORY_KIND, is_created_by_directory};
 pub use admin::DirectoryHandle;
 pub use adoption::PendingPlacements;
 pub(crate) use agent::Agent;
-pub(crate) use backups::BackupTimes;
+pub(crate) use backup_times::BackupTimes;
 pub use hosted_groups::{HostedGroups, HostedRecord};
 pub(crate) use kind::DirectoryKind;
 pub use restore_planner::{RestorePlanner, SavedPlacement};

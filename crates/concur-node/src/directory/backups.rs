@@ -1,36 +1,11 @@
 //! The records of a namespace's snapshots: their start and their end in the audit log, and the time of the last one for the metrics.
-//!
-//! Each node keeps the times of the snapshots that it has sent in the file `backups`, because a cluster may have no directory.
 
 use super::{AdminError, DirectoryHandle};
 use crate::ids::member_id;
-use concur_core::{GroupId, Wire};
+use concur_core::GroupId;
 use concur_directory::DirectoryError;
-use concur_store::dir::{read_checksummed, write_checksummed};
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use std::sync::{Mutex, PoisonError};
-use std::time::{Instant, UNIX_EPOCH};
-
-const FILE_NAME: &str = "backups";
-const VERSION: u8 = 1;
-
-/// When each group's last current snapshot from this node was saved, in seconds since 1970.
-#[derive(Debug)]
-pub(crate) struct BackupTimes {
-    by_group: Mutex<BTreeMap<GroupId, u64>>,
-    /// Orders the writes of the file, for which a scrape must not wait.
-    file_lock: Mutex<()>,
-}
-
-impl BackupTimes {
-    /// A damaged file counts as empty, so that the alert asks for new backups.
-    pub(crate) fn load(data_dir: &Path) -> Self {
-        let contents = read_checksummed(&data_dir.join(FILE_NAME)).ok().flatten().unwrap_or_default();
-        let by_group = if let Ok((VERSION, times)) = Wire::from_bytes(&contents.into()) { times } else { BTreeMap::new() };
-        Self { by_group: Mutex::new(by_group), file_lock: Mutex::default() }
-    }
-}
+use std::collections::BTreeSet;
+use std::time::Instant;
 
 impl DirectoryHandle {
     /// Checks that a client in `region` may save a snapshot of a group, and records its start in the audit log. An empty region is
@@ -55,25 +30,14 @@ impl DirectoryHandle {
 
     /// When a current snapshot of the group from this node was last saved, in seconds since 1970; 0 if never.
     pub fn last_backup_seconds(&self, group: GroupId) -> u64 {
-        self.0.backup_times.by_group.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied().unwrap_or(0)
+        self.0.backup_times.get(group).unwrap_or(0)
     }
 
     /// Sets the [time of the group's last backup](Self::last_backup_seconds) to now.
     pub async fn record_backup_time(&self, group: GroupId) {
         let context = self.0.clone();
-        let write = move || {
-            let _file_lock = context.backup_times.file_lock.lock();
-            let hosted: BTreeSet<GroupId> = context.groups.all().iter().map(|entry| entry.id).collect();
-            let mut times = context.backup_times.by_group.lock().unwrap_or_else(PoisonError::into_inner);
-            times.insert(group, UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
-            times.retain(|id, _| hosted.contains(id));
-            let contents = (VERSION, times.clone()).to_bytes();
-            drop(times);
-            write_checksummed(&context.node.config.data_dir.join(FILE_NAME), &contents)
-        };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-            tracing::warn!("cannot write the file `{FILE_NAME}`, so a restart will forget the time of this backup: {error}");
-        }
+        let hosted = context.groups.all().iter().map(|entry| entry.id).collect();
+        let _ = tokio::task::spawn_blocking(move || context.backup_times.record(group, &hosted, &context.node.config.data_dir)).await;
     }
 
     /// The incarnations of this node's disk, and of the group's connected members. Two clusters with the same id share none.
