@@ -149,6 +149,15 @@ pub trait StateMachine: 'static {
 
     /// A hash of the whole state. Two replicas with equal applied frontiers have equal digests.
     fn digest(&self) -> u64;
+
+    /// The version of [`digest`](Self::digest), if members should compare their digests to detect divergence. With the default, `None`, a
+    /// node never calls `digest`. Only equal versions are compared, so change the version whenever the same commands may give another digest.
+    ///
+    /// A member that differs from a majority stops serving. The digest must therefore depend only on the applied commands, and survive
+    /// [`image`](Self::image) and [`load`](Self::load). It blocks the replica, so a machine with a large state should maintain it in `apply`.
+    fn digest_version(&self) -> Option<u32> {
+        None
+    }
 }
 
 /// Returns the replacement of a reply that contains erased data. It must be deterministic. See [`StateMachine::take_reply_redactor`].
