@@ -7,8 +7,9 @@ use concur_testkit::{CommandExt, Process, Signal, TempDir, free_address, wait_fo
 use concur_zookeeper::codec::{ReconfigRequest, Request, code};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const SUPER: &str = "super:s3cret";
 
@@ -117,9 +118,14 @@ fn administration_needs_the_super_user() {
     server.run("user add root:pw");
     server.run("user grant-role root root");
     // Whoever enabled auth would become the operator, and so the tree's super user.
-    for words in
-        ["snapshot save s -n zookeeper", "member weigh 1 2 -n zookeeper", "member add 2 127.0.0.1:1", "namespace create n", "auth enable"]
-    {
+    for words in [
+        "snapshot save s -n zookeeper",
+        "member weigh 1 2 -n zookeeper",
+        "member add 2 127.0.0.1:1",
+        "namespace create n",
+        "erase /private -n zookeeper",
+        "auth enable",
+    ] {
         for credential in ["ann:pw", "super:wrong"] {
             server.command(&format!("{words} --digest {credential}")).assert_fails_with(1, &["needs the super user"]);
         }
@@ -130,6 +136,57 @@ fn administration_needs_the_super_user() {
     assert_eq!(server.run("tree get /private --user root:pw"), "x");
     server.run("backup save as-root --user root:pw");
     server.run(&format!("backup save as-both --user root:pw --digest {SUPER}"));
+}
+
+fn files_contain(path: &Path, text: &str) -> bool {
+    let status = Command::new("grep").args(["-rqF", text]).arg(path).status().unwrap();
+    status.code() != Some(1)
+}
+
+#[test]
+fn erased_subtree_is_in_no_file_and_no_export() {
+    let mut server = Server::start(1, &server_line((1, "participant")), free_address());
+    server.process.wait_until_ready();
+    server.run("tree create /u/secret-name/card secret-data --parents --acl auth::cdrwa --digest ann:pw");
+    server.run("tree create /u/other kept-data");
+    assert!(files_contain(&server.dir, "secret-"));
+    let erase = |words: &str| server.command(&format!("erase {words} -n zookeeper --digest {SUPER}"));
+    for (words, reason) in [("/u", "has children"), ("/ --prefix", "built-in"), ("/u /w", "no ranges")] {
+        erase(words).assert_fails_with(3, &[reason]);
+    }
+    assert_eq!(erase("/u --prefix --dry-run").json_output()["deleted"], 4);
+    assert!(erase("/u/secret-name --prefix").assert_success().contains("2 nodes of zookeeper"));
+
+    server.run(&format!("snapshot save tree -n zookeeper --digest {SUPER}"));
+    server.run(&format!("snapshot save store --digest {SUPER}"));
+    let export = |file: &str| {
+        let mut command = concur();
+        command.current_dir(&*server.dir).args(["export", "zookeeper", file, "--out", "out"]);
+        command
+    };
+    export("store").assert_fails_with(3, &["not a tree"]);
+    assert_eq!(export("tree").json_output()["nodes"], 6);
+    export("tree").assert_fails_with(3, &["not empty"]);
+    assert!(files_contain(&server.dir.join("out"), "kept-data") && !files_contain(&server.dir, "secret-"));
+}
+
+#[tokio::test]
+async fn status_mntr_and_advice_cover_the_tree() {
+    let config = server_line((1, "participant")) + "standaloneEnabled=false\n4lw.commands.whitelist=*";
+    let mut server = Server::start(1, &config, free_address());
+    for line in ["zk_pending_syncs\t0", "zk_open_file_descriptor_count\t", "zk_max_file_descriptor_count\t"] {
+        server.wait_for_answer("mntr", line).await;
+    }
+    server.process.wait_until_ready();
+    assert!(server.run("status").lines().any(|line| line.split_whitespace().take(3).eq(["zookeeper", "1", "raft"])));
+    let (mut client, started_at) = (Client::connect(&server.client_address, None).await, Instant::now());
+    client.create("/a", "x", 0).await;
+    while !server.run("advise -n zookeeper").contains("use a watch") {
+        assert!(started_at.elapsed() < Duration::from_secs(120), "{}", server.run("advise -n zookeeper"));
+        for _ in 0..20 {
+            client.get("/a").await.unwrap();
+        }
+    }
 }
 
 #[test]

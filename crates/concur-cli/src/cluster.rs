@@ -5,10 +5,11 @@ use crate::directory::namespaces_table;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table, or_dash};
 use clap::Args;
+use concur::membership::Configuration;
 use concur_client::GroupStatus;
 use concur_client::admin::{ClusterStatus, ListedMember, MemberList, NodeStatus};
 use concur_client::directory::{NamespaceState, NamespaceView};
-use concur_core::MemberState;
+use concur_core::{MemberState, Wire};
 use concur_proto::concur::admin::v1::{NamespaceHealth, NamespaceStatus, NodeHealth, Problem, problem};
 use concur_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
@@ -256,7 +257,24 @@ fn status_text(reports: &[NodeStatus], is_wide: bool) -> String {
     for (report, blocker) in reports.iter().filter_map(|report| Some((report, leader_transfer_blocker(report)?))) {
         text += &format!("{} remains the leader: {blocker}\n", report.name);
     }
-    text + &if is_wide { groups_text(reports) } else { String::new() }
+    text + &trees_text(reports) + &if is_wide { groups_text(reports) } else { String::new() }
+}
+
+/// Formats one row per tree, from its most advanced member. The nodes' rows describe only the primary namespace.
+fn trees_text(reports: &[NodeStatus]) -> String {
+    let is_tree = |group: &&GroupStatus| Configuration::from_bytes(&group.configuration).is_ok_and(|it| it.kind == concur_tree::KIND);
+    let mut replicas = Vec::from_iter(reports.iter().flat_map(NodeStatus::groups).filter(is_tree));
+    if replicas.is_empty() {
+        return String::new();
+    }
+    replicas.sort_by_key(|group| (&group.namespace, std::cmp::Reverse((group.leader != 0, group.epoch, group.term, group.revision))));
+    replicas.dedup_by(|first, second| first.namespace == second.namespace);
+    let mut table = Table::new(&["TREE", "LEADER", "STRATEGY", "ZXID"]);
+    for GroupStatus { namespace, leader, members, strategy, revision, .. } in replicas {
+        let leader = members.iter().find(|member| member.node == *leader).map_or("-", |member| &member.name);
+        table.add_row([namespace.clone(), leader.into(), strategy.clone(), format!("{revision:#x}")]);
+    }
+    format!("\n{}", table.render())
 }
 
 /// Formats one row per group and node.

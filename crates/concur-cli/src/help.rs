@@ -68,6 +68,7 @@ pub(crate) const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("snapshot", "Save, verify and restore one namespace"),
             ("recover", "Turn one node into a new cluster after a loss of quorum"),
             ("import", "Import the data of etcd or ZooKeeper"),
+            ("export", "Export a tree to ZooKeeper"),
         ],
     ),
     (

@@ -24,6 +24,7 @@ mod directory;
 mod docs_tests;
 mod etcd;
 mod exit;
+mod export;
 mod flag_sources;
 mod help;
 mod import;
@@ -132,6 +133,8 @@ enum Command {
     #[command(subcommand)]
     Import(import::ImportCommand),
     #[command(subcommand)]
+    Export(export::ExportCommand),
+    #[command(subcommand)]
     Config(config::ConfigCommand),
     /// Benchmark a Concur, etcd or ZooKeeper cluster
     Bench(Box<bench::BenchCommand>),
@@ -182,6 +185,7 @@ impl Command {
             Self::Backup(command) => command.run(),
             Self::Recover(command) => command.run(),
             Self::Import(command) => command.run(),
+            Self::Export(command) => command.run(),
             Self::Config(command) => command.run(&syntax::definition()),
             Self::Bench(command) => command.run(),
             Self::Advise(command) => command.run(),

@@ -8,6 +8,7 @@ mod cluster;
 mod erasure;
 mod members;
 mod operation;
+mod tree_erasure;
 
 use crate::NativeFrontend;
 use crate::access::credentials_of;

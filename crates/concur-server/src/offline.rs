@@ -27,7 +27,7 @@ pub use snapshot::{
     Backup, NamespaceBackup, RestoredBackup, RestoredNamespace, SnapshotInfo, SnapshotOutline, Summary, inspect_file, inspect_snapshot,
     restore, restore_backup, restore_with_overrides,
 };
-pub use tree::write_tree_snapshot;
+pub use tree::{read_tree_snapshot, write_tree_snapshot};
 
 use bytes::Bytes;
 use concur_core::{Corrupt, GroupId};

@@ -22,6 +22,8 @@ mod frontend;
 mod handle;
 mod kind;
 mod link;
+#[cfg(feature = "serve")]
+mod measurements;
 mod member;
 mod options;
 mod proposals;

@@ -17,8 +17,8 @@ const BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Proposals {
-    /// The size of each command that has no response yet.
-    sizes: HashMap<u64, usize>,
+    /// The size of each command that has no response yet, and whether a client sent it.
+    sizes: HashMap<u64, (usize, bool)>,
     bytes: usize,
     commands_max: usize,
     bytes_max: usize,
@@ -55,7 +55,7 @@ impl Proposals {
     /// Accepts a command. [`submit_held`](Self::submit_held) must follow.
     pub(crate) fn push(&mut self, id: ProposalId, command: Bytes, connection: Option<ConnectionId>, local: &mut LocalReplica<Tree>) {
         self.bytes += command.len();
-        self.sizes.insert(id.0, command.len());
+        self.sizes.insert(id.0, (command.len(), connection.is_some()));
         let client = connection.map(|connection| ClientId(connection.0));
         if Command::is_critical(&command) {
             return local.submit_for_tasks(id.0, command, Urgency::Critical, client, self.timeout);
@@ -77,8 +77,12 @@ impl Proposals {
         }
     }
 
+    pub(crate) fn is_from_client(&self, id: ProposalId) -> bool {
+        matches!(self.sizes.get(&id.0), Some((_, true)))
+    }
+
     /// Releases a command that has its response.
     pub(crate) fn finish(&mut self, id: ProposalId) {
-        self.bytes -= self.sizes.remove(&id.0).unwrap_or(0);
+        self.bytes -= self.sizes.remove(&id.0).map_or(0, |(bytes, _)| bytes);
     }
 }

@@ -5,6 +5,8 @@ use crate::connections::Connections;
 use crate::ensemble::{Ensemble, published_text};
 use crate::handle::{Availability, TreeHandle};
 use crate::link::Input;
+#[cfg(feature = "serve")]
+use crate::measurements;
 use crate::member::{MemberFacts, MemberView};
 use crate::proposals::Proposals;
 use crate::quorum_probe::{PROBE_TAG, QuorumProbe};
@@ -118,6 +120,10 @@ impl TreeTasks {
         if !words.is_empty() {
             let mut info = self.build_info(local);
             self.member.add_figures(&mut info, has_quorum, &self.tree, local);
+            #[cfg(feature = "serve")]
+            if words.iter().any(|(_, word)| word == b"mntr") {
+                info.file_descriptors = measurements::count_file_descriptors();
+            }
             self.set_info(info, now, local);
             words.into_iter().for_each(|(id, word)| self.answer_word(id, word, now, local));
         }
@@ -172,6 +178,8 @@ impl TreeTasks {
             self.connections.end_turn(id);
             self.disconnect_if_finished(id, local);
         }
+        #[cfg(feature = "serve")]
+        measurements::record_served_requests(&self.tree, &mut self.server);
     }
 
     fn perform_effects(&mut self, now: Time, local: &mut LocalReplica<Tree>) {
@@ -270,6 +278,12 @@ impl GroupTasks<Tree> for TreeTasks {
         // A committed command proves as much as the probe, which may be slow under load.
         let has_quorum = responses.iter().any(|(_, response)| response.is_ok());
         for (tag, response) in responses.drain(..) {
+            #[cfg(feature = "serve")]
+            if let Err(refusal) = &response
+                && self.proposals.is_from_client(ProposalId(tag))
+            {
+                measurements::record_refusal(&self.tree, *refusal);
+            }
             self.proposals.finish(ProposalId(tag));
             match response {
                 _ if tag == PROBE_TAG => self.quorum_probe.finish(),

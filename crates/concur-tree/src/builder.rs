@@ -5,7 +5,7 @@ use crate::session::SessionRecord;
 use crate::{Acl, Generation, Metadata, NodeKind, QUOTA_PATH, SessionId, Tree, Zxid};
 use concur_core::Corrupt;
 
-/// A node to import.
+/// A node to import or export.
 #[derive(Debug, Clone, Copy)]
 pub struct ImportedNode<'a> {
     /// Its data.
@@ -18,6 +18,16 @@ pub struct ImportedNode<'a> {
     pub owner: SessionId,
     /// Its zxids, times and counters.
     pub metadata: Metadata,
+}
+
+impl Tree {
+    /// All nodes with their paths, parents first, without an ACL check.
+    pub fn export_nodes(&self) -> impl Iterator<Item = (String, ImportedNode<'_>)> {
+        self.nodes.walk().map(|(path, node)| {
+            let owner = SessionId(node.stat().ephemeral_owner);
+            (path, ImportedNode { data: node.data(), acl: self.nodes.acl(node), kind: node.kind(), owner, metadata: node.metadata })
+        })
+    }
 }
 
 /// Builds a tree. Sessions must be added before their nodes, and parents before their children, starting with the root.

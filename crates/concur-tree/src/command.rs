@@ -64,6 +64,14 @@ pub enum Command {
         /// The members, in the format of ZooKeeper's dynamic configuration.
         text: String,
     },
+    /// Deletes a bounded part of a subtree, leaves first and regardless of ACLs. The outcome counts the deleted nodes, and the erasure is
+    /// complete when a repetition counts none. It needs [`ERASE_LEVEL`](crate::ERASE_LEVEL).
+    Erase {
+        /// The subtree's root.
+        path: String,
+        /// Whether the node may have children.
+        is_recursive: bool,
+    },
 }
 
 /// An operation of a client.

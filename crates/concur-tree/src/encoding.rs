@@ -33,6 +33,7 @@ wire_enum!(Command {
     5 => Configure(settings),
     6 => RecordHistory(history),
     7 => PublishEnsemble { epoch, text },
+    110 => Erase { path, is_recursive },
 });
 
 impl Command {
@@ -44,7 +45,7 @@ impl Command {
             [0 | 1, 1, ..] => Vec::<Write>::get(&mut Reader::new(command.slice(2..))).map_or(true, |writes| {
                 writes.iter().any(|write| matches!(write, Write::Create { .. } | Write::SetData { .. } | Write::SetAcl { .. }))
             }),
-            [0..=7, ..] => false,
+            [0..=7 | 110, ..] => false,
             _ => true,
         }
     }

@@ -78,6 +78,10 @@ impl StateMachine for Tree {
         Duration::from_nanos(std::mem::take(&mut self.work_ns) as u64)
     }
 
+    fn take_reply_redactor(&mut self) -> Option<concur_core::ReplyRedactor> {
+        self.erased_path.take().map(crate::erasure::redactor)
+    }
+
     fn elapse(&mut self, elapsed_ms: u64) {
         self.advance_clock(elapsed_ms);
     }

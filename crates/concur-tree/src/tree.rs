@@ -47,6 +47,8 @@ pub struct Tree {
     pub(crate) sweep_index: SweepIndex,
     pub(crate) journal: Journal,
     pub(crate) soft_quota_violations: u64,
+    /// The subtree whose erasure has just completed, until the replica has redacted its sessions' replies.
+    pub(crate) erased_path: Option<String>,
     /// The multi that is partly applied, and the replies that it needs.
     pub(crate) pending_multi: Option<(Box<Multi>, ReplyNeeds)>,
     /// The estimated time of the commands since the replica last asked. It is not replicated state.
@@ -113,6 +115,7 @@ impl Tree {
             sweep_index: SweepIndex::default(),
             journal: Journal::default(),
             soft_quota_violations: 0,
+            erased_path: None,
             pending_multi: None,
             work_ns: 0,
         }
@@ -251,6 +254,7 @@ impl Tree {
                 return self.resume_session(session, &password_hash, timeout_ms).map(Progress::Done);
             }
             Command::RenewSessions(sessions) => return Ok(Progress::Done(self.renew_sessions(&sessions))),
+            Command::Erase { path, is_recursive } => return self.erase(path, is_recursive).map(Progress::Done),
             Command::Configure(settings) => return Ok(Progress::Done(self.configure(settings))),
             Command::RecordHistory(history) => return Ok(Progress::Done(self.record_history(history, time_ms))),
             Command::PublishEnsemble { epoch, text } => return Ok(Progress::Done(self.publish_ensemble(epoch, &text, time_ms))),

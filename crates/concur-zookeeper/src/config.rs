@@ -86,6 +86,8 @@ pub struct MemberInfo {
     pub clock_origin_ms: u64,
     /// Whether its clients' commands can be committed, for four-letter words.
     pub health: Health,
+    /// The number of the process's open file descriptors and their limit, for `mntr`.
+    pub file_descriptors: Option<(u64, u64)>,
     /// The number of voters, for `mntr`.
     pub voter_count: usize,
     /// The number of other members that respond, for a leader's `mntr`.

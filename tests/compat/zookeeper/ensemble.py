@@ -46,8 +46,8 @@ class Server:
         if self.running:
             return
         data_dir, config = self.directory / "data", self.directory / "zoo.cfg"
-        if not data_dir.exists():
-            data_dir.mkdir(parents=True)
+        if not (data_dir / "myid").exists():
+            data_dir.mkdir(parents=True, exist_ok=True)
             (data_dir / "myid").write_text(f"{self.server_id}\n")
             config.write_text("\n".join([f"dataDir={data_dir}", *self.config_lines, ""]))
         with open(self.directory / "log", "a") as log:

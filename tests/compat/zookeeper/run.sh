@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Installs ZooKeeper and its real clients, and runs them against Concur.
 #
-#   run.sh CONCUR TOOLS_DIR [zkcli|import|kafka|kazoo|curator|differential|faults|compare...]
+#   run.sh CONCUR TOOLS_DIR [zkcli|import|export|kafka|kazoo|curator|differential|faults|compare...]
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 concur=$(realpath "$1")
 mkdir -p "$2"
 tools=$(realpath "$2")
 suites=("${@:3}")
-[ ${#suites[@]} -gt 0 ] || suites=(zkcli import kafka kazoo curator differential faults)
+[ ${#suites[@]} -gt 0 ] || suites=(zkcli import export kafka kazoo curator differential faults)
 
 install_jars() {
     cmp -s "$here/$1/pom.xml" "$tools/$1/pom.xml" && return
@@ -24,6 +24,7 @@ for suite in "${suites[@]}"; do
     case $suite in
     zkcli) python3 "$here/zkcli.py" "$concur" "$tools" || status=1 ;;
     import) python3 "$here/importer.py" "$concur" "$tools" || status=1 ;;
+    export) python3 "$here/round_trip.py" "$concur" "$tools" || status=1 ;;
     differential)
         python3 "$here/differential.py" "$concur" "$tools" --seed 1 || status=1
         python3 "$here/differential.py" "$concur" "$tools" --seed 2 --members 3 || status=1

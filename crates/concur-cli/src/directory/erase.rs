@@ -13,6 +13,8 @@ use concur_core::internal::pluralise;
 use serde_json::json;
 
 /// Delete keys, and remove them and the namespace's whole history from every holder's files
+///
+/// In a tree, KEY is a node's path, and --prefix includes its descendants.
 #[derive(Debug, Args)]
 pub(crate) struct EraseArgs {
     #[command(flatten)]
@@ -40,7 +42,7 @@ impl EraseArgs {
                 let nodes = view.erasures.iter().find(|erasure| erasure.id == id).map_or(&[][..], |erasure| &erasure.awaited);
                 let text = format!(
                     "dry run; nothing was changed\nit would delete {}, and scrub {}\n",
-                    pluralise(key_count as usize, "key"),
+                    pluralise(key_count as usize, if is_tree(&view, &name) { "node" } else { "key" }),
                     join(nodes)
                 );
                 return request
@@ -71,13 +73,21 @@ impl EraseArgs {
     }
 }
 
+fn is_tree(view: &ClusterView, name: &str) -> bool {
+    view.namespace(name).is_some_and(|namespace| namespace.kind == concur_tree::KIND)
+}
+
 fn receipt_text(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &ClusterView, chain: Option<&AuditChain>) -> String {
-    // A namespace that is ordered per key has no revision.
-    let extent = if receipt.revision == 0 { String::new() } else { format!(" up to revision {}", receipt.revision) };
+    let (noun, extent) = match receipt.revision {
+        zxid if is_tree(view, &namespace.name) => ("node", format!(" up to zxid {zxid:#x}")),
+        // A namespace that is ordered per key has no revision.
+        0 => ("key", String::new()),
+        revision => ("key", format!(" up to revision {revision}")),
+    };
     let mut table = Table::default();
     let mut add_row = |label: &str, text: String| table.add_row([label.to_owned(), text]);
     add_row("receipt", format!("{:x}   {}   by {}", receipt.id, timestamp(receipt.time_ms).unwrap_or_default(), receipt.operator));
-    add_row("erased", format!("{} of {}, and all history{extent}", pluralise(receipt.key_count as usize, "key"), namespace.name));
+    add_row("erased", format!("{} of {}, and all history{extent}", pluralise(receipt.key_count as usize, noun), namespace.name));
     add_row("scrubbed", or_dash(&join(receipt.scrubbed.keys())));
     for node in &receipt.awaited {
         let reason = view.scrub_obstacle(node).unwrap_or_else(|| format!("{node} has not finished"));

@@ -185,6 +185,7 @@ fn errors_name_the_line_and_the_key() {
         ("maxSessionTimeout=100".into(), "6000 ms, exceeds the longest, 100 ms"),
         ("readonlymode.enabled=true".into(), "read-only mode is not supported"),
         ("secureClientPort=2281\nssl.keyStore.location=a.jks".into(), "zoo.cfg:4: ssl.keyStore.location: JKS stores are not supported"),
+        ("secureClientPort=2281\nssl.keyStore.location=/a b.p12".into(), "`openssl pkcs12 -in '/a b.p12' -nodes -out '/a b.p12.pem'`"),
         ("secureClientPortAddress=a".into(), "it needs `secureClientPort`"),
         ("authProvider.1=com.example.Provider".into(), "`com.example.Provider` cannot be loaded"),
         ("DigestAuthenticationProvider.superDigest=super:password".into(), "expected USER:HASH"),

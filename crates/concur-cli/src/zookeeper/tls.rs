@@ -68,12 +68,22 @@ fn pem_store(settings: &Settings, store: &str) -> CliResult<Option<PathBuf>> {
     let Some(file) = settings.path(&location_key) else { return Ok(None) };
     let extension = file.extension().map(|extension| extension.to_string_lossy().into_owned());
     let format = settings.text(&format!("{store}.type")).map(String::from).or(extension).unwrap_or_default().to_uppercase();
-    let remedy = match format.as_str() {
-        "JKS" | "BCFKS" => "convert it with `keytool -importkeystore -deststoretype PKCS12`, and that with `openssl pkcs12 -nodes`",
-        "PKCS12" | "P12" | "PFX" => "convert it with `openssl pkcs12 -nodes`",
+    let quoted = |suffix: &str| format!("'{}{suffix}'", file.display().to_string().replace('\'', r"'\''"));
+    let keys = if store.ends_with("trustStore") { "-nokeys" } else { "-nodes" };
+    let to_pem = |suffix: &str| format!("openssl pkcs12 -in {} {keys} -out {}", quoted(suffix), quoted(".pem"));
+    let command = match format.as_str() {
+        "JKS" | "BCFKS" => {
+            let (source, target) = (quoted(""), quoted(".p12"));
+            format!(
+                "keytool -importkeystore -srckeystore {source} -srcstoretype {format} -destkeystore {target} -deststoretype PKCS12 && {}",
+                to_pem(".p12")
+            )
+        }
+        "PKCS12" | "P12" | "PFX" => to_pem(""),
         _ if file.is_file() => return Ok(Some(file)),
         _ => return Err(settings.unexpected(&location_key, "a PEM file that exists")),
     };
+    let remedy = format!("convert it with `{command}`, name the new file here, and set {store}.type=PEM");
     Err(settings.error(&location_key, &format!("{format} stores are not supported, only PEM; {remedy}")))
 }
 

@@ -5,7 +5,7 @@
 
 use super::connection::{RequestKind, client};
 use super::connector::Purpose;
-use super::error::Result;
+use super::error::{Error, Result};
 use super::handle::Admin;
 use super::tenant::list_at;
 use crate::ClientError;
@@ -50,6 +50,8 @@ pub struct Erasure {
 impl Admin {
     /// [Erases](crate::Store::erase_range) a range of keys with the namespace's **whole history**, and orders every holder to scrub its
     /// files. Bootstraps the directory if the cluster has none. The user must be an `admin` or the namespace's `root`.
+    ///
+    /// In a tree, `key` is a node's path, and the range of that prefix stands for its subtree.
     ///
     /// # Errors
     ///
@@ -121,6 +123,11 @@ impl Admin {
         self.directory().await.map_err(|error| error.with_context(context))?;
         // Nothing is deleted unless the directory exists, and would accept the erasure.
         let preview = self.send(DirectoryRequest::scrub_erased_keys(id, &namespace, 0, 0, 0).dry_run()).await?;
+        if preview.namespace(&namespace).is_some_and(|namespace| namespace.kind == concur_tree::KIND) {
+            let reason =
+                format!("{namespace} is a tree: erasing its nodes needs feature level 5, and its super user or an `admin` as --user");
+            return Err(Error::failed(reason));
+        }
         let store = tenant.store(&namespace).await;
         let store = store.map_err(|error| error.with_context(&format!("cannot log in to the namespace {namespace} (--user)")))?;
         if dry_run {

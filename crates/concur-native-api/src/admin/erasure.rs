@@ -1,15 +1,17 @@
-//! An erasure in one call. The store erases the keys from its state, and the directory, which must not learn them, orders the scrubs.
+//! An erasure in one call. The namespace erases the keys from its state, and the directory, which must not learn them, orders the scrubs.
 
 use super::cluster::DirectoryCall;
 use super::operation::OperationHandle;
+use super::tree_erasure::{Deletion, TreeErasure};
 use super::{CallResult, Reason, id_or_random, or_default, pb};
 use crate::NativeFrontend;
-use crate::access::store_of;
+use crate::access::{credentials_of, store_of};
+use crate::tree_access::tree_of;
 use bytes::Bytes;
 use concur_core::{GroupId, Wire};
 use concur_directory::{AdminRequest, AuditEvent, ClusterView};
 use concur_kv::{Answer, Command, KvError, Query, RangeQuery, Reply};
-use concur_kv_grpc::{kv_error_status, namespace_response, rejection};
+use concur_kv_grpc::{AdminScope, kv_error_status, namespace_response, rejection};
 use concur_node::GroupEntry;
 use concur_proto::concur::v1::concur_server::Concur;
 use concur_proto::concur::v1::{ExecuteRequest, ReadRequest};
@@ -28,7 +30,18 @@ impl NativeFrontend {
         if let Some(response) = call.find_repetition(name, group.id, message.erasure_id).await? {
             return Ok(response);
         }
-        if message.dry_run {
+        let tree_erasure = tree_of(&group).map(|tree| TreeErasure::new(tree, &message, self.shared.request_timeout)).transpose()?;
+        if let Some(erasure) = &tree_erasure {
+            // The dry run above needs less, and unlike a store, a tree does not check its command's author.
+            let credentials = credentials_of(&request);
+            if !self.shared.access.is_tenant_root(&group, &credentials).await {
+                self.authorize_directory(&credentials, AdminScope::Cluster).await?;
+            }
+            let count = erasure.count().await?;
+            if message.dry_run {
+                return Ok(call.describe_erasure(name, id, count, 0, preview));
+            }
+        } else if message.dry_run {
             let query = Query::Range(RangeQuery { key: message.key, range_end, count_only: true, ..RangeQuery::default() }).to_bytes();
             let read = with_message(&request, ReadRequest { namespace: name.clone(), query, ..Default::default() });
             return match Reply::from_bytes(&self.read(read).await?.into_inner().answer) {
@@ -43,15 +56,31 @@ impl NativeFrontend {
         request.metadata_mut().insert(concur_proto::metadata::NAMESPACE_ID, group.id.0.into());
         *request.get_mut() = pb::EraseRequest { namespace: name.clone(), erasure_id: id, range_end, ..message };
         // A client that disconnects must not leave deleted keys without an order to scrub.
-        tokio::spawn(self.clone().erase_and_order_scrubs(request))
+        tokio::spawn(self.clone().erase_and_order_scrubs(request, tree_erasure))
             .await
             .map_err(|_| Status::unknown("the node is stopping; repeat the call"))?
     }
 
-    async fn erase_and_order_scrubs(self, request: Request<pb::EraseRequest>) -> CallResult<pb::EraseResponse> {
-        let pb::EraseRequest { namespace, erasure_id, key, range_end, include_cluster, .. } = request.get_ref().clone();
+    async fn erase_and_order_scrubs(
+        self,
+        request: Request<pb::EraseRequest>,
+        tree_erasure: Option<TreeErasure>,
+    ) -> CallResult<pb::EraseResponse> {
+        let Deletion { epoch, count, revision } = match tree_erasure {
+            Some(erasure) => erasure.delete().await?,
+            None => self.delete_keys(&request).await?,
+        };
+        let message = request.get_ref();
+        let call = self.directory_call(&request).with_options(false, message.include_cluster);
+        call.order_scrubs(&message.namespace, message.erasure_id, epoch, count, revision).await.map_err(|status| {
+            Status::unknown(format!("the keys are deleted, but may still be in the files; repeat the call: {}", status.message()))
+        })
+    }
+
+    async fn delete_keys(&self, request: &Request<pb::EraseRequest>) -> Result<Deletion, Status> {
+        let pb::EraseRequest { namespace, key, range_end, .. } = request.get_ref().clone();
         let command = Command::Erase { key, range_end }.to_bytes();
-        let execution = with_message(&request, ExecuteRequest { namespace: namespace.clone(), command, ..Default::default() });
+        let execution = with_message(request, ExecuteRequest { namespace, command, ..Default::default() });
         let reply = self.execute(execution).await?.into_inner();
         let (erased, stamp) = match (Reply::from_bytes(&reply.reply), reply.stamp) {
             (Ok(Reply::DeleteRange(erased)), Some(stamp)) => (erased, stamp),
@@ -61,10 +90,7 @@ impl NativeFrontend {
             (Ok(Reply::Refused(error)), _) => return Err(kv_error_status(error)),
             _ => return Err(unexpected_reply()),
         };
-        let call = self.directory_call(&request).with_options(false, include_cluster);
-        call.order_scrubs(&namespace, erasure_id, stamp.epoch, erased.deleted, erased.revision.0.unsigned_abs()).await.map_err(|status| {
-            Status::unknown(format!("the keys are deleted, but may still be in the files; repeat the call: {}", status.message()))
-        })
+        Ok(Deletion { epoch: stamp.epoch, count: erased.deleted, revision: erased.revision.0.unsigned_abs() })
     }
 }
 
@@ -112,10 +138,10 @@ impl DirectoryCall<'_> {
 
 /// The end of the range to erase. An empty prefix is rejected, so that a forgotten `key` cannot erase the whole store.
 fn checked_range_end(group: &GroupEntry, message: &pb::EraseRequest) -> Result<Bytes, Status> {
-    if store_of(group).is_none() {
+    if store_of(group).is_none() && tree_of(group).is_none() {
         return Err(rejection(
             Reason::Invalid,
-            format!("the namespace `{}` is not a key-value store, so it has no keys to erase", group.name),
+            format!("the namespace `{}` is not a key-value store or a tree, so it has no keys to erase", group.name),
         ));
     }
     match (message.key.is_empty(), message.prefix, message.range_end.is_empty()) {

@@ -1,13 +1,13 @@
-//! Writes a tree as a snapshot file, from which a restore bootstraps a namespace.
+//! Converts between a tree and its snapshot file, for imports and exports.
 
 use super::{OfflineError, group_id};
 use concur_core::StateMachine;
 use concur_peers::{Configuration, FIRST_STRATEGIES};
-use concur_replica::{epoch_start_entries, stored_key};
-use concur_store::snapshot::{SnapshotError, SnapshotHeader, SnapshotWriter};
+use concur_replica::{epoch_start_entries, machine_key, stored_key};
+use concur_store::snapshot::{SnapshotError, SnapshotHeader, SnapshotReader, SnapshotWriter};
 use concur_tree::{KIND, Tree};
 use std::fs::File;
-use std::io::BufWriter;
+use std::io::{BufReader, BufWriter};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -32,4 +32,25 @@ pub fn write_tree_snapshot(tree: Tree, namespace: &str, path: &Path) -> Result<(
         Ok(file.sync_all()?)
     };
     write().map_err(|error| OfflineError::Snapshot { path: path.to_owned(), error })
+}
+
+/// Loads the tree in a snapshot file. [`inspect_file`](super::inspect_file) shows whether a file has one.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read, is corrupt, or holds another kind of namespace.
+#[doc(hidden)]
+pub fn read_tree_snapshot(path: &Path) -> Result<Tree, OfflineError> {
+    let read = || -> Result<Tree, SnapshotError> {
+        let to_error = |_| SnapshotError::Damaged { chunk: 0, what: "its entries do not form a tree" };
+        let mut tree = Tree::new();
+        let mut loader = tree.loader();
+        for entry in SnapshotReader::new(BufReader::new(File::open(path)?))? {
+            let (key, value) = entry?;
+            loader.add(Vec::from_iter(machine_key(&key).map(|key| (key, value)))).map_err(to_error)?;
+        }
+        loader.finish(&mut tree).map_err(to_error)?;
+        Ok(tree)
+    };
+    read().map_err(|error| OfflineError::Snapshot { path: path.to_owned(), error })
 }

@@ -152,3 +152,24 @@ fn ensemble_text_never_returns_to_an_earlier_epoch() {
     }
     assert_eq!((data_of(&tree, CONFIG_PATH).unwrap(), tree.zxid(), tree.ensemble_epoch()), ("two".into(), Zxid(1), Some(3)));
 }
+
+#[test]
+fn erasure_deletes_a_subtree_in_bounded_steps_and_redacts_its_replies() {
+    let mut tree = Tree::new();
+    let erase = |path: &str, is_recursive| Command::Erase { path: path.into(), is_recursive };
+    let replies = ["/a", "/a/b", "/ab"].map(|path| Reply { zxid: Zxid(1), outcome: multi(&mut tree, [create(path)]) }.to_bytes());
+    write_all(&mut tree, vec![create("/a/b/n-"); 2100]);
+    let session = open_session(&mut tree, 1000);
+    apply(&mut tree, in_session(session, 0, 0, create_ephemeral("/a/e")));
+    assert_eq!(error_of(apply(&mut tree, erase("/a", false))), Some(TreeError::NotEmpty));
+    for path in ["", "/", "/zookeeper", "/a/"] {
+        assert_eq!(error_of(apply(&mut tree, erase(path, true))), Some(TreeError::BadArguments), "{path}");
+    }
+    for count in [2048, 55, 0] {
+        assert_eq!(apply(&mut tree, erase("/a", true)), Outcome::Count(count));
+    }
+    let redactor = tree.take_reply_redactor().unwrap();
+    assert_eq!(replies.map(|reply| redactor(&reply).is_some()), [true, true, false]);
+    assert_eq!((tree.statistics().node_count, tree.ephemerals(session).count()), (5, 0));
+    assert_eq!(load(tree.image()).unwrap().digest(), tree.digest());
+}

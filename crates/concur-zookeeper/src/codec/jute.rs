@@ -122,16 +122,16 @@ impl<'a> Reader<'a> {
 }
 
 /// Writes one frame, with its length prefix.
-pub(super) struct Writer(Vec<u8>);
+pub(crate) struct Writer(Vec<u8>);
 
 impl Writer {
-    pub(super) fn with_capacity(payload_bytes: usize) -> Self {
+    pub(crate) fn with_capacity(payload_bytes: usize) -> Self {
         let mut frame = Vec::with_capacity(4 + payload_bytes);
         frame.extend_from_slice(&[0; 4]);
         Self(frame)
     }
 
-    pub(super) fn finish(&mut self) -> Bytes {
+    pub(crate) fn finish(&mut self) -> Bytes {
         let mut frame = std::mem::take(&mut self.0);
         let length = (frame.len() - 4) as u32;
         frame[..4].copy_from_slice(&length.to_be_bytes());
@@ -147,19 +147,19 @@ impl Writer {
         self.raw(&[value.into()])
     }
 
-    pub(super) fn int(&mut self, value: i32) -> &mut Self {
+    pub(crate) fn int(&mut self, value: i32) -> &mut Self {
         self.raw(&value.to_be_bytes())
     }
 
-    pub(super) fn long(&mut self, value: i64) -> &mut Self {
+    pub(crate) fn long(&mut self, value: i64) -> &mut Self {
         self.raw(&value.to_be_bytes())
     }
 
-    pub(super) fn unsigned_long(&mut self, value: u64) -> &mut Self {
+    pub(crate) fn unsigned_long(&mut self, value: u64) -> &mut Self {
         self.raw(&value.to_be_bytes())
     }
 
-    pub(super) fn buffer(&mut self, value: Option<&[u8]>) -> &mut Self {
+    pub(crate) fn buffer(&mut self, value: Option<&[u8]>) -> &mut Self {
         match value {
             Some(bytes) => self.int(bytes.len() as i32).raw(bytes),
             None => self.int(-1),
@@ -170,7 +170,7 @@ impl Writer {
         self.buffer(value.map(str::as_bytes))
     }
 
-    pub(super) fn string(&mut self, value: &str) -> &mut Self {
+    pub(crate) fn string(&mut self, value: &str) -> &mut Self {
         self.nullable_string(Some(value))
     }
 
@@ -182,7 +182,7 @@ impl Writer {
         self.string(&identity.scheme).string(&identity.id)
     }
 
-    pub(super) fn acl(&mut self, acl: &[Acl]) -> &mut Self {
+    pub(crate) fn acl(&mut self, acl: &[Acl]) -> &mut Self {
         acl.iter().fold(self.int(acl.len() as i32), |writer, entry| writer.int(entry.permissions.0 as i32).identity(&entry.identity))
     }
 

@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The owner that marks a container. Release 3.5.3 adds a time to live to it.
-pub(super) const CONTAINER_OWNER: u64 = 1 << 63;
+pub(crate) const CONTAINER_OWNER: u64 = 1 << 63;
 
 /// The owner that marks a TTL node, without the time to live in its low bits.
-pub(super) const TTL_OWNER: u64 = 0xff << 56;
+pub(crate) const TTL_OWNER: u64 = 0xff << 56;
 
 #[derive(Debug)]
 pub(super) struct Node {

@@ -9,6 +9,7 @@ mod header;
 mod log;
 mod snapshot;
 
+pub(crate) use database::{CONTAINER_OWNER, TTL_OWNER};
 pub use error::ImportError;
 pub use log::last_transaction;
 

@@ -4,7 +4,7 @@ use super::auth::format_address;
 use super::connection::Connection;
 use super::local::config_text;
 use super::statistics::Traffic;
-use super::{Server, ServerStatistics};
+use super::{ServedRequest, Server, ServerStatistics};
 use crate::codec::opcode;
 use crate::{ConnectionId, Health, Role, ServerSpec};
 use concur_core::Time;
@@ -80,6 +80,11 @@ impl Server {
         }
     }
 
+    /// Takes the reads and writes that were answered since the last call. The server records none before the first call.
+    pub fn drain_served_requests(&mut self) -> std::vec::Drain<'_, ServedRequest> {
+        self.shared.counters.served_requests.get_or_insert_default().drain(..)
+    }
+
     fn allows_word(&self, word: &str) -> bool {
         word == "srvr" || self.config().four_letter_words.iter().any(|allowed| allowed == word || allowed == "*")
     }
@@ -131,6 +136,9 @@ impl Server {
             ("connection_rejected", &server.rejected_connections),
         ];
         let mut text = lines("zk_", "\t", &fields);
+        if let Some((open, limit)) = member.file_descriptors {
+            text += &lines("zk_", "\t", &[("open_file_descriptor_count", &open), ("max_file_descriptor_count", &limit)]);
+        }
         let peer_state = match member.role {
             Role::Standalone => return text,
             Role::Leader => "leading - broadcast",
@@ -138,10 +146,11 @@ impl Server {
             Role::Observer => "observing - broadcast",
         };
         text += &lines("zk_", "\t", &[("peer_state", &peer_state), ("quorum_size", &member.voter_count)]);
-        let leader_fields: [(&str, &dyn Display); 3] = [
+        let leader_fields: [(&str, &dyn Display); 4] = [
             ("learners", &member.learner_count),
             ("synced_followers", &member.synced_follower_count),
             ("synced_observers", &member.synced_observer_count),
+            ("pending_syncs", &self.connections.values().map(|connection| connection.pipeline.sync_count()).sum::<usize>()),
         ];
         text + &lines("zk_", "\t", if member.role == Role::Leader { &leader_fields } else { &[] })
     }

@@ -31,7 +31,7 @@ mod watches;
 
 pub use four_letter_words::{FOUR_LETTER_WORDS, VERSION};
 pub use handshake::password_hash;
-pub use statistics::ServerStatistics;
+pub use statistics::{ServedRequest, ServerStatistics};
 
 use crate::{CloseReason, ConnectionId, Effect, MemberInfo, Peer, ProposalId, ReconfigError, ServerConfig};
 use bytes::Bytes;

@@ -42,12 +42,16 @@ pub(super) struct Entry {
     pub(super) opcode: i32,
     pub(super) action: Action,
     bytes: usize,
-    received_at: Time,
+    pub(super) received_at: Time,
 }
 
 impl Pipeline {
     pub(super) fn len(&self) -> usize {
         self.entries.len()
+    }
+
+    pub(super) fn sync_count(&self) -> usize {
+        self.entries.iter().filter(|entry| entry.opcode == opcode::SYNC).count()
     }
 
     pub(super) fn is_paused(&self) -> bool {
@@ -107,7 +111,7 @@ impl Connection {
         proposed_at: Time,
         context: &mut Context,
     ) -> Result<(), CloseReason> {
-        let Some(Entry { xid, opcode, action: Action::Proposed { id: expected, response_context, watched_path }, received_at, .. }) =
+        let Some(Entry { xid, opcode, action: Action::Proposed { id: expected, response_context, watched_path }, received_at, bytes }) =
             self.pipeline.pop()
         else {
             return Err(CloseReason::Refused);
@@ -129,6 +133,7 @@ impl Connection {
         self.last_zxid = self.last_zxid.max(reply.zxid);
         let zxid = self.last_zxid.0 as i64;
         self.record_latency(xid, opcode, received_at, context);
+        context.shared.counters.record_logged(context.now.since(received_at), bytes);
         if opcode == opcode::CLOSE_SESSION {
             // The gate protects a client's trust in its session, which this client has given up.
             self.release_held_frames(context);

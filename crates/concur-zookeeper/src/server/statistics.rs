@@ -1,6 +1,8 @@
-//! The counters behind the four-letter words.
+//! The counters behind the four-letter words, and the requests for the node's measurements.
 
 use concur_core::Time;
+use concur_core::internal::fnv1a;
+use concur_tree::{Outcome, Read};
 use std::time::Duration;
 
 /// A server's current load and its totals. The four-letter word `srst` resets the frame counts.
@@ -23,12 +25,55 @@ pub struct ServerStatistics {
     pub auth_failures: u64,
 }
 
+/// An answered request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServedRequest {
+    /// A request that went through the log: a write, a sync, or a read between two writes.
+    Logged {
+        /// The time from its arrival to its reply.
+        latency: Duration,
+        /// Its size.
+        bytes: usize,
+    },
+    /// A read of this member's state.
+    LocalRead {
+        /// The time from its arrival to its reply.
+        latency: Duration,
+        /// Identifies the connection, the operation and the path, unless the read set a watch or no watch could replace it.
+        key: Option<u64>,
+        /// Changes with the result.
+        fingerprint: u64,
+    },
+}
+
 #[derive(Default)]
 pub(super) struct Counters {
+    /// `None` unless the driver takes them.
+    pub(super) served_requests: Option<Vec<ServedRequest>>,
     pub(super) started: Option<Time>,
     pub(super) traffic: Traffic,
     pub(super) rejected_connections: u64,
     pub(super) auth_failures: u64,
+}
+
+impl Counters {
+    pub(super) fn record_logged(&mut self, latency: Duration, bytes: usize) {
+        self.served_requests.iter_mut().for_each(|requests| requests.push(ServedRequest::Logged { latency, bytes }));
+    }
+
+    /// `poller` identifies the connection and the operation, if the read set no watch.
+    pub(super) fn record_local_read(&mut self, latency: Duration, read: &Read, outcome: &Outcome, poller: Option<u64>) {
+        let Some(requests) = &mut self.served_requests else { return };
+        let key = match read {
+            Read::Exists { path } | Read::GetData { path } | Read::GetChildren { path } => poller.map(|id| id ^ fnv1a(path.as_bytes())),
+            _ => None,
+        };
+        let fingerprint = match outcome {
+            Outcome::Stat(stat) | Outcome::Data { stat, .. } | Outcome::Children { stat, .. } => stat.mzxid.max(stat.pzxid).0,
+            _ => 0,
+        };
+        requests.push(ServedRequest::LocalRead { latency, key, fingerprint });
+    }
 }
 
 /// The traffic of one connection, or of all.

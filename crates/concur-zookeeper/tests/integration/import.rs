@@ -116,3 +116,10 @@ fn damaged_or_truncated_file_is_refused() {
         assert!(matches!(import_with(torn), Err(ImportError::TornTail { .. })));
     }
 }
+
+#[test]
+fn exported_snapshot_imports_as_the_same_tree() {
+    let (tree, mut contents) = (import(None, &files("log.")).unwrap().tree, Vec::new());
+    concur_zookeeper::export::write_snapshot(&tree, &mut contents).unwrap();
+    assert!(import(Some(&(tree.zxid(), contents.into())), &[]).unwrap().tree.image().eq(tree.image()));
+}
