@@ -177,7 +177,7 @@ impl Etcd {
     }
 
     fn token_scope(&self) -> TokenScope {
-        let unhosted_scope = TokenScope { group: GroupId(0), is_primary: true };
+        let unhosted_scope = TokenScope { group: GroupId(0), history: 0, is_primary: true };
         self.hosting.as_ref().map_or(unhosted_scope, |hosting| hosting.access.token_scope(&hosting.group))
     }
 

@@ -203,7 +203,7 @@ impl Login<'_> {
                 return Err(kv_error_status(KvError::AuthFailed));
             }
             let IssuedToken { token, token_digest } =
-                authenticator.issue_token(self.name, auth_revision, scope.group).await.map_err(auth_status)?;
+                authenticator.issue_token(self.name, auth_revision, scope).await.map_err(auth_status)?;
             let Some(digest) = token_digest else { return Ok(Grant { token, role: None, revision }) };
             let assignment = AuthCommand::Authenticate { user: self.name.into(), token: digest.to_vec().into(), revision: auth_revision };
             match execute_as_node(store, assignment, self.deadline).await? {

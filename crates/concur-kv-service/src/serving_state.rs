@@ -18,6 +18,7 @@ pub struct ServingState {
     leader_change_count: AtomicU64,
     cluster_id: AtomicU64,
     member_id: AtomicU64,
+    history: AtomicU64,
     is_stopping: AtomicBool,
     is_removed: AtomicBool,
     is_per_key: AtomicBool,
@@ -69,6 +70,15 @@ impl ServingState {
     pub(crate) fn set_identity(&self, identity: Identity) {
         self.cluster_id.store(identity.cluster, Ordering::Relaxed);
         self.member_id.store(identity.member, Ordering::Relaxed);
+    }
+
+    /// The epoch of the namespace's last restore or recovery.
+    pub fn history(&self) -> u64 {
+        self.history.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_history(&self, history: u64) {
+        self.history.store(history, Ordering::Relaxed);
     }
 
     /// The number of leader changes seen.

@@ -1,6 +1,7 @@
-//! JSON Web Tokens with etcd's claims, `username`, `revision` and `exp`, and the claim `concur_group`.
+//! JSON Web Tokens with etcd's claims, `username`, `revision` and `exp`, and the claims `concur_group` and `concur_history`.
 //!
 //! All namespaces share the keys, so `concur_group` confines a token to one of them. Without it a token counts only in the primary namespace.
+//! A restore takes the auth revision back, so `concur_history` ends a token at the next restore or recovery.
 //!
 //! Externally signed tokens are validated as in etcd's library: `nbf` and `exp` are checked if present, in whole seconds, and nothing else,
 //! not even `aud`. Keys may be in any format that etcd's library reads (`ring_provider`).
@@ -27,6 +28,7 @@ struct IssuedClaims {
     revision: u64,
     /// The group's id in hexadecimal, because JSON numbers have fewer than 64 bits.
     concur_group: String,
+    concur_history: String,
     /// The expiry, in seconds since the Unix epoch.
     exp: u64,
 }
@@ -37,6 +39,7 @@ struct ReceivedClaims {
     username: String,
     revision: f64,
     concur_group: Option<String>,
+    concur_history: Option<String>,
     /// The first second in which the token is expired.
     #[serde(default)]
     exp: f64,
@@ -95,27 +98,29 @@ impl Jwt {
     /// Returns the token's user if its signature and times are valid, and it belongs to this namespace.
     pub(super) fn verify(&self, token: &str, scope: TokenScope) -> Option<Account> {
         let decoded = jsonwebtoken::decode::<ReceivedClaims>(token, &self.public_key, &self.validation).ok()?;
-        let ReceivedClaims { username, revision, concur_group, exp, nbf } = decoded.claims;
+        let ReceivedClaims { username, revision, concur_group, concur_history, exp, nbf } = decoded.claims;
         let now = now_s() as f64;
         let is_in_scope = concur_group.map_or(scope.is_primary, |group| u64::from_str_radix(&group, 16) == Ok(scope.group.0));
-        let is_valid = is_in_scope && (exp == 0.0 || now < exp.floor()) && nbf.floor() <= now;
+        let is_in_history = concur_history.is_none_or(|history| history.parse() == Ok(scope.history));
+let is_valid = is_in_scope && is_in_history && (exp == 0.0 || now < exp.floor()) && nbf.floor() <= now;
         is_valid.then_some(Account::User { name: username, revision: AuthRevision(revision as u64) })
     }
 
     /// Issues a token for a user.
-    pub(super) async fn sign(&self, user: &str, revision: AuthRevision, group: GroupId) -> Result<String, AuthError> {
+    pub(super) async fn sign(&self, user: &str, revision: AuthRevision, scope: TokenScope) -> Result<String, AuthError> {
         let verify_only_error = || AuthError::VerifyOnlyKey;
         let key = self.private_key.clone().ok_or_else(verify_only_error)?;
-        let (header, claims) = (Header::new(self.algorithm), self.claims(user, revision, group));
+        let (header, claims) = (Header::new(self.algorithm), self.claims(user, revision, scope));
         let sign_result = tokio::task::spawn_blocking(move || jsonwebtoken::encode(&header, &claims, &key)).await;
         sign_result.ok().and_then(Result::ok).ok_or_else(|| AuthError::Internal("cannot sign the token".into()))
     }
 
-    fn claims(&self, user: &str, revision: AuthRevision, group: GroupId) -> IssuedClaims {
+    fn claims(&self, user: &str, revision: AuthRevision, scope: TokenScope) -> IssuedClaims {
         IssuedClaims {
             username: user.to_owned(),
             revision: revision.0,
-            concur_group: format!("{:016x}", group.0),
+            concur_group: format!("{:016x}", scope.group.0),
+concur_history: scope.history.to_string(),
             exp: now_s().saturating_add(self.ttl.as_secs().max(1)),
         }
     }
@@ -123,9 +128,10 @@ impl Jwt {
     /// Signs and verifies a token, so that a key of the wrong type fails at startup.
     fn self_test(&self) -> Result<(), String> {
         let Some(key) = &self.private_key else { return Ok(()) };
-        let claims = self.claims("nobody", AuthRevision::FIRST, GroupId(0));
+        let scope = TokenScope { group: GroupId(0), history: 0, is_primary: true };
+let claims = self.claims("nobody", AuthRevision::FIRST, scope);
         let token = jsonwebtoken::encode(&Header::new(self.algorithm), &claims, key).map_err(|error| error.to_string())?;
-        let is_verified = self.verify(&token, TokenScope { group: GroupId(0), is_primary: true }).is_some();
+        let is_verified = self.verify(&token, scope).is_some();
         if is_verified { Ok(()) } else { Err("a token signed with the private key fails verification".into()) }
     }
 }
@@ -167,18 +173,19 @@ mod tests {
         };
     }
 
-    const PRIMARY: TokenScope = TokenScope { group: GroupId(0), is_primary: true };
+    const PRIMARY: TokenScope = TokenScope { group: GroupId(0), history: 0, is_primary: true };
 
     #[tokio::test]
-    async fn token_counts_only_in_the_group_that_it_names() {
+    async fn token_counts_only_in_the_group_and_history_that_it_names() {
         let secret = b"a secret of some length";
         let jwt = Jwt::new(Algorithm::HS256, None, Some(secret.to_vec()), Duration::from_secs(3600)).expect("the secret is valid");
-        let tenant = TokenScope { group: GroupId(u64::MAX), is_primary: false };
-        let recreated_tenant = TokenScope { group: GroupId(u64::MAX - 1), is_primary: false };
+        let tenant = TokenScope { group: GroupId(u64::MAX), history: 0, is_primary: false };
+        let recreated_tenant = TokenScope { group: GroupId(u64::MAX - 1), history: 0, is_primary: false };
         let accepted_by = |token: &str| [PRIMARY, tenant, recreated_tenant].map(|scope| jwt.verify(token, scope).is_some());
-        let sign = async |group| jwt.sign("alice", AuthRevision(7), group).await.expect("a private key can sign");
-        assert_eq!(accepted_by(&sign(PRIMARY.group).await), [true, false, false]);
-        assert_eq!(accepted_by(&sign(tenant.group).await), [false, true, false]);
+        let sign = async |scope| jwt.sign("alice", AuthRevision(7), scope).await.expect("a private key can sign");
+        assert_eq!(accepted_by(&sign(PRIMARY).await), [true, false, false]);
+        assert_eq!(accepted_by(&sign(tenant).await), [false, true, false]);
+assert_eq!(jwt.verify(&sign(PRIMARY).await, TokenScope { history: 1000, ..PRIMARY }), None);
         let etcd_claims = serde_json::json!({ "username": "root", "revision": 7 });
         let etcd_token = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &etcd_claims, &EncodingKey::from_secret(secret));
         assert_eq!(accepted_by(&etcd_token.expect("the claims can be signed")), [true, false, false]);
@@ -211,7 +218,7 @@ mod tests {
             (Algorithm::ES384, None, key!("ec384.sec1.pem")),
         ] {
             let jwt = Jwt::new(algorithm, public_pem.clone(), private_pem, hour).unwrap_or_else(|error| panic!("{algorithm:?}: {error}"));
-            let token = jwt.sign("alice", AuthRevision(7), PRIMARY.group).await.expect("a private key can sign");
+            let token = jwt.sign("alice", AuthRevision(7), PRIMARY).await.expect("a private key can sign");
             assert_eq!(jwt.verify(&token, PRIMARY), Some(alice(7)), "{algorithm:?}");
             let (signed_content, signature) = token.rsplit_once('.').expect("a JWT ends in its signature");
             let other_character = if signature.starts_with('A') { "B" } else { "A" };
@@ -219,7 +226,7 @@ mod tests {
             if public_pem.is_some() {
                 let verifier = Jwt::new(algorithm, public_pem, None, hour).expect("the public key is valid");
                 assert_eq!(verifier.verify(&token, PRIMARY), Some(alice(7)), "{algorithm:?}");
-                let sign_error = verifier.sign("alice", AuthRevision(7), PRIMARY.group).await.expect_err("a public key cannot sign");
+                let sign_error = verifier.sign("alice", AuthRevision(7), PRIMARY).await.expect_err("a public key cannot sign");
                 assert_eq!(sign_error.to_string(), "auth: token signing attempted with verify-only key");
             }
         }

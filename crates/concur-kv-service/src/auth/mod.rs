@@ -11,7 +11,7 @@
 //! changes the password, and when the process exits. The client then authenticates again. Before a node rejects an unknown token, it
 //! catches up with the cluster once.
 //!
-//! **JWTs** (`jwt.rs`) are signed and carry the user, the auth revision and the group. Nodes store nothing, and only expiry or a later auth
+//! **JWTs** (`jwt.rs`) are signed and carry the user, the auth revision and the group. Nodes store nothing, and only expiry, a restore or a later auth
 //! revision invalidates a JWT.
 //!
 //! TLS is handled elsewhere and only attaches the name of a verified certificate to the request ([`ClientName`]). The frontends define
@@ -59,6 +59,8 @@ pub struct Credentials {
 pub struct TokenScope {
     /// The namespace's group.
     pub group: GroupId,
+    /// The epoch of its last restore or recovery.
+    pub history: u64,
     /// Whether it is the primary namespace, which also accepts JWTs that name no group.
     pub is_primary: bool,
 }
@@ -145,9 +147,9 @@ impl Authenticator {
     }
 
     /// Issues a token for a user whose password was verified at `revision`.
-    pub async fn issue_token(&self, user: &str, revision: AuthRevision, group: GroupId) -> Result<IssuedToken, AuthError> {
+    pub async fn issue_token(&self, user: &str, revision: AuthRevision, scope: TokenScope) -> Result<IssuedToken, AuthError> {
         match &self.token_provider {
-            TokenProvider::Jwt(jwt) => Ok(IssuedToken { token: jwt.sign(user, revision, group).await?, token_digest: None }),
+            TokenProvider::Jwt(jwt) => Ok(IssuedToken { token: jwt.sign(user, revision, scope).await?, token_digest: None }),
             TokenProvider::Simple => {
                 let token = format!("{}.{revision}", random_prefix()?);
                 let digest = token_digest(&token);
