@@ -1,5 +1,6 @@
 //! [`Client`]: access to one namespace through any available member.
 
+use crate::cluster_check::ClusterCheck;
 use crate::attempt::{RetryState, with_timeout};
 use crate::auth_state::AuthState;
 use crate::error::{ClientError, ErrorClass, classify, root_cause_message};
@@ -124,16 +125,16 @@ impl Client {
     /// [`ClientError::Options`] if there is no endpoint, an endpoint, the token or the region is invalid, or a timeout or `in_flight_max` is zero.
     pub fn open(options: Options) -> Result<Self, ClientError> {
         let auth = Arc::new(AuthState::new(&options.token)?);
-        Self::open_in(Scope::of(&options.namespace), options, auth)
+        Self::open_in(Scope::of(&options.namespace), ClusterCheck::new(&options), options, auth)
     }
 
     /// Creates a client that shares an auth token with others.
-    pub(crate) fn open_in(scope: Scope, options: Options, auth: Arc<AuthState>) -> Result<Self, ClientError> {
+    pub(crate) fn open_in(scope: Scope, check: Arc<ClusterCheck>, options: Options, auth: Arc<AuthState>) -> Result<Self, ClientError> {
         if options.timeout.is_zero() || options.attempt_time_max.is_zero() || options.in_flight_max == 0 {
             return Err(ClientError::Options("`timeout`, `attempt_time_max` and `in_flight_max` must be greater than zero".into()));
         }
         let inner = ClientInner {
-            members: MemberChannels::new(scope, &options, auth.clone())?,
+            members: MemberChannels::new(scope, &options, auth.clone(), check)?,
             auth,
             nearest: NearestMember::new(),
             is_default_level_weak: AtomicBool::new(false),

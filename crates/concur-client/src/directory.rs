@@ -2,6 +2,7 @@
 
 mod transport;
 
+use crate::cluster_check::ClusterCheck;
 use crate::attempt::{RetryState, with_timeout};
 use crate::auth_state::AuthState;
 use crate::members::NodeChannel;
@@ -66,7 +67,7 @@ impl Directory {
     pub fn open(options: Options) -> Result<Self, ClientError> {
         let auth = Arc::new(AuthState::new(&options.token)?);
         let options = Options { namespace: PRIMARY_ALIAS.into(), prefer_nearest: false, ..options };
-        Ok(Self { client: Client::open_in(Scope::Cluster, options, auth)? })
+        Ok(Self { client: Client::open_in(Scope::Cluster, ClusterCheck::new(&options), options, auth)? })
     }
 
     /// Sends a request, and returns the cluster's state once the directory has recorded it. Nodes and namespaces follow in the background.

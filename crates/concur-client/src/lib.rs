@@ -43,6 +43,7 @@ mod attempt;
 mod auth_state;
 mod cache;
 mod client;
+mod cluster_check;
 pub mod directory;
 mod election;
 mod erasure;

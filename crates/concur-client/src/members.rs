@@ -4,6 +4,7 @@
 //! endpoints. The endpoints always stay candidates, so an outdated answer of the directory cannot cut the client off.
 
 use crate::auth_state::AuthState;
+use crate::cluster_check::ClusterCheck;
 use crate::headers::RequestHeaders;
 use crate::scope::Scope;
 use crate::{ClientError, Options};
@@ -47,7 +48,7 @@ pub(crate) struct NodeChannel {
 }
 
 impl NodeChannel {
-    fn new(endpoint: &str, scope: &Scope, headers: &RequestHeaders, options: &Options) -> Result<Arc<Self>, ClientError> {
+    fn new(endpoint: &str, scope: &Scope, headers: &RequestHeaders, check: &Arc<ClusterCheck>, options: &Options) -> Result<Arc<Self>, ClientError> {
         let address = concur_tls::address(endpoint);
         let invalid_endpoint = |error: &dyn std::fmt::Display| ClientError::Options(format!("`{endpoint}` is not an endpoint: {error}"));
         if concur_tls::host_port(&address).contains("://") {
@@ -61,7 +62,7 @@ impl NodeChannel {
             marks_outcomes: AtomicBool::new(false),
             scope: scope.clone(),
             is_within_scope: AtomicBool::new(false),
-            anonymous_channel: builder.connect_with_connector_lazy(options.dialer.connector()),
+            anonymous_channel: builder.connect_with_connector_lazy(check.connector(endpoint)),
             headers: headers.clone(),
             response_bytes_max: options.answer_bytes_max,
         }))
@@ -117,6 +118,7 @@ pub(crate) struct MemberChannels {
     rotation: Mutex<Rotation>,
     scope: Scope,
     interceptor: RequestHeaders,
+    pub(crate) check: Arc<ClusterCheck>,
 }
 
 #[derive(Debug)]
@@ -128,15 +130,15 @@ struct Rotation {
 }
 
 impl MemberChannels {
-    pub(crate) fn new(scope: Scope, options: &Options, auth: Arc<AuthState>) -> Result<Self, ClientError> {
+    pub(crate) fn new(scope: Scope, options: &Options, auth: Arc<AuthState>, check: Arc<ClusterCheck>) -> Result<Self, ClientError> {
         if options.endpoints.is_empty() {
             return Err(ClientError::Options("`endpoints` is empty: specify at least one member".into()));
         }
         let interceptor = RequestHeaders::new(options, auth, None)?;
         let endpoints: Vec<_> =
-            options.endpoints.iter().map(|endpoint| NodeChannel::new(endpoint, &scope, &interceptor, options)).collect::<Result<_, _>>()?;
+            options.endpoints.iter().map(|endpoint| NodeChannel::new(endpoint, &scope, &interceptor, &check, options)).collect::<Result<_, _>>()?;
         let rotation = Mutex::new(Rotation { candidates: endpoints.clone(), current: 0, located_addresses: Vec::new() });
-        Ok(Self { endpoints, rotation, scope, interceptor })
+        Ok(Self { endpoints, rotation, scope, interceptor, check })
     }
 
     pub(crate) fn candidates(&self) -> Vec<Arc<NodeChannel>> {
@@ -169,7 +171,7 @@ impl MemberChannels {
             self.endpoints.iter().cloned().partition(|endpoint| addresses.contains(&endpoint.address));
         for address in addresses.iter().filter(|address| self.endpoints.iter().all(|endpoint| endpoint.address != **address)) {
             let known_node = rotation.candidates.iter().find(|node| node.address == *address).cloned();
-            candidates.extend(known_node.or_else(|| NodeChannel::new(address, &self.scope, &self.interceptor, options).ok()));
+            candidates.extend(known_node.or_else(|| NodeChannel::new(address, &self.scope, &self.interceptor, &self.check, options).ok()));
         }
         candidates.extend(other_endpoints);
         *rotation = Rotation { candidates, current: 0, located_addresses: addresses };
@@ -186,7 +188,7 @@ impl MemberChannels {
         for address in usable_addresses(options, members.iter().take(concur_core::REPLICAS_MAX)) {
             if nodes.iter().all(|node| node.address != address) {
                 let known_node = known_node.clone().filter(|node| node.address == address);
-                nodes.extend(known_node.or_else(|| NodeChannel::new(&address, &self.scope, &self.interceptor, options).ok()));
+                nodes.extend(known_node.or_else(|| NodeChannel::new(&address, &self.scope, &self.interceptor, &self.check, options).ok()));
             }
         }
         nodes
@@ -208,7 +210,7 @@ mod tests {
     fn candidates_after(endpoints: &[&str], member_urls: &[&str]) -> Vec<String> {
         let options = Options::new(endpoints.iter().copied());
         let location = |url: &&str| pb::MemberLocation { client_url: (*url).into(), is_voter: true, ..Default::default() };
-        let channels = MemberChannels::new(Scope::Cluster, &options, Arc::default()).unwrap();
+        let channels = MemberChannels::new(Scope::Cluster, &options, Arc::default(), ClusterCheck::new(&options)).unwrap();
         channels.set_members(&member_urls.iter().map(location).collect::<Vec<_>>(), &options);
         channels.candidates().iter().map(|node| node.address.clone()).collect()
     }

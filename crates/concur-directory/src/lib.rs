@@ -32,6 +32,7 @@
 mod admin;
 mod agent;
 mod audit;
+mod cluster_identity;
 mod commands;
 mod error;
 mod goal;
@@ -67,6 +68,7 @@ pub use audit::{
     AuditEntry, AuditEvent, AuditFinding, AuditLog, AuditPage, Author, Backup, CopyState, ErasureReceipt, History, HolderCause,
     HoldingPeriod, NamespaceHistory, Origin, RegionChange,
 };
+pub use cluster_identity::ClusterIdentity;
 pub use commands::{Command, GroupReport};
 pub use error::DirectoryError;
 pub use goal::{Goal, Progress};

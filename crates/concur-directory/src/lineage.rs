@@ -35,6 +35,7 @@ pub struct Lineage {
 
 /// The identity of a founding disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(feature = "audit-file", derive(serde::Serialize, serde::Deserialize))]
 pub struct DiskId {
     /// Its incarnation, which is the time of its creation in milliseconds.
     pub incarnation: u64,

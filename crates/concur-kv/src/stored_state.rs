@@ -218,6 +218,20 @@ impl Kv {
         builder.finish()
     }
 
+    /// Checks that state entries form a store, without keeping their values in memory.
+    ///
+    /// # Errors
+    ///
+    /// As for [`from_state_entries`](Self::from_state_entries).
+    pub fn check_state_entries(ordering: Ordering, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        let mut builder = StoreBuilder::new(Config { ordering, ..Config::default() });
+        for (key, value) in entries {
+            builder.add_entry(&key, &value)?;
+        }
+        builder.cache_from(builder.boundary.revision.next());
+        builder.finish().map(drop)
+    }
+
     /// A hash of the whole state.
     pub fn digest(&self) -> u64 {
         let leases = self.leases.by_id.iter().map(|(id, lease)| hash(&(*id, lease.terms).to_bytes()));

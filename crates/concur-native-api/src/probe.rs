@@ -2,6 +2,8 @@
 //! serve the namespace, and contacts no other node. Like `Locate`, it needs no user.
 
 use crate::NativeFrontend;
+use concur_core::Wire;
+use concur_directory::ClusterIdentity;
 use concur_node::handle::MemberState;
 use concur_proto::concur::v1 as pb;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -19,6 +21,14 @@ pub(crate) fn is_probe(metadata: &MetadataMap) -> bool {
 }
 
 impl NativeFrontend {
+    /// Responds with only the cluster's identity, if the call asks for that.
+    pub(crate) fn respond_with_identity(&self, metadata: &MetadataMap) -> Option<Response<pb::LocateReply>> {
+        metadata.get_bin(ClusterIdentity::METADATA_KEY)?;
+        let (mut response, identity) = (Response::new(pb::LocateReply::default()), self.shared.directory.cluster_identity());
+        response.metadata_mut().insert_bin(ClusterIdentity::METADATA_KEY, MetadataValue::from_bytes(&identity.to_bytes()));
+        Some(response)
+    }
+
     /// Responds with this member's region, and with the members if the cluster has a directory.
     pub(crate) async fn respond_to_probe(&self, namespace: &str) -> Result<Response<pb::LocateReply>, Status> {
         let status = self.find_group(namespace)?.any_handle().status().await.map_err(crate::rejection_status)?;

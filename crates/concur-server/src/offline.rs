@@ -8,6 +8,7 @@
 
 mod etcd;
 mod force_new_cluster;
+mod machine_state;
 mod residency;
 mod root_password;
 mod snapshot;
@@ -21,6 +22,7 @@ pub use concur_etcd_api::storage_format::{EtcdChoice, EtcdImportError, EtcdMembe
 pub use concur_node::etcd_guard::{EtcdDirectory, reject_etcd_directory};
 pub use concur_node::{SavedPlacement, group_id};
 pub use force_new_cluster::{RecoveredGroup, RecoveryOptions, force_new_cluster, recover, recover_as_sole_member, recover_with};
+pub use machine_state::check_machine_state;
 pub use residency::RuleOverrides;
 pub use root_password::RootPassword;
 pub use snapshot::{

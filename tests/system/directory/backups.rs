@@ -52,6 +52,7 @@ fn only_a_stored_backup_counts_and_every_kind_returns() {
     old.cluster.start(0);
     old.retry("status");
     assert!(has_backup_time(&old));
+old.command("backup save - --spool-limit 10").assert_fails_with(1, &["no backup was made", "TMPDIR"]);
     old.cluster.kill(0);
 
     let mut damaged = stream.clone();
@@ -59,6 +60,7 @@ fn only_a_stored_backup_counts_and_every_kind_returns() {
     fs::write(&archive, damaged).unwrap();
     old.command(&format!("backup verify {archive}")).assert_fails_with(3, &["sessions.snapshot", "damaged"]);
     fs::write(&archive, stream).unwrap();
+for command in ["verify", "restore"] { old.command(&format!("backup {command} {archive} --spool-limit 1KiB")).assert_fails_with(3, &["1024 bytes", "TMPDIR"]); }
     let report = old.json(&format!("backup verify {archive}"));
     assert!(report["namespaces"][0]["stale"] == false && report["warnings"].to_string().contains("operator nightly"), "{report}");
     for arguments in ["backup restore -".into(), format!("snapshot restore {}", files.join(" "))] {
@@ -87,6 +89,7 @@ fn pruning_spares_last_copies_other_clusters_and_other_files() {
     fleet.cluster.start(0);
     fleet.retry("namespace create orders --replicas 1");
     let [oldest, annotated, last_good, damaged] = [(); 4].map(|()| save(&fleet, 4).0);
+fleet.command(&format!("backup verify {} {}", predecessor.display(), oldest.display())).assert_fails_with(3, &["different clusters"]);
     fs::write(annotated.join("notes.txt"), "keep").unwrap();
     fs::write(damaged.join("0001-orders.snapshot"), "").unwrap();
     fleet.run("namespace remove orders");
@@ -98,6 +101,36 @@ fn pruning_spares_last_copies_other_clusters_and_other_files() {
     );
     assert_eq!([removed, save(&fleet, 2).1, save(&fleet, 2).1], [json!([oldest]), json!([]), json!([first])]);
     assert!([predecessor, annotated, last_good].iter().all(|backup| backup.join("manifest.json").exists()));
+
+    let (altered, _) = save(&fleet, 2);
+    let manifest = altered.join("manifest.json");
+    fs::write(&manifest, fs::read_to_string(&manifest).unwrap().replace("\"share\": null", "\"share\": 7")).unwrap();
+    fleet.command("backup verify").arg(&altered).assert_fails_with(3, &["manifest.json was changed"]);
+    assert_eq!(fleet.json(&format!("backup save {} --keep 2", fleet.cluster.dir().file("series")))["damaged"], json!([altered]));
+}
+
+#[test]
+fn clients_and_backups_do_not_follow_a_reused_address() {
+    let mut fleet = Fleet::start("reused-address", 3, [0, 1, 2]);
+    fleet.retry("namespace create orders --members n0");
+    fleet.run("namespace set default --members n2");
+    fleet.founders = [0; 3];
+    fleet.run("put key own");
+    fleet.cluster.kill(2);
+    let (address, peer) = (fleet.cluster.client_address(2).to_owned(), free_address());
+    let urls = format!("--listen-client-urls http://{address} --listen-peer-urls http://{peer} --initial-cluster n2=http://{peer}");
+    let mut other = crate::concur();
+    other.args(format!("serve --name n2 {urls} --data-dir {}", fleet.cluster.dir().file("other")).split(' '));
+    fleet.cluster.spawn(2, &mut other);
+    fleet.retry(&format!("put key foreign --endpoints {address}"));
+
+    for command in ["put key stray --timeout 1s", "user add stray:secret", &format!("snapshot save {}", fleet.cluster.dir().file("file"))] {
+        assert!(!fleet.command(command).output().unwrap().status.success(), "{command}");
+    }
+    let backup = fleet.cluster.dir().file("backup");
+    let output = fleet.command(&format!("backup save {backup} --endpoints {},{address}", fleet.endpoints()[0])).output().unwrap();
+    assert!(!output.status.success() && !fs::exists(format!("{backup}/0000-default.snapshot")).unwrap(), "{output:?}");
+    assert!(fleet.run(&format!("get key --endpoints {address}")).contains("foreign"));
 }
 
 #[test]
@@ -110,6 +143,9 @@ fn released_backups_of_two_jurisdictions_restore_together() {
         crate::released_data::unpack(fixture.to_str().unwrap(), &dir);
         assert!(fleet.command("backup verify in-us").current_dir(&dir).json_output()["missing"]["shop-eu"].is_string());
         fs::remove_file(dir.join(foreign_file)).unwrap();
+let verify = |region: usize| fleet.command(&format!("backup verify {backups} --region {}", ["virginia", "frankfurt"][region]));
+verify(i).current_dir(&dir).assert_success();
+verify(1 - i).current_dir(&dir).assert_fails_with(3, &[".snapshot"]);
         let warnings = text(&fleet.assert_success(restore(&fleet, i, &format!("backup restore {backups}")).current_dir(&dir)).stderr);
         assert!(warnings.contains("shop-eu may again have the keys") && !warnings.contains("lacks"), "{warnings}");
         fleet.cluster.start(i);

@@ -46,12 +46,25 @@ struct BackupInputArgs {
     /// A later audit log, in which to look for erasures that a restore undoes
     #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
     audit_log: Option<PathBuf>,
+    #[command(flatten)]
+    spool: SpoolArgs,
+}
+
+#[derive(Debug, Args)]
+struct SpoolArgs {
+    /// Space that a tar stream or file may take in TMPDIR [default: half of the free space]
+    #[arg(long, env = "CONCUR_SPOOL_LIMIT", value_name = "SIZE")]
+    #[arg(value_parser = |text: &str| concur::parse_size(text).ok_or("expected a number of bytes, or a size such as 8GiB"))]
+    spool_limit: Option<u64>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupVerifyArgs {
     #[command(flatten)]
     input: BackupInputArgs,
+    /// Region of this copy; the snapshots that may not be there need not be present
+    #[arg(long, env = "CONCUR_BACKUP_REGION", value_name = "NAME")]
+    region: Option<String>,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -82,20 +95,27 @@ impl BackupCommand {
     }
 }
 
-impl BackupInputArgs {
-    fn open(&self, is_stdin_taken: bool) -> CliResult<Vec<SavedBackup>> {
+impl SpoolArgs {
+    fn open(&self, paths: &[PathBuf], is_stdin_taken: bool) -> CliResult<Vec<SavedBackup>> {
         let streams_max = usize::from(!is_stdin_taken && !io::stdin().is_terminal());
-        if self.backups.iter().filter(|path| is_standard_stream(path)).count() > streams_max {
+        if paths.iter().filter(|path| is_standard_stream(path)).count() > streams_max {
             let message = "`-` needs a file or a pipe on standard input, and cannot share it with another `-` or --root-password-stdin";
             return Err(Failure::new(ExitStatus::UsageError, message));
         }
         let open = |path: &PathBuf| match is_standard_stream(path) {
-            true => SavedBackup::from_archive("standard input", io::stdin().lock()),
+            true => SavedBackup::from_archive("standard input", io::stdin().lock(), self.spool_limit),
+false if !path.is_dir() && path.exists() => {
+    let name = path.display().to_string();
+    let file = std::fs::File::open(path).map_err(|error| io::Error::other(format!("cannot read {name}: {error}")))?;
+    SavedBackup::from_archive(&name, file, self.spool_limit)
+}
             false => SavedBackup::open(path),
         };
-        self.backups.iter().map(open).collect::<Result<_, _>>().map_err(input_failure)
+        paths.iter().map(open).collect::<Result<_, _>>().map_err(input_failure)
     }
+}
 
+impl BackupInputArgs {
     /// Merges the backups, and prints and returns the warnings.
     fn merge<'a>(&self, backups: &'a [SavedBackup]) -> CliResult<(MergedBackup<'a>, Vec<String>)> {
         let merged = MergedBackup::new(backups).map_err(input_failure)?;
@@ -107,8 +127,9 @@ impl BackupInputArgs {
 
 impl BackupVerifyArgs {
     fn run(self) -> CliResult {
-        let backups = self.input.open(false)?;
-        backups.iter().try_for_each(SavedBackup::verify).map_err(input_failure)?;
+        let backups = self.input.spool.open(&self.input.backups, false)?;
+let verify = |backup: &SavedBackup| self.region.as_ref().map_or_else(|| backup.verify(), |region| backup.verify_copy_in(region));
+backups.iter().try_for_each(verify).map_err(input_failure)?;
         let (merged, warnings) = self.input.merge(&backups)?;
         let missing = merged.missing();
         let is_complete = backups.iter().flat_map(|backup| backup.manifest.unsaved()).all(|name| !missing.contains_key(name.as_str()));
@@ -142,7 +163,7 @@ impl BackupVerifyArgs {
 
 impl BackupRestoreArgs {
     fn run(self) -> CliResult {
-        let backups = self.input.open(self.rule_args.password_args.root_password_stdin)?;
+        let backups = self.input.spool.open(&self.input.backups, self.rule_args.password_args.root_password_stdin)?;
         let (merged, mut warnings) = self.input.merge(&backups)?;
         for (backup, entry) in merged.snapshots().filter(|_| backups.len() > 1) {
             print_message(MessageKind::Note, &format!("{} comes from {}", entry.name, backup.name));
@@ -163,6 +184,7 @@ impl BackupRestoreArgs {
             let auth = if restored.after.epoch.0 > 0 { "the new password for `root`" } else { "auth disabled" };
             warn(format!("the backup has no namespace {}, so it starts empty and with {auth}", restored.namespace));
         }
+if backup.rule_overrides.root_password.is_some() { member.namespaces.iter().filter_map(|restored| restored.kept_password_warning()).for_each(warn); }
         let mut value = member.to_json();
         (value["missing"], value["warnings"]) = (json!(merged.missing()), json!(warnings));
         self.output.print(&value, |_| member.to_text() + RESTORE_NEXT_STEPS)

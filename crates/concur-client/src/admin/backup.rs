@@ -9,8 +9,9 @@ use super::snapshot::destination::{Destination, SaveError};
 use super::snapshot::files::{io_failure, sync_parent, write_durably};
 use super::snapshot::source::save_from_any_member;
 use super::snapshot::transfer::{SnapshotFormat, Transfer};
-use crate::directory::{ClusterView, NamespaceView, NodeView, RegionRule};
+use crate::directory::{AuditChain, ClusterView, NamespaceView, NodeView, RegionRule};
 use concur::offline::{Manifest, ManifestEntry, SavedBackup, SnapshotInfo};
+use concur_directory::ClusterIdentity;
 use concur_proto::concur::admin::v1::ListOperatorsRequest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -24,6 +25,8 @@ pub struct BackupOptions {
     pub region: Option<String>,
     /// Whether to also save namespaces without a quorum, which may lack acknowledged writes.
     pub allow_stale: bool,
+    /// The limit on the temporary files of a stream; by default, half of the free space.
+    pub spool_bytes_max: Option<u64>,
 }
 
 /// The cause of the error of a backup that was written, but lacks the namespaces in [`Manifest::failed`].
@@ -44,7 +47,7 @@ impl Admin {
     /// As for [`save_snapshot`](Self::save_snapshot). A namespace that fails does not stop the others: the error then has the kind
     /// of the first failure, and the cause [`IncompleteBackup`]. After any other error, the call removes its files.
     pub async fn save_backup(&self, directory: impl AsRef<Path>, options: &BackupOptions) -> Result<Manifest> {
-        BackupWriter { connector: &self.connector, directory: directory.as_ref(), options }.run().await?.confirm().await
+        self.write_backup(directory.as_ref(), options, u64::MAX).await?.confirm().await
     }
 
     /// Like [`save_backup`](Self::save_backup), but writes a `tar` stream. That format needs each file's size first, so the backup passes
@@ -57,11 +60,17 @@ impl Admin {
         let temporary = tempfile::TempDir::with_prefix(SavedBackup::temporary_prefix())
             .map_err(|error| io_failure("write to", &std::env::temp_dir(), &error))?;
         let directory = temporary.path().join("backup");
-        let backup = BackupWriter { connector: &self.connector, directory: &directory, options }.run().await?;
+        let bytes_max = options.spool_bytes_max.unwrap_or_else(SavedBackup::default_spool_bytes_max);
+let backup = self.write_backup(&directory, options, bytes_max).await?;
         let result = tokio::task::spawn_blocking(move || SavedBackup::open(&directory)?.write_archive(stream)).await;
         let result = result.unwrap_or_else(|error| Err(error.into()));
         result.map_err(|error| Error::failed(format!("no backup was made, because the stream cannot be written: {error}")))?;
         backup.confirm().await
+    }
+
+    async fn write_backup(&self, directory: &Path, options: &BackupOptions, bytes_max: u64) -> Result<UnconfirmedBackup> {
+        let (connector, identity) = self.connector.pinned().await?;
+        BackupWriter { connector: &connector, identity, directory, options, bytes_max }.run().await
     }
 }
 
@@ -89,6 +98,9 @@ struct BackupWriter<'a> {
     connector: &'a Connector,
     directory: &'a Path,
     options: &'a BackupOptions,
+    identity: Option<ClusterIdentity>,
+    /// The limit on all snapshots together.
+    bytes_max: u64,
 }
 
 /// A namespace to save, with a connector that reaches its voters.
@@ -166,12 +178,14 @@ impl BackupWriter<'_> {
         unreachable_nodes: Vec<String>,
     ) -> Result<UnconfirmedBackup> {
         let mut manifest = Manifest::new(cluster, self.options.region.clone());
+manifest.identity.clone_from(&self.identity);
         manifest.unreachable_nodes = if cluster.has_directory { Vec::new() } else { unreachable_nodes };
         // A server of an earlier release does not say whether it is protected.
         manifest.protected = self.connector.options.login.is_some();
         let (mut failure_kind, mut silent_nodes, mut confirmations) = (None, BTreeSet::new(), Vec::new());
         for (index, (name, source)) in sources.iter().enumerate() {
-            match self.save_namespace(cluster, source, &file_name(index, name), &silent_nodes).await {
+let bytes_max = self.bytes_max - manifest.namespaces.iter().map(|entry| entry.bytes).sum::<u64>();
+            match self.save_namespace(cluster, source, &file_name(index, name), &silent_nodes, bytes_max).await {
                 Ok((entry, confirmation)) => {
                     manifest.namespaces.push(entry);
                     confirmations.push(confirmation);
@@ -200,6 +214,8 @@ impl BackupWriter<'_> {
             let text: String = lines.iter().flat_map(|line| [line.trim_end(), "\n"]).collect();
             write_durably(&self.directory.join(Manifest::AUDIT_FILE_NAME), text.as_bytes())?;
             manifest.audit_entries = lines.len() as u64;
+let first_entry = lines.first().and_then(|line| AuditChain::default().verify(line.trim_end()).ok());
+manifest.audit_start_ms = first_entry.map_or(0, |entry| entry.time_ms);
             self.describe_operators(session, &mut manifest).await;
         }
         write_durably(&self.directory.join(Manifest::FILE_NAME), manifest.to_string().as_bytes())?;
@@ -223,6 +239,7 @@ impl BackupWriter<'_> {
         (namespace, connector): &Source,
         file_name: &str,
         silent_nodes: &BTreeSet<&String>,
+bytes_max: u64,
     ) -> Result<(ManifestEntry, Confirmation), SaveError> {
         let (name, rule) = (&namespace.name, &namespace.spec.regions);
         // The serving node decides. Checking here too means that a skipped namespace need not be reachable.
@@ -235,7 +252,7 @@ impl BackupWriter<'_> {
         }
         let destination = self.options.region.as_deref().map_or(Destination::UnrestrictedOnly, Destination::Region);
         let file = &self.directory.join(file_name);
-        let transfer = Transfer { connector, namespace: name, format: SnapshotFormat::Concur, destination, file, root_password: None };
+        let transfer = Transfer { connector, namespace: name, format: SnapshotFormat::Concur, destination, file, root_password: None, bytes_max };
         let saved = save_from_any_member(&transfer, self.options.allow_stale).await?;
         match &saved.info {
             SnapshotInfo::Concur(summary) if summary.group == namespace.id => {

@@ -3,13 +3,14 @@
 use super::connection::{Connection, RequestKind};
 use super::error::{Error, ErrorKind, Result};
 use super::search::Search;
+use crate::cluster_check::{ClusterCheck, fetch_identity};
 use crate::auth_state::AuthState;
 use crate::headers::RequestHeaders;
 use crate::login::request_token;
 use crate::scope::{Scope, locate};
 use crate::{Client, Login, Options};
 use concur_core::internal::root_cause;
-use concur_directory::PRIMARY_ALIAS;
+use concur_directory::{ClusterIdentity, PRIMARY_ALIAS};
 use concur_proto::concur::v1::StatusReply;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +45,7 @@ pub(crate) struct Connector {
     pub(crate) requires_tls: bool,
     /// The token that replaces the login, once a node has issued it. The clients of this connector renew it.
     pub(crate) auth: Option<Arc<AuthState>>,
+    pub(crate) check: Arc<ClusterCheck>,
     pub(crate) scope: Scope,
     pub(crate) purpose: Purpose,
     pub(crate) listener: Arc<dyn Fn(Notice<'_>) + Send + Sync>,
@@ -172,10 +174,19 @@ impl Connector {
         }
     }
 
+    /// This connector, confined to the cluster of the first endpoint that responds, and that cluster's identity.
+    pub(crate) async fn pinned(&self) -> Result<(Self, Option<ClusterIdentity>)> {
+        let connection = self.anonymous().connect().await?;
+        let identity = tokio::time::timeout(self.options.timeout, fetch_identity(connection.anonymous_channel)).await;
+        let identity = identity.map_err(|_| Error::unreachable(TIMEOUT_MESSAGE))?.map_err(|error| Error::unreachable(error.to_string()))?;
+        let check = identity.clone().map_or_else(|| self.check.clone(), |identity| self.check.pinned_to(identity));
+        Ok((Self { check, ..self.starting_at(&connection.endpoint, &[]) }, identity))
+    }
+
     /// A client of this scope, which shares the token.
     pub(crate) fn open_client(&self) -> Result<Client> {
         let options = Options { namespace: self.scope.namespace().unwrap_or(PRIMARY_ALIAS).into(), ..self.options.clone() };
-        Ok(Client::open_in(self.scope.clone(), options, self.auth_state()?)?)
+        Ok(Client::open_in(self.scope.clone(), self.check.clone(), options, self.auth_state()?)?)
     }
 
     /// This connector, [logged in](Self::logged_in), if the cluster has a directory.
@@ -255,8 +266,7 @@ impl Connector {
             .connect_timeout(self.options.timeout)
             .http2_keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_INTERVAL.max(self.options.timeout));
-        let dialer = &self.options.dialer;
-        let channel = tokio::time::timeout(self.options.timeout, tonic_endpoint.connect_with_connector(dialer.connector()))
+        let channel = tokio::time::timeout(self.options.timeout, tonic_endpoint.connect_with_connector(self.check.connector(endpoint)))
             .await
             .map_err(|_| Error::unreachable(TIMEOUT_MESSAGE))?;
         channel.map_err(|error| Error::unreachable(root_cause(&error)))

@@ -3,7 +3,7 @@
 use super::{AdminError, DirectoryHandle};
 use crate::ids::member_id;
 use concur_core::GroupId;
-use concur_directory::DirectoryError;
+use concur_directory::{ClusterIdentity, DirectoryError};
 use std::collections::BTreeSet;
 use std::time::Instant;
 
@@ -38,6 +38,11 @@ impl DirectoryHandle {
         let context = self.0.clone();
         let hosted = context.groups.all().iter().map(|entry| entry.id).collect();
         let _ = tokio::task::spawn_blocking(move || context.backup_times.record(group, &hosted, &context.node.config.data_dir)).await;
+    }
+
+    /// The identity of this node's cluster.
+    pub fn cluster_identity(&self) -> ClusterIdentity {
+        ClusterIdentity::new(self.0.node.local_identity.link_cluster_id, self.0.node.lineage.current())
     }
 
     /// The incarnations of this node's disk, and of the group's connected members. Two clusters with the same id share none.

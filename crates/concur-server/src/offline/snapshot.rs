@@ -193,6 +193,16 @@ pub struct RestoredNamespace {
     pub after: Configuration,
 }
 
+impl RestoredNamespace {
+    /// A warning if its `root` has a password hash, which a [new password](RuleOverrides::root_password) does not replace.
+    pub fn kept_password_warning(&self) -> Option<String> {
+        let (name, Some(SnapshotInfo::Concur(summary))) = (&self.namespace, &self.from) else { return None };
+        summary.root?.provides_operator().then(|| {
+            format!("`root` of {name} keeps its saved password, which may be the old operator's: run `concur user passwd root -n {name}`")
+        })
+    }
+}
+
 /// The result of restoring a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

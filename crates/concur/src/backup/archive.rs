@@ -24,12 +24,12 @@ pub(super) fn pack<'a>(directory: &Path, file_names: impl Iterator<Item = &'a st
 }
 
 /// Extracts the files into an empty directory, without their prefix.
-pub(super) fn unpack(stream: impl Read, directory: &Path) -> Result<()> {
+pub(super) fn unpack(stream: impl Read, directory: &Path, bytes_max: u64) -> Result<()> {
     let truncation_error = || invalid("the archive is truncated");
     let remaining_bytes = Cell::new(METADATA_BYTES_MAX);
     let mut archive =
         Archive::new(LimitedReader { stream: BufReader::with_capacity(BUFFER_BYTES, stream), remaining_bytes: &remaining_bytes });
-    let mut common_prefix = None;
+    let (mut common_prefix, mut allowed_bytes) = (None, bytes_max);
     for (index, entry) in archive.entries()?.enumerate() {
         // The crate's own messages quote the input.
         let mut entry = entry.map_err(|error| match error.raw_os_error() {
@@ -51,6 +51,7 @@ pub(super) fn unpack(stream: impl Read, directory: &Path) -> Result<()> {
         if *common_prefix.get_or_insert_with(|| prefix.clone()) != prefix || target.exists() {
             return Err(entry_error("belongs to a second backup; pack each one by itself"));
         }
+allowed_bytes = allowed_bytes.checked_sub(entry.size()).ok_or_else(|| spool_error(bytes_max))?;
         remaining_bytes.set(entry.size().saturating_add(METADATA_BYTES_MAX));
         let copied_bytes = File::create_new(&target).and_then(|mut file| io::copy(&mut entry, &mut file));
         if copied_bytes.map_err(with_context(format!("cannot unpack into {}, which TMPDIR chooses", directory.display())))? < entry.size() {
@@ -64,6 +65,11 @@ pub(super) fn unpack(stream: impl Read, directory: &Path) -> Result<()> {
         return Err(invalid("data follows the end of the archive; pass each backup by itself"));
     }
     if padding.len() < BLOCK_BYTES { Err(truncation_error()) } else { Ok(()) }
+}
+
+pub(super) fn spool_error(bytes_max: u64) -> io::Error {
+    let reason = format!("it needs more than the {bytes_max} bytes that a stream may take in {}", std::env::temp_dir().display());
+    io::Error::new(io::ErrorKind::StorageFull, format!("{reason}; set TMPDIR to a larger disk, raise --spool-limit, or use a directory"))
 }
 
 /// Like [`io::Take`], with a limit that can change while the archive owns the reader.
@@ -98,7 +104,7 @@ mod tests {
     }
 
     fn try_unpack(stream: impl Read) -> Result<()> {
-        unpack(stream, tempfile::tempdir()?.path())
+        unpack(stream, tempfile::tempdir()?.path(), 600)
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The manifest lists the namespaces and regions of a backup. It is written last, so a directory without one is not a backup.
 
-use concur_directory::{ClusterView, NamespaceSettings, NamespaceView, Placement, RegionRule, Survival};
+use concur_directory::{ClusterIdentity, ClusterView, NamespaceSettings, NamespaceView, Placement, RegionRule, Survival};
 use concur_server::offline::{Backup, NamespaceBackup, SavedPlacement, SnapshotOutline, Summary};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -45,6 +45,15 @@ pub struct Manifest {
     /// The number of entries in its audit log; 0 if that is unknown.
     #[serde(default)]
     pub audit_entries: u64,
+    /// The time of that log's first entry, or 0.
+    #[serde(default)]
+    pub audit_start_ms: u64,
+    /// The cluster that it comes from, unless that ran an earlier release.
+    #[serde(default)]
+    pub identity: Option<ClusterIdentity>,
+    /// Whether its file does not match its checksum. Earlier releases wrote none.
+    #[serde(skip)]
+    pub(super) is_altered: bool,
 }
 
 /// One saved namespace.
@@ -114,6 +123,7 @@ impl Manifest {
             audit_entries,
             unreachable_nodes: Vec::new(),
             protected: false,
+audit_start_ms: 0, identity: None, is_altered: false,
         }
     }
 
@@ -129,6 +139,20 @@ impl Manifest {
 
     pub(super) fn lists(&self, name: &str) -> bool {
         self.namespaces.iter().any(|entry| entry.name == name) || self.skipped.contains_key(name) || self.failed.contains_key(name)
+    }
+
+    /// Whether it shows that a namespace of an earlier backup has been removed.
+    pub(super) fn shows_removal(&self, name: &str, earlier: &Self) -> bool {
+        let is_whole_listing = !self.stale_listing && self.unreachable_nodes.is_empty();
+        is_whole_listing && self.time_ms > earlier.time_ms && !self.lists(name) && self.is_same_cluster(earlier)
+    }
+
+    /// Whether both have a snapshot of one namespace from one disk, or were listed by one directory. An offline recovery loses namespaces,
+    /// and keeps the cluster's identity, but starts another audit log.
+    pub(super) fn is_same_cluster(&self, other: &Self) -> bool {
+        let is_shared = |own: &ManifestEntry| other.namespaces.iter().any(|entry| own.is_same_namespace(entry) && own.shares_disk(entry));
+        let has_same_identity = self.identity.as_ref().zip(other.identity.as_ref()).is_some_and(|(own, other)| own.is_same_cluster(other));
+        has_same_identity && self.audit_start_ms != 0 && self.audit_start_ms == other.audit_start_ms || self.namespaces.iter().any(is_shared)
     }
 
     /// Whether any part of it was read without a quorum.
@@ -154,7 +178,7 @@ impl Manifest {
             kind => Error::new(kind, format!("cannot read {}: {error}", path.display())),
         })?;
         // The parts are decoded first, so that an error names its part.
-        let value: Value = serde_json::from_slice(&contents).map_err(damaged)?;
+        let mut value: Value = serde_json::from_slice(&contents).map_err(damaged)?;
         if value["version"] != VERSION {
             return Err(invalid(&format!("its version is {}, but this release reads only version {VERSION}", value["version"])));
         }
@@ -166,14 +190,23 @@ impl Manifest {
             backup.namespaces.push(namespace.ok_or_else(|| invalid(&format!("this entry is invalid: {entry}")))?);
         }
         backup.regions = Option::deserialize(&value["regions"]).map_err(|_| invalid("its regions are invalid"))?.unwrap_or_default();
-        Ok((Self::deserialize(value).map_err(damaged)?, backup))
+let mut manifest = Self::deserialize(&value).map_err(damaged)?;
+let saved_checksum = value.as_object_mut().and_then(|fields| fields.remove("checksum"));
+manifest.is_altered = saved_checksum.map_or(manifest.time_ms != 0, |saved| saved != checksum(value));
+Ok((manifest, backup))
     }
 }
 
 impl std::fmt::Display for Manifest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        writeln!(f, "{}", serde_json::to_string_pretty(self).map_err(|_| std::fmt::Error)?)
-    }
+let mut value = serde_json::to_value(self).map_err(|_| std::fmt::Error)?;
+value["checksum"] = checksum(value.clone()).into();
+writeln!(f, "{value:#}") } }
+
+/// A hash that ignores white space and the order of keys.
+fn checksum(mut value: Value) -> String {
+    value.sort_all_objects();
+    format!("{:016x}", concur_core::internal::fnv1a(value.to_string().into_bytes()))
 }
 
 impl ManifestEntry {
@@ -229,6 +262,10 @@ impl ManifestEntry {
             Some(allowed) => region.is_some_and(|region| allowed.contains(region)),
             None => self.placement.as_ref().is_some_and(|placement| placement.regions.is_none() && placement.jurisdiction.is_none()),
         }
+    }
+
+    pub(super) fn is_restricted(&self) -> bool {
+        self.placement.is_some() && !self.allows(None) || self.allowed_regions.is_some()
     }
 
     pub(super) fn shares_disk(&self, other: &Self) -> bool {

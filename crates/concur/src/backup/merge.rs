@@ -8,7 +8,7 @@ use super::saved::{SavedBackup, read_audit_file};
 use super::{invalid, with_context};
 use concur_directory::{AuditEntry, AuditEvent};
 use concur_server::offline::Backup;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Result;
 use std::path::Path;
 
@@ -19,7 +19,8 @@ pub struct MergedBackup<'a> {
     backups: Vec<&'a SavedBackup>,
     chosen: BTreeMap<&'a str, Candidate<'a>>,
     /// The namespaces that are left out, because a later backup shows that they were removed.
-    removed: Vec<&'a str>,
+    removed: BTreeSet<&'a str>,
+missing: BTreeMap<&'a str, &'a str>,
 }
 
 /// One backup's snapshot of a namespace.
@@ -38,6 +39,12 @@ impl<'a> MergedBackup<'a> {
     pub fn new(backups: &'a [SavedBackup]) -> Result<Self> {
         let mut backups = Vec::from_iter(backups);
         backups.sort_by_cached_key(|SavedBackup { manifest, .. }| (manifest.time_ms, manifest.to_string()));
+let identities = || backups.iter().filter_map(|backup| Some((&backup.name, backup.manifest.identity.as_ref()?)));
+for (first, identity) in identities() {
+    if let Some((second, _)) = identities().find(|(_, other)| other.is_duplicate_of(identity)) {
+        return Err(invalid(format!("{first} and {second} are backups of different clusters with the same configuration; pass only one")));
+    }
+}
         let mut chosen = BTreeMap::new();
         for candidate in candidates(&backups) {
             let best = chosen.entry(candidate.entry.name.as_str()).or_insert(candidate);
@@ -45,7 +52,19 @@ impl<'a> MergedBackup<'a> {
                 *best = candidate;
             }
         }
-        let mut removed = Vec::new();
+let is_removed = |name: &str, backup: &SavedBackup| backups.iter().any(|later| later.manifest.shows_removal(name, &backup.manifest));
+let mut removed = BTreeSet::from_iter(chosen.iter().filter(|(name, candidate)| is_removed(name, candidate.backup)).map(|(name, _)| *name));
+chosen.retain(|name, _| !removed.contains(name));
+let mut missing = BTreeMap::new();
+for &backup in &backups {
+    for (name, reason) in backup.manifest.skipped.iter().chain(&backup.manifest.failed).filter(|(name, _)| !chosen.contains_key(name.as_str())) {
+        if is_removed(name, backup) {
+            removed.insert(name.as_str());
+        } else if backup.manifest.failed.contains_key(name) || !missing.contains_key(name.as_str()) {
+            missing.insert(name.as_str(), reason.as_str());
+        }
+    }
+}
         for (&name, Candidate { backup, entry }) in &chosen {
             for later in backups.iter().filter(|later| later.manifest.time_ms > backup.manifest.time_ms && !later.manifest.stale_listing) {
                 let manifest = &later.manifest;
@@ -55,16 +74,8 @@ impl<'a> MergedBackup<'a> {
                         "{name} has a stricter residency rule in {new} than in {old}; add a later backup that has it, or omit one of them"
                     )));
                 }
-                let is_same_cluster =
-                    |new: &ManifestEntry| backup.manifest.namespaces.iter().any(|old| new.is_same_namespace(old) && new.shares_disk(old));
-                if !manifest.lists(name) && manifest.unreachable_nodes.is_empty() && manifest.namespaces.iter().any(is_same_cluster) {
-                    removed.push(name);
-                    break;
-                }
-            }
-        }
-        chosen.retain(|name, _| !removed.contains(name));
-        Ok(Self { backups, chosen, removed })
+}}
+        Ok(Self { backups, chosen, removed, missing })
     }
 
     /// The input of [`System::restore_backup`](crate::System::restore_backup). It refers to the backups' files, so keep them open.
@@ -97,12 +108,7 @@ impl<'a> MergedBackup<'a> {
 
     /// The namespaces that a backup names but none holds, each with the latest reason.
     pub fn missing(&self) -> BTreeMap<&'a str, &'a str> {
-        let skipped = self.backups.iter().flat_map(|backup| &backup.manifest.skipped);
-        let omitted = skipped.chain(self.backups.iter().flat_map(|backup| &backup.manifest.failed));
-        omitted
-            .map(|(name, reason)| (name.as_str(), reason.as_str()))
-            .filter(|(name, _)| !self.chosen.contains_key(name) && !self.removed.contains(name))
-            .collect()
+self.missing.clone()
     }
 
     /// Describes the namespaces, writes and operators that a restore does not bring back, and the removed namespaces and erased keys that
@@ -116,6 +122,7 @@ impl<'a> MergedBackup<'a> {
             Vec::from_iter(self.missing().iter().map(|(name, reason)| format!("the backup lacks the namespace {name}: {reason}")));
         let Some(SavedBackup { name: newest_name, manifest: newest, .. }) = self.backups.last() else { return Ok(warnings) };
         warnings.extend(self.removed.iter().map(|name| format!("{name} is not restored: a later backup shows that it was removed")));
+warnings.extend(self.backups.iter().filter_map(|backup| Some(backup.check_manifest().err()?.to_string())));
         if newest.stale_listing || !newest.unreachable_nodes.is_empty() {
             warnings.push(format!("{newest_name} may lack namespaces that it does not name, because the cluster could not list them all"));
         }
@@ -223,6 +230,13 @@ mod tests {
         let mut backups = [(1, "0", 9, false), (2, "0", 1, false)].map(backup);
         backups[1].manifest.namespaces[0].disks = [2].into();
         assert!(MergedBackup::new(&backups).unwrap_err().to_string().contains("different clusters"));
+    }
+
+    #[test]
+    fn skipped_namespace_is_not_missing_once_it_is_removed() {
+        let mut backups = [(1, "0", 1, false), (2, "0", 2, false)].map(backup);
+        backups[0].manifest.skipped.insert("abroad".into(), "it must stay in paris".into());
+        assert_eq!([&backups[..1], &backups[..]].map(|set| MergedBackup::new(set).unwrap().missing().len()), [1, 0]);
     }
 
     #[test]

@@ -17,6 +17,8 @@ pub struct PrunedBackups {
     pub removed: Vec<PathBuf>,
     /// The directories that stay beyond the limit, each with the reason.
     pub spared: BTreeMap<PathBuf, String>,
+    /// The directories that do not count towards the limit, each with its damage.
+    pub damaged: BTreeMap<PathBuf, String>,
 }
 
 /// Removes the backups that precede the last `keep` complete, current and intact ones, of which `newest` has just been saved. It considers only the
@@ -31,7 +33,9 @@ pub fn prune_backups(newest: &Path, prefix: &str, keep: NonZeroUsize) -> Result<
     let (newest, mut result) = (SavedBackup::open(newest)?, PrunedBackups::default());
     let older = list_older_backups(&newest, prefix, &mut result.spared)?;
     let (mut retained, mut good_copies) = (vec![&newest], Vec::<&ManifestEntry>::new());
-    let is_good = |backup: &SavedBackup| backup.manifest.is_complete() && !backup.manifest.is_stale() && backup.verify().is_ok();
+let mut is_good = |backup: &SavedBackup| {
+let checked = backup.verify_checksums().map_err(|error| result.damaged.insert(backup.directory.clone(), error.to_string()));
+checked.is_ok() && backup.manifest.is_complete() && !backup.manifest.is_stale() };
     let mut good_count = usize::from(is_good(&newest));
     for backup in &older {
         if good_count < keep.get() {
@@ -66,8 +70,6 @@ pub fn prune_backups(newest: &Path, prefix: &str, keep: NonZeroUsize) -> Result<
 /// The same cluster's older backups, newest first.
 fn list_older_backups(newest: &SavedBackup, prefix: &str, spared: &mut BTreeMap<PathBuf, String>) -> Result<Vec<SavedBackup>> {
     let parent = newest.directory.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let is_own =
-        |entry: &ManifestEntry| newest.manifest.namespaces.iter().any(|own| own.is_same_namespace(entry) && own.shares_disk(entry));
     let mut older = Vec::new();
     for child in fs::read_dir(parent).map_err(with_context(format!("cannot read {}", parent.display())))? {
         let child = child?;
@@ -80,7 +82,7 @@ fn list_older_backups(newest: &SavedBackup, prefix: &str, spared: &mut BTreeMap<
         match SavedBackup::open(&child.path()) {
             Ok(SavedBackup { manifest, .. })
                 if manifest.region != newest.manifest.region || manifest.time_ms >= newest.manifest.time_ms => {}
-            Ok(backup) if backup.manifest.namespaces.iter().any(is_own) => older.push(backup),
+            Ok(backup) if backup.manifest.is_same_cluster(&newest.manifest) => older.push(backup),
             Ok(_) => drop(spared.insert(child.path(), "nothing shows that it is this cluster's".into())),
             Err(_) => drop(spared.insert(child.path(), "it has no readable manifest".into())),
         }

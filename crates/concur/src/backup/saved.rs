@@ -3,7 +3,7 @@
 use super::manifest::{Manifest, ManifestEntry};
 use super::{archive, invalid, with_context};
 use concur_directory::{AuditChain, AuditEntry};
-use concur_server::offline::inspect_snapshot;
+use concur_server::offline::{Summary, check_machine_state, inspect_snapshot};
 use std::fs::{File, Permissions};
 use std::io::{BufRead, BufReader, Read, Result, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -32,21 +32,34 @@ impl SavedBackup {
     pub fn open(path: &Path) -> Result<Self> {
         let name = path.display().to_string();
         if !path.is_dir() {
-            return Self::from_archive(&name, File::open(path).map_err(with_context(format!("cannot read {name}")))?);
+            return Self::from_archive(&name, File::open(path).map_err(with_context(format!("cannot read {name}")))?, None);
         }
         Ok(Self { name, manifest: Manifest::read(path)?.0, directory: path.to_owned(), _temporary_directory: None })
     }
 
-    /// Reads a `tar` stream to its end.
+    /// Reads a `tar` stream to its end. Its files may take `spool_bytes_max`, or [the default](Self::default_spool_bytes_max).
     ///
     /// # Errors
     ///
-    /// Fails if the stream is truncated, has an unsafe path or a link, or does not hold exactly one backup.
-    pub fn from_archive(name: &str, stream: impl Read) -> Result<Self> {
+    /// Fails if the stream is truncated or too large, has an unsafe path or a link, or does not hold exactly one backup.
+    pub fn from_archive(name: &str, stream: impl Read, spool_bytes_max: Option<u64>) -> Result<Self> {
         let temporary = tempfile::Builder::new().prefix(&Self::temporary_prefix()).permissions(Permissions::from_mode(0o700)).tempdir()?;
         let directory = temporary.path().to_owned();
-        let (manifest, _) = archive::unpack(stream, &directory).and_then(|()| Manifest::read(&directory)).map_err(with_context(name))?;
+let bytes_max = spool_bytes_max.unwrap_or_else(Self::default_spool_bytes_max);
+        let (manifest, _) = archive::unpack(stream, &directory, bytes_max).and_then(|()| Manifest::read(&directory)).map_err(with_context(name))?;
         Ok(Self { name: name.into(), manifest, directory, _temporary_directory: Some(temporary) })
+    }
+
+    /// The default limit on a stream's temporary files: half of the free space in [`std::env::temp_dir`].
+    pub fn default_spool_bytes_max() -> u64 {
+        let space = rustix::fs::statvfs(std::env::temp_dir()).ok().filter(|space| space.f_blocks > 0);
+        space.map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize) / 2)
+    }
+
+    /// The error of a stream that exceeds such a limit.
+    #[doc(hidden)]
+    pub fn spool_error(bytes_max: u64) -> std::io::Error {
+        archive::spool_error(bytes_max)
     }
 
     /// The start of the names of this process's temporary directories, for a program that removes them on a signal.
@@ -63,14 +76,43 @@ impl SavedBackup {
         archive::pack(&self.directory, self.file_names(), stream)
     }
 
-    /// Reads every snapshot and the audit log, and checks them against their checksums and the manifest.
+    /// Checks every file against its checksums and the manifest, and loads each store and tree. That takes the memory of one tree, or of
+    /// one store's keys.
     ///
     /// # Errors
     ///
     /// Names each file that is missing, damaged or from another backup.
     pub fn verify(&self) -> Result<()> {
-        let snapshots = self.manifest.namespaces.iter().map(|entry| self.verify_snapshot(entry));
-        let errors: Vec<_> = snapshots.chain([self.read_audit_log(drop)]).filter_map(|result| Some(result.err()?.to_string())).collect();
+        self.verify_with(|entry| self.load_snapshot(entry))
+    }
+
+    /// Like [`verify`](Self::verify), for a copy in `region`, which lacks the snapshots that may not be there.
+    ///
+    /// # Errors
+    ///
+    /// As for [`verify`](Self::verify).
+    pub fn verify_copy_in(&self, region: &str) -> Result<()> {
+        let is_left_out = |entry: &ManifestEntry| entry.is_restricted() && !entry.allows(Some(&region.to_owned())) && !self.directory.join(&entry.file).exists();
+        self.verify_with(|entry| if is_left_out(entry) { Ok(()) } else { self.load_snapshot(entry) })
+    }
+
+    pub(super) fn verify_checksums(&self) -> Result<()> {
+        self.verify_with(|entry| self.verify_snapshot(entry).map(drop))
+    }
+
+    pub(super) fn check_manifest(&self) -> Result<()> {
+        let reason = || format!("{}: {} was changed after it was saved", self.name, Manifest::FILE_NAME);
+        if self.manifest.is_altered { Err(invalid(reason())) } else { Ok(()) }
+    }
+
+    fn load_snapshot(&self, entry: &ManifestEntry) -> Result<()> {
+        let result = check_machine_state(&self.directory.join(&entry.file), &self.verify_snapshot(entry)?);
+        result.map_err(|error| invalid(format!("{}: {}: its state cannot be loaded: {error}", self.name, entry.file)))
+    }
+
+    fn verify_with(&self, check: impl Fn(&ManifestEntry) -> Result<()>) -> Result<()> {
+        let results = self.manifest.namespaces.iter().map(check).chain([self.check_manifest(), self.read_audit_log(drop)]);
+        let errors: Vec<_> = results.filter_map(|result| Some(result.err()?.to_string())).collect();
         if errors.is_empty() { Ok(()) } else { Err(invalid(errors.join("\n"))) }
     }
 
@@ -80,10 +122,10 @@ impl SavedBackup {
         [Manifest::FILE_NAME].into_iter().chain(audit_log).chain(self.manifest.namespaces.iter().map(|entry| entry.file.as_str()))
     }
 
-    pub(super) fn verify_snapshot(&self, entry: &ManifestEntry) -> Result<()> {
+    pub(super) fn verify_snapshot(&self, entry: &ManifestEntry) -> Result<Summary> {
         let verify = || {
             let summary = inspect_snapshot(File::open(self.directory.join(&entry.file))?).map_err(invalid)?;
-            if entry.describes(&summary) { Ok(()) } else { Err(invalid("it is not the file that the backup lists")) }
+            if entry.describes(&summary) { Ok(summary) } else { Err(invalid("it is not the file that the backup lists")) }
         };
         verify().map_err(with_context(format!("{}: {}", self.name, entry.file)))
     }

@@ -1,6 +1,6 @@
 //! `concur backup save`: saves every namespace into a directory, a series of directories or a stream.
 
-use super::{ENTRY_HEADERS, describe_state, entry_cells, is_standard_stream};
+use super::{ENTRY_HEADERS, SpoolArgs, describe_state, entry_cells, is_standard_stream};
 use crate::connection::ConnectArgs;
 use crate::directory::evidence::timestamp;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
@@ -38,6 +38,8 @@ pub(crate) struct BackupSaveArgs {
     #[arg(long, env = "CONCUR_ALLOW_STALE")]
     allow_stale: bool,
     #[command(flatten)]
+    spool: SpoolArgs,
+    #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -46,7 +48,7 @@ pub(crate) struct BackupSaveArgs {
 impl BackupSaveArgs {
     pub(super) async fn run(self) -> CliResult {
         let (path, admin) = (self.output_path()?, self.connect_args.admin()?);
-        let options = BackupOptions { region: self.region.clone(), allow_stale: self.allow_stale };
+        let options = BackupOptions { region: self.region.clone(), allow_stale: self.allow_stale, spool_bytes_max: self.spool.spool_limit };
         let result = match is_standard_stream(&path) {
             true => admin.save_backup_archive(SyncedStdout::open()?, &options).await,
             false => admin.save_backup(&path, &options).await,
@@ -92,9 +94,11 @@ impl BackupSaveArgs {
         let Manifest { namespaces, skipped, failed, .. } = manifest;
         let (directory, removed) = (path.display().to_string(), Vec::from_iter(pruned.removed.iter().map(|old| old.display().to_string())));
         pruned.spared.iter().for_each(|(old, reason)| print_message(MessageKind::Note, &format!("kept {}: {reason}", old.display())));
+let damaged = Vec::from_iter(pruned.damaged.keys().map(|old| old.display().to_string()));
+for damage in pruned.damaged.values() { print_message(MessageKind::Warning, &format!("a damaged backup does not count for --keep: {damage}")); }
         let value = json!({
             "directory": directory, "region": self.region, "namespaces": namespaces, "skipped": skipped, "failed": failed,
-            "complete": manifest.is_complete(), "stale": manifest.is_stale(), "removed": removed,
+            "complete": manifest.is_complete(), "stale": manifest.is_stale(), "removed": removed, "damaged": damaged,
         });
         let text = self.output.render(&value, |_| {
             let mut table = Table::new(&ENTRY_HEADERS);

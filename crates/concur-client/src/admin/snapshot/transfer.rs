@@ -60,6 +60,8 @@ pub(crate) struct Transfer<'a> {
     pub(crate) destination: Destination<'a>,
     pub(crate) file: &'a Path,
     pub(crate) root_password: Option<&'a str>,
+    /// The limit on a temporary file in Concur's format.
+    pub(crate) bytes_max: u64,
 }
 
 /// Whether a snapshot may come from a member without a quorum.
@@ -149,6 +151,7 @@ impl Transfer<'_> {
                 return Err(SaveError::Stale);
             }
             progress.add(chunk.payload.len());
+if progress.received_bytes > self.bytes_max { return Err(Error::failed(offline::SavedBackup::spool_error(self.bytes_max).to_string()).into()); }
             // The verifier drops the receiver on an error, and reports the error itself.
             if sender.send(chunk.payload).await.is_err() {
                 break;

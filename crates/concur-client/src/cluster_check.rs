@@ -1,0 +1,123 @@
+//! `ClusterCheck` keeps a client inside the cluster of its endpoints.
+//!
+//! A cluster still names a lost node's address after another cluster has taken it, and both may have a namespace with the same id. So
+//! each connection to an address that the user did not give waits until the node there has shown the endpoints' identity. The endpoints
+//! themselves are trusted: their cluster may be restored while the client runs. etcd and earlier releases show no identity, and pass.
+
+use crate::Options;
+use crate::error::root_cause_message;
+use concur_core::Wire;
+use concur_core::internal::root_cause;
+use concur_directory::{ClusterIdentity, PRIMARY_ALIAS};
+use concur_proto::concur::v1::LocateRequest;
+use concur_proto::concur::v1::directory_client::DirectoryClient;
+use concur_tls::{Connector, Dialer};
+use std::error::Error as _;
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tonic::Request;
+use tonic::codegen::Service;
+use tonic::metadata::MetadataValue;
+use tonic::transport::{Channel, Endpoint, Uri};
+
+#[derive(Debug)]
+pub(crate) struct ClusterCheck {
+    endpoints: Vec<String>,
+    dialer: Dialer,
+    timeout: Duration,
+    /// The identity that an endpoint last showed.
+    identity: watch::Sender<Option<ClusterIdentity>>,
+}
+
+/// Connects to one address, and checks it first.
+pub(crate) struct CheckedConnector {
+    check: Arc<ClusterCheck>,
+    address: String,
+}
+
+impl ClusterCheck {
+    pub(crate) fn new(options: &Options) -> Arc<Self> {
+        let endpoints = options.endpoints.iter().map(|endpoint| concur_tls::address(endpoint)).collect();
+        Arc::new(Self { endpoints, dialer: options.dialer.clone(), timeout: options.attempt_time_max, identity: watch::Sender::new(None) })
+    }
+
+    /// A check that admits only one cluster, even at the endpoints.
+    #[cfg(feature = "admin")]
+    pub(crate) fn pinned_to(&self, identity: ClusterIdentity) -> Arc<Self> {
+        Arc::new(Self { endpoints: Vec::new(), dialer: self.dialer.clone(), timeout: self.timeout, identity: watch::Sender::new(Some(identity)) })
+    }
+
+    pub(crate) fn connector(self: &Arc<Self>, address: &str) -> CheckedConnector {
+        let address = concur_tls::address(address);
+        if !self.endpoints.contains(&address) && self.identity.borrow().is_none() {
+            // The endpoints may be gone by the time that the client needs this address.
+            let check = self.clone();
+            tokio::spawn(async move { check.ask_endpoints(|_| true).await });
+        }
+        CheckedConnector { check: self.clone(), address }
+    }
+
+    async fn verify(self: Arc<Self>, address: String) -> io::Result<()> {
+        if self.endpoints.contains(&address) {
+            return Ok(());
+        }
+        let Some(identity) = self.clone().ask(address.clone()).await? else { return Ok(()) };
+        let is_match = || self.identity.borrow().as_ref().map(|known| known.is_same_cluster(&identity));
+        if is_match() == Some(true) || self.ask_endpoints(|known| known.is_same_cluster(&identity)).await || is_match().is_none() {
+            return Ok(());
+        }
+        Err(io::Error::other(format!("the node at {address} belongs to another cluster")))
+    }
+
+    /// Records the endpoints' identities until one is accepted, and returns whether one was.
+    async fn ask_endpoints(self: &Arc<Self>, accepts: impl Fn(&ClusterIdentity) -> bool) -> bool {
+        let mut requests = JoinSet::new();
+        for endpoint in &self.endpoints {
+            requests.spawn(tokio::time::timeout(self.timeout, self.clone().ask(endpoint.clone())));
+        }
+        while let Some(result) = requests.join_next().await {
+            if let Ok(Ok(Ok(Some(identity)))) = result {
+                self.identity.send_replace(Some(identity.clone()));
+                if accepts(&identity) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    async fn ask(self: Arc<Self>, address: String) -> io::Result<Option<ClusterIdentity>> {
+        let endpoint = Endpoint::from_shared(concur_tls::url(&address)).map_err(io::Error::other)?;
+        let channel = endpoint.connect_with_connector(self.dialer.connector()).await.map_err(|error| io::Error::other(root_cause(&error)))?;
+        fetch_identity(channel).await
+    }
+}
+
+impl Service<Uri> for CheckedConnector {
+    type Response = <Connector as Service<Uri>>::Response;
+    type Error = io::Error;
+    type Future = <Connector as Service<Uri>>::Future;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let (connection, verification) = (self.check.dialer.connector().call(uri), self.check.clone().verify(self.address.clone()));
+        Box::pin(async move { Ok(tokio::try_join!(connection, verification)?.0) })
+    }
+}
+
+pub(crate) async fn fetch_identity(channel: Channel) -> io::Result<Option<ClusterIdentity>> {
+    let mut request = Request::new(LocateRequest { namespace: PRIMARY_ALIAS.into() });
+    request.metadata_mut().insert_bin(ClusterIdentity::METADATA_KEY, MetadataValue::from_bytes(&[1]));
+    match DirectoryClient::new(channel).locate(request).await {
+        Ok(response) => Ok(response.metadata().get_bin(ClusterIdentity::METADATA_KEY).and_then(|value| Wire::from_bytes(&value.to_bytes().ok()?).ok())),
+        Err(status) if status.source().is_some() => Err(io::Error::other(root_cause_message(&status))),
+        Err(_) => Ok(None),
+    }
+}
