@@ -218,8 +218,13 @@ impl RestoreArgs {
         let member = self
             .new_member
             .restore_with(|system, name, data_dir| system.restore_with_overrides(name, data_dir, &self.files, file_options, &overrides))?;
-if overrides.root_password.is_some() {
-member.namespaces.iter().filter_map(RestoredNamespace::kept_password_warning).for_each(|text| print_message(MessageKind::Warning, &text)); }
+        if overrides.root_password.is_some() {
+            member
+                .namespaces
+                .iter()
+                .filter_map(RestoredNamespace::kept_password_warning)
+                .for_each(|text| print_message(MessageKind::Warning, &text));
+        }
         self.output.print(&member.to_json(), |_| member.to_text() + RESTORE_NEXT_STEPS)
     }
 }

@@ -1,8 +1,8 @@
 //! [`Client`]: access to one namespace through any available member.
 
-use crate::cluster_check::ClusterCheck;
 use crate::attempt::{RetryState, with_timeout};
 use crate::auth_state::AuthState;
+use crate::cluster_check::ClusterCheck;
 use crate::error::{ClientError, ErrorClass, classify, root_cause_message};
 use crate::members::{MemberChannels, NodeChannel};
 use crate::nearest::{NearestMember, Route};

@@ -48,7 +48,12 @@ impl ClusterCheck {
     /// A check that admits only one cluster, even at the endpoints.
     #[cfg(feature = "admin")]
     pub(crate) fn pinned_to(&self, identity: ClusterIdentity) -> Arc<Self> {
-        Arc::new(Self { endpoints: Vec::new(), dialer: self.dialer.clone(), timeout: self.timeout, identity: watch::Sender::new(Some(identity)) })
+        Arc::new(Self {
+            endpoints: Vec::new(),
+            dialer: self.dialer.clone(),
+            timeout: self.timeout,
+            identity: watch::Sender::new(Some(identity)),
+        })
     }
 
     pub(crate) fn connector(self: &Arc<Self>, address: &str) -> CheckedConnector {
@@ -92,7 +97,8 @@ impl ClusterCheck {
 
     async fn ask(self: Arc<Self>, address: String) -> io::Result<Option<ClusterIdentity>> {
         let endpoint = Endpoint::from_shared(concur_tls::url(&address)).map_err(io::Error::other)?;
-        let channel = endpoint.connect_with_connector(self.dialer.connector()).await.map_err(|error| io::Error::other(root_cause(&error)))?;
+        let channel =
+            endpoint.connect_with_connector(self.dialer.connector()).await.map_err(|error| io::Error::other(root_cause(&error)))?;
         fetch_identity(channel).await
     }
 }
@@ -116,7 +122,9 @@ pub(crate) async fn fetch_identity(channel: Channel) -> io::Result<Option<Cluste
     let mut request = Request::new(LocateRequest { namespace: PRIMARY_ALIAS.into() });
     request.metadata_mut().insert_bin(ClusterIdentity::METADATA_KEY, MetadataValue::from_bytes(&[1]));
     match DirectoryClient::new(channel).locate(request).await {
-        Ok(response) => Ok(response.metadata().get_bin(ClusterIdentity::METADATA_KEY).and_then(|value| Wire::from_bytes(&value.to_bytes().ok()?).ok())),
+        Ok(response) => {
+            Ok(response.metadata().get_bin(ClusterIdentity::METADATA_KEY).and_then(|value| Wire::from_bytes(&value.to_bytes().ok()?).ok()))
+        }
         Err(status) if status.source().is_some() => Err(io::Error::other(root_cause_message(&status))),
         Err(_) => Ok(None),
     }

@@ -2,9 +2,9 @@
 
 mod transport;
 
-use crate::cluster_check::ClusterCheck;
 use crate::attempt::{RetryState, with_timeout};
 use crate::auth_state::AuthState;
+use crate::cluster_check::ClusterCheck;
 use crate::members::NodeChannel;
 use crate::retry::random_nonzero;
 use crate::scope::Scope;

@@ -48,7 +48,13 @@ pub(crate) struct NodeChannel {
 }
 
 impl NodeChannel {
-    fn new(endpoint: &str, scope: &Scope, headers: &RequestHeaders, check: &Arc<ClusterCheck>, options: &Options) -> Result<Arc<Self>, ClientError> {
+    fn new(
+        endpoint: &str,
+        scope: &Scope,
+        headers: &RequestHeaders,
+        check: &Arc<ClusterCheck>,
+        options: &Options,
+    ) -> Result<Arc<Self>, ClientError> {
         let address = concur_tls::address(endpoint);
         let invalid_endpoint = |error: &dyn std::fmt::Display| ClientError::Options(format!("`{endpoint}` is not an endpoint: {error}"));
         if concur_tls::host_port(&address).contains("://") {
@@ -135,8 +141,11 @@ impl MemberChannels {
             return Err(ClientError::Options("`endpoints` is empty: specify at least one member".into()));
         }
         let interceptor = RequestHeaders::new(options, auth, None)?;
-        let endpoints: Vec<_> =
-            options.endpoints.iter().map(|endpoint| NodeChannel::new(endpoint, &scope, &interceptor, &check, options)).collect::<Result<_, _>>()?;
+        let endpoints: Vec<_> = options
+            .endpoints
+            .iter()
+            .map(|endpoint| NodeChannel::new(endpoint, &scope, &interceptor, &check, options))
+            .collect::<Result<_, _>>()?;
         let rotation = Mutex::new(Rotation { candidates: endpoints.clone(), current: 0, located_addresses: Vec::new() });
         Ok(Self { endpoints, rotation, scope, interceptor, check })
     }

@@ -144,7 +144,10 @@ mod tests {
     /// The index of the selected member. Each is a round trip in ms and a region, and the first is the current one.
     fn selected(members: &[(u64, &str)], incumbent: Option<usize>) -> Option<usize> {
         let options = Options::new((1..=members.len()).map(|port| format!("127.0.0.1:{port}")));
-        let nodes = MemberChannels::new(crate::scope::Scope::Cluster, &options, Arc::default(), crate::cluster_check::ClusterCheck::new(&options)).unwrap().candidates();
+        let nodes =
+            MemberChannels::new(crate::scope::Scope::Cluster, &options, Arc::default(), crate::cluster_check::ClusterCheck::new(&options))
+                .unwrap()
+                .candidates();
         let measurement = |(node, (ms, region)): (&Arc<NodeChannel>, &(u64, &str))| Measurement {
             node: node.clone(),
             round_trip: Duration::from_millis(*ms),

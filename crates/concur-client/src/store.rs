@@ -57,7 +57,14 @@ impl Store {
     /// A client that shares only the auth token with this one.
     pub(crate) fn open_sibling(&self) -> Result<Self, ClientError> {
         let options = self.client.inner.options.clone();
-        Ok(Self { client: Client::open_in(Scope::of(&options.namespace), self.client.inner.members.check.clone(), options, self.client.inner.auth.clone())? })
+        Ok(Self {
+            client: Client::open_in(
+                Scope::of(&options.namespace),
+                self.client.inner.members.check.clone(),
+                options,
+                self.client.inner.auth.clone(),
+            )?,
+        })
     }
 
     /// Writes a key.

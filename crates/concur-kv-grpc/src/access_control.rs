@@ -78,7 +78,7 @@ impl AccessControl {
     /// The scope of the tokens of a namespace.
     pub fn token_scope(&self, group: &GroupEntry) -> TokenScope {
         let history = group.service::<StoreHandle>().map_or(0, |store| store.serving_state().history());
-TokenScope { group: group.id, history, is_primary: self.namespaces.is_primary(group.id) }
+        TokenScope { group: group.id, history, is_primary: self.namespaces.is_primary(group.id) }
     }
 
     /// The version of the primary namespace's users in this node's copy of the directory. The node verifies operators if it is enabled.

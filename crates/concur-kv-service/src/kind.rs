@@ -65,7 +65,7 @@ impl Kind for StoreKind {
         let (store, serving_state, watch_requests) = StoreHandle::new(handle.clone(), token_ttl);
         serving_state.set_leader(0, local.replica().term());
         serving_state.set_identity(local.identity());
-serving_state.set_history(local.replica().configuration().history.0);
+        serving_state.set_history(local.replica().settings().configuration.history.0);
         serving_state.set_per_key(kv.config().ordering == concur_kv::Ordering::PerKey);
         serving_state.set_member_state(local.replica().member_state());
         // This must precede the first request, which would otherwise see auth as disabled and be admitted.

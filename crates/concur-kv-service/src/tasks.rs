@@ -152,7 +152,7 @@ impl GroupTasks<Kv> for StoreTasks {
         let serving_state = &self.options.serving_state;
         serving_state.set_leader(local.leader().unwrap_or(0), local.term());
         serving_state.set_identity(local.identity());
-serving_state.set_history(local.replica().configuration().history.0);
+        serving_state.set_history(local.replica().settings().configuration.history.0);
         serving_state.set_removed(local.is_removed());
         serving_state.auth().update_from(local.replica().machine().auth());
         // After the auth cache: frontends trust a member to know whether auth is enabled.

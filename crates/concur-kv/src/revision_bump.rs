@@ -140,7 +140,14 @@ mod tests {
         let (mut entries, mut live) = (Vec::new(), BTreeMap::new());
         for index in 0..500 {
             let (key, revision, deleted) = (Bytes::from((index * index % 101).to_string()), Revision(2 + index / 2), index % 7 == 0);
-            let kv = KeyValue { key: key.clone(), value: Bytes::new(), create_revision: revision, mod_revision: revision, version: 1, lease: LeaseId::NONE };
+            let kv = KeyValue {
+                key: key.clone(),
+                value: Bytes::new(),
+                create_revision: revision,
+                mod_revision: revision,
+                version: 1,
+                lease: LeaseId::NONE,
+            };
             let entry = PortableEntry::Version(PortableVersion { kv, sub: index as u64 % 2, deleted }).to_entry().unwrap();
             live.insert(key, (!deleted).then(|| entry.1.clone()));
             entries.push(entry);

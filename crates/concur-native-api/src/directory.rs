@@ -57,7 +57,9 @@ impl Directory for NativeFrontend {
 
     async fn locate(&self, request: Request<pb::LocateRequest>) -> Result<Response<pb::LocateReply>, Status> {
         let name = Some(request.get_ref().namespace.as_str()).filter(|name| !name.is_empty()).unwrap_or("default");
-if let Some(response) = self.respond_with_identity(request.metadata()) { return Ok(response); }
+        if let Some(response) = self.respond_with_identity(request.metadata()) {
+            return Ok(response);
+        }
         if crate::probe::is_probe(request.metadata()) {
             return self.respond_to_probe(name).await;
         }

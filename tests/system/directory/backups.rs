@@ -52,7 +52,7 @@ fn only_a_stored_backup_counts_and_every_kind_returns() {
     old.cluster.start(0);
     old.retry("status");
     assert!(has_backup_time(&old));
-old.command("backup save - --spool-limit 10").assert_fails_with(1, &["no backup was made", "TMPDIR"]);
+    old.command("backup save - --spool-limit 10").assert_fails_with(1, &["no backup was made", "TMPDIR"]);
     old.cluster.kill(0);
 
     let mut damaged = stream.clone();
@@ -60,7 +60,9 @@ old.command("backup save - --spool-limit 10").assert_fails_with(1, &["no backup 
     fs::write(&archive, damaged).unwrap();
     old.command(&format!("backup verify {archive}")).assert_fails_with(3, &["sessions.snapshot", "damaged"]);
     fs::write(&archive, stream).unwrap();
-for command in ["verify", "restore"] { old.command(&format!("backup {command} {archive} --spool-limit 1KiB")).assert_fails_with(3, &["1024 bytes", "TMPDIR"]); }
+    for command in ["verify", "restore"] {
+        old.command(&format!("backup {command} {archive} --spool-limit 1KiB")).assert_fails_with(3, &["1024 bytes", "TMPDIR"]);
+    }
     let report = old.json(&format!("backup verify {archive}"));
     assert!(report["namespaces"][0]["stale"] == false && report["warnings"].to_string().contains("operator nightly"), "{report}");
     for arguments in ["backup restore -".into(), format!("snapshot restore {}", files.join(" "))] {
@@ -89,7 +91,7 @@ fn pruning_spares_last_copies_other_clusters_and_other_files() {
     fleet.cluster.start(0);
     fleet.retry("namespace create orders --replicas 1");
     let [oldest, annotated, last_good, damaged] = [(); 4].map(|()| save(&fleet, 4).0);
-fleet.command(&format!("backup verify {} {}", predecessor.display(), oldest.display())).assert_fails_with(3, &["different clusters"]);
+    fleet.command(&format!("backup verify {} {}", predecessor.display(), oldest.display())).assert_fails_with(3, &["different clusters"]);
     fs::write(annotated.join("notes.txt"), "keep").unwrap();
     fs::write(damaged.join("0001-orders.snapshot"), "").unwrap();
     fleet.run("namespace remove orders");
@@ -143,9 +145,9 @@ fn released_backups_of_two_jurisdictions_restore_together() {
         crate::released_data::unpack(fixture.to_str().unwrap(), &dir);
         assert!(fleet.command("backup verify in-us").current_dir(&dir).json_output()["missing"]["shop-eu"].is_string());
         fs::remove_file(dir.join(foreign_file)).unwrap();
-let verify = |region: usize| fleet.command(&format!("backup verify {backups} --region {}", ["virginia", "frankfurt"][region]));
-verify(i).current_dir(&dir).assert_success();
-verify(1 - i).current_dir(&dir).assert_fails_with(3, &[".snapshot"]);
+        let verify = |region: usize| fleet.command(&format!("backup verify {backups} --region {}", ["virginia", "frankfurt"][region]));
+        verify(i).current_dir(&dir).assert_success();
+        verify(1 - i).current_dir(&dir).assert_fails_with(3, &[".snapshot"]);
         let warnings = text(&fleet.assert_success(restore(&fleet, i, &format!("backup restore {backups}")).current_dir(&dir)).stderr);
         assert!(warnings.contains("shop-eu may again have the keys") && !warnings.contains("lacks"), "{warnings}");
         fleet.cluster.start(i);

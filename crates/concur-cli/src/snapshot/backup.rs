@@ -104,11 +104,11 @@ impl SpoolArgs {
         }
         let open = |path: &PathBuf| match is_standard_stream(path) {
             true => SavedBackup::from_archive("standard input", io::stdin().lock(), self.spool_limit),
-false if !path.is_dir() && path.exists() => {
-    let name = path.display().to_string();
-    let file = std::fs::File::open(path).map_err(|error| io::Error::other(format!("cannot read {name}: {error}")))?;
-    SavedBackup::from_archive(&name, file, self.spool_limit)
-}
+            false if !path.is_dir() && path.exists() => {
+                let name = path.display().to_string();
+                let file = std::fs::File::open(path).map_err(|error| io::Error::other(format!("cannot read {name}: {error}")))?;
+                SavedBackup::from_archive(&name, file, self.spool_limit)
+            }
             false => SavedBackup::open(path),
         };
         paths.iter().map(open).collect::<Result<_, _>>().map_err(input_failure)
@@ -128,8 +128,8 @@ impl BackupInputArgs {
 impl BackupVerifyArgs {
     fn run(self) -> CliResult {
         let backups = self.input.spool.open(&self.input.backups, false)?;
-let verify = |backup: &SavedBackup| self.region.as_ref().map_or_else(|| backup.verify(), |region| backup.verify_copy_in(region));
-backups.iter().try_for_each(verify).map_err(input_failure)?;
+        let verify = |backup: &SavedBackup| self.region.as_ref().map_or_else(|| backup.verify(), |region| backup.verify_copy_in(region));
+        backups.iter().try_for_each(verify).map_err(input_failure)?;
         let (merged, warnings) = self.input.merge(&backups)?;
         let missing = merged.missing();
         let is_complete = backups.iter().flat_map(|backup| backup.manifest.unsaved()).all(|name| !missing.contains_key(name.as_str()));
@@ -184,7 +184,9 @@ impl BackupRestoreArgs {
             let auth = if restored.after.epoch.0 > 0 { "the new password for `root`" } else { "auth disabled" };
             warn(format!("the backup has no namespace {}, so it starts empty and with {auth}", restored.namespace));
         }
-if backup.rule_overrides.root_password.is_some() { member.namespaces.iter().filter_map(|restored| restored.kept_password_warning()).for_each(warn); }
+        if backup.rule_overrides.root_password.is_some() {
+            member.namespaces.iter().filter_map(|restored| restored.kept_password_warning()).for_each(warn);
+        }
         let mut value = member.to_json();
         (value["missing"], value["warnings"]) = (json!(merged.missing()), json!(warnings));
         self.output.print(&value, |_| member.to_text() + RESTORE_NEXT_STEPS)

@@ -61,7 +61,7 @@ impl Admin {
             .map_err(|error| io_failure("write to", &std::env::temp_dir(), &error))?;
         let directory = temporary.path().join("backup");
         let bytes_max = options.spool_bytes_max.unwrap_or_else(SavedBackup::default_spool_bytes_max);
-let backup = self.write_backup(&directory, options, bytes_max).await?;
+        let backup = self.write_backup(&directory, options, bytes_max).await?;
         let result = tokio::task::spawn_blocking(move || SavedBackup::open(&directory)?.write_archive(stream)).await;
         let result = result.unwrap_or_else(|error| Err(error.into()));
         result.map_err(|error| Error::failed(format!("no backup was made, because the stream cannot be written: {error}")))?;
@@ -178,13 +178,13 @@ impl BackupWriter<'_> {
         unreachable_nodes: Vec<String>,
     ) -> Result<UnconfirmedBackup> {
         let mut manifest = Manifest::new(cluster, self.options.region.clone());
-manifest.identity.clone_from(&self.identity);
+        manifest.identity.clone_from(&self.identity);
         manifest.unreachable_nodes = if cluster.has_directory { Vec::new() } else { unreachable_nodes };
         // A server of an earlier release does not say whether it is protected.
         manifest.protected = self.connector.options.login.is_some();
         let (mut failure_kind, mut silent_nodes, mut confirmations) = (None, BTreeSet::new(), Vec::new());
         for (index, (name, source)) in sources.iter().enumerate() {
-let bytes_max = self.bytes_max - manifest.namespaces.iter().map(|entry| entry.bytes).sum::<u64>();
+            let bytes_max = self.bytes_max - manifest.namespaces.iter().map(|entry| entry.bytes).sum::<u64>();
             match self.save_namespace(cluster, source, &file_name(index, name), &silent_nodes, bytes_max).await {
                 Ok((entry, confirmation)) => {
                     manifest.namespaces.push(entry);
@@ -214,8 +214,8 @@ let bytes_max = self.bytes_max - manifest.namespaces.iter().map(|entry| entry.by
             let text: String = lines.iter().flat_map(|line| [line.trim_end(), "\n"]).collect();
             write_durably(&self.directory.join(Manifest::AUDIT_FILE_NAME), text.as_bytes())?;
             manifest.audit_entries = lines.len() as u64;
-let first_entry = lines.first().and_then(|line| AuditChain::default().verify(line.trim_end()).ok());
-manifest.audit_start_ms = first_entry.map_or(0, |entry| entry.time_ms);
+            let first_entry = lines.first().and_then(|line| AuditChain::default().verify(line.trim_end()).ok());
+            manifest.audit_start_ms = first_entry.map_or(0, |entry| entry.time_ms);
             self.describe_operators(session, &mut manifest).await;
         }
         write_durably(&self.directory.join(Manifest::FILE_NAME), manifest.to_string().as_bytes())?;
@@ -239,7 +239,7 @@ manifest.audit_start_ms = first_entry.map_or(0, |entry| entry.time_ms);
         (namespace, connector): &Source,
         file_name: &str,
         silent_nodes: &BTreeSet<&String>,
-bytes_max: u64,
+        bytes_max: u64,
     ) -> Result<(ManifestEntry, Confirmation), SaveError> {
         let (name, rule) = (&namespace.name, &namespace.spec.regions);
         // The serving node decides. Checking here too means that a skipped namespace need not be reachable.
@@ -252,7 +252,8 @@ bytes_max: u64,
         }
         let destination = self.options.region.as_deref().map_or(Destination::UnrestrictedOnly, Destination::Region);
         let file = &self.directory.join(file_name);
-        let transfer = Transfer { connector, namespace: name, format: SnapshotFormat::Concur, destination, file, root_password: None, bytes_max };
+        let transfer =
+            Transfer { connector, namespace: name, format: SnapshotFormat::Concur, destination, file, root_password: None, bytes_max };
         let saved = save_from_any_member(&transfer, self.options.allow_stale).await?;
         match &saved.info {
             SnapshotInfo::Concur(summary) if summary.group == namespace.id => {

@@ -3,8 +3,8 @@
 use super::connection::{Connection, RequestKind};
 use super::error::{Error, ErrorKind, Result};
 use super::search::Search;
-use crate::cluster_check::{ClusterCheck, fetch_identity};
 use crate::auth_state::AuthState;
+use crate::cluster_check::{ClusterCheck, fetch_identity};
 use crate::headers::RequestHeaders;
 use crate::login::request_token;
 use crate::scope::{Scope, locate};

@@ -4,8 +4,8 @@ use super::connection::Connection;
 use super::connector::{Connector, Notice, Purpose};
 use super::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
-use crate::cluster_check::ClusterCheck;
 use crate::Options;
+use crate::cluster_check::ClusterCheck;
 use crate::directory::{AuditEntry, ClusterView, DirectoryRequest};
 use crate::scope::Scope;
 use concur_directory::Goal;
@@ -51,7 +51,15 @@ impl Admin {
         let has_credentials = options.login.is_some() || !options.token.is_empty();
         let requires_tls = has_credentials && options.endpoints.iter().all(|endpoint| concur_tls::is_tls(endpoint));
         let (scope, purpose) = (Scope::Cluster, Purpose::Operator);
-        Ok(Self::new(Connector { check: ClusterCheck::new(&options), options, requires_tls, auth: None, scope, purpose, listener: Arc::new(|_| {}) }))
+        Ok(Self::new(Connector {
+            check: ClusterCheck::new(&options),
+            options,
+            requires_tls,
+            auth: None,
+            scope,
+            purpose,
+            listener: Arc::new(|_| {}),
+        }))
     }
 
     /// This client, with a callback for the progress and the warnings of its operations. Without one, they are discarded.

@@ -102,7 +102,7 @@ impl Jwt {
         let now = now_s() as f64;
         let is_in_scope = concur_group.map_or(scope.is_primary, |group| u64::from_str_radix(&group, 16) == Ok(scope.group.0));
         let is_in_history = concur_history.is_none_or(|history| history.parse() == Ok(scope.history));
-let is_valid = is_in_scope && is_in_history && (exp == 0.0 || now < exp.floor()) && nbf.floor() <= now;
+        let is_valid = is_in_scope && is_in_history && (exp == 0.0 || now < exp.floor()) && nbf.floor() <= now;
         is_valid.then_some(Account::User { name: username, revision: AuthRevision(revision as u64) })
     }
 
@@ -120,7 +120,7 @@ let is_valid = is_in_scope && is_in_history && (exp == 0.0 || now < exp.floor())
             username: user.to_owned(),
             revision: revision.0,
             concur_group: format!("{:016x}", scope.group.0),
-concur_history: scope.history.to_string(),
+            concur_history: scope.history.to_string(),
             exp: now_s().saturating_add(self.ttl.as_secs().max(1)),
         }
     }
@@ -129,7 +129,7 @@ concur_history: scope.history.to_string(),
     fn self_test(&self) -> Result<(), String> {
         let Some(key) = &self.private_key else { return Ok(()) };
         let scope = TokenScope { group: GroupId(0), history: 0, is_primary: true };
-let claims = self.claims("nobody", AuthRevision::FIRST, scope);
+        let claims = self.claims("nobody", AuthRevision::FIRST, scope);
         let token = jsonwebtoken::encode(&Header::new(self.algorithm), &claims, key).map_err(|error| error.to_string())?;
         let is_verified = self.verify(&token, scope).is_some();
         if is_verified { Ok(()) } else { Err("a token signed with the private key fails verification".into()) }
@@ -185,7 +185,7 @@ mod tests {
         let sign = async |scope| jwt.sign("alice", AuthRevision(7), scope).await.expect("a private key can sign");
         assert_eq!(accepted_by(&sign(PRIMARY).await), [true, false, false]);
         assert_eq!(accepted_by(&sign(tenant).await), [false, true, false]);
-assert_eq!(jwt.verify(&sign(PRIMARY).await, TokenScope { history: 1000, ..PRIMARY }), None);
+        assert_eq!(jwt.verify(&sign(PRIMARY).await, TokenScope { history: 1000, ..PRIMARY }), None);
         let etcd_claims = serde_json::json!({ "username": "root", "revision": 7 });
         let etcd_token = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &etcd_claims, &EncodingKey::from_secret(secret));
         assert_eq!(accepted_by(&etcd_token.expect("the claims can be signed")), [true, false, false]);

@@ -38,7 +38,8 @@ mod tests {
     #[test]
     fn malformed_record_with_valid_checksums_is_found() {
         let directory = concur_testkit::TempDir::new("machine-state");
-        let (path, header) = (directory.join("snapshot"), SnapshotHeader { cluster: 1, node: 1, group: concur_core::GroupId(0), mark: "".into() });
+        let (path, header) =
+            (directory.join("snapshot"), SnapshotHeader { cluster: 1, node: 1, group: concur_core::GroupId(0), mark: "".into() });
         for record in [None, Some(("r".into(), "malformed".into()))] {
             let (store, mut writer) = (Kv::new(Default::default()), SnapshotWriter::new(File::create(&path).unwrap(), &header).unwrap());
             let state = store.state_entries().chain(record.clone()).map(|(key, value)| (stored_key(&key), value));

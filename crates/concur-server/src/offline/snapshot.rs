@@ -741,13 +741,14 @@ fn build_directory(
 fn plan_bump(path: &Path, revision: i64) -> Result<RevisionBump, OfflineError> {
     let to_error = |error| OfflineError::Snapshot { path: path.to_owned(), error };
     RevisionBump::plan(Revision(revision), |bump| {
-    for entry in SnapshotReader::open(path).map_err(to_error)? {
-        let (key, value) = entry.map_err(to_error)?;
-        machine_key(&key)
-            .map_or(Ok(()), |key| bump.observe(&key, &value))
-            .map_err(|_| to_error(damaged_error("a record cannot be read")))?;
-    }
-    Ok(()) })
+        for entry in SnapshotReader::open(path).map_err(to_error)? {
+            let (key, value) = entry.map_err(to_error)?;
+            machine_key(&key)
+                .map_or(Ok(()), |key| bump.observe(&key, &value))
+                .map_err(|_| to_error(damaged_error("a record cannot be read")))?;
+        }
+        Ok(())
+    })
 }
 
 fn install_snapshot(

@@ -51,7 +51,7 @@ pub(super) fn unpack(stream: impl Read, directory: &Path, bytes_max: u64) -> Res
         if *common_prefix.get_or_insert_with(|| prefix.clone()) != prefix || target.exists() {
             return Err(entry_error("belongs to a second backup; pack each one by itself"));
         }
-allowed_bytes = allowed_bytes.checked_sub(entry.size()).ok_or_else(|| spool_error(bytes_max))?;
+        allowed_bytes = allowed_bytes.checked_sub(entry.size()).ok_or_else(|| spool_error(bytes_max))?;
         remaining_bytes.set(entry.size().saturating_add(METADATA_BYTES_MAX));
         let copied_bytes = File::create_new(&target).and_then(|mut file| io::copy(&mut entry, &mut file));
         if copied_bytes.map_err(with_context(format!("cannot unpack into {}, which TMPDIR chooses", directory.display())))? < entry.size() {

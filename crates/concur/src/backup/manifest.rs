@@ -123,7 +123,9 @@ impl Manifest {
             audit_entries,
             unreachable_nodes: Vec::new(),
             protected: false,
-audit_start_ms: 0, identity: None, is_altered: false,
+            audit_start_ms: 0,
+            identity: None,
+            is_altered: false,
         }
     }
 
@@ -152,7 +154,8 @@ audit_start_ms: 0, identity: None, is_altered: false,
     pub(super) fn is_same_cluster(&self, other: &Self) -> bool {
         let is_shared = |own: &ManifestEntry| other.namespaces.iter().any(|entry| own.is_same_namespace(entry) && own.shares_disk(entry));
         let has_same_identity = self.identity.as_ref().zip(other.identity.as_ref()).is_some_and(|(own, other)| own.is_same_cluster(other));
-        has_same_identity && self.audit_start_ms != 0 && self.audit_start_ms == other.audit_start_ms || self.namespaces.iter().any(is_shared)
+        has_same_identity && self.audit_start_ms != 0 && self.audit_start_ms == other.audit_start_ms
+            || self.namespaces.iter().any(is_shared)
     }
 
     /// Whether any part of it was read without a quorum.
@@ -190,18 +193,20 @@ audit_start_ms: 0, identity: None, is_altered: false,
             backup.namespaces.push(namespace.ok_or_else(|| invalid(&format!("this entry is invalid: {entry}")))?);
         }
         backup.regions = Option::deserialize(&value["regions"]).map_err(|_| invalid("its regions are invalid"))?.unwrap_or_default();
-let mut manifest = Self::deserialize(&value).map_err(damaged)?;
-let saved_checksum = value.as_object_mut().and_then(|fields| fields.remove("checksum"));
-manifest.is_altered = saved_checksum.map_or(manifest.time_ms != 0, |saved| saved != checksum(value));
-Ok((manifest, backup))
+        let mut manifest = Self::deserialize(&value).map_err(damaged)?;
+        let saved_checksum = value.as_object_mut().and_then(|fields| fields.remove("checksum"));
+        manifest.is_altered = saved_checksum.map_or(manifest.time_ms != 0, |saved| saved != checksum(value));
+        Ok((manifest, backup))
     }
 }
 
 impl std::fmt::Display for Manifest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-let mut value = serde_json::to_value(self).map_err(|_| std::fmt::Error)?;
-value["checksum"] = checksum(value.clone()).into();
-writeln!(f, "{value:#}") } }
+        let mut value = serde_json::to_value(self).map_err(|_| std::fmt::Error)?;
+        value["checksum"] = checksum(value.clone()).into();
+        writeln!(f, "{value:#}")
+    }
+}
 
 /// A hash that ignores white space and the order of keys.
 fn checksum(mut value: Value) -> String {

@@ -20,7 +20,7 @@ pub struct MergedBackup<'a> {
     chosen: BTreeMap<&'a str, Candidate<'a>>,
     /// The namespaces that are left out, because a later backup shows that they were removed.
     removed: BTreeSet<&'a str>,
-missing: BTreeMap<&'a str, &'a str>,
+    missing: BTreeMap<&'a str, &'a str>,
 }
 
 /// One backup's snapshot of a namespace.
@@ -39,12 +39,14 @@ impl<'a> MergedBackup<'a> {
     pub fn new(backups: &'a [SavedBackup]) -> Result<Self> {
         let mut backups = Vec::from_iter(backups);
         backups.sort_by_cached_key(|SavedBackup { manifest, .. }| (manifest.time_ms, manifest.to_string()));
-let identities = || backups.iter().filter_map(|backup| Some((&backup.name, backup.manifest.identity.as_ref()?)));
-for (first, identity) in identities() {
-    if let Some((second, _)) = identities().find(|(_, other)| other.is_duplicate_of(identity)) {
-        return Err(invalid(format!("{first} and {second} are backups of different clusters with the same configuration; pass only one")));
-    }
-}
+        let identities = || backups.iter().filter_map(|backup| Some((&backup.name, backup.manifest.identity.as_ref()?)));
+        for (first, identity) in identities() {
+            if let Some((second, _)) = identities().find(|(_, other)| other.is_duplicate_of(identity)) {
+                return Err(invalid(format!(
+                    "{first} and {second} are backups of different clusters with the same configuration; pass only one"
+                )));
+            }
+        }
         let mut chosen = BTreeMap::new();
         for candidate in candidates(&backups) {
             let best = chosen.entry(candidate.entry.name.as_str()).or_insert(candidate);
@@ -52,19 +54,23 @@ for (first, identity) in identities() {
                 *best = candidate;
             }
         }
-let is_removed = |name: &str, backup: &SavedBackup| backups.iter().any(|later| later.manifest.shows_removal(name, &backup.manifest));
-let mut removed = BTreeSet::from_iter(chosen.iter().filter(|(name, candidate)| is_removed(name, candidate.backup)).map(|(name, _)| *name));
-chosen.retain(|name, _| !removed.contains(name));
-let mut missing = BTreeMap::new();
-for &backup in &backups {
-    for (name, reason) in backup.manifest.skipped.iter().chain(&backup.manifest.failed).filter(|(name, _)| !chosen.contains_key(name.as_str())) {
-        if is_removed(name, backup) {
-            removed.insert(name.as_str());
-        } else if backup.manifest.failed.contains_key(name) || !missing.contains_key(name.as_str()) {
-            missing.insert(name.as_str(), reason.as_str());
+        let is_removed =
+            |name: &str, backup: &SavedBackup| backups.iter().any(|later| later.manifest.shows_removal(name, &backup.manifest));
+        let mut removed =
+            BTreeSet::from_iter(chosen.iter().filter(|(name, candidate)| is_removed(name, candidate.backup)).map(|(name, _)| *name));
+        chosen.retain(|name, _| !removed.contains(name));
+        let mut missing = BTreeMap::new();
+        for &backup in &backups {
+            for (name, reason) in
+                backup.manifest.skipped.iter().chain(&backup.manifest.failed).filter(|(name, _)| !chosen.contains_key(name.as_str()))
+            {
+                if is_removed(name, backup) {
+                    removed.insert(name.as_str());
+                } else if backup.manifest.failed.contains_key(name) || !missing.contains_key(name.as_str()) {
+                    missing.insert(name.as_str(), reason.as_str());
+                }
+            }
         }
-    }
-}
         for (&name, Candidate { backup, entry }) in &chosen {
             for later in backups.iter().filter(|later| later.manifest.time_ms > backup.manifest.time_ms && !later.manifest.stale_listing) {
                 let manifest = &later.manifest;
@@ -74,7 +80,8 @@ for &backup in &backups {
                         "{name} has a stricter residency rule in {new} than in {old}; add a later backup that has it, or omit one of them"
                     )));
                 }
-}}
+            }
+        }
         Ok(Self { backups, chosen, removed, missing })
     }
 
@@ -108,7 +115,7 @@ for &backup in &backups {
 
     /// The namespaces that a backup names but none holds, each with the latest reason.
     pub fn missing(&self) -> BTreeMap<&'a str, &'a str> {
-self.missing.clone()
+        self.missing.clone()
     }
 
     /// Describes the namespaces, writes and operators that a restore does not bring back, and the removed namespaces and erased keys that
@@ -122,7 +129,7 @@ self.missing.clone()
             Vec::from_iter(self.missing().iter().map(|(name, reason)| format!("the backup lacks the namespace {name}: {reason}")));
         let Some(SavedBackup { name: newest_name, manifest: newest, .. }) = self.backups.last() else { return Ok(warnings) };
         warnings.extend(self.removed.iter().map(|name| format!("{name} is not restored: a later backup shows that it was removed")));
-warnings.extend(self.backups.iter().filter_map(|backup| Some(backup.check_manifest().err()?.to_string())));
+        warnings.extend(self.backups.iter().filter_map(|backup| Some(backup.check_manifest().err()?.to_string())));
         if newest.stale_listing || !newest.unreachable_nodes.is_empty() {
             warnings.push(format!("{newest_name} may lack namespaces that it does not name, because the cluster could not list them all"));
         }

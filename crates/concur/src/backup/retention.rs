@@ -33,9 +33,10 @@ pub fn prune_backups(newest: &Path, prefix: &str, keep: NonZeroUsize) -> Result<
     let (newest, mut result) = (SavedBackup::open(newest)?, PrunedBackups::default());
     let older = list_older_backups(&newest, prefix, &mut result.spared)?;
     let (mut retained, mut good_copies) = (vec![&newest], Vec::<&ManifestEntry>::new());
-let mut is_good = |backup: &SavedBackup| {
-let checked = backup.verify_checksums().map_err(|error| result.damaged.insert(backup.directory.clone(), error.to_string()));
-checked.is_ok() && backup.manifest.is_complete() && !backup.manifest.is_stale() };
+    let mut is_good = |backup: &SavedBackup| {
+        let checked = backup.verify_checksums().map_err(|error| result.damaged.insert(backup.directory.clone(), error.to_string()));
+        checked.is_ok() && backup.manifest.is_complete() && !backup.manifest.is_stale()
+    };
     let mut good_count = usize::from(is_good(&newest));
     for backup in &older {
         if good_count < keep.get() {

@@ -45,8 +45,9 @@ impl SavedBackup {
     pub fn from_archive(name: &str, stream: impl Read, spool_bytes_max: Option<u64>) -> Result<Self> {
         let temporary = tempfile::Builder::new().prefix(&Self::temporary_prefix()).permissions(Permissions::from_mode(0o700)).tempdir()?;
         let directory = temporary.path().to_owned();
-let bytes_max = spool_bytes_max.unwrap_or_else(Self::default_spool_bytes_max);
-        let (manifest, _) = archive::unpack(stream, &directory, bytes_max).and_then(|()| Manifest::read(&directory)).map_err(with_context(name))?;
+        let bytes_max = spool_bytes_max.unwrap_or_else(Self::default_spool_bytes_max);
+        let (manifest, _) =
+            archive::unpack(stream, &directory, bytes_max).and_then(|()| Manifest::read(&directory)).map_err(with_context(name))?;
         Ok(Self { name: name.into(), manifest, directory, _temporary_directory: Some(temporary) })
     }
 
@@ -92,7 +93,9 @@ let bytes_max = spool_bytes_max.unwrap_or_else(Self::default_spool_bytes_max);
     ///
     /// As for [`verify`](Self::verify).
     pub fn verify_copy_in(&self, region: &str) -> Result<()> {
-        let is_left_out = |entry: &ManifestEntry| entry.is_restricted() && !entry.allows(Some(&region.to_owned())) && !self.directory.join(&entry.file).exists();
+        let is_left_out = |entry: &ManifestEntry| {
+            entry.is_restricted() && !entry.allows(Some(&region.to_owned())) && !self.directory.join(&entry.file).exists()
+        };
         self.verify_with(|entry| if is_left_out(entry) { Ok(()) } else { self.load_snapshot(entry) })
     }
 

@@ -94,8 +94,10 @@ impl BackupSaveArgs {
         let Manifest { namespaces, skipped, failed, .. } = manifest;
         let (directory, removed) = (path.display().to_string(), Vec::from_iter(pruned.removed.iter().map(|old| old.display().to_string())));
         pruned.spared.iter().for_each(|(old, reason)| print_message(MessageKind::Note, &format!("kept {}: {reason}", old.display())));
-let damaged = Vec::from_iter(pruned.damaged.keys().map(|old| old.display().to_string()));
-for damage in pruned.damaged.values() { print_message(MessageKind::Warning, &format!("a damaged backup does not count for --keep: {damage}")); }
+        let damaged = Vec::from_iter(pruned.damaged.keys().map(|old| old.display().to_string()));
+        for damage in pruned.damaged.values() {
+            print_message(MessageKind::Warning, &format!("a damaged backup does not count for --keep: {damage}"));
+        }
         let value = json!({
             "directory": directory, "region": self.region, "namespaces": namespaces, "skipped": skipped, "failed": failed,
             "complete": manifest.is_complete(), "stale": manifest.is_stale(), "removed": removed, "damaged": damaged,

@@ -151,7 +151,9 @@ impl Transfer<'_> {
                 return Err(SaveError::Stale);
             }
             progress.add(chunk.payload.len());
-if progress.received_bytes > self.bytes_max { return Err(Error::failed(offline::SavedBackup::spool_error(self.bytes_max).to_string()).into()); }
+            if progress.received_bytes > self.bytes_max {
+                return Err(Error::failed(offline::SavedBackup::spool_error(self.bytes_max).to_string()).into());
+            }
             // The verifier drops the receiver on an error, and reports the error itself.
             if sender.send(chunk.payload).await.is_err() {
                 break;
