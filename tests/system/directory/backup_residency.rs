@@ -45,6 +45,7 @@ async fn backup_and_restore_keep_a_namespace_in_its_regions() {
     old.command(&format!("backup save {undeclared}")).assert_fails_with(1, &["(orders)", "--region"]);
     old.command(&format!("backup save {outside} --region nowhere")).assert_fails_with(3, &["there is no region"]);
     assert_eq!(old.json(&format!("backup save {outside} --region virginia"))["skipped"].as_object().unwrap().len(), 1);
+    old.command(&format!("backup save {outside}.strict --region virginia --fail-on-skip")).assert_fails_with(1, &["(orders)"]);
     for format in ["concur", "etcd"] {
         old.command(&format!("snapshot save {snapshot} --namespace orders --format {format} --region basement"))
             .assert_fails_with(1, &["basement may not hold"]);

@@ -37,6 +37,9 @@ pub(crate) struct BackupSaveArgs {
     /// Also save namespaces without a quorum, and mark them as possibly stale
     #[arg(long, env = "CONCUR_ALLOW_STALE")]
     allow_stale: bool,
+    /// Exit with 1, and remove no older backup, if --region makes it skip a namespace
+    #[arg(long, env = "CONCUR_FAIL_ON_SKIP")]
+    fail_on_skip: bool,
     #[command(flatten)]
     spool: SpoolArgs,
     #[command(flatten)]
@@ -58,7 +61,8 @@ impl BackupSaveArgs {
             // A failure leaves the directory empty.
             None => result.clone().inspect_err(|_| drop(self.keep.map(|_| std::fs::remove_dir(&path))))?,
         };
-        let keep = self.keep.filter(|_| manifest.is_complete() && !manifest.is_stale());
+        let is_complete = manifest.is_complete() && (manifest.skipped.is_empty() || !self.fail_on_skip);
+        let keep = self.keep.filter(|_| is_complete && !manifest.is_stale());
         if keep != self.keep {
             print_message(MessageKind::Warning, "no older backup is removed, because this one is incomplete or possibly stale");
         }
@@ -66,9 +70,9 @@ impl BackupSaveArgs {
         self.print(&path, &manifest, pruned.as_ref().unwrap_or(&PrunedBackups::default()))?;
         result?;
         pruned.map_err(|error| Failure::new(ExitStatus::Failure, format!("the backup is saved, but older ones remain: {error}")))?;
-        if !manifest.is_complete() {
+        if !is_complete {
             let names = Vec::from_iter(manifest.skipped.into_keys()).join(", ");
-            let message = format!("the backup lacks the namespaces with a residency rule ({names}): pass --region to save them");
+            let message = format!("the backup lacks the namespaces with a residency rule ({names}): pass a --region that may hold them");
             return Err(Failure::new(ExitStatus::Failure, message));
         }
         Ok(())
