@@ -16,6 +16,7 @@
 mod backup;
 mod connection;
 mod connector;
+mod directory_recovery;
 mod directory_session;
 mod erasure;
 mod error;
@@ -39,6 +40,7 @@ pub use concur_core::MemberState;
 pub use concur_directory::Goal;
 pub use concur_measure::ClusterMeasurements;
 pub use connector::Notice;
+pub use directory_recovery::DirectoryRecovery;
 pub use erasure::{EraseOptions, Erasure};
 pub use error::{Error, ErrorKind, Result};
 pub use handle::Admin;

@@ -106,17 +106,23 @@ impl Agent {
 
     /// The state with which a node starts its replica of the directory: as a founder if the primary group names this disk, or once the
     /// configuration that a peer has reported lists the node. `None` if it must wait, or runs one already.
-    pub fn plan_directory(&self, node: &LocalNode, reported: Option<&Configuration>, hosting: &HostingState) -> Option<HostingState> {
+    pub fn plan_directory(&self, node: &LocalNode, reported: Option<(GroupId, &Configuration)>, hosting: &HostingState) -> Option<HostingState> {
+        if node.groups.values().any(|group| group.name == DIRECTORY_NAME) {
+            return None;
+        }
+        if hosting.directory_id().is_some() {
+            return Some(hosting.clone());
+        }
         let name = &node.identity.name;
         let names_this_disk = |first: &Configuration| first.member_by_name(name).is_some_and(|own| own.incarnation == node.incarnation);
-        let is_learner = |current: &&Configuration| current.member_by_name(name).is_some_and(|own| !own.role.votes());
+        let is_learner = |(_, current): &(GroupId, &Configuration)| current.member_by_name(name).is_some_and(|own| !own.role.votes());
         let founded = node.groups.values().find_map(|group| group.configuration.founded_directory()).filter(names_this_disk);
         let has_joined = founded.is_none();
-        let configuration = founded.or_else(|| reported.filter(is_learner).cloned());
-        let configuration = configuration.filter(|_| !node.groups.contains_key(&self.directory_id))?;
+        let joined = || reported.filter(is_learner).map(|(id, configuration)| (id, configuration.clone()));
+        let (id, configuration) = founded.map(|first| (self.directory_id, first)).or_else(joined)?;
         let (mut hosting, record) =
             (hosting.clone(), HostedRecord { name: DIRECTORY_NAME.into(), is_per_key: false, configuration, has_joined });
-        hosting.groups.entry(self.directory_id).or_insert(record);
+        hosting.groups.insert(id, record);
         Some(hosting)
     }
 
@@ -124,17 +130,26 @@ impl Agent {
     pub fn plan_pass(&mut self, directory: &Directory, node: &LocalNode, hosting: &HostingState, now: Time) -> Pass {
         let availability = Arc::new(self.update_availability(directory, node, now));
         let mut pass = Pass { hosting: hosting.clone(), availability, newer_configurations: Vec::new(), jobs: Vec::new() };
+        match node.groups.iter().find(|(_, group)| group.name == DIRECTORY_NAME) {
+            Some((&id, group)) if group.configuration.history == directory.recovery.history => self.directory_id = id,
+            // The node has left this copy's directory for a successor.
+            _ => return pass,
+        }
         let is_idle = |job| !node.running_jobs.contains(&job);
         let registration = self.registration(directory, node, hosting).filter(|_| is_idle(JobId::Register));
         pass.jobs.extend(registration.map(|operations| (JobId::Register, Job::Perform(operations))));
         let is_registered = directory.nodes.get(&node.identity.name).is_some_and(|listed| listed.incarnation == node.incarnation);
         for (&id, namespace) in directory.namespaces.iter().filter(|(id, _)| is_idle(JobId::Host(**id))) {
+            let is_leaver = matches!(namespace.holders.get(&node.identity.name), Some(crate::Holder::Leaver(_)));
+            if is_leaver && directory.is_paused() {
+                continue;
+            }
             let action = record_hosting(id, namespace, node, is_registered, &mut pass.hosting);
             pass.jobs.extend(action.map(|action| (JobId::Host(id), Job::Perform(hosting_operations(id, node, &action)))));
         }
         // An orphan of a removed namespace needs no order, because an id is never used again.
         let is_holder = |id| directory.namespaces.get(id).is_some_and(|namespace| namespace.holders.contains_key(&node.identity.name));
-        for &id in node.groups.keys().filter(|id| directory.removed_ids.contains(id) && !is_holder(*id) && is_idle(JobId::Host(**id))) {
+        for &id in node.groups.keys().filter(|id| !directory.is_paused() && directory.removed_ids.contains(id) && !is_holder(*id) && is_idle(JobId::Host(**id))) {
             pass.hosting.begin_erase(id, FINAL_EPOCH);
             pass.jobs.push((JobId::Host(id), Job::Perform(vec![Operation::Stop(id), Operation::Erase(id)])));
         }
@@ -166,7 +181,7 @@ impl Agent {
         let is_outdated = directory.nodes.get(&identity.name).is_some_and(|known| {
             let differs = |(known, own): (&String, &String)| known != own && !own.is_empty();
             let has_changed = [(&known.client, &identity.client), (&known.region, &identity.region)].into_iter().any(differs);
-            known.incarnation != *incarnation || !known.has_disk() || has_changed
+            known.incarnation != *incarnation || !known.has_disk() || has_changed || directory.awaits_node(&identity.name)
         });
         (is_outdated || !groups.is_empty()).then(|| {
             let mut commands = hosting.adoption_commands(&groups);

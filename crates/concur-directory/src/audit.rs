@@ -105,6 +105,8 @@ pub enum AuditEvent {
     },
     /// An operator was added, or got another role or credential.
     OperatorSet { name: String, role: String },
+    /// The directory was recovered from this node's copy. Entries that only other nodes had are missing before this one.
+    DirectoryRecovered { node: String },
     /// An operator was removed.
     OperatorRemoved { name: String },
     /// An operator began to access the namespace's data through this node. One entry covers many requests.
@@ -116,7 +118,7 @@ pub enum AuditEvent {
 impl AuditEvent {
     /// Whether clients from before feature level 5 can decode it.
     fn is_level_4(&self) -> bool {
-        !matches!(self, Self::OperatorSet { .. } | Self::OperatorRemoved { .. } | Self::DataAccessed { .. } | Self::BackupStarted { .. })
+        !matches!(self, Self::DirectoryRecovered { .. } | Self::OperatorSet { .. } | Self::OperatorRemoved { .. } | Self::DataAccessed { .. } | Self::BackupStarted { .. })
     }
 }
 
@@ -167,6 +169,7 @@ wire_enum!(AuditEvent {
     40 => OperatorSet { name, role },
     41 => OperatorRemoved { name },
     42 => DataAccessed { node },
+    80 => DirectoryRecovered { node },
     90 => BackupStarted { region },
 });
 wire_enum!(Origin { 0 => Created, 1 => Adopted, 2 => Restored });

@@ -62,6 +62,8 @@ pub enum Command {
     RecordBackupStart { id: GroupId, region: String },
     /// The client has saved it. Below feature level 5, this is proposed in place of the start.
     RecordBackup { id: GroupId, region: String },
+    /// Lets a recovered directory move and erase namespaces.
+    ResumeAfterRecovery,
     /// Changes the operators.
     ChangeOperators(OperatorChange),
     /// An operator accesses a namespace's data through this node.
@@ -146,6 +148,7 @@ impl Directory {
         self.record_changes(before, author);
         self.complete_erasures(author);
         self.complete_placements();
+        self.record_ordered_rules();
         self.version += 1;
         Ok(())
     }
@@ -189,6 +192,7 @@ impl Directory {
             Command::ReportScrubError { node, reason } => {
                 self.nodes.get_mut(&node).ok_or(DirectoryError::Conflict)?.scrub_error = Some(reason)
             }
+            Command::ResumeAfterRecovery => self.recovery.is_paused = false,
             Command::ChangeOperators(change) => self.change_operators(change, author)?,
             Command::RecordAccess { id, node } => {
                 let name = self.namespaces.get(&id).ok_or(DirectoryError::Conflict)?.name.clone();
@@ -230,7 +234,7 @@ impl Directory {
         self.namespaces.get_mut(&id).filter(|namespace| namespace.is_live()).ok_or(DirectoryError::Conflict)
     }
 
-    fn ensure_node(&mut self, Newcomer { name, peer, client, region }: Newcomer) -> &mut Node {
+    pub(crate) fn ensure_node(&mut self, Newcomer { name, peer, client, region }: Newcomer) -> &mut Node {
         if !region.is_empty() {
             self.regions.entry(region.clone()).or_default();
         }
@@ -253,6 +257,7 @@ impl Directory {
         }
         self.record_lost_disk(name, false, author);
         self.nodes.remove(name);
+        self.recovery.awaited_nodes.remove(name);
         for namespace in self.namespaces.values_mut() {
             namespace.holders.remove(name);
         }
@@ -278,6 +283,7 @@ impl Directory {
         // A node's own copy may be old, so it only makes a namespace known. The leader's report follows.
         groups.into_iter().for_each(|group| self.adopt(group));
         self.adopt_regions(regions);
+        self.recovery.awaited_nodes.remove(&newcomer.name);
         let (client, region) = (newcomer.client.clone(), newcomer.region.clone());
         let node = self.ensure_node(newcomer);
         // A new disk implies that the previous one is lost. A disk that was declared lost and is running is not.
@@ -405,6 +411,7 @@ impl Directory {
         namespace.release_holders(&previous);
         namespace.add_holders();
         self.add_members_as_nodes(&configuration);
+        self.inherit_rule(id);
         self.add_unreported_holders(id, &previous, author);
         for member in &configuration.members {
             let has_moved = previous.member_by_name(&member.name).map_or(is_operators_change, |previous| previous.peer != member.peer);
@@ -548,5 +555,6 @@ wire_enum!(Command {
     41 => RecordAccess { id, node },
     50 => ChangePlacement { id, spec, target },
     51 => CancelRemoval { name },
+    80 => ResumeAfterRecovery,
     90 => RecordBackupStart { id, region },
 });

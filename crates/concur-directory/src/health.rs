@@ -48,7 +48,8 @@ pub fn assess_health(status: &mut StatusResponse, directory: Option<&ClusterView
         let scrub_error = directory.and_then(|directory| directory.node(&node.name)?.scrub_error.as_ref());
         let scrub_error = scrub_error.map(|error| format!("{SCRUB_ERROR_PREFIX}{error}")).filter(|error| !node.errors.contains(error));
         node.errors.extend(scrub_error);
-        if node.health() == NodeHealth::Healthy && !node.errors.is_empty() {
+        let is_leaderless = !node.replicas.is_empty() && node.replicas.iter().all(|replica| replica.leader.is_empty());
+        if node.health() == NodeHealth::Healthy && (is_leaderless || !node.errors.is_empty()) {
             node.set_health(NodeHealth::Degraded);
         }
     }
@@ -284,6 +285,14 @@ mod tests {
         check(|it| it.has_copied_root_hash = true, Available, &[Kind::CopiedRootHash]);
         check(|it| it.leader.clear(), NoQuorum, &[Kind::NoQuorum]);
         check(|it| (it.has_quorum, it.used_bytes) = (false, 99_900), NoQuorum, &[Kind::NoQuorum, Kind::QuotaExceeded]);
+    }
+
+    #[test]
+    fn node_without_any_leader_is_degraded() {
+        let node = NodeStatus { health: NodeHealth::Healthy as i32, replicas: vec![ReplicaStatus::default()], ..Default::default() };
+        let mut status = StatusResponse { nodes: vec![node], namespaces: Vec::new() };
+        assess_health(&mut status, None);
+        assert_eq!(status.nodes[0].health(), NodeHealth::Degraded);
     }
 
     #[test]

@@ -56,7 +56,7 @@ impl LeaderView {
         match &namespace.lifecycle {
             Lifecycle::Creating(commands) => Some(self.report(commands)),
             _ if epoch > reported_epoch => Some(self.report(&[])),
-            _ if epoch < reported_epoch => None,
+            _ if epoch < reported_epoch || directory.is_paused() => None,
             _ => next_change(directory, namespace, &self.reachable)
                 .filter(|change| !is_pausing || !matches!(change, Change::Replace { .. } | Change::Remove { .. }))
                 .map(|change| vec![self.propose(change)]),

@@ -23,6 +23,7 @@
 //! - [`next_change`] and [`next_directory_change`] tell a leader how to bring its group closer to the target.
 //! - [`Erasure`] and [`UnscrubbedCopy`] tell a node when to scrub its files.
 //! - [`Lineage`] tells a node which peers belong to its own history.
+//! - [`plan_directory_recovery`] replaces a directory that has lost its quorum.
 //! - [`Operators`] lists who may administer the cluster.
 //! - [`AuditLog`] records rules, holders, backups and receipts, and [`History`] replays it.
 //! - [`Agent`] applies these rules for one node, and returns the [`Operation`]s that the node or the simulator performs.
@@ -34,6 +35,7 @@ mod agent;
 mod audit;
 mod cluster_identity;
 mod commands;
+mod directory_recovery;
 mod error;
 mod goal;
 #[cfg(feature = "proto")]
@@ -70,6 +72,7 @@ pub use audit::{
 };
 pub use cluster_identity::ClusterIdentity;
 pub use commands::{Command, GroupReport};
+pub use directory_recovery::{DIRECTORY_HISTORY_MAX, DirectoryRecoveryPlan, DirectoryReport, plan_directory_recovery};
 pub use error::DirectoryError;
 pub use goal::{Goal, Progress};
 pub use hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action, may_join_with_empty_disk};

@@ -11,6 +11,8 @@ const STATE_KEY: Bytes = Bytes::from_static(b"directory/2");
 const OPERATORS_KEY: Bytes = Bytes::from_static(b"operators/1");
 /// The key of the previous placements. It exists only while there are any.
 const PLACEMENTS_KEY: Bytes = Bytes::from_static(b"placements/1");
+/// The key of the state that only a recovered directory has.
+const RECOVERY_KEY: Bytes = Bytes::from_static(b"directory/recovery/1");
 
 impl Command {
     /// Encodes the command for the log. With a [fingerprint](Directory::fingerprint), it applies only while that is unchanged.
@@ -79,6 +81,8 @@ impl StateMachine for Directory {
                 blocks.push(value);
             } else if key == STATE_KEY {
                 directory = Self::from_bytes(&value)?;
+            } else if key == RECOVERY_KEY {
+                directory.recovery = Wire::from_bytes(&value)?;
             } else if key == OPERATORS_KEY {
                 operators = Operators::from_bytes(&value)?;
             } else if key == PLACEMENTS_KEY {
@@ -99,7 +103,8 @@ impl Directory {
 
     fn state_entries(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
         let state = (self.version > 0).then(|| (STATE_KEY, self.to_bytes()));
-        state.into_iter().chain((self.operators.change_count > 0).then(|| (OPERATORS_KEY, self.operators.to_bytes())))
+        let recovery = (self.recovery.history.0 > 0).then(|| (RECOVERY_KEY, self.recovery.to_bytes()));
+        state.into_iter().chain(recovery).chain((self.operators.change_count > 0).then(|| (OPERATORS_KEY, self.operators.to_bytes())))
     }
 }
 

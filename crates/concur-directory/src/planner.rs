@@ -77,6 +77,9 @@ pub fn plan_step(directory: &Directory, availability: &Availability) -> Option<P
 
 /// Why the planner starts no move at all.
 pub(crate) fn pause_reason(directory: &Directory, availability: &Availability) -> Option<String> {
+    if directory.is_paused() {
+        return Some(crate::directory_recovery::PAUSE_REASON.into());
+    }
     // So many nodes are more likely cut off than lost. Nodes that an operator has removed do not count.
     let expected = directory.nodes.iter().filter(|(_, node)| node.incarnation != 0 && node.state != NodeState::Leaving);
     let unreachable: Vec<&str> =
@@ -260,7 +263,7 @@ impl<'a> Planner<'a> {
             planner.names.push(name);
             planner.leaving |= bit_if(node.state == NodeState::Leaving);
             planner.draining |= bit_if(node.state == NodeState::Draining);
-            planner.without_disk |= bit_if(!node.has_disk());
+            planner.without_disk |= bit_if(!node.has_disk() || directory.awaits_node(name));
             *planner.nodes_by_region.entry(&node.region).or_default() |= bit(index);
             for jurisdiction in directory.regions.get(&node.region).into_iter().flat_map(|region| &region.jurisdictions) {
                 *planner.nodes_by_jurisdiction.entry(jurisdiction).or_default() |= bit(index);

@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Directory {
     /// The number of commands that have changed it.
     pub version: u64,
+    /// What it knows of its own recoveries. The directory's encoding omits it, because earlier releases decode that.
+    pub(crate) recovery: crate::directory_recovery::RecoveryState,
     /// The regions, by name.
     pub regions: BTreeMap<String, Region>,
     /// The nodes, by name.
@@ -310,7 +312,7 @@ impl NodeState {
 
 impl Wire for Directory {
     fn put(&self, out: &mut Vec<u8>) {
-        let Self { version, regions, nodes, namespaces, removed_ids, erasures, operators: _, audit: _, previous_placements: _ } = self;
+        let Self { version, regions, nodes, namespaces, removed_ids, erasures, operators: _, audit: _, recovery: _, previous_placements: _ } = self;
         version.put(out);
         regions.put(out);
         nodes.put(out);

@@ -80,6 +80,9 @@ impl<'a> Waits<'a> {
         }
         let unscrubbed = outside.iter().filter(|name| !namespace.holders.contains_key(*name));
         reasons.extend(unscrubbed.map(|name| format!("{name} {}", self.scrub_state(name))));
+        if !reasons.is_empty() && self.reply.directory.is_paused() {
+            return self.planner_pause.clone();
+        }
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 
@@ -106,6 +109,7 @@ impl<'a> Waits<'a> {
                 _ => "it is connected, and is fetching the directory".into(),
             },
             _ if !node.has_disk() => "its disk is declared lost, and it has not started again".into(),
+            _ if directory.awaits_node(name) => "it does not follow the recovered directory yet".into(),
             _ if directory.awaits_scrub(name) => format!("it {}", self.scrub_state(name)),
             _ => return None,
         })

@@ -36,6 +36,8 @@ pub enum AdminScope {
     DryRun,
     /// The directory.
     Cluster,
+    /// A group that has lost its quorum. The primary namespace may have none either, so an open cluster needs only one member's word.
+    Recovery,
 }
 
 /// What a call needs.
@@ -55,6 +57,7 @@ impl AdminScope {
             Self::Backup => (OperatorRole::Backup, true, QuorumCheck::Brief),
             Self::Data | Self::Consensus => (OperatorRole::Admin, true, QuorumCheck::WithDirectory),
             Self::Node => (OperatorRole::Admin, false, QuorumCheck::WithDirectory),
+            Self::Recovery => (OperatorRole::Admin, false, QuorumCheck::Brief),
             Self::DryRun | Self::Cluster => (OperatorRole::Admin, false, QuorumCheck::Always),
         };
         Rule { role, admits_namespace_root, check }
@@ -251,7 +254,7 @@ impl AccessControl {
         if let Some(group) = group.filter(|group| (self.is_superuser)(group, credentials) == Some(false)) {
             return Err(superuser_required(&group.name));
         }
-        if matches!(scope, AdminScope::Node | AdminScope::Cluster) {
+        if matches!(scope, AdminScope::Node | AdminScope::Cluster | AdminScope::Recovery) {
             self.authorize_stand_in(credentials).await?;
         }
         if let Some(group) = group {

@@ -209,6 +209,20 @@ impl Admin for NativeFrontend {
         self.handle_login(request).await
     }
 
+    async fn recover_directory(&self, request: Request<pb::RecoverDirectoryRequest>) -> CallResult<pb::RecoverDirectoryResponse> {
+        let caller = self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::Recovery).await?;
+        let result = self.shared.directory.recover_directory(request.get_ref().dry_run, caller.audit_name()).await;
+        let (plan, is_paused) = result.map_err(concur_kv_grpc::directory_error_status)?;
+        let concur_directory::DirectoryRecoveryPlan { source, version, is_quorum_lost, followers, unreachable } = plan;
+        Ok(Response::new(pb::RecoverDirectoryResponse { source, version, is_quorum_lost, followers, unreachable, is_paused }))
+    }
+
+    async fn resume_directory(&self, request: Request<pb::ResumeDirectoryRequest>) -> CallResult<pb::ResumeDirectoryResponse> {
+        self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::Recovery).await?;
+        self.shared.directory.resume_directory().await.map_err(concur_kv_grpc::directory_error_status)?;
+        Ok(Response::new(pb::ResumeDirectoryResponse {}))
+    }
+
     async fn list_operators(&self, request: Request<pb::ListOperatorsRequest>) -> CallResult<pb::ListOperatorsResponse> {
         self.handle_list_operators(request).await
     }

@@ -1,8 +1,8 @@
 //! A node's configuration, and the group settings derived from it.
 
-use super::directory::{DIRECTORY_KIND, HostedGroups, directory_id};
+use super::directory::{DIRECTORY_KIND, HostedGroups};
 use super::error::NodeError;
-use super::ids::{hash_strings, member_id};
+use super::ids::{hash_strings, member_id, is_directory_id};
 #[cfg(feature = "serve")]
 use super::join::MembershipQuery;
 use super::join::{JoinRecord, JoinedGroup, added_namespaces};
@@ -299,7 +299,7 @@ impl NodeConfig {
                 settings: configured_group.map(|group| group.settings.clone()).unwrap_or_default(),
                 checkpoint_bytes: self.checkpoint_bytes,
             };
-            let group = if group.id == directory_id() { directory_options(group) } else { group };
+            let group = if is_directory_id(group.id) { directory_options(group) } else { group };
             memberships.push(Membership { me, configuration, group, has_joined, is_derived: true, is_hosted: false });
         }
         Ok(memberships)

@@ -60,6 +60,9 @@ pub(crate) enum ControlRequest {
     StopById(GroupId, StopReply),
     /// Erase the data of a group that does not run.
     Erase(GroupId, StopReply),
+    /// Store the first state of a group that has never run. The last entry is the mark.
+    #[cfg(feature = "serve")]
+    Seed(GroupId, Vec<(bytes::Bytes, bytes::Bytes)>, StopReply),
     Scrub(StopReply),
     Configure(GroupId, Box<NamespaceSettings>, StopReply),
     /// Let a group that lags accept messages from the members of a later configuration.
@@ -84,7 +87,9 @@ pub(crate) struct NodeSnapshot {
     /// The region that each peer last announced.
     pub(crate) peer_regions: BTreeMap<u64, String>,
     /// The directory's configuration as a peer reported it, if this node has no replica of the directory.
-    pub(crate) discovered_directory: Option<Configuration>,
+    pub(crate) discovered_directory: Option<(GroupId, Configuration)>,
+    /// The highest history among the directories of the connected peers.
+    pub(crate) newest_peer_directory: Option<concur_core::Epoch>,
     /// The node's first client address, or empty.
     pub(crate) client_address: String,
 }
@@ -100,6 +105,18 @@ pub(crate) struct LocalGroup {
     pub(crate) is_removed: bool,
     /// The members whose disks are full or have failed.
     pub(crate) out_of_space: ReplicaSet,
+}
+
+impl NodeSnapshot {
+    /// The node's replica of the directory.
+    pub(crate) fn directory(&self) -> Option<&LocalGroup> {
+        self.groups.values().find(|group| group.entry.name == concur_directory::DIRECTORY_NAME)
+    }
+
+    /// Whether a connected peer runs a successor of this node's directory.
+    pub(crate) fn is_directory_superseded(&self) -> bool {
+        self.directory().is_some_and(|directory| Some(directory.configuration.history) < self.newest_peer_directory)
+    }
 }
 
 impl LocalGroup {
@@ -168,6 +185,11 @@ impl NodeControl {
     /// Durably removes a stopped group's log records and state.
     pub(crate) async fn erase_group(&self, id: GroupId) -> Result<(), GroupError> {
         self.send_request(|reply| ControlRequest::Erase(id, reply)).await
+    }
+
+    #[cfg(feature = "serve")]
+    pub(crate) async fn seed_group(&self, id: GroupId, entries: Vec<(bytes::Bytes, bytes::Bytes)>) -> Result<(), GroupError> {
+        self.send_request(|reply| ControlRequest::Seed(id, entries, reply)).await
     }
 
     pub(crate) async fn configure_group(&self, id: GroupId, settings: NamespaceSettings) -> Result<(), GroupError> {

@@ -16,6 +16,8 @@ mod hosted_groups;
 mod kind;
 mod leader_duties;
 mod operators;
+#[cfg(feature = "serve")]
+mod recovery;
 mod restore_planner;
 
 pub use crate::ids::directory_id;
@@ -25,7 +27,7 @@ pub use adoption::PendingPlacements;
 pub(crate) use agent::Agent;
 pub(crate) use backup_times::BackupTimes;
 pub use hosted_groups::{HostedGroups, HostedRecord};
-pub(crate) use kind::DirectoryKind;
+pub(crate) use kind::{DirectoryKind, load_previous_copy};
 pub use restore_planner::{RestorePlanner, SavedPlacement};
 
 use crate::control::NodeControl;
@@ -37,6 +39,9 @@ use concur_directory::{Availability, Command, DIRECTORY_NAME, Directory, Directo
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+
+pub(crate) const SUPERSEDED_MESSAGE: &str =
+    "other nodes have recovered the directory, and this one still runs the old one; see `concur namespace recover @directory`";
 
 /// Why a request to the directory failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,6 +68,13 @@ pub(crate) struct DirectoryContext {
     /// The kinds that a new namespace may name.
     pub(crate) other_kinds: Vec<&'static str>,
     pub(crate) backup_times: BackupTimes,
+    /// Whether a peer runs a successor of this node's directory, as the agent last saw it.
+    pub(crate) is_superseded: watch::Sender<bool>,
+    /// The successor to which the agent must switch, and whether this node joins it.
+    pub(crate) next_directory: watch::Sender<Option<(concur_peers::Configuration, bool)>>,
+    /// Held while this node recovers the directory.
+    #[cfg(feature = "serve")]
+    pub(crate) recovery_lock: tokio::sync::Mutex<()>,
 }
 
 impl DirectoryContext {
@@ -70,8 +82,13 @@ impl DirectoryContext {
         &self.node.local_identity.name
     }
 
+    fn entry(&self) -> Option<Arc<crate::group_table::GroupEntry>> {
+        self.groups.get_including_hidden(DIRECTORY_NAME)
+    }
+
+    /// A superseded directory counts as one without a quorum, so that it gives no new orders.
     fn handle(&self) -> Result<Handle<Directory>, Refused> {
-        self.groups.get_including_hidden(DIRECTORY_NAME).and_then(|entry| entry.handle()).ok_or(Refused::Expired)
+        self.entry().filter(|_| !*self.is_superseded.borrow()).and_then(|entry| entry.handle()).ok_or(Refused::Expired)
     }
 
     fn timeout(&self) -> Duration {

@@ -3,8 +3,8 @@
 //! Peer links use ids derived from names, so that a node can find its cluster before it has any data. Clients see the ids stored in the
 //! configuration. A cluster that was bootstrapped below feature level 4 stores none, and shows its link ids instead.
 
-use concur_core::GroupId;
-use concur_directory::DIRECTORY_NAME;
+use concur_core::{Epoch, GroupId};
+use concur_directory::{DIRECTORY_HISTORY_MAX, DIRECTORY_NAME};
 use concur_peers::{Configuration, Member};
 
 /// The name of the directory's kind of group in data directories.
@@ -24,14 +24,29 @@ pub fn group_id(namespace: &str) -> GroupId {
     if namespace == "default" { GroupId(0) } else { GroupId(hash_strings([namespace].into_iter())) }
 }
 
-/// The id of the directory's group.
+/// The id of the group of a cluster's first directory.
 pub fn directory_id() -> GroupId {
     group_id(DIRECTORY_NAME)
 }
 
+/// Whether a group is a directory: the first, or one from a recovery.
+pub fn is_directory_id(id: GroupId) -> bool {
+    directory_history_of(id).is_some()
+}
+
+/// The id of the directory with this history.
+pub(crate) fn directory_id_of(history: Epoch) -> GroupId {
+    GroupId(directory_id().0 ^ (history.0 & DIRECTORY_HISTORY_MAX))
+}
+
+/// The inverse of [`directory_id_of`].
+pub(crate) fn directory_history_of(id: GroupId) -> Option<Epoch> {
+    Some(Epoch(id.0 ^ directory_id().0)).filter(|history| history.0 <= DIRECTORY_HISTORY_MAX)
+}
+
 /// Whether the directory created this group. The ids of all others are derived from their names.
 pub(crate) fn is_created_by_directory(id: GroupId, name: &str) -> bool {
-    id != group_id(name)
+    id != group_id(name) && name != DIRECTORY_NAME
 }
 
 /// The id of a member, derived from its name.

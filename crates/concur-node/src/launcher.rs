@@ -1,8 +1,9 @@
 //! `GroupLauncher` reads a group's stored state and prepares its start, at startup and while the node runs.
 
+use crate::ids::is_directory_id;
 use crate::config::{ClusterIdentity, GroupOptions, Membership};
 use crate::control::{GroupError, GroupSource};
-use crate::directory::{HostedGroups, directory_id};
+use crate::directory::{HostedGroups};
 use crate::driver::{GroupLaunch, LaunchGroup};
 use crate::error::NodeError;
 use crate::kind::{GroupContext, Kinds, UnstartedGroup};
@@ -123,7 +124,7 @@ impl GroupLauncher {
             membership.group.settings = settings.or(&membership.group.settings);
         }
         let settings = context.config.replica_settings(&membership, &context.local_identity, boot);
-        let is_hidden = id == directory_id() || hosted.hidden.contains(&id);
+        let is_hidden = is_directory_id(id) || hosted.hidden.contains(&id);
         let group =
             UnstartedGroup { options: membership.group, is_hidden, settings, recovered_state, stored_state: stored_state.clone(), context };
         Ok(GroupLaunch { id, stored_state, start: Box::new(move || kind.start_group(group)) })

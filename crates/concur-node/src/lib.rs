@@ -66,7 +66,7 @@ pub use error::AuthSetupError;
 pub use error::{NodeError, io};
 pub use frontend::{Frontend, FrontendContext};
 pub use group_table::{GroupEntry, Groups};
-pub use ids::{Identity, group_id};
+pub use ids::{Identity, group_id, is_directory_id};
 pub use kind::{Attachment, GroupContext, Kind, Kinds};
 pub use lineage::record_forced_recovery;
 pub use node::Node;

@@ -14,7 +14,7 @@
 //! The file changes only a few times in a disk's life, so the node writes it on its own thread, before it acts on the change.
 
 use crate::error::{NodeError, io};
-use crate::ids::{directory_id, hash_strings, member_id};
+use crate::ids::{directory_id, hash_strings, is_directory_id, member_id};
 use crate::join::JoinRecord;
 use crate::random::random_id;
 use bytes::Bytes;
@@ -106,9 +106,9 @@ impl LineageStore {
         self.generation.subscribe()
     }
 
-    /// Records the groups that the node runs.
+    /// Records the groups that the node runs. All directories count as one, because a forced recovery supersedes them all.
     pub(crate) fn set_groups<'a>(&self, groups: impl Iterator<Item = (GroupId, &'a Configuration)> + Clone) {
-        self.lock().record.lineage.groups = groups.clone().map(|(id, _)| id).collect();
+        self.lock().record.lineage.groups = groups.clone().map(|(id, _)| if is_directory_id(id) { directory_id() } else { id }).collect();
         // A sole voter may commit at any moment.
         if groups.clone().any(|(_, configuration)| configuration.voters().len() == 1) {
             self.record_quorum();
@@ -167,7 +167,13 @@ impl LineageStore {
         self.lock_refusals().refusals.keys().map(|(address, _)| describe_other_history(&self.identity.name, address)).collect()
     }
 
-    /// A node with a full disk must still connect, so the next update repeats a failed write.
+    /// Repeats the last write of the file, if it has failed.
+    pub(crate) fn retry_failed_write(&self) {
+        let StoreState { record, has_failed_write, .. } = &mut *self.lock();
+        *has_failed_write = *has_failed_write && record.write(&self.data_dir).is_err();
+    }
+
+    /// A node with a full disk must still connect, so a failed write is repeated later.
     fn update<T>(&self, change: impl FnOnce(&mut LineageRecord) -> T) -> T {
         let StoreState { record, has_failed_write, .. } = &mut *self.lock();
         let previous = record.clone();

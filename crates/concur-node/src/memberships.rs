@@ -1,9 +1,9 @@
 //! The groups that a node runs: those in its configuration or join record, and those known only from its data or from other members.
 
 use super::config::{ClusterIdentity, Membership, NodeConfig};
-use super::directory::{HostedGroups, directory_id};
+use super::directory::{HostedGroups};
 use super::error::NodeError;
-use super::ids::group_id;
+use super::ids::{group_id, is_directory_id};
 use super::join::JoinedGroup;
 use super::metadata_files::stored_namespaces;
 use concur_core::GroupId;
@@ -43,9 +43,8 @@ pub(super) fn apply_hosted(
     identity: &ClusterIdentity,
     engine: &RedbEngine,
 ) -> Result<bool, NodeError> {
-    let has_joined_directory = memberships.iter().any(|member| member.group.id == directory_id());
-    let has_directory =
-        hosted.groups.contains_key(&directory_id()) || has_joined_directory && !hosted.tombstones.contains_key(&directory_id());
+    let is_joined_directory = |id| is_directory_id(id) && !hosted.tombstones.contains_key(&id);
+    let has_directory = hosted.directory_id().is_some() || memberships.iter().any(|member| is_joined_directory(member.group.id));
     for membership in std::mem::take(memberships) {
         let (id, namespace) = (membership.group.id, &membership.group.name);
         if hosted.groups.contains_key(&id) || hosted.tombstones.contains_key(&id) {
@@ -121,7 +120,7 @@ pub(super) fn discover_added(
             }
         }
     }
-    reported.with_this_node.retain(|group| !is_member_of(group.id) && group.id != directory_id() && group.id == group_id(&group.namespace));
+    reported.with_this_node.retain(|group| !is_member_of(group.id) && !is_directory_id(group.id) && group.id == group_id(&group.namespace));
     let joined_groups = added_namespaces::store_joinable(&config.data_dir, &identity.name, reported.with_this_node)?;
     added_memberships.extend(config.memberships_of_joined_groups(&joined_groups, &config.groups, identity, true)?);
     Ok(added_memberships)

@@ -7,7 +7,7 @@ mod probes;
 use crate::directory::DirectoryHandle;
 use crate::group_table::{GroupEntry, Groups};
 use crate::handle::{GroupStatus, InFlightBudget, MemberState};
-use crate::ids::{directory_id, member_id};
+use crate::ids::{member_id, is_directory_id};
 use crate::metrics::{GroupSample, NodeMetrics, PeerMetrics, Scrape, from_open_metrics};
 use crate::recorders::{ResourceRecorder, measurement_time};
 use crate::sync_observer::SyncObserver;
@@ -74,7 +74,7 @@ impl Monitor {
 
     /// Whether a namespace's name, counts and sizes are hidden.
     pub fn redacts(&self, id: GroupId) -> bool {
-        self.is_redacted && id != directory_id() && self.directory.as_ref().is_some_and(|directory| directory.primary_group() != id)
+        self.is_redacted && !is_directory_id(id) && self.directory.as_ref().is_some_and(|directory| directory.primary_group() != id)
     }
 
     /// The monitored groups.
@@ -135,7 +135,7 @@ impl Monitor {
         let traffic = group.requests().lock().total(Window::ending_at(measurement_time(Instant::now()), FAILURE_WINDOW));
         let failure_count = traffic.failed + traffic.refused;
         let failed_request_ratio = failure_count as f64 / (failure_count + traffic.request_count()).max(1) as f64;
-        let directory = self.directory.as_ref().filter(|_| group.id != directory_id());
+        let directory = self.directory.as_ref().filter(|_| !is_directory_id(group.id));
         let last_backup_seconds = directory.map(|directory| directory.last_backup_seconds(group.id));
         Some(GroupSample {
             label: self.label(group.id, &group.name),

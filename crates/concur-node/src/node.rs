@@ -72,7 +72,8 @@ impl Node {
         let (directory_sender, local_copy) = watch::channel(None);
         let other_kinds = kinds.other_names();
         let OpenedStorage { data_dir, log, engine, launcher, launches, stopped_groups, hosted, identity: public_identity } =
-            open_storage(config, kinds.with(DIRECTORY_KIND, DirectoryKind(directory_sender)), &transport)?;
+            open_storage(config, kinds.with(DIRECTORY_KIND, DirectoryKind(directory_sender.clone())), &transport)?;
+        directory_sender.send_replace(crate::directory::load_previous_copy(&hosted, &launcher.stored_states).map(Arc::new));
         let (mut write_behind, engine_events) = WriteBehindQueue::start(engine).map_err(io("cannot start the state engine's thread"))?;
         launches.iter().for_each(|launch| write_behind.add_group(launch.id, &launch.stored_state));
         let (write_behind, context) = (SharedWriteBehind::new(write_behind), &launcher.context);
@@ -88,6 +89,10 @@ impl Node {
             local_copy,
             availability,
             other_kinds,
+            is_superseded: watch::Sender::default(),
+            next_directory: watch::Sender::default(),
+            #[cfg(feature = "serve")]
+            recovery_lock: Default::default(),
             backup_times: crate::directory::BackupTimes::load(&context.config.data_dir),
         };
         Ok(Self {
@@ -223,6 +228,7 @@ impl Node {
                         .handle_query(path)
                         .or_else(|| surveyor.handle_status_query(path))
                         .or_else(|| directory.handle_protection_query(path))
+.or_else(|| directory.handle_recovery_query(path))
                         .or_else(|| directory.handle_settings_query(path))
                 };
                 let service = crate::peer_queries::QueryRouter { queries, peers: acceptor };
@@ -249,6 +255,8 @@ impl Node {
         // Dropping the set stops the agent.
         let (group_changes, mut agent_task) = (Arc::new(Notify::new()), JoinSet::new());
         agent_task.spawn(self.directory.clone().adopt_placements());
+        #[cfg(feature = "serve")]
+        agent_task.spawn(self.directory.clone().follow_resumed_successors());
         #[cfg(feature = "serve")]
         agent_task.spawn(self.directory.clone().report_protection());
         #[cfg(feature = "serve")]

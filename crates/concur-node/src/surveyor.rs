@@ -7,7 +7,7 @@ mod status;
 use crate::control::{LocalGroup, NodeSnapshot};
 use crate::directory::DirectoryHandle;
 use crate::handle::GroupStatus;
-use crate::ids::{directory_id, group_id, member_id};
+use crate::ids::{group_id, member_id};
 use crate::monitor::Monitor;
 use crate::peer_queries::respond;
 use crate::recorders::{ResourceRecorder, ThreadTimes, measurement_time};
@@ -193,7 +193,7 @@ impl Surveyor {
 
 /// This node's region in the configurations of its groups. A node that joined has none in its own.
 fn own_region<'a>(snapshot: &'a NodeSnapshot, name: &str) -> Option<&'a str> {
-    let groups = snapshot.groups.get(&directory_id()).into_iter().chain(snapshot.groups.values());
+    let groups = snapshot.directory().into_iter().chain(snapshot.groups.values());
     groups.filter_map(|group| Some(group.configuration.member_by_name(name)?.region.as_str())).find(|region| !region.is_empty())
 }
 

@@ -139,6 +139,15 @@ pub(super) fn recovery_text(data_dir: &Path, recovered: &[RecoveredGroup]) -> St
     };
     let command = if recovered.iter().any(has_directory) {
         text += "dropped the cluster's directory: the namespaces above are pinned, and any others are lost\n";
+        if recovered.iter().all(|recovered| recovered.before.directory_founders.is_empty()) {
+            return text
+                + &format!(
+                    "next: start {name} on {} with the same command as before. It lacks the primary namespace, so it cannot add nodes.\n\
+                     Recover a member of that namespace too, and add {name} there with `concur node add`. If none survives, save each \
+                     namespace with `concur snapshot save --namespace NAME`, and restore the files into a new cluster\n",
+                    data_dir.display()
+                );
+        }
         "concur node add"
     } else {
         "concur member add"

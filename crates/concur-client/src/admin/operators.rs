@@ -18,7 +18,7 @@ use tonic::{Response, Status};
 
 pub use pb::{ListOperatorsResponse as OperatorList, Operator, OperatorRole};
 
-const UPGRADE_MESSAGE: &str = "the node runs a release without operators; upgrade every node first";
+const UPGRADE_MESSAGE: &str = "the node runs a release without this call; upgrade every node first";
 
 /// How an operator is identified.
 #[derive(Clone, Copy)]
@@ -146,7 +146,7 @@ impl Admin {
         }
     }
 
-    async fn call<R: Clone, T, F>(&self, has_effect: bool, request: R, call: impl Fn(AdminServiceClient, R) -> F) -> Result<T>
+    pub(super) async fn call<R: Clone, T, F>(&self, has_effect: bool, request: R, call: impl Fn(AdminServiceClient, R) -> F) -> Result<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {

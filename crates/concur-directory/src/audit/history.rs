@@ -17,6 +17,8 @@ pub struct History {
     pub regions: BTreeMap<String, Vec<String>>,
     /// The changes of jurisdictions that had been declared, oldest first.
     pub region_changes: Vec<RegionChange>,
+    /// When the directory was recovered. Entries may be missing before each of these times.
+    pub gaps_ms: Vec<u64>,
     /// The namespaces by id, including the removed ones.
     pub namespaces: BTreeMap<u64, NamespaceHistory>,
 }
@@ -163,6 +165,7 @@ impl History {
                 self.namespaces.entry(namespace_id).or_insert_with(|| NamespaceHistory::new(name, origin, time_ms));
             }
             AuditEvent::OperatorSet { .. } | AuditEvent::OperatorRemoved { .. } => {}
+            AuditEvent::DirectoryRecovered { .. } => self.gaps_ms.push(time_ms),
             event => {
                 let is_outside = match (&event, self.namespaces.get(&namespace_id)) {
                     (
@@ -194,7 +197,7 @@ impl NamespaceHistory {
     fn apply(&mut self, event: AuditEvent, time_ms: u64, operator: String, is_outside: bool) {
         match event {
             AuditEvent::RegionSet { .. } | AuditEvent::NamespaceAdded { .. } => {}
-            AuditEvent::OperatorSet { .. } | AuditEvent::OperatorRemoved { .. } | AuditEvent::DataAccessed { .. } => {}
+            AuditEvent::OperatorSet { .. } | AuditEvent::OperatorRemoved { .. } | AuditEvent::DirectoryRecovered { .. } | AuditEvent::DataAccessed { .. } => {}
             AuditEvent::RuleSet { rule } => {
                 // The first rule directly follows the namespace's first entry.
                 if self.stays.is_empty() {

@@ -30,6 +30,8 @@ pub enum AuditFinding<'a> {
     Restored,
     /// It was recovered by force at this time, which may have brought erased keys back.
     Recovered(u64),
+    /// The directory was recovered at this time, so the log may lack some of its entries.
+    LogGap(u64),
 }
 
 impl AuditFinding<'_> {
@@ -62,6 +64,8 @@ impl History {
         findings.extend((*origin == Origin::Adopted && is_restricted).then_some(Adopted));
         findings.extend((*origin == Origin::Restored).then_some(Restored));
         findings.extend(recoveries_ms.iter().copied().map(Recovered));
+        let has_existed = |time_ms: &u64| *origin != Origin::Created || namespace.added_ms <= *time_ms;
+        findings.extend(self.gaps_ms.iter().copied().filter(has_existed).map(LogGap));
         findings
     }
 }

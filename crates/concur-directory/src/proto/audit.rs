@@ -52,6 +52,7 @@ impl From<AuditEntry> for pb::AuditEntry {
             AuditEvent::OperatorSet { name, role } => {
                 Self { operator_name: Some(name), operator_role: Some(role), ..base(Event::OperatorSet) }
             }
+            AuditEvent::DirectoryRecovered { node } => Self { node: Some(node), ..base(Event::DirectoryRecovered) },
             AuditEvent::OperatorRemoved { name } => Self { operator_name: Some(name), ..base(Event::OperatorRemoved) },
             AuditEvent::DataAccessed { node } => Self { node: Some(node), ..base(Event::DataAccessed) },
         }
@@ -112,6 +113,7 @@ fn event_from_proto(entry: pb::AuditEntry) -> Option<AuditEvent> {
         Event::ScrubConfirmed => AuditEvent::ScrubConfirmed { erasure: entry.erasure_id?, node: entry.node? },
         Event::ErasureCompleted => AuditEvent::ErasureCompleted { erasure: entry.erasure_id? },
         Event::OperatorSet => AuditEvent::OperatorSet { name: entry.operator_name?, role: entry.operator_role? },
+        Event::DirectoryRecovered => AuditEvent::DirectoryRecovered { node: entry.node? },
         Event::OperatorRemoved => AuditEvent::OperatorRemoved { name: entry.operator_name? },
         Event::DataAccessed => AuditEvent::DataAccessed { node: entry.node? },
     })

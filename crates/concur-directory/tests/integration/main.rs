@@ -1,6 +1,7 @@
 //! Tests of the directory's requests, commands and planner, on a model of a cluster.
 
 mod audit;
+mod directory_recovery;
 mod life_cycle;
 mod lineage;
 mod model;

@@ -138,6 +138,8 @@ pub const GATEWAY_PATHS: &[(&str, &str, &str)] = &[
     ("concur/admin/scrub", ADMIN, "Scrub"),
     ("concur/admin/audit/list", ADMIN, "ListAuditEntries"),
     ("concur/admin/backup/confirm", ADMIN, "ConfirmBackup"),
+    ("concur/admin/directory/recover", ADMIN, "RecoverDirectory"),
+    ("concur/admin/directory/resume", ADMIN, "ResumeDirectory"),
     ("concur/admin/operator/list", ADMIN, "ListOperators"),
     ("concur/admin/operator/add", ADMIN, "AddOperator"),
     ("concur/admin/operator/update", ADMIN, "UpdateOperator"),

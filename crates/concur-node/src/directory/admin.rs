@@ -5,7 +5,7 @@ use super::{AdminError, DirectoryContext, HostedGroups, PendingPlacements, direc
 use crate::control::{LocalGroup, NodeSnapshot};
 use crate::group_table::GroupEntry;
 use crate::handle::{Level, Refused};
-use crate::ids::member_id;
+use crate::ids::{member_id, is_directory_id};
 use bytes::Bytes;
 use concur_core::{Footprint, GroupId, Wire};
 use concur_directory::{AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment, Node};
@@ -77,7 +77,7 @@ impl DirectoryHandle {
         let (context, is_read_only) = (&self.0, is_dry_run || request.is_read_only());
         let deadline = Instant::now() + context.timeout() * FOUNDING_TIMEOUTS;
         let snapshot = self.snapshot().await?;
-        if !snapshot.groups.contains_key(&directory_id()) {
+        if snapshot.directory().is_none() && self.local_copy().is_none() {
             // An invalid request must not found the directory.
             let mut preview = self.preview_directory(&snapshot);
             let environment = self.environment(&preview, &snapshot, initial_commands.clone());
@@ -120,7 +120,7 @@ impl DirectoryHandle {
                 },
             }
             let snapshot = self.snapshot().await.map_err(|_| Refused::Unknown)?;
-            let members = snapshot.groups.get(&directory_id()).map(|group| (*group.configuration).clone()).unwrap_or_default();
+            let members = snapshot.directory().map(|group| (*group.configuration).clone()).unwrap_or_default();
             let availability = self.availability(&directory, &snapshot);
             let mut reply = self.reply(&request, directory, members, availability);
             reply.is_stale = is_stale;
@@ -145,7 +145,7 @@ impl DirectoryHandle {
     /// Reads the directory linearizably, and copies it only if it differs from `copy`.
     pub(super) async fn refresh(&self, copy: &Arc<Directory>) -> Result<Arc<Directory>, Refused> {
         let copy = copy.clone();
-        let read = move |current: &Directory| if current.version == copy.version { copy } else { Arc::new(current.clone()) };
+        let read = move |current: &Directory| if current.position() == copy.position() { copy } else { Arc::new(current.clone()) };
         Ok(self.0.handle()?.read_with(Level::Strong, Footprint::Everything, LOOKUP_TIMEOUT, read).await?.0)
     }
 
@@ -164,7 +164,7 @@ impl DirectoryHandle {
             {
                 return Err(DirectoryError::AlreadyExists(format!("the namespace `{name}` already exists in the configuration file")));
             }
-            if !super::is_created_by_directory(*id, name) || *id == directory_id() {
+            if !super::is_created_by_directory(*id, name) || is_directory_id(*id) {
                 return Err(DirectoryError::Invalid("the id of a new namespace must be random".into()));
             }
         }
@@ -187,7 +187,7 @@ impl DirectoryHandle {
 
     fn environment(&self, directory: &Directory, snapshot: &NodeSnapshot, initial_commands: Vec<Bytes>) -> Environment {
         let config = &self.0.node.config;
-        let identifying_group = snapshot.groups.get(&directory_id()).or(snapshot.groups.get(&config.primary_group));
+        let identifying_group = snapshot.directory().or(snapshot.groups.get(&config.primary_group));
         Environment {
             find_strategy: config.find_strategy,
             availability: self.availability(directory, snapshot),

@@ -4,9 +4,9 @@
 use super::leader_duties::JobRunner;
 use super::{DirectoryContext, HostedGroups, directory_id};
 use crate::control::{LocalGroup, NodeSnapshot};
-use crate::ids::member_id;
+use crate::ids::{directory_id_of, member_id};
 use concur_directory::{Directory, HostingState, Job, JobId, LocalNode, Namespace, Pass, Placement, RunningGroup};
-use concur_peers::Newcomer;
+use concur_peers::{Configuration, Newcomer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,12 +36,19 @@ impl Agent {
 
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
-        let mut local_copy = self.context.local_copy.clone();
+        let (mut local_copy, mut next_directory) = (self.context.local_copy.clone(), self.context.next_directory.subscribe());
         while let Ok(snapshot) = self.context.control.snapshot().await {
             let directory = local_copy.borrow_and_update().clone();
-            let result = match &directory {
-                Some(directory) => self.run_pass(directory, &snapshot).await,
-                None => self.start_directory(&snapshot).await,
+            let is_superseded = snapshot.is_directory_superseded();
+            if !self.context.is_superseded.send_replace(is_superseded) && is_superseded {
+                tracing::warn!("{}", super::SUPERSEDED_MESSAGE);
+            }
+            let history = snapshot.directory().map(|group| group.configuration.history);
+            let successor = next_directory.borrow_and_update().as_ref().filter(|(next, _)| Some(next.history) > history).cloned();
+            let result = match (successor, &directory) {
+                (Some((configuration, has_joined)), _) => self.switch_directory(configuration, has_joined, &snapshot).await,
+                (None, Some(directory)) => self.run_pass(directory, &snapshot).await,
+                (None, None) => self.start_directory(&snapshot).await,
             };
             let needs_timer = directory.is_some() || result.is_err();
             self.record_result(JobId::Host(directory_id()), result);
@@ -49,6 +56,7 @@ impl Agent {
             let finished_job = tokio::select! {
                 () = self.changes.notified() => None,
                 Ok(()) = local_copy.changed() => None,
+                Ok(()) = next_directory.changed() => None,
                 () = tokio::time::sleep(concur_directory::Agent::PASS_INTERVAL_MAX), if needs_timer => None,
                 Some(finished_job) = self.jobs.join_next() => Some(finished_job),
             };
@@ -75,11 +83,27 @@ impl Agent {
     /// Starts this node's replica of the directory, once it may.
     async fn start_directory(&mut self, snapshot: &NodeSnapshot) -> Result<(), String> {
         let node = self.local_node(snapshot, BTreeSet::new());
-        let Some(hosting) = self.decisions.plan_directory(&node, snapshot.discovered_directory.as_ref(), &self.hosted) else {
+        let Some(hosting) = self.decisions.plan_directory(&node, snapshot.discovered_directory.as_ref().map(|(id, it)| (*id, it)), &self.hosted) else {
             return Ok(());
         };
         self.store(hosting).await?;
-        self.context.control.start_hosted_group(directory_id()).await.map_err(|error| format!("cannot start the directory: {error}"))
+        let id = self.hosted.directory_id().unwrap_or_else(directory_id);
+        self.context.control.start_hosted_group(id).await.map_err(|error| format!("cannot start the directory: {error}"))
+    }
+
+    async fn switch_directory(&mut self, configuration: Configuration, has_joined: bool, snapshot: &NodeSnapshot) -> Result<(), String> {
+        let (previous, id) = (snapshot.directory().map(|group| group.entry.id), directory_id_of(configuration.history));
+        let mut hosting = self.hosted.0.clone();
+        hosting.switch_directory(previous, id, configuration, has_joined);
+        self.store(hosting).await?;
+        let failure = |error| format!("cannot switch to the recovered directory: {error}");
+        if let Some(previous) = previous {
+            self.context.control.stop_group_by_id(previous).await.map_err(failure)?;
+        }
+        self.context.is_superseded.send_replace(false);
+        self.context.control.start_hosted_group(id).await.map_err(failure)?;
+        tracing::warn!("switched to the recovered directory");
+        Ok(())
     }
 
     async fn run_pass(&mut self, directory: &Directory, snapshot: &NodeSnapshot) -> Result<(), String> {
@@ -116,7 +140,7 @@ impl Agent {
             groups: snapshot.groups.iter().map(|(&id, group)| (id, running_group(group.clone()))).collect(),
             unreachable,
             // Every node is a member of the directory.
-            out_of_space: snapshot.groups.get(&directory_id()).map(LocalGroup::names_out_of_space).unwrap_or_default(),
+            out_of_space: snapshot.directory().map(LocalGroup::names_out_of_space).unwrap_or_default(),
             regions: self.context.node.config.jurisdictions.clone(),
             running_jobs: self.running_jobs.clone(),
         }
@@ -144,7 +168,7 @@ impl Agent {
         };
         let entry = snapshot.groups.get(&group).map(|group| group.entry.clone());
         let name = entry.as_ref().map(|entry| &entry.name).or(directory.namespaces.get(&group).map(|namespace| &namespace.name));
-        let runner = JobRunner { context: self.context.clone(), name: name.cloned().unwrap_or_default(), entry };
+        let runner = JobRunner { directory: snapshot.directory().map(|group| group.entry.id), context: self.context.clone(), name: name.cloned().unwrap_or_default(), entry };
         self.running_jobs.insert(id);
         self.jobs.spawn(async move {
             let result = runner.run(job).await;

@@ -5,13 +5,34 @@ use crate::driver::{GroupTasks, LocalReplica};
 use crate::handle::{GroupStatus, Handle};
 use crate::kind::{Attachment, GroupContext, Kind};
 use bytes::Bytes;
-use concur_directory::Directory;
+use concur_core::{GroupId, StateMachine, StoredState};
+use concur_directory::{Directory, HostingState};
+use concur_replica::machine_key;
+use concur_store::engine::StoredStates;
+use crate::ids::{directory_id, is_directory_id};
 use std::sync::Arc;
 use std::task::Context;
 use tokio::sync::watch;
 
 #[derive(Clone)]
 pub(crate) struct DirectoryKind(pub(crate) watch::Sender<Option<Arc<Directory>>>);
+
+/// The copy of the directory that the node has left, if it has stored nothing of the successor yet. The node needs it to verify operators,
+/// and to recover again.
+pub(crate) fn load_previous_copy(hosted: &HostingState, stored_states: &StoredStates) -> Option<Directory> {
+    let load = |id: GroupId| {
+        let (mut entries, mut directory) = (Vec::new(), Directory::default());
+        let mut collect = |key: &[u8], value: &[u8]| {
+            entries.extend(machine_key(&Bytes::copy_from_slice(key)).map(|key| (key, Bytes::copy_from_slice(value))));
+            true
+        };
+        stored_states.open(id, 0).ok()?.scan(&[], &mut collect).ok()?;
+        directory.load(&mut entries.into_iter()).ok()?;
+        (directory.version > 0).then_some(directory)
+    };
+    hosted.directory_id().filter(|id| *id != directory_id() && load(*id).is_none())?;
+    hosted.tombstones.keys().copied().filter(|id| is_directory_id(*id)).filter_map(load).max_by_key(Directory::position)
+}
 
 impl Kind for DirectoryKind {
     type Machine = Directory;
@@ -32,7 +53,7 @@ impl GroupTasks<Directory> for DirectoryKind {
 
     fn after_step(&mut self, local: &mut LocalReplica<Directory>) {
         let directory = local.replica().machine();
-        if local.replica().has_state() && self.0.borrow().as_ref().is_none_or(|copy| copy.version != directory.version) {
+        if local.replica().has_state() && self.0.borrow().as_ref().is_none_or(|copy| copy.position() != directory.position()) {
             self.0.send_replace(Some(Arc::new(directory.clone())));
         }
     }

@@ -1,6 +1,6 @@
 //! Performs the jobs that the agent starts: the duties of a group's leader, and the [`Operation`]s of which every job consists.
 
-use super::{DirectoryContext, directory_id};
+use super::{DirectoryContext};
 use crate::group_table::GroupEntry;
 use crate::handle::TokenRequest;
 use crate::ids::member_id;
@@ -15,6 +15,8 @@ pub(super) struct JobRunner {
     pub(super) context: Arc<DirectoryContext>,
     /// The name of the job's group, for messages.
     pub(super) name: String,
+    /// The directory that ordered the job.
+    pub(super) directory: Option<concur_core::GroupId>,
     /// The group's replica when the job began.
     pub(super) entry: Option<Arc<GroupEntry>>,
 }
@@ -61,6 +63,9 @@ impl JobRunner {
                 result.map_err(|error| format!("the namespace {name} has no quorum: {error}"))
             }
             Operation::Change(_, epoch, change) => self.propose_change(epoch, change).await,
+            Operation::Execute(_) if self.context.entry().map(|entry| entry.id) != self.directory => {
+                Err("this node has switched to a recovered directory".into())
+            }
             Operation::Execute(command) => {
                 let action = match *command {
                     Command::Register { .. } | Command::Adopt { .. } => "register this node".into(),
@@ -93,7 +98,7 @@ impl JobRunner {
             let snapshot = self.context.control.snapshot().await.map_err(|error| failure(&error))?;
             let level_of = |id| snapshot.groups.get(&id).map(|group| group.configuration.level);
             let node = member_id(self.context.node.local_identity.link_cluster_id, &newcomer.name);
-            if level_of(self.entry()?.id) > level_of(directory_id()) && !snapshot.connected_nodes.contains(&node) {
+            if level_of(self.entry()?.id) > snapshot.directory().map(|directory| directory.configuration.level) && !snapshot.connected_nodes.contains(&node) {
                 return Err(failure(&"the node is unreachable, and may not support the namespace's feature level"));
             }
         }

@@ -25,12 +25,13 @@ mod state;
 
 pub(crate) use state::{Host, HostResources, LaunchGroup};
 
+use crate::ids::is_directory_id;
 use super::group::{GroupNotice, StorageStatus};
 use super::notices::Notice;
 use super::proxy::GroupThread;
 use super::reports::{GroupRegistration, Report};
 use super::write_behind::WriteBehindQueue;
-use crate::directory::{directory_id, is_created_by_directory};
+use crate::directory::{is_created_by_directory};
 use crate::error::NodeError;
 use crate::metadata_files::clear_last_alive;
 use crate::peers::{Attributes, PeerEvent, PeerInfo};
@@ -173,7 +174,7 @@ impl Host {
     /// Whether the groups of the node's configuration know their leaders. The directory and its namespaces must not hold each other up, so
     /// one of them is enough for a node that has no others.
     fn has_leaders(&self) -> bool {
-        let is_configured = |(id, group): &(&GroupId, &HostedGroup)| **id != directory_id() && !is_created_by_directory(**id, &group.name);
+        let is_configured = |(id, group): &(&GroupId, &HostedGroup)| !is_directory_id(**id) && !is_created_by_directory(**id, &group.name);
         let has_any_leader = self.groups.is_empty() || self.groups.values().any(|group| group.condition.has_leader);
         has_any_leader && self.groups.iter().filter(is_configured).all(|(_, group)| group.condition.has_leader)
     }
@@ -181,6 +182,7 @@ impl Host {
     /// Requests an engine sync, and attests the log.
     fn sync_storage(&mut self) -> Result<(), NodeError> {
         self.with_engine(WriteBehindQueue::sync);
+        self.resources.lineage.retry_failed_write();
         self.attest_log()
     }
 
@@ -218,8 +220,7 @@ impl Host {
                         let Some(group) = Envelope::group_of(&bytes) else { continue };
                         match self.groups.get(&group) {
                             Some(hosted) => self.notify_thread(hosted.thread, Notice::Group(group, GroupNotice::Envelope { from, bytes })),
-                            None if group == directory_id() => self.discover_directory(from),
-                            None => {}
+                            None => self.discover_directory(from, group),
                         }
                     }
                 }
@@ -236,6 +237,7 @@ impl Host {
 
     fn handle_hello(&mut self, node: u64, peer_info: PeerInfo) {
         self.check_lost_votes();
+        self.resources.group_changes.notify_one();
         self.peer_info.insert(node, peer_info.clone());
         self.notify_all_groups(GroupNotice::PeerInfo(node, Box::new(peer_info)));
     }

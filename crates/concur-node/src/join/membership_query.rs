@@ -1,9 +1,9 @@
 //! Membership queries to the members of a cluster. A query is a single gRPC call, whichever protocol the streams use.
 
 use super::{JoinRecord, JoinedGroup};
-use crate::directory::{directory_id, is_created_by_directory};
+use crate::directory::{is_created_by_directory};
 use crate::error::{NodeError, io};
-use crate::ids::group_id;
+use crate::ids::{directory_history_of, group_id, is_directory_id};
 use crate::lineage::{LineageStore, decode_lineage};
 use crate::peers::{GrpcChannel, MembershipReport};
 use concur_core::{GroupId, Wire};
@@ -66,10 +66,10 @@ impl JoinRecord {
         let name = own_entry.ok_or_else(decode_error)?.name.clone();
         let role_in = |group: &JoinedGroup| group.configuration.member_by_name(&name).map(|member| member.role);
         let needs_old_disk = |group: &JoinedGroup| role_in(group).is_some_and(|role| role.votes());
-        let has_directory = groups.iter().any(|group| group.id == directory_id());
+        let has_directory = groups.iter().any(|group| is_directory_id(group.id));
         let can_start_later = |group: &JoinedGroup| {
             let is_primary = !group.configuration.directory_founders.is_empty();
-            is_created_by_directory(group.id, &group.namespace) || (has_directory && group.id != directory_id() && !is_primary)
+            is_created_by_directory(group.id, &group.namespace) || (has_directory && !is_directory_id(group.id) && !is_primary)
         };
         if !concur_directory::may_join_with_empty_disk(groups.iter().filter_map(|group| Some((role_in(group)?, can_start_later(group))))) {
             return Err(QueryError::Retryable(format!(
@@ -89,7 +89,7 @@ impl JoinRecord {
     fn required_stable_period(&self, replies: &[ClusterReply]) -> Duration {
         let has_group = |id: &u64| self.groups.iter().any(|group| group.id.0 == *id);
         match (has_group(&group_id("default").0), replies.iter().flat_map(|reply| &reply.other_groups).all(has_group)) {
-            _ if has_group(&directory_id().0) => Duration::ZERO,
+            _ if self.groups.iter().any(|group| is_directory_id(group.id)) => Duration::ZERO,
             (true, true) => Duration::ZERO,
             (true, false) => STABLE_PERIOD_WITH_DEFAULT,
             (false, _) => STABLE_PERIOD_WITHOUT_DEFAULT,
@@ -227,6 +227,8 @@ pub(super) fn newest_groups(replies: &[ClusterReply]) -> Option<Vec<JoinedGroup>
             None => groups.push(JoinedGroup { id, namespace: group.namespace.clone(), is_per_key: group.per_key, configuration }),
         }
     }
+    let newest_directory = groups.iter().filter_map(|group| directory_history_of(group.id)).max();
+    groups.retain(|group| !is_directory_id(group.id) || directory_history_of(group.id) == newest_directory);
     Some(groups)
 }
 

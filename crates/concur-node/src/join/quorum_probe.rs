@@ -4,10 +4,10 @@
 //! neither the cluster's certificates nor its token, so a voter that listens but demands one of them counts as running. So does a
 //! voter that listens and does not respond, because it may only be paused.
 
+use crate::ids::is_directory_id;
 use super::JoinedGroup;
 use super::membership_query::{QueryError, RESPONSE_TIMEOUT, newest_groups, query_peer, run_queries};
 use crate::error::NodeError;
-use crate::ids::directory_id;
 use crate::lineage::{LineageRecord, decode_lineage};
 use concur_core::{GroupId, Phase, ReplicaSet, Strategy};
 use concur_directory::{HistoryRelation, Lineage};
@@ -46,7 +46,7 @@ pub fn find_running_quorums(
             for JoinedGroup { id, configuration, .. } in reported_groups {
                 let known = groups.get(&id);
                 // A replica from before a restore or a recovery cannot vote in this history.
-                if id == directory_id() || known.is_some_and(|known| known.history > configuration.history) {
+                if is_directory_id(id) || known.is_some_and(|known| known.history > configuration.history) {
                     continue;
                 }
                 running_replicas.insert((id, name.clone()));

@@ -137,6 +137,8 @@ pub(crate) struct PeerInfo {
     pub(crate) identity: PeerIdentity,
     /// The highest feature level that the peer supports.
     pub(crate) feature_level: u32,
+    /// The history of the directory that the peer runs, or 0.
+    pub(crate) directory_history: concur_core::Epoch,
     /// The cluster id in the peer's configuration, or 0.
     pub(crate) cluster_id: u64,
 }

@@ -97,6 +97,7 @@ impl Surveyor {
             }
         }
         report.errors.extend(context.lineage.describe_refusals());
+        report.errors.extend(snapshot.is_directory_superseded().then(|| crate::directory::SUPERSEDED_MESSAGE.into()));
         report.errors.sort_unstable();
         report.errors.dedup();
         report

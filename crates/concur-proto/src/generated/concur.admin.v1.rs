@@ -1346,6 +1346,8 @@ pub mod audit_entry {
         OperatorSet = 17,
         /// operator_name
         OperatorRemoved = 18,
+        /// node: the directory was recovered from its copy, so earlier entries may be missing.
+        DirectoryRecovered = 80,
         /// node: an operator has accessed the namespace's data there.
         DataAccessed = 19,
         /// region: a node began to send a snapshot. BACKUP_SAVED follows if it succeeds.
@@ -1377,6 +1379,7 @@ pub mod audit_entry {
                 Self::ErasureCompleted => "ERASURE_COMPLETED",
                 Self::OperatorSet => "OPERATOR_SET",
                 Self::OperatorRemoved => "OPERATOR_REMOVED",
+                Self::DirectoryRecovered => "DIRECTORY_RECOVERED",
                 Self::DataAccessed => "DATA_ACCESSED",
                 Self::BackupStarted => "BACKUP_STARTED",
             }
@@ -1403,6 +1406,7 @@ pub mod audit_entry {
                 "ERASURE_COMPLETED" => Some(Self::ErasureCompleted),
                 "OPERATOR_SET" => Some(Self::OperatorSet),
                 "OPERATOR_REMOVED" => Some(Self::OperatorRemoved),
+                "DIRECTORY_RECOVERED" => Some(Self::DirectoryRecovered),
                 "DATA_ACCESSED" => Some(Self::DataAccessed),
                 "BACKUP_STARTED" => Some(Self::BackupStarted),
                 _ => None,
@@ -1541,6 +1545,36 @@ pub struct Operator {
     #[prost(bool, tag = "4")]
     pub mirrored: bool,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoverDirectoryRequest {
+    #[prost(bool, tag = "1")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoverDirectoryResponse {
+    /// The node with the newest copy.
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// The version of that copy.
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    /// Whether the directory had no quorum, and so is replaced.
+    #[prost(bool, tag = "3")]
+    pub is_quorum_lost: bool,
+    /// The nodes that switch to the source's directory.
+    #[prost(string, repeated, tag = "4")]
+    pub followers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The nodes that did not respond.
+    #[prost(string, repeated, tag = "5")]
+    pub unreachable: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the directory then waits for ResumeDirectory.
+    #[prost(bool, tag = "6")]
+    pub is_paused: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResumeDirectoryRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResumeDirectoryResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListOperatorsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2612,6 +2646,57 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("concur.admin.v1.Admin", "ConfirmBackup"));
             self.inner.unary(req, path, codec).await
         }
+        /// Recovers the directory from the newest reachable copy, unless it has a quorum, and makes the reachable nodes follow it. It may take a
+        /// minute. Repeating the call is harmless.
+        pub async fn recover_directory(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecoverDirectoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecoverDirectoryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/RecoverDirectory",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RecoverDirectory"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lets a recovered directory move and erase namespaces again.
+        pub async fn resume_directory(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResumeDirectoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ResumeDirectoryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/ResumeDirectory",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ResumeDirectory"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn list_operators(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOperatorsRequest>,
@@ -3032,6 +3117,27 @@ pub mod admin_server {
             request: tonic::Request<super::ConfirmBackupRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ConfirmBackupResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Recovers the directory from the newest reachable copy, unless it has a quorum, and makes the reachable nodes follow it. It may take a
+        /// minute. Repeating the call is harmless.
+        async fn recover_directory(
+            &self,
+            request: tonic::Request<super::RecoverDirectoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecoverDirectoryResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Lets a recovered directory move and erase namespaces again.
+        async fn resume_directory(
+            &self,
+            request: tonic::Request<super::ResumeDirectoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ResumeDirectoryResponse>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -4644,6 +4750,96 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ConfirmBackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/RecoverDirectory" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecoverDirectorySvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::RecoverDirectoryRequest>
+                    for RecoverDirectorySvc<T> {
+                        type Response = super::RecoverDirectoryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecoverDirectoryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::recover_directory(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecoverDirectorySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/ResumeDirectory" => {
+                    #[allow(non_camel_case_types)]
+                    struct ResumeDirectorySvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ResumeDirectoryRequest>
+                    for ResumeDirectorySvc<T> {
+                        type Response = super::ResumeDirectoryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResumeDirectoryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::resume_directory(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ResumeDirectorySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -21,7 +21,7 @@ use concur_node::metadata_files::{
     begin_recovery, check_state_file, finish_recovery, is_recovery_unfinished, last_alive_ms, record_last_alive, stored_namespaces,
 };
 use concur_node::random::random_id;
-use concur_node::{HostedGroups, HostedRecord, NodeError, PendingPlacements, directory_id, record_forced_recovery};
+use concur_node::{HostedGroups, HostedRecord, NodeError, PendingPlacements, directory_id, is_directory_id, record_forced_recovery};
 use concur_peers::{Configuration, Role};
 use concur_replica::{
     Event, Output, RecoveredState, Replica, Settings, configuration_of, logged_ms_of, machine_key, read_replica_entries, rebase_to_epoch,
@@ -227,12 +227,14 @@ fn recover_groups(
         recovered_groups.push(replayed.result);
     }
     recovered_groups.reverse();
-    if directory.is_some() || node.uses_directory {
+    if directory.is_some() || !node.directory_ids.is_empty() {
         // The next directory has the same group id, so it must find neither state nor votes.
-        log.remove_group(directory_id());
-        log.write().and_then(|_| log.sync()).map_err(NodeError::from)?;
-        install_state(&mut node.engine, directory_id(), Vec::new(), Vec::new())?;
-        dropped_groups.push(directory_id());
+        for id in node.directory_ids.iter().copied().chain([directory_id()]) {
+            log.remove_group(id);
+            log.write().and_then(|_| log.sync()).map_err(NodeError::from)?;
+            install_state(&mut node.engine, id, Vec::new(), Vec::new())?;
+            dropped_groups.push(id);
+        }
         without_directory(node.hosted, &dropped_groups).write(data_dir)?;
     }
     finish_recovery(&dir)?;
@@ -284,8 +286,8 @@ struct StoppedNode<'a> {
     hosted: HostedGroups,
     join_record: Option<JoinRecord>,
     added_groups: BTreeSet<GroupId>,
-    /// Whether the node has or had a replica of the directory.
-    uses_directory: bool,
+    /// The directories of which the node has or had a replica, beginning with the present one.
+    directory_ids: Vec<GroupId>,
     find_strategy: fn(&str) -> Option<Strategy>,
 }
 
@@ -307,11 +309,11 @@ impl<'a> StoppedNode<'a> {
     ) -> Result<Self, OfflineError> {
         let (hosted, join_record) = (HostedGroups::read(dir.root())?, JoinRecord::read(dir.root())?);
         let added_groups = added_namespaces::read(dir.root())?.iter().map(|group| group.id).collect();
-        let uses_directory = hosted.groups.contains_key(&directory_id())
-            || hosted.tombstones.contains_key(&directory_id())
-            || join_record.iter().flat_map(|record| &record.groups).any(|group| group.id == directory_id());
+        let joined_ids = join_record.iter().flat_map(|record| &record.groups).map(|group| &group.id);
+        let ids = hosted.groups.keys().chain(joined_ids).chain(hosted.tombstones.keys());
+        let directory_ids = ids.copied().filter(|id| is_directory_id(*id)).collect();
         let engine = RedbEngine::open(&dir.state_file(), CACHE_BYTES)?;
-        Ok(Self { dir, engine, records, hosted, join_record, added_groups, uses_directory, find_strategy })
+        Ok(Self { dir, engine, records, hosted, join_record, added_groups, directory_ids, find_strategy })
     }
 
     /// The groups of the namespaces that the node has not erased, and was not ordered to erase.
@@ -322,16 +324,17 @@ impl<'a> StoppedNode<'a> {
                 groups.insert(group);
             }
         }
-        groups.remove(&directory_id());
+        groups.retain(|id| !is_directory_id(*id));
         Ok(groups)
     }
 
     /// The latest configuration of the directory that the node has stored.
     fn directory_configuration(&self) -> Result<Option<Configuration>, OfflineError> {
-        let entries = read_replica_entries(&self.engine.stored_state(directory_id(), 0)?);
+        let id = self.directory_ids.first().copied().unwrap_or_else(directory_id);
+        let entries = read_replica_entries(&self.engine.stored_state(id, 0)?);
         let stored =
-            entries.and_then(|entries| configuration_of(&entries)).map_err(|error| self.corruption_error(directory_id(), error))?;
-        Ok(stored.or_else(|| Some(self.hosted.groups.get(&directory_id())?.configuration.clone())))
+            entries.and_then(|entries| configuration_of(&entries)).map_err(|error| self.corruption_error(id, error))?;
+        Ok(stored.or_else(|| Some(self.hosted.groups.get(&id)?.configuration.clone())))
     }
 
     /// Computes a group's recovered state, and writes nothing. Returns `None` for a namespace that the directory was still creating, or was
@@ -374,7 +377,7 @@ impl<'a> StoppedNode<'a> {
         let is_member = configuration.member_by_name(&identity.name).is_some();
         // A namespace that no client has written to may still lack the users that protect it.
         let is_unfinished = self.hosted.hidden.contains(&group) && revision <= Revision::EMPTY.0 && custom_replay.is_none();
-        if is_unfinished || !is_member && self.uses_directory {
+        if is_unfinished || !is_member && !self.directory_ids.is_empty() {
             return Ok(None);
         }
         if !is_member {

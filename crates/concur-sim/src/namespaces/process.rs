@@ -10,7 +10,6 @@ use concur_core::ReplicaId;
 use concur_directory::{AdminRequest, Agent, HostedRecord, HostingState, LocalNode, may_join_with_empty_disk};
 use concur_peers::{Configuration, Member, Newcomer};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -69,7 +68,7 @@ impl World<'_> {
         }
         let local_node = LocalNode { identity: self.run.hosts[node].identity.clone(), ..LocalNode::default() };
         let agent = Agent::new(DIRECTORY_ID, self.run.absence_timeout);
-        let hosting = agent.plan_directory(&local_node, newest.get(&DIRECTORY_ID).map(Arc::as_ref), &HostingState::default())?;
+        let hosting = agent.plan_directory(&local_node, newest.get(&DIRECTORY_ID).map(|it| (DIRECTORY_ID, &**it)), &HostingState::default())?;
         self.coverage.extend(roles().any(|(_, role)| role.votes()).then_some("joined while listed as a voter"));
         Some(hosting)
     }

@@ -29,6 +29,15 @@ impl Host {
                 ControlRequest::Start(source, reply) => self.handle_start(source, reply),
                 ControlRequest::StopById(id, reply) => self.begin_stop(id, reply),
                 ControlRequest::Erase(id, reply) => self.handle_erase(id, reply),
+                #[cfg(feature = "serve")]
+                ControlRequest::Seed(id, mut entries, reply) => {
+                    let mark = entries.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
+                    entries.sort();
+                    let batch = entries.into_iter().map(|(key, value)| (key, Some(value))).collect();
+                    let commands = [EngineCommand::BeginInstall(id), EngineCommand::Install(id, batch), EngineCommand::FinishInstall(id, mark)];
+                    self.with_engine(|write_behind| commands.into_iter().try_for_each(|command| write_behind.enqueue(command)));
+                    self.submit_engine_request(id, EngineRequest::Erase(reply));
+                }
                 ControlRequest::Scrub(reply) => self.scrubs.request(reply),
                 ControlRequest::Configure(id, settings, reply) => {
                     if let Some(group) = self.groups.get(&id) {
@@ -62,6 +71,7 @@ impl Host {
             connected_nodes: self.connected_nodes.clone(),
             peer_incarnations: self.peer_info.iter().map(|(&node, info)| (node, info.identity.incarnation)).collect(),
             peer_regions: self.peer_info.iter().filter_map(|(&node, info)| Some((node, info.identity.region.clone()?))).collect(),
+            newest_peer_directory: self.connected_nodes.iter().filter_map(|node| Some(self.peer_info.get(node)?.directory_history)).max(),
             discovered_directory: self.membership.discovered_directory.clone(),
             client_address: self
                 .resources

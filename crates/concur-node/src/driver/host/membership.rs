@@ -4,10 +4,9 @@
 //! its groups have removed shuts down once the remaining voters have stored that decision.
 
 use super::state::Host;
-use crate::directory::directory_id;
 use crate::driver::group::GroupNotice;
 use crate::driver::reports::GroupCondition;
-use crate::ids::member_id;
+use crate::ids::{member_id, is_directory_id};
 use crate::peers::{MembershipReport, Peer};
 use bytes::Bytes;
 use concur_core::GroupId;
@@ -93,9 +92,14 @@ impl Host {
         }
     }
 
-    /// Asks a node for the directory's configuration, because it has sent a message of the directory, and this node has no replica of it.
-    pub(super) fn discover_directory(&mut self, node: u64) {
-        if let Some(peer) = self.membership.current_peers.get(&node) {
+    /// Handles a message of a group that does not run here. If that is a directory, and this node has none, asks for its configuration.
+    pub(super) fn discover_directory(&mut self, node: u64, group: GroupId) {
+        let Some(history) = crate::ids::directory_history_of(group) else { return };
+        if let Some(peer) = self.peer_info.get_mut(&node).filter(|peer| peer.directory_history < history) {
+            peer.directory_history = history;
+            self.resources.group_changes.notify_one();
+        }
+        if let Some(peer) = self.membership.current_peers.get(&node).filter(|_| !self.groups.keys().copied().any(is_directory_id)) {
             self.handle_unknown_peer(peer.address.clone());
         }
     }
@@ -105,8 +109,8 @@ impl Host {
     pub(super) fn handle_membership_report(&mut self, report: MembershipReport) {
         let mut members = BTreeMap::new();
         for (id, configuration) in report.configurations {
-            if id == directory_id() && !self.groups.contains_key(&id) {
-                self.membership.discovered_directory = Some(configuration);
+            if is_directory_id(id) && !self.groups.contains_key(&id) {
+                self.membership.discovered_directory = Some((id, configuration));
                 self.resources.group_changes.notify_one();
                 continue;
             }

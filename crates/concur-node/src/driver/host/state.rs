@@ -248,7 +248,7 @@ pub(crate) struct NodeMembership {
     pub(crate) reported_peers: BTreeMap<u64, Peer>,
     pub(crate) last_query_at: Option<Instant>,
     /// The directory's configuration as a peer reported it, if this node has no replica of the directory.
-    pub(crate) discovered_directory: Option<Configuration>,
+    pub(crate) discovered_directory: Option<(GroupId, Configuration)>,
 }
 
 impl NodeMembership {

@@ -5,8 +5,7 @@ use super::attributes::{self, AttributeStore};
 use super::decision_rules;
 use super::disk_history::DiskHistory;
 use super::reverse_connections::ReverseConnections;
-use crate::directory::directory_id;
-use crate::ids::member_id;
+use crate::ids::{directory_history_of, member_id, is_directory_id};
 use crate::lineage::{LineageStore, decode_lineage, describe_other_history};
 use crate::metrics::PeerMetrics;
 use crate::peers::peer_info::{Attributes, GroupListing, LocalIdentity, Peer, PeerEvent, PeerInfo, PeerVerdicts, lock, stale_disk_message};
@@ -67,7 +66,10 @@ impl PeerDirectory {
     fn check_removed(&self, identity: &LocalIdentity, hello: &Hello, disk_record: &DiskRecord) -> Result<(), HelloRejection> {
         let is_sender = |name: &str| member_id(identity.link_cluster_id, name) == hello.node;
         let has_ended = |membership: &Membership| {
-            let group = self.groups.iter().find(|group| group.id.0 == membership.group);
+            // A recovered directory keeps the member ids of its predecessor.
+            let history = directory_history_of(GroupId(membership.group));
+            let is_successor = |id| history.is_some() && directory_history_of(id) > history;
+            let group = self.groups.iter().find(|group| group.id.0 == membership.group || is_successor(group.id));
             group.is_some_and(|group| {
                 group.configuration.removed_members.iter().any(|(name, uid)| *uid == membership.uid && is_sender(name))
             })
@@ -82,7 +84,7 @@ impl PeerDirectory {
             has_ended(membership)
                 && self.groups.iter().any(|group| group.id.0 == membership.group && group.configuration.history.0 > membership.history)
         };
-        let has_left_directory = hello.memberships.iter().any(|membership| membership.group == directory_id().0 && has_ended(membership));
+        let has_left_directory = hello.memberships.iter().any(|membership| is_directory_id(GroupId(membership.group)) && has_ended(membership));
         let has_left_all = !is_leaving && (has_left_directory || !hello.memberships.is_empty() && hello.memberships.iter().all(has_ended));
         // A former member with an empty disk would otherwise bootstrap the old cluster again, together with others like it.
         let was_member = || self.groups.iter().flat_map(|group| &group.configuration.removed_members).any(|(name, _)| is_sender(name));
@@ -175,7 +177,8 @@ impl SharedPeerState {
         }
         let region = hello.region.as_ref().map(|region| if is_valid_region(region) { region.clone() } else { String::new() });
         let identity = PeerIdentity { region, incarnation: hello.incarnation };
-        Ok(PeerInfo { name, identity, feature_level: hello.level, cluster_id: hello.cluster_id })
+        let directory_history = hello.rules.iter().find_map(|rules| directory_history_of(GroupId(rules.group))).unwrap_or_default();
+        Ok(PeerInfo { name, identity, directory_history, feature_level: hello.level, cluster_id: hello.cluster_id })
     }
 
     /// Rejects a peer of another history. This check comes first, because the other rejections are orders that the peer obeys.
@@ -371,7 +374,8 @@ fn check_hello<'p>(identity: &LocalIdentity, hello: &Hello, peer: Option<&'p Pee
     let reject = |kind, reason| Err(HelloRejection { kind, reason });
     if hello.cluster != identity.link_cluster_id {
         let reason = format!(
-            "the node at {:?} belongs to a different cluster from {}: their member lists or tokens differ; correct the list. \
+            "the node at {:?} belongs to a different cluster from {}: they were bootstrapped with different member lists or tokens, \
+             or restored or imported from different data. Give all members the same lists, tokens, backups and restore flags. \
              If one of them lost its disk and was started without joining, move its new data directory away and start it to join",
             stated_address(hello),
             identity.name

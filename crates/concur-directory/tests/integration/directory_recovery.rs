@@ -1,0 +1,88 @@
+//! Recovery of the directory from a copy that may be old.
+
+use crate::model::{Model, names};
+use concur_core::{Epoch, StateMachine};
+use concur_directory::{Author, Command, Directory, DirectoryReport, DirectoryRequest, RegionRule, plan_directory_recovery};
+use concur_peers::{Configuration, Newcomer};
+
+fn report(name: &str, directory: &Directory, configuration: &Configuration) -> DirectoryReport {
+    DirectoryReport {
+        node: Newcomer { name: name.into(), ..Newcomer::default() },
+        incarnation: 1,
+        configuration: Some(configuration.clone()),
+        copy: Some(directory.position()),
+        has_quorum: false,
+        is_sound: true,
+        ancestors: directory.confirmed_ancestors(),
+    }
+}
+
+/// Replaces the model's directory with a successor at n0.
+fn recover(model: &mut Model) -> Configuration {
+    let reports = [report("n0", &model.directory, &model.directory_members())];
+    let (successor, configuration) = model.directory.successor(&reports[0], &reports, 7, &Author::default()).unwrap();
+    model.directory.load(&mut successor.image()).unwrap();
+    assert!(model.directory == successor && successor.image().is_sorted());
+    configuration
+}
+
+#[test]
+fn newest_sound_copy_is_recovered_unless_a_majority_runs() {
+    let model = Model::with_nodes(&["a"; 5]);
+    let mut reports = ["n0", "n1", "n2"].map(|name| report(name, &model.directory, &model.directory_members()));
+    let plan = plan_directory_recovery(&reports).unwrap();
+    assert!(!plan.is_quorum_lost && plan.followers.is_empty());
+    (reports[1].copy, reports[2].copy, reports[2].is_sound) = (Some((Epoch(0), 100)), Some((Epoch(0), 101)), false);
+    let plan = plan_directory_recovery(&reports).unwrap();
+    assert!(plan.is_quorum_lost);
+    assert_eq!((&*plan.source, plan.followers, plan.unreachable), ("n1", names(&["n0", "n2"]), names(&["n3", "n4"])));
+}
+
+#[test]
+fn returning_node_needs_an_order_if_its_copy_has_more() {
+    let mut model = Model::with_nodes(&["a"; 3]);
+    let returning = report("n1", &model.directory, &model.directory_members());
+    let ahead = DirectoryReport { copy: Some((Epoch(0), model.directory.version + 100)), has_quorum: true, ..returning.clone() };
+    let configuration = recover(&mut model);
+    assert!(!returning.may_follow_unasked(&report("n0", &model.directory, &configuration)), "it is paused");
+    model.directory.execute(Command::ResumeAfterRecovery).unwrap();
+    let source = report("n0", &model.directory, &configuration);
+    assert!(returning.may_follow_unasked(&source) && !ahead.may_follow_unasked(&source));
+    assert!(ahead.may_follow(&source) && !source.may_follow(&ahead));
+    let plan = plan_directory_recovery(&[source, ahead]).unwrap();
+    assert_eq!((plan.is_quorum_lost, &*plan.source, plan.followers), (false, "n0", names(&["n1"])));
+}
+
+#[test]
+fn successor_moves_nothing_until_it_is_resumed_and_followed() {
+    let mut model = Model::with_nodes(&["a"; 4]);
+    model.create("app", |_| ()).unwrap();
+    model.send(DirectoryRequest::drain_node("n0")).unwrap();
+    model.place().unwrap();
+    recover(&mut model);
+    assert_eq!(model.namespace("app").target, None);
+    let paused = model.directory.clone();
+    model.register("n3", 1);
+    assert_eq!(model.place(), None);
+    model.directory = paused;
+    model.directory.execute(Command::ResumeAfterRecovery).unwrap();
+    assert_eq!(model.place(), None, "n3 may still run the old directory");
+    model.register("n3", 1);
+    assert!(model.place().is_some());
+}
+
+#[test]
+fn successor_takes_a_missed_rule_from_the_namespace_but_keeps_its_own_orders() {
+    let mut model = Model::with_nodes(&["a", "a", "a", "b"]);
+    let id = model.create("app", |_| ()).unwrap();
+    recover(&mut model);
+    let first = model.namespace("app").configuration.clone();
+    let restricted = |epoch| Configuration { epoch: Epoch(epoch), allowed_regions: Some(names(&["a"])), ..first.clone() };
+    model.report(id, restricted(5));
+    let mut spec = model.namespace("app").spec.clone();
+    assert_eq!(spec.regions, RegionRule::Regions(names(&["a"])));
+    spec.regions = RegionRule::Anywhere;
+    model.directory.execute(Command::Update { id, spec, target: None }).unwrap();
+    model.report(id, restricted(6));
+    assert_eq!(model.namespace("app").spec.regions, RegionRule::Anywhere);
+}
