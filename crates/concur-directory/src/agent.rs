@@ -106,7 +106,12 @@ impl Agent {
 
     /// The state with which a node starts its replica of the directory: as a founder if the primary group names this disk, or once the
     /// configuration that a peer has reported lists the node. `None` if it must wait, or runs one already.
-    pub fn plan_directory(&self, node: &LocalNode, reported: Option<(GroupId, &Configuration)>, hosting: &HostingState) -> Option<HostingState> {
+    pub fn plan_directory(
+        &self,
+        node: &LocalNode,
+        reported: Option<(GroupId, &Configuration)>,
+        hosting: &HostingState,
+    ) -> Option<HostingState> {
         if node.groups.values().any(|group| group.name == DIRECTORY_NAME) {
             return None;
         }
@@ -149,7 +154,11 @@ impl Agent {
         }
         // An orphan of a removed namespace needs no order, because an id is never used again.
         let is_holder = |id| directory.namespaces.get(id).is_some_and(|namespace| namespace.holders.contains_key(&node.identity.name));
-        for &id in node.groups.keys().filter(|id| !directory.is_paused() && directory.removed_ids.contains(id) && !is_holder(*id) && is_idle(JobId::Host(**id))) {
+        for &id in node
+            .groups
+            .keys()
+            .filter(|id| !directory.is_paused() && directory.removed_ids.contains(id) && !is_holder(*id) && is_idle(JobId::Host(**id)))
+        {
             pass.hosting.begin_erase(id, FINAL_EPOCH);
             pass.jobs.push((JobId::Host(id), Job::Perform(vec![Operation::Stop(id), Operation::Erase(id)])));
         }

@@ -118,7 +118,14 @@ pub enum AuditEvent {
 impl AuditEvent {
     /// Whether clients from before feature level 5 can decode it.
     fn is_level_4(&self) -> bool {
-        !matches!(self, Self::DirectoryRecovered { .. } | Self::OperatorSet { .. } | Self::OperatorRemoved { .. } | Self::DataAccessed { .. } | Self::BackupStarted { .. })
+        !matches!(
+            self,
+            Self::DirectoryRecovered { .. }
+                | Self::OperatorSet { .. }
+                | Self::OperatorRemoved { .. }
+                | Self::DataAccessed { .. }
+                | Self::BackupStarted { .. }
+        )
     }
 }
 

@@ -86,7 +86,10 @@ pub fn next_directory_change(
             let is_leaver = |namespace: &Namespace| matches!(namespace.holders.get(&member.name), Some(Holder::Leaver(_)));
             directory.namespaces.values().any(is_leaver) || directory.awaits_scrub(&member.name)
         };
-        is_leaving && !directory.is_paused() && directory.namespaces_on(&member.name).next().is_none() && !(reachable.contains(&member.name) && has_copies())
+        is_leaving
+            && !directory.is_paused()
+            && directory.namespaces_on(&member.name).next().is_none()
+            && !(reachable.contains(&member.name) && has_copies())
     };
     // A node can be forgotten while the change that adds it is in flight.
     let is_forgotten = |member: &&Member| member.role == Role::Observer && !directory.nodes.contains_key(&member.name);
@@ -147,7 +150,9 @@ fn rebalance_votes<'a>(
     let observers = configuration.members.iter().filter(|member| member.role == Role::Observer).filter(is_fit).filter(may_vote);
     let (fit_count, voter_count) = (voters().filter(is_fit).count(), voters().count());
     let wanted_count = directory_voter_count(voters().filter(is_fit).chain(observers.clone()).map(region_of));
-    let candidate = observers.filter(|member| reachable.contains(&member.name) && !directory.awaits_node(&member.name)).min_by_key(|member| voters_in_region(member));
+    let candidate = observers
+        .filter(|member| reachable.contains(&member.name) && !directory.awaits_node(&member.name))
+        .min_by_key(|member| voters_in_region(member));
     let most_crowded = voters().filter(is_fit).max_by_key(|member| (voters_in_region(member), !reachable.contains(&member.name)));
     let improves_spread =
         |candidate: &'a Member| most_crowded.is_some_and(|crowded| voters_in_region(candidate) + 1 < voters_in_region(crowded));

@@ -20,7 +20,9 @@ impl AdminReply {
         let mut log = crate::AuditLog::default();
         let entries = audit_index.into_iter().flat_map(|_| directory.audit.entries_from(0));
         entries
-            .filter(|entry| entry.namespace_id == id.0 || matches!(entry.event, AuditEvent::RegionSet { .. } | AuditEvent::DirectoryRecovered { .. }))
+            .filter(|entry| {
+                entry.namespace_id == id.0 || matches!(entry.event, AuditEvent::RegionSet { .. } | AuditEvent::DirectoryRecovered { .. })
+            })
             .for_each(|entry| log.push(entry));
         (*audit, directory.audit) = (log.page(audit_index.unwrap_or(0)), log);
         directory.namespaces.retain(|other, _| *other == id);

@@ -312,7 +312,18 @@ impl NodeState {
 
 impl Wire for Directory {
     fn put(&self, out: &mut Vec<u8>) {
-        let Self { version, regions, nodes, namespaces, removed_ids, erasures, operators: _, audit: _, recovery: _, previous_placements: _ } = self;
+        let Self {
+            version,
+            regions,
+            nodes,
+            namespaces,
+            removed_ids,
+            erasures,
+            operators: _,
+            audit: _,
+            recovery: _,
+            previous_placements: _,
+        } = self;
         version.put(out);
         regions.put(out);
         nodes.put(out);

@@ -2,7 +2,7 @@
 
 use super::directory::{DIRECTORY_KIND, HostedGroups};
 use super::error::NodeError;
-use super::ids::{hash_strings, member_id, is_directory_id};
+use super::ids::{hash_strings, is_directory_id, member_id};
 #[cfg(feature = "serve")]
 use super::join::MembershipQuery;
 use super::join::{JoinRecord, JoinedGroup, added_namespaces};

@@ -1,11 +1,11 @@
 //! `GroupLauncher` reads a group's stored state and prepares its start, at startup and while the node runs.
 
-use crate::ids::is_directory_id;
 use crate::config::{ClusterIdentity, GroupOptions, Membership};
 use crate::control::{GroupError, GroupSource};
-use crate::directory::{HostedGroups};
+use crate::directory::HostedGroups;
 use crate::driver::{GroupLaunch, LaunchGroup};
 use crate::error::NodeError;
+use crate::ids::is_directory_id;
 use crate::kind::{GroupContext, Kinds, UnstartedGroup};
 use crate::metadata_files;
 use crate::random::random_id;

@@ -1,7 +1,7 @@
 //! The groups that a node runs: those in its configuration or join record, and those known only from its data or from other members.
 
 use super::config::{ClusterIdentity, Membership, NodeConfig};
-use super::directory::{HostedGroups};
+use super::directory::HostedGroups;
 use super::error::NodeError;
 use super::ids::{group_id, is_directory_id};
 use super::join::JoinedGroup;

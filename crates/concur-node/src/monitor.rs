@@ -7,7 +7,7 @@ mod probes;
 use crate::directory::DirectoryHandle;
 use crate::group_table::{GroupEntry, Groups};
 use crate::handle::{GroupStatus, InFlightBudget, MemberState};
-use crate::ids::{member_id, is_directory_id};
+use crate::ids::{is_directory_id, member_id};
 use crate::metrics::{GroupSample, NodeMetrics, PeerMetrics, Scrape, from_open_metrics};
 use crate::recorders::{ResourceRecorder, measurement_time};
 use crate::sync_observer::SyncObserver;

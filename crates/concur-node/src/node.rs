@@ -228,7 +228,7 @@ impl Node {
                         .handle_query(path)
                         .or_else(|| surveyor.handle_status_query(path))
                         .or_else(|| directory.handle_protection_query(path))
-.or_else(|| directory.handle_recovery_query(path))
+                        .or_else(|| directory.handle_recovery_query(path))
                         .or_else(|| directory.handle_settings_query(path))
                 };
                 let service = crate::peer_queries::QueryRouter { queries, peers: acceptor };

@@ -28,6 +28,7 @@ const PARTS: [Part; 24] = [
     Part { name: "crash", minutes: Some((5, 1)), count: Some(("faults per strategy", 40, 8)), run: run_crash_tests },
     Part { name: "namespaces", minutes: Some((10, 2)), count: Some(("namespaces", 50, 10)), run: run_namespace_tests },
     Part { name: "residency", minutes: Some((4, 1)), count: Some(("strategies", 7, 1)), run: run_auditor_search },
+    Part { name: "drill", minutes: Some((3, 3)), count: None, run: run_drill },
     Part { name: "scrub", minutes: Some((3, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
     Part { name: "locks", minutes: Some((4, 1)), count: Some(("real rounds, and ten times as many simulated", 100, 12)), run: run_lock_tests },
     Part { name: "recipes", minutes: Some((4, 1)), count: Some(("rounds of faults, cycling through the strategies", 14, 2)), run: run_recipe_tests },
@@ -246,6 +247,11 @@ fn run_partition_tests(options: &Options) -> Result<()> {
     tools::require(&["ip", "nsenter", "unshare"])?;
     let mut tests = system_tests("partitions:: --ignored --nocapture --test-threads 3");
     tests.env("CONCUR_PARTITION_ROUNDS", options.count.to_string()).env("CONCUR_PARTITION_SEED", first_seed(1)?.to_string()).run()
+}
+
+fn run_drill(_: &Options) -> Result<()> {
+    tools::require(&["openssl", "python3"])?;
+    script("tests/drill/drill.py").arg(tools::build_concur()?).run()
 }
 
 fn run_power_loss_tests(options: &Options) -> Result<()> {

@@ -102,7 +102,7 @@ fn lint_scripts() -> Result<()> {
     tools::require(&["shellcheck"])?;
     command_line("shellcheck --external-sources").args(&shell_scripts).run()?;
     command(tools::ruff()?).args(["check", "--quiet", "--no-cache"]).args(&python_scripts).run()?;
-    let typed_scripts = ["examples/locks/lock.py", "tools/testkit/testkit.py", "tests/compat/zookeeper"];
+    let typed_scripts = ["examples/locks/lock.py", "tools/testkit/testkit.py", "tests/drill/drill.py", "tests/compat/zookeeper"];
     command(tools::mypy()?).args(["--strict", "--no-error-summary", "--cache-dir", "/dev/null"]).args(typed_scripts).run()?;
     println!("{} shell and {} Python scripts", shell_scripts.len(), python_scripts.len());
     Ok(())

@@ -19,7 +19,10 @@ impl Admin {
     /// Fails if the user is not an `admin`, no node has a usable copy, or a node fails meanwhile. Repeating the call is harmless.
     pub async fn recover_directory(&self, dry_run: bool) -> Result<DirectoryRecovery> {
         let request = pb::RecoverDirectoryRequest { dry_run };
-        self.for_all_nodes().await?.call(!dry_run, request, |mut admin, request| async move { admin.recover_directory(request).await }).await
+        self.for_all_nodes()
+            .await?
+            .call(!dry_run, request, |mut admin, request| async move { admin.recover_directory(request).await })
+            .await
     }
 
     /// Lets a recovered directory move and erase namespaces again.

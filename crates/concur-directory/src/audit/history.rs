@@ -197,7 +197,10 @@ impl NamespaceHistory {
     fn apply(&mut self, event: AuditEvent, time_ms: u64, operator: String, is_outside: bool) {
         match event {
             AuditEvent::RegionSet { .. } | AuditEvent::NamespaceAdded { .. } => {}
-            AuditEvent::OperatorSet { .. } | AuditEvent::OperatorRemoved { .. } | AuditEvent::DirectoryRecovered { .. } | AuditEvent::DataAccessed { .. } => {}
+            AuditEvent::OperatorSet { .. }
+            | AuditEvent::OperatorRemoved { .. }
+            | AuditEvent::DirectoryRecovered { .. }
+            | AuditEvent::DataAccessed { .. } => {}
             AuditEvent::RuleSet { rule } => {
                 // The first rule directly follows the namespace's first entry.
                 if self.stays.is_empty() {

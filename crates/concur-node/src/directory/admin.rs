@@ -5,7 +5,7 @@ use super::{AdminError, DirectoryContext, HostedGroups, PendingPlacements, direc
 use crate::control::{LocalGroup, NodeSnapshot};
 use crate::group_table::GroupEntry;
 use crate::handle::{Level, Refused};
-use crate::ids::{member_id, is_directory_id};
+use crate::ids::{is_directory_id, member_id};
 use bytes::Bytes;
 use concur_core::{Footprint, GroupId, Wire};
 use concur_directory::{AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment, Node};

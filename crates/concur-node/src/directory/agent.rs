@@ -83,7 +83,9 @@ impl Agent {
     /// Starts this node's replica of the directory, once it may.
     async fn start_directory(&mut self, snapshot: &NodeSnapshot) -> Result<(), String> {
         let node = self.local_node(snapshot, BTreeSet::new());
-        let Some(hosting) = self.decisions.plan_directory(&node, snapshot.discovered_directory.as_ref().map(|(id, it)| (*id, it)), &self.hosted) else {
+        let Some(hosting) =
+            self.decisions.plan_directory(&node, snapshot.discovered_directory.as_ref().map(|(id, it)| (*id, it)), &self.hosted)
+        else {
             return Ok(());
         };
         self.store(hosting).await?;
@@ -168,7 +170,12 @@ impl Agent {
         };
         let entry = snapshot.groups.get(&group).map(|group| group.entry.clone());
         let name = entry.as_ref().map(|entry| &entry.name).or(directory.namespaces.get(&group).map(|namespace| &namespace.name));
-        let runner = JobRunner { directory: snapshot.directory().map(|group| group.entry.id), context: self.context.clone(), name: name.cloned().unwrap_or_default(), entry };
+        let runner = JobRunner {
+            directory: snapshot.directory().map(|group| group.entry.id),
+            context: self.context.clone(),
+            name: name.cloned().unwrap_or_default(),
+            entry,
+        };
         self.running_jobs.insert(id);
         self.jobs.spawn(async move {
             let result = runner.run(job).await;

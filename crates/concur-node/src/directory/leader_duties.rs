@@ -1,6 +1,6 @@
 //! Performs the jobs that the agent starts: the duties of a group's leader, and the [`Operation`]s of which every job consists.
 
-use super::{DirectoryContext};
+use super::DirectoryContext;
 use crate::group_table::GroupEntry;
 use crate::handle::TokenRequest;
 use crate::ids::member_id;
@@ -98,7 +98,9 @@ impl JobRunner {
             let snapshot = self.context.control.snapshot().await.map_err(|error| failure(&error))?;
             let level_of = |id| snapshot.groups.get(&id).map(|group| group.configuration.level);
             let node = member_id(self.context.node.local_identity.link_cluster_id, &newcomer.name);
-            if level_of(self.entry()?.id) > snapshot.directory().map(|directory| directory.configuration.level) && !snapshot.connected_nodes.contains(&node) {
+            if level_of(self.entry()?.id) > snapshot.directory().map(|directory| directory.configuration.level)
+                && !snapshot.connected_nodes.contains(&node)
+            {
                 return Err(failure(&"the node is unreachable, and may not support the namespace's feature level"));
             }
         }

@@ -17,7 +17,9 @@ impl DirectoryHandle {
 
     /// Whether this node knows that the cluster has a directory. It may not have a copy yet.
     pub async fn exists(&self) -> bool {
-        self.0.entry().is_some() || self.local_copy().is_some() || self.primary_status().await.is_some_and(|status| !status.configuration.directory_founders.is_empty())
+        self.0.entry().is_some()
+            || self.local_copy().is_some()
+            || self.primary_status().await.is_some_and(|status| !status.configuration.directory_founders.is_empty())
     }
 
     /// Whether the directory has the feature level for operators, so that every node can verify them.

@@ -83,7 +83,9 @@ impl DirectoryHandle {
         let survey = self.survey().await?;
         let plan = plan_directory_recovery(&survey.reports)?;
         if plan.is_quorum_lost {
-            return Err(NotReady("the directory has no quorum; `concur namespace recover @directory` shows how it would be recovered".into()));
+            return Err(NotReady(
+                "the directory has no quorum; `concur namespace recover @directory` shows how it would be recovered".into(),
+            ));
         }
         self.send_order(&survey, &plan.source, "resume".into()).await
     }
@@ -146,7 +148,8 @@ impl DirectoryHandle {
         let is_source =
             if plan.is_quorum_lost { plan.source == own.node.name } else { reports.iter().all(|report| report.history() <= own.history()) };
         let is_switching = self.0.next_directory.borrow().as_ref().is_some_and(|(next, _)| Some(next.history) > own.history());
-        let copy = self.local_copy().filter(|_| is_source && !is_switching).ok_or_else(|| self.failure("the nodes' copies are changing"))?;
+        let copy =
+            self.local_copy().filter(|_| is_source && !is_switching).ok_or_else(|| self.failure("the nodes' copies are changing"))?;
         if plan.is_quorum_lost {
             let author = Author { time_ms: self.0.node.clock.wall_clock_ms(), operator };
             let (state, configuration) = copy.successor(&own, &reports, random(), &author)?;
@@ -182,7 +185,9 @@ impl DirectoryHandle {
         let own = self.report_directory(false).await?;
         let mut replies: FuturesUnordered<_> = own.peers.iter().map(|peer| self.fetch_directory_report(peer)).collect();
         while let Some(reply) = replies.next().await {
-            if let Some(configuration) = reply.filter(|peer| is_allowed(&own.replica, &peer.replica)).and_then(|it| it.replica.configuration) {
+            if let Some(configuration) =
+                reply.filter(|peer| is_allowed(&own.replica, &peer.replica)).and_then(|it| it.replica.configuration)
+            {
                 return self.switch_to(configuration, true).await;
             }
         }

@@ -25,14 +25,14 @@ mod state;
 
 pub(crate) use state::{Host, HostResources, LaunchGroup};
 
-use crate::ids::is_directory_id;
 use super::group::{GroupNotice, StorageStatus};
 use super::notices::Notice;
 use super::proxy::GroupThread;
 use super::reports::{GroupRegistration, Report};
 use super::write_behind::WriteBehindQueue;
-use crate::directory::{is_created_by_directory};
+use crate::directory::is_created_by_directory;
 use crate::error::NodeError;
+use crate::ids::is_directory_id;
 use crate::metadata_files::clear_last_alive;
 use crate::peers::{Attributes, PeerEvent, PeerInfo};
 use crate::random::random;

@@ -1,7 +1,7 @@
 //! Membership queries to the members of a cluster. A query is a single gRPC call, whichever protocol the streams use.
 
 use super::{JoinRecord, JoinedGroup};
-use crate::directory::{is_created_by_directory};
+use crate::directory::is_created_by_directory;
 use crate::error::{NodeError, io};
 use crate::ids::{directory_history_of, group_id, is_directory_id};
 use crate::lineage::{LineageStore, decode_lineage};

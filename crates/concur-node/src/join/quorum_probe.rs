@@ -4,10 +4,10 @@
 //! neither the cluster's certificates nor its token, so a voter that listens but demands one of them counts as running. So does a
 //! voter that listens and does not respond, because it may only be paused.
 
-use crate::ids::is_directory_id;
 use super::JoinedGroup;
 use super::membership_query::{QueryError, RESPONSE_TIMEOUT, newest_groups, query_peer, run_queries};
 use crate::error::NodeError;
+use crate::ids::is_directory_id;
 use crate::lineage::{LineageRecord, decode_lineage};
 use concur_core::{GroupId, Phase, ReplicaSet, Strategy};
 use concur_directory::{HistoryRelation, Lineage};

@@ -34,7 +34,13 @@ impl InProcessTransport {
         disk_record.record_boot(&identity.disk);
         let peer_identity = PeerIdentity { region: Some(identity.region.clone()), incarnation: identity.disk.incarnation };
         // All members run in one process, so they support the same feature level.
-        let hello = PeerInfo { name: identity.name.clone(), identity: peer_identity, feature_level: FEATURE_LEVEL, cluster_id: 0, directory_history: Default::default() };
+        let hello = PeerInfo {
+            name: identity.name.clone(),
+            identity: peer_identity,
+            feature_level: FEATURE_LEVEL,
+            cluster_id: 0,
+            directory_history: Default::default(),
+        };
         for (&other_node, other_inbox) in inboxes.iter() {
             let _ = other_inbox.try_send(PeerEvent::Hello(identity.node_id, hello.clone()));
             let _ = other_inbox.try_send(PeerEvent::Health(identity.node_id, Health::Up));

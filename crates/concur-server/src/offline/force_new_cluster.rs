@@ -332,8 +332,7 @@ impl<'a> StoppedNode<'a> {
     fn directory_configuration(&self) -> Result<Option<Configuration>, OfflineError> {
         let id = self.directory_ids.first().copied().unwrap_or_else(directory_id);
         let entries = read_replica_entries(&self.engine.stored_state(id, 0)?);
-        let stored =
-            entries.and_then(|entries| configuration_of(&entries)).map_err(|error| self.corruption_error(id, error))?;
+        let stored = entries.and_then(|entries| configuration_of(&entries)).map_err(|error| self.corruption_error(id, error))?;
         Ok(stored.or_else(|| Some(self.hosted.groups.get(&id)?.configuration.clone())))
     }
 

@@ -68,7 +68,8 @@ impl World<'_> {
         }
         let local_node = LocalNode { identity: self.run.hosts[node].identity.clone(), ..LocalNode::default() };
         let agent = Agent::new(DIRECTORY_ID, self.run.absence_timeout);
-        let hosting = agent.plan_directory(&local_node, newest.get(&DIRECTORY_ID).map(|it| (DIRECTORY_ID, &**it)), &HostingState::default())?;
+        let hosting =
+            agent.plan_directory(&local_node, newest.get(&DIRECTORY_ID).map(|it| (DIRECTORY_ID, &**it)), &HostingState::default())?;
         self.coverage.extend(roles().any(|(_, role)| role.votes()).then_some("joined while listed as a voter"));
         Some(hosting)
     }

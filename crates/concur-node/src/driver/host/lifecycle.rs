@@ -34,7 +34,8 @@ impl Host {
                     let mark = entries.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
                     entries.sort();
                     let batch = entries.into_iter().map(|(key, value)| (key, Some(value))).collect();
-                    let commands = [EngineCommand::BeginInstall(id), EngineCommand::Install(id, batch), EngineCommand::FinishInstall(id, mark)];
+                    let commands =
+                        [EngineCommand::BeginInstall(id), EngineCommand::Install(id, batch), EngineCommand::FinishInstall(id, mark)];
                     self.with_engine(|write_behind| commands.into_iter().try_for_each(|command| write_behind.enqueue(command)));
                     self.submit_engine_request(id, EngineRequest::Erase(reply));
                 }

@@ -6,7 +6,7 @@
 use super::state::Host;
 use crate::driver::group::GroupNotice;
 use crate::driver::reports::GroupCondition;
-use crate::ids::{member_id, is_directory_id};
+use crate::ids::{is_directory_id, member_id};
 use crate::peers::{MembershipReport, Peer};
 use bytes::Bytes;
 use concur_core::GroupId;

@@ -5,7 +5,7 @@ use super::attributes::{self, AttributeStore};
 use super::decision_rules;
 use super::disk_history::DiskHistory;
 use super::reverse_connections::ReverseConnections;
-use crate::ids::{directory_history_of, member_id, is_directory_id};
+use crate::ids::{directory_history_of, is_directory_id, member_id};
 use crate::lineage::{LineageStore, decode_lineage, describe_other_history};
 use crate::metrics::PeerMetrics;
 use crate::peers::peer_info::{Attributes, GroupListing, LocalIdentity, Peer, PeerEvent, PeerInfo, PeerVerdicts, lock, stale_disk_message};
@@ -84,7 +84,8 @@ impl PeerDirectory {
             has_ended(membership)
                 && self.groups.iter().any(|group| group.id.0 == membership.group && group.configuration.history.0 > membership.history)
         };
-        let has_left_directory = hello.memberships.iter().any(|membership| is_directory_id(GroupId(membership.group)) && has_ended(membership));
+        let has_left_directory =
+            hello.memberships.iter().any(|membership| is_directory_id(GroupId(membership.group)) && has_ended(membership));
         let has_left_all = !is_leaving && (has_left_directory || !hello.memberships.is_empty() && hello.memberships.iter().all(has_ended));
         // A former member with an empty disk would otherwise bootstrap the old cluster again, together with others like it.
         let was_member = || self.groups.iter().flat_map(|group| &group.configuration.removed_members).any(|(name, _)| is_sender(name));
