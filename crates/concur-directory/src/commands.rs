@@ -346,7 +346,7 @@ impl Directory {
         }
     }
 
-    fn add_members_as_nodes(&mut self, configuration: &Configuration) {
+    pub(crate) fn add_members_as_nodes(&mut self, configuration: &Configuration) {
         for concur_peers::Member { name, peer, client, region, .. } in configuration.members.iter().cloned() {
             self.ensure_node(Newcomer { name, peer, client, region });
         }

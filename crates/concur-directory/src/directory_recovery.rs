@@ -6,15 +6,15 @@
 //! The copy may lack any number of commands, and the lost voters may even continue behind a partition. So the successor drops pending
 //! moves, takes each namespace's rule from its reports, and moves and erases nothing until the operator resumes it.
 
-use crate::{AuditEvent, Author, DIRECTORY_NAME, Directory, DirectoryError, HostedRecord, HostingState, Node, RegionRule};
-use concur_core::{Epoch, GroupId, ReplicaId, wire_struct};
+use crate::{AuditEvent, Author, DIRECTORY_NAME, Directory, DirectoryError, HostedRecord, HostingState, NODES_MAX, RegionRule};
+use concur_core::{Epoch, GroupId, wire_struct};
 use concur_peers::{Configuration, Member, Newcomer, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The highest history of a directory.
 pub const DIRECTORY_HISTORY_MAX: u64 = (1 << 32) - 1;
-/// A recovery raises the history by a random step up to this, so that recoveries on two sides of a partition differ.
-const HISTORY_STEP_MAX: u64 = 1 << 24;
+/// The latest minute since 1970 that a history takes from a clock. It leaves room for recoveries after one with a wrong clock.
+const CLOCK_MINUTE_MAX: u64 = 60_000_000;
 /// The lowest feature level of a successor.
 const SUCCESSOR_LEVEL: u32 = 5;
 
@@ -104,6 +104,30 @@ fn newest_configuration(reports: &[DirectoryReport]) -> Result<&Configuration, D
     newest.ok_or_else(|| DirectoryError::NotFound("no reachable node has a directory".into()))
 }
 
+/// The history consists of the minute and the source's replica id. So of two recoveries that do not know of each other, the later one
+/// wins, and simultaneous ones differ. Members keep their ids, by which a node that is removed before it returns can be told so.
+fn successor_configuration(source: &DirectoryReport, reports: &[DirectoryReport], previous: &Configuration, time_ms: u64) -> Configuration {
+    let Newcomer { name, peer, client, region } = source.node.clone();
+    let listed = previous.member_by_name(&name).cloned();
+    let founder = listed.unwrap_or_else(|| Member { id: previous.non_member_id(), name, peer, client, region, ..Member::default() });
+    let minute = (time_ms / 60_000).min(CLOCK_MINUTE_MAX).max(previous.history.0 / NODES_MAX as u64 + 1);
+    let history = Epoch(minute.saturating_mul(NODES_MAX as u64).saturating_add(founder.id.0.into()));
+    // A member that returned without the successor's feature level would lose all its links.
+    let supports_level = |name: &String| previous.level >= SUCCESSOR_LEVEL || reports.iter().any(|report| report.node.name == *name);
+    let others = previous.members.iter().filter(|member| member.id != founder.id && supports_level(&member.name));
+    let mut members: Vec<_> = others.map(|member| Member { role: Role::Observer, incarnation: 0, ..member.clone() }).collect();
+    members.push(Member { role: Role::Voter, weight: 1, incarnation: source.incarnation, ..founder });
+    members.sort_by_key(|member| member.id);
+    Configuration {
+        epoch: history,
+        history,
+        level: previous.level.max(SUCCESSOR_LEVEL),
+        cluster_id: previous.cluster_id,
+        removed_members: previous.removed_members.clone(),
+        ..Configuration::initial(&previous.strategy, members)
+    }
+}
+
 impl DirectoryReport {
     /// The history of the directory that the node runs.
     pub fn history(&self) -> Option<Epoch> {
@@ -155,17 +179,19 @@ impl Directory {
         &self,
         source: &DirectoryReport,
         reports: &[DirectoryReport],
-        random: u64,
         author: &Author,
     ) -> Result<(Self, Configuration), DirectoryError> {
-        let previous = newest_configuration(reports)?;
-        let history = Epoch(previous.history.0.saturating_add(1 + random % HISTORY_STEP_MAX));
+        let configuration = successor_configuration(source, reports, newest_configuration(reports)?, author.time_ms);
+        let history = configuration.history;
         if history.0 > DIRECTORY_HISTORY_MAX {
             return Err(DirectoryError::Impossible("the directory cannot be recovered again; restore a backup into a new cluster".into()));
         }
         let (mut next, before) = (self.clone(), self.audited_state(None));
         next.record(author, GroupId(0), "", AuditEvent::DirectoryRecovered { node: source.node.name.clone() });
-        next.ensure_node(source.node.clone());
+        next.add_members_as_nodes(&configuration);
+        // The report of a missed move looks like `member remove`, which would take any other node out of the cluster.
+        let learners = self.learner_nodes();
+        next.nodes.iter_mut().for_each(|(name, node)| node.is_explicit |= !learners.contains(name));
         let mut ancestors = self.recovery.ancestors.clone();
         ancestors.extend([self.position()]);
         let awaited_nodes = next.nodes.keys().cloned().collect();
@@ -177,31 +203,7 @@ impl Directory {
         }
         next.record_changes(before, author);
         next.version += 1;
-        let configuration = next.successor_configuration(source, reports, previous);
         Ok((next, configuration))
-    }
-
-    fn successor_configuration(&self, source: &DirectoryReport, reports: &[DirectoryReport], previous: &Configuration) -> Configuration {
-        let history = self.recovery.history;
-        // A member that returned without the successor's feature level would lose all its links.
-        let supports_level = |name: &String| previous.level >= SUCCESSOR_LEVEL || reports.iter().any(|report| report.node.name == *name);
-        let mut nodes: Vec<_> = self.nodes.iter().filter(|(name, _)| supports_level(name)).collect();
-        nodes.sort_by_key(|(name, _)| **name != source.node.name);
-        let member = |(id, (name, node)): (u8, (&String, &Node))| {
-            let Node { peer, client, region, .. } = node.clone();
-            let (role, incarnation) = if id == 0 { (Role::Voter, source.incarnation) } else { (Role::Observer, 0) };
-            // By its old member id, a node that is removed before it returns can be told so.
-            let member_id = previous.member_by_name(name).map_or(history.0 + u64::from(id), |member| member.member_id);
-            Member { id: ReplicaId(id), name: name.clone(), role, weight: 1, incarnation, peer, client, region, member_id }
-        };
-        Configuration {
-            epoch: history,
-            history,
-            level: previous.level.max(SUCCESSOR_LEVEL),
-            cluster_id: previous.cluster_id,
-            removed_members: previous.removed_members.clone(),
-            ..Configuration::initial(&previous.strategy, (0..).zip(nodes).take(crate::NODES_MAX).map(member).collect())
-        }
     }
 
     /// Whether a node has not registered since the directory's recovery.

@@ -20,7 +20,7 @@ fn report(name: &str, directory: &Directory, configuration: &Configuration) -> D
 /// Replaces the model's directory with a successor at n0.
 fn recover(model: &mut Model) -> Configuration {
     let reports = [report("n0", &model.directory, &model.directory_members())];
-    let (successor, configuration) = model.directory.successor(&reports[0], &reports, 7, &Author::default()).unwrap();
+    let (successor, configuration) = model.directory.successor(&reports[0], &reports, &Author::default()).unwrap();
     model.directory.load(&mut successor.image()).unwrap();
     assert!(model.directory == successor && successor.image().is_sorted());
     configuration
@@ -85,4 +85,15 @@ fn successor_takes_a_missed_rule_from_the_namespace_but_keeps_its_own_orders() {
     model.directory.execute(Command::Update { id, spec, target: None }).unwrap();
     model.report(id, restricted(6));
     assert_eq!(model.namespace("app").spec.regions, RegionRule::Anywhere);
+}
+
+#[test]
+fn separate_recoveries_differ_and_the_later_one_wins() {
+    let model = Model::with_nodes(&["a"; 3]);
+    let history = |name, time_ms| {
+        let reports = [report(name, &model.directory, &model.directory_members())];
+        model.directory.successor(&reports[0], &reports, &Author { time_ms, ..Author::default() }).unwrap().1.history
+    };
+    assert_ne!(history("n0", 600_000), history("n2", 600_000));
+    assert!(history("n0", 660_000) > history("n2", 600_000));
 }

@@ -14,7 +14,6 @@ use super::agent::own_node;
 use super::{AdminError, DirectoryHandle};
 use crate::ids::{directory_id_of, member_id};
 use crate::peer_queries::respond;
-use crate::random::random;
 use DirectoryError::NotReady;
 use concur_core::{Epoch, StateMachine, Wire, wire_struct};
 use concur_directory::{
@@ -152,7 +151,7 @@ impl DirectoryHandle {
             self.local_copy().filter(|_| is_source && !is_switching).ok_or_else(|| self.failure("the nodes' copies are changing"))?;
         if plan.is_quorum_lost {
             let author = Author { time_ms: self.0.node.clock.wall_clock_ms(), operator };
-            let (state, configuration) = copy.successor(&own, &reports, random(), &author)?;
+            let (state, configuration) = copy.successor(&own, &reports, &author)?;
             let entries = state.image().map(|(key, value)| (stored_key(&key), value)).chain(epoch_start_entries(&configuration)).collect();
             self.0.control.seed_group(directory_id_of(configuration.history), entries).await.map_err(|error| self.failure(error))?;
             self.switch_to(configuration, false).await?;
