@@ -48,6 +48,11 @@ impl Version {
         Self { revision, create_revision, version, lease, hash: hash(record), serial, sub_revision, record_bytes }
     }
 
+    /// Its contribution to the digest of the live keys, while it is its key's latest version.
+    pub(crate) fn live_hash(&self) -> u64 {
+        if self.is_delete() { 0 } else { self.hash }
+    }
+
     pub(crate) fn is_delete(&self) -> bool {
         self.version == 0
     }
@@ -214,10 +219,10 @@ impl Index {
         }
     }
 
-    /// Appends a version that sorts after all others by key and id. The index must have been built by appends only. Returns whether the key
-    /// was live before.
+    /// Appends a version that sorts after all others by key and id. The index must have been built by appends only. Returns the key's
+    /// previous version.
     #[inline]
-    pub(crate) fn append(&mut self, key: &[u8], version: &Version) -> Result<bool, Malformed> {
+    pub(crate) fn append(&mut self, key: &[u8], version: &Version) -> Result<Option<Version>, Malformed> {
         let leaf = &mut self.leaves[self.last_leaf_id];
         let end = leaf.key_ends.len();
         if end == 0 || compare_keys(leaf.key(end - 1), key).is_lt() {
@@ -225,14 +230,14 @@ impl Index {
                 self.split_last_leaf(end, key, true);
             }
             self.leaves[self.last_leaf_id].push(key, version);
-            return Ok(false);
+            return Ok(None);
         }
         let previous_version = leaf.versions[end - 1].latest;
         if leaf.key(end - 1) != key || previous_version.id() >= version.id() {
             return Err(Malformed { what: "version order" });
         }
         leaf.versions[end - 1].push(*version);
-        Ok(!previous_version.is_delete())
+        Ok(Some(previous_version))
     }
 
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Versions> {

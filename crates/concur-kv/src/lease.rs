@@ -17,6 +17,7 @@
 //! Out of scope: which node proposes an expiry and how often, and enforcing the minimum TTL; [`ttl_min_s`] recommends one.
 
 use crate::command::DueLease;
+use crate::hash::hash;
 use crate::reply::{LeaseAnswer, Reply};
 use crate::{Kv, KvError, LeaseId, Revision};
 use bytes::Bytes;
@@ -38,6 +39,8 @@ pub fn ttl_min_s(election_timeout_ms: u64) -> i64 {
 pub(crate) struct Leases {
     pub(crate) by_id: BTreeMap<LeaseId, Lease>,
     by_deadline: BTreeSet<(u64, LeaseId)>,
+    /// The sum of the hashes of all ids and TTLs.
+    pub(crate) digest: u64,
     /// How far the lease clock lags logged time. Used only without group time.
     pub(crate) paused_ms: u64,
     /// The lease clock, if the group uses group time.
@@ -112,11 +115,13 @@ impl Leases {
 
     pub(crate) fn insert(&mut self, id: LeaseId, terms: LeaseTerms) {
         self.by_deadline.insert((terms.deadline_ms, id));
+        self.digest = self.digest.wrapping_add(lease_hash(id, terms.ttl_s));
         self.by_id.insert(id, Lease { terms, keys: BTreeSet::new() });
     }
 
     fn remove(&mut self, id: LeaseId) -> Option<Lease> {
         let lease = self.by_id.remove(&id)?;
+        self.digest = self.digest.wrapping_sub(lease_hash(id, lease.terms.ttl_s));
         self.by_deadline.remove(&(lease.terms.deadline_ms, id));
         self.dirty_ids.insert(id);
         Some(lease)
@@ -173,6 +178,10 @@ impl LeaseTerms {
     fn is_due(&self, clock_ms: u64) -> bool {
         self.deadline_ms <= clock_ms
     }
+}
+
+fn lease_hash(id: LeaseId, ttl_s: i64) -> u64 {
+    hash([id.0.to_le_bytes(), ttl_s.to_le_bytes()].as_flattened())
 }
 
 fn deadline_ms(clock_ms: u64, ttl_s: i64) -> u64 {

@@ -199,7 +199,11 @@ impl StateMachine for Kv {
     }
 
     fn digest(&self) -> u64 {
-        Kv::digest(self)
+        self.comparable_digest()
+    }
+
+    fn digest_version(&self) -> Option<u32> {
+        Some(1)
     }
 }
 
@@ -207,6 +211,27 @@ impl StateMachine for Kv {
 mod tests {
     use super::*;
     use crate::{Config, DeleteRange, Put, Revision};
+
+    #[test]
+    fn compared_digest_ignores_the_quota_and_the_history() {
+        let digest_after = |quota_bytes, last_value: &'static str, is_compacted: bool| {
+            let mut kv = Kv::new(Config { quota_bytes, ..Config::default() });
+            kv.execute(&Command::LeaseGrant { id: crate::LeaseId(1), ttl_s: 5 }, quota_bytes);
+            for (key, value) in [("a", "1"), ("b", "1"), ("a", last_value)] {
+                kv.execute(&Command::Put(Put { key: key.into(), value: value.into(), ..Put::default() }), 0);
+            }
+            kv.execute(&Command::DeleteRange(DeleteRange { key: "b".into(), range_end: Bytes::new(), prev_kv: false }), 0);
+            if is_compacted {
+                kv.execute(&Command::Compact { revision: kv.revision() }, 0);
+            }
+            let loaded = Kv::from_state_entries(Config::default(), &mut kv.state_entries()).unwrap();
+            assert_eq!(loaded.comparable_digest(), kv.comparable_digest());
+            kv.comparable_digest()
+        };
+        assert_eq!(digest_after(1 << 20, "2", false), digest_after(1 << 30, "2", true));
+        assert_ne!(digest_after(1 << 20, "2", false), digest_after(1 << 20, "3", false));
+        assert_eq!(digest_after(1 << 20, "2", false), 0x1234, "another value needs another digest version");
+    }
 
     #[test]
     fn state_is_the_same_with_and_without_a_reply() {

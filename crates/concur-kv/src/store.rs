@@ -60,6 +60,8 @@ pub(crate) struct Store {
     overwritten_bytes: u64,
     /// The sum of the hashes of all records.
     pub(crate) digest: u64,
+    /// The sum of the hashes of the live keys' latest records, which no compaction changes.
+    pub(crate) live_digest: u64,
     pub(crate) used_bytes: u64,
     /// The number of live keys.
     pub(crate) live_key_count: u64,
@@ -132,6 +134,7 @@ impl Store {
             pending_changes: Vec::new(),
             overwritten_bytes: 0,
             digest: 0,
+            live_digest: 0,
             used_bytes: 0,
             live_key_count: 0,
             scratch: Vec::new(),
@@ -243,9 +246,11 @@ impl Store {
             self.written_records.push(record.clone());
             let version = self.values.add(record, &view);
             self.digest = self.digest.wrapping_add(version.hash);
+            self.live_digest = self.live_digest.wrapping_add(version.live_hash());
             self.used_bytes += version.size_bytes();
             version
         });
+        self.live_digest = self.live_digest.wrapping_sub(previous_version.as_ref().map_or(0, Version::live_hash));
         if let (Some(replaced_version), Ordering::PerKey) = (&previous_version, self.ordering) {
             self.release_version(replaced_version);
             self.drop_overwritten_changes(replaced_version.size_bytes());

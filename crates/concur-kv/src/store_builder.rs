@@ -100,7 +100,7 @@ impl StoreBuilder {
             self.outline_builder.add(view.revision, &record[..record.len() - view.value.len()], record.len());
         }
         let previous = store.keys.write(view.key, true, |_| version);
-        self.count_version(&version, previous.is_some_and(|previous| !previous.is_delete()));
+        self.count_version(&version, previous);
         Ok(version.serial)
     }
 
@@ -149,13 +149,14 @@ impl StoreBuilder {
         Ok(())
     }
 
-    /// Adds an indexed version to the store's digest and counters. `was_live` is whether its key was live before.
-    pub(crate) fn count_version(&mut self, version: &Version, was_live: bool) {
+    /// Adds an indexed version to the store's digest and counters. `previous` is the version that it supersedes.
+    pub(crate) fn count_version(&mut self, version: &Version, previous: Option<Version>) {
         let store = &mut self.kv.store;
         store.digest = store.digest.wrapping_add(version.hash);
         store.used_bytes += version.size_bytes();
         store.live_key_count += u64::from(!version.is_delete());
-        store.live_key_count -= u64::from(was_live);
+        store.live_key_count -= u64::from(previous.is_some_and(|previous| !previous.is_delete()));
+        store.live_digest = store.live_digest.wrapping_add(version.live_hash()).wrapping_sub(previous.as_ref().map_or(0, Version::live_hash));
         self.has_leased_keys |= version.lease != LeaseId::NONE;
     }
 

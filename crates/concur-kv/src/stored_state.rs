@@ -240,6 +240,15 @@ impl Kv {
         leases.chain(auth).fold(self.store.digest.wrapping_add(summary), u64::wrapping_add)
     }
 
+    /// The digest that members compare: the live keys, the revision, the leases, and the users and roles. Only the last two are scanned.
+    ///
+    /// It omits the state that may differ between healthy members. Each starts with its own node's quota, an import sets the deadlines of
+    /// leases by its own clock, and releases have removed compacted versions at different speeds.
+    pub(crate) fn comparable_digest(&self) -> u64 {
+        let summary = hash(&(self.store.live_digest, self.store.revision, self.leases.digest).to_bytes());
+        self.auth.state_entries().map(|entry| hash(&entry.to_bytes())).fold(summary, u64::wrapping_add)
+    }
+
     /// Hashes every key as of a revision. The hash is the same on all replicas, however far each has compacted.
     ///
     /// # Errors

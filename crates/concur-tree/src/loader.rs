@@ -27,7 +27,7 @@ impl TreeLoader {
             [HEADER_TAG] => self.add_header(&value),
             _ if self.expected_counts.is_none() => Err("the header is missing".to_owned()),
             [SESSION_TAG, id @ ..] => self.add_session(id, &value),
-            [NODE_TAG, path @ ..] => self.add_node(path, &value),
+            [NODE_TAG, path @ ..] => self.add_node(path, &value).map(|id| drop(self.tree.encode_and_hash_node(id, &key))),
             _ => Err("the key is unknown".to_owned()),
         };
         result.map_err(|reason| Corrupt::new(format!("the tree's entry {:?} is invalid: {reason}", key.slice(..key.len().min(200)))))?;
@@ -52,7 +52,7 @@ impl TreeLoader {
         Ok(())
     }
 
-    fn add_node(&mut self, path: &[u8], value: &Bytes) -> Result<(), String> {
+    fn add_node(&mut self, path: &[u8], value: &Bytes) -> Result<NodeId, String> {
         let path = decode_path(path).ok_or("the path is invalid")?;
         let decode = |r: &mut Reader| -> Result<_, Malformed> {
             let fields = (Wire::get(r)?, Wire::get(r)?, Wire::get(r)?, Option::<Vec<Acl>>::get(r)?, Option::<Bytes>::get(r)?);
@@ -60,8 +60,7 @@ impl TreeLoader {
         };
         let (metadata, lifetime, is_hidden, acl, data) = decode(&mut Reader::new(value.clone())).map_err(|error| error.to_string())?;
         let new = NewNode { metadata, lifetime, is_hidden, data: data.as_deref(), acl: acl.as_ref().unwrap_or(&self.open_acl) };
-        self.tree.restore_node(&path, new)?;
-        Ok(())
+        Ok(self.tree.restore_node(&path, new)?)
     }
 }
 

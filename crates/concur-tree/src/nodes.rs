@@ -7,6 +7,7 @@ use crate::acl_table::{AclId, AclTable};
 use crate::arena::Arena;
 use crate::children::Children;
 use crate::{Acl, NodeKind, SessionId, Stat, Zxid};
+use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
@@ -61,6 +62,8 @@ pub(crate) struct Node {
     children: Option<Box<Children>>,
     /// Whether its path is in `Nodes::dirty_paths`.
     is_dirty: bool,
+    /// The hash of its stored entry; 0 while it is dirty.
+    hash: u64,
 }
 
 /// The contents of a node that is about to be inserted.
@@ -130,6 +133,8 @@ pub(crate) struct Nodes {
     acl_bytes: u64,
     /// The nodes that were changed or deleted since the last call of `take_dirty_paths`.
     dirty_paths: Vec<Box<str>>,
+    /// The sum of the nodes' hashes.
+    stored_hash_sum: u64,
 }
 
 impl Nodes {
@@ -167,7 +172,7 @@ impl Nodes {
         let NewNode { metadata, lifetime, is_hidden, data, acl } = new;
         self.acl_bytes += acl_bytes(acl) as u64;
         let (data, acl) = (data.map(Box::from), self.acls.acquire(acl));
-        let id = NodeId(self.arena.insert(Node { metadata, lifetime, is_hidden, data, acl, parent, children: None, is_dirty: false }));
+        let id = NodeId(self.arena.insert(Node { metadata, lifetime, is_hidden, data, acl, parent, children: None, is_dirty: false, hash: 0 }));
         if id != NodeId::ROOT {
             self[parent].children.get_or_insert_default().insert(last_name(path), id);
         }
@@ -211,7 +216,20 @@ impl Nodes {
     pub(crate) fn mark_dirty(&mut self, id: NodeId, path: &str) {
         if !std::mem::replace(&mut self[id].is_dirty, true) {
             self.dirty_paths.push(path.into());
+            self.set_hash(id, 0);
         }
+    }
+
+    /// Records the hash of a node's stored entry.
+    pub(crate) fn set_hash(&mut self, id: NodeId, hash: u64) {
+        let previous_hash = std::mem::replace(&mut self[id].hash, hash);
+        self.stored_hash_sum = self.stored_hash_sum.wrapping_sub(previous_hash).wrapping_add(hash);
+    }
+
+    /// The sum of all nodes' hashes. `hash` is called only for the dirty nodes.
+    pub(crate) fn sum_hashes(&self, hash: impl Fn(&str, &Node) -> u64) -> u64 {
+        let paths: BTreeSet<&str> = self.dirty_paths.iter().map(|path| &**path).collect();
+        paths.into_iter().filter_map(|path| Some(hash(path, &self[self.find(path)?]))).fold(self.stored_hash_sum, u64::wrapping_add)
     }
 
     /// The paths that changed since the last call, each with its node unless that was deleted.

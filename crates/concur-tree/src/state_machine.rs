@@ -4,7 +4,7 @@ use crate::loader::TreeLoader;
 use crate::tree::Progress;
 use crate::{Command, Operation, Outcome, Query, Reply, Tree, TreeError};
 use bytes::Bytes;
-use concur_core::{ApplyContext, ApplyStep, Change, Corrupt, Footprint, Loader, ReplyNeeds, Rng, StateMachine, Wire};
+use concur_core::{ApplyContext, ApplyStep, Change, Corrupt, Footprint, Loader, ReplyNeeds, StateMachine, Wire};
 use std::time::Duration;
 
 impl Tree {
@@ -125,14 +125,12 @@ impl StateMachine for Tree {
         self.sendable_loader()
     }
 
-    /// It reads the whole state.
     fn digest(&self) -> u64 {
-        let mix = |hash: u64, word: u64| Rng::new(hash ^ word).next_u64();
-        self.stored_entries().flat_map(|(key, value)| [key, value]).fold(0, |hash, bytes| {
-            let (words, rest) = bytes.as_chunks::<8>();
-            let words = words.iter().map(|word| u64::from_le_bytes(*word)).chain(rest.iter().map(|&byte| byte.into()));
-            words.fold(mix(hash, bytes.len() as u64), mix)
-        })
+        self.sum_entry_hashes()
+    }
+
+    fn digest_version(&self) -> Option<u32> {
+        Some(1)
     }
 }
 

@@ -8,7 +8,7 @@
 //!
 //! No name contains a zero byte, so the order of keys is a depth-first walk: a loader meets owners and parents before the nodes that need them.
 
-use crate::nodes::{Lifetime, Node, Ttl};
+use crate::nodes::{Lifetime, Node, NodeId, Ttl};
 use crate::session::SessionRecord;
 use crate::tree::Header;
 use crate::{SessionId, Tree, acl};
@@ -64,9 +64,24 @@ impl Tree {
             changes.push(Change { key: session_key(id), value: self.sessions.by_id.get(&id).map(|session| session.record.to_bytes()) });
         }
         for (path, id) in self.nodes.take_dirty_paths() {
-            changes.push(Change { key: node_key(&path), value: id.map(|id| self.encode_node(&self.nodes[id])) });
+            let key = node_key(&path);
+            changes.push(Change { value: id.map(|id| self.encode_and_hash_node(id, &key)), key });
         }
         changes
+    }
+
+    /// Returns the stored value of a node that is not dirty, and records its hash.
+    pub(crate) fn encode_and_hash_node(&mut self, id: NodeId, key: &[u8]) -> Bytes {
+        let value = self.encode_node(&self.nodes[id]);
+        self.nodes.set_hash(id, entry_hash(key, &value));
+        value
+    }
+
+    /// The sum of the hashes of all entries. It reads only the sessions, and the nodes whose changes have not been taken.
+    pub(crate) fn sum_entry_hashes(&self) -> u64 {
+        let nodes = self.nodes.sum_hashes(|path, node| entry_hash(&node_key(path), &self.encode_node(node)));
+        let sessions = self.sessions.by_id.iter().map(|(&id, session)| entry_hash(&session_key(id), &session.record.to_bytes()));
+        sessions.chain([entry_hash(&[HEADER_TAG], &self.encode_header())]).fold(nodes, u64::wrapping_add)
     }
 
     pub(crate) fn encode_header(&self) -> Bytes {
@@ -111,6 +126,20 @@ pub fn state_zxid(key: &[u8], value: &Bytes) -> Result<Option<crate::Zxid>, conc
             Err(concur_core::Corrupt::new(format!("the tree has format {version}, but this release reads {FORMAT_VERSION}")))
         }
     }
+}
+
+/// Members compare sums of these hashes, so another function or another encoding needs another digest version.
+fn entry_hash(key: &[u8], value: &[u8]) -> u64 {
+    const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+    let mix = |hash: u64, word: u64| {
+        let product = u128::from(hash ^ word) * u128::from(MULTIPLIER);
+        (product as u64) ^ (product >> 64) as u64
+    };
+    [key, value].into_iter().fold(MULTIPLIER, |hash, bytes| {
+        let (words, rest) = bytes.as_chunks::<8>();
+        let last_word = rest.iter().fold(0, |word, &byte| word << 8 | u64::from(byte));
+        words.iter().map(|word| u64::from_le_bytes(*word)).chain([last_word, bytes.len() as u64]).fold(hash, mix)
+    })
 }
 
 fn session_key(id: SessionId) -> Bytes {

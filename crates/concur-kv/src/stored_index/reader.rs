@@ -195,8 +195,8 @@ impl IndexMerge {
 impl MergeOutput {
     #[inline]
     fn append(&mut self, key: &[u8], version: &Version) -> Result<(), Malformed> {
-        let was_live = self.builder.kv.store.keys.append(key, version)?;
-        self.builder.count_version(version, was_live);
+        let previous = self.builder.kv.store.keys.append(key, version)?;
+        self.builder.count_version(version, previous);
         if version.record_bytes() > OUTLINE_RECORD_BYTES_MIN && version.revision >= self.builder.kv.store.first_revision() {
             self.large_revisions.push(version.revision);
         }

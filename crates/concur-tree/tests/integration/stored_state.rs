@@ -95,3 +95,13 @@ fn million_nodes() {
     assert_eq!(tree.statistics().node_count, 1_001_004);
     println!("{} MiB for a million nodes of 100 bytes", (resident_kib() - start_kib) >> 10);
 }
+
+#[test]
+fn digest_is_stable_and_independent_of_flushes() {
+    let mut tree = sample();
+    let digest = tree.digest();
+    tree.changes();
+    assert_eq!((tree.digest(), load(tree.image()).unwrap().digest()), (digest, digest));
+    assert_ne!(digest, Tree::new().digest());
+    assert_eq!((tree.digest_version(), digest), (Some(1), 0x1234), "another value needs another digest version");
+}
