@@ -22,7 +22,7 @@ pub(crate) enum MemberCommand {
     Add(AddArgs),
     /// Remove a member
     Remove(RemoveArgs),
-    /// Replace a member with a new one; without a new name, rebuild a member whose disk is lost or damaged
+    /// Replace a member with a new one; without a new name, rebuild a member whose disk is lost or damaged, or that has diverged
     Replace(ReplaceArgs),
     /// Promote a learner (observer) to a voter
     Promote(MemberArgs),

@@ -7,6 +7,13 @@ use concur_proto::concur::admin::v1::problem::Kind;
 use concur_proto::concur::admin::v1::{NamespaceHealth, NamespaceStatus, NodeHealth, NodeStatus, Problem, ReplicaStatus, StatusResponse};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The alarm of a member whose state differs from the majority's.
+pub const DIVERGED_ALARM: &str = "DIVERGED";
+/// The alarm of members whose states differ while no majority agrees.
+pub const INCONSISTENT_ALARM: &str = "INCONSISTENT";
+/// The start of a member's warning about either alarm.
+pub const DIVERGENCE_PREFIX: &str = "divergence in namespace ";
+
 const QUOTA_WARNING_PERCENT: u64 = 80;
 /// A tree raises no alarm and never exceeds its quota, so it counts as full with less free space than this.
 const FREE_BYTES_MIN: u64 = 1024;
@@ -35,7 +42,8 @@ pub fn assess_health(status: &mut StatusResponse, directory: Option<&ClusterView
         let reports = reports.remove(known.name.as_str()).into_iter().flatten();
         let reports = reports.filter(|(node, replica)| listed.is_none_or(|listed| is_current(node, replica, listed)));
         let mut replicas: Vec<_> = reports.map(|(_, replica)| replica).collect();
-        replicas.sort_by_key(|replica| std::cmp::Reverse((is_serving(replica), replica.epoch, replica.applied)));
+        let is_intact = |replica: &ReplicaStatus| replica.alarms.iter().all(|alarm| alarm != DIVERGED_ALARM);
+        replicas.sort_by_key(|replica| std::cmp::Reverse((is_serving(replica), is_intact(replica), replica.epoch, replica.applied)));
         if known.is_primary {
             is_protected = replicas.first().and_then(|replica| replica.auth_enabled).or(listed.map(|listed| listed.is_protected));
         }
@@ -99,6 +107,7 @@ impl Assessment<'_> {
             if let Some(newest) = newest {
                 self.add_member_warnings();
                 self.check_storage(newest);
+                self.check_divergence();
                 self.check_protection(newest, is_cluster_protected);
             }
         }
@@ -177,6 +186,13 @@ impl Assessment<'_> {
             NamespaceHealth::Available if self.has(Kind::Corrupt) => self.namespace.set_health(NamespaceHealth::Corrupt),
             NamespaceHealth::Available if self.has(Kind::QuotaExceeded) => self.namespace.set_health(NamespaceHealth::Full),
             _ => {}
+        }
+    }
+
+    /// Turns the members' warnings of divergence into errors. The namespace stays available.
+    fn check_divergence(&mut self) {
+        for problem in self.namespace.problems.iter_mut().filter(|problem| problem.message.starts_with(DIVERGENCE_PREFIX)) {
+            (problem.kind, problem.is_error) = (Kind::Corrupt as i32, true);
         }
     }
 
@@ -282,6 +298,7 @@ mod tests {
         check(|it| it.alarms.push("NOSPACE".into()), Full, &[Kind::QuotaExceeded]);
         check(|it| it.alarms.push("CORRUPT".into()), Corrupt, &[Kind::Corrupt]);
         check(|it| (it.auth_enabled, it.warnings) = (Some(false), vec![open_namespace_warning("app")]), Available, &[Kind::Open]);
+        check(|it| it.warnings.push(format!("{DIVERGENCE_PREFIX}app")), Available, &[Kind::Corrupt]);
         check(|it| it.has_copied_root_hash = true, Available, &[Kind::CopiedRootHash]);
         check(|it| it.leader.clear(), NoQuorum, &[Kind::NoQuorum]);
         check(|it| (it.has_quorum, it.used_bytes) = (false, 99_900), NoQuorum, &[Kind::NoQuorum, Kind::QuotaExceeded]);

@@ -138,7 +138,8 @@ async fn run_readiness_checks(etcd: &Etcd, params: &HealthQuery) -> Vec<CheckRes
     let mut checks: Vec<CheckResult> = Vec::new();
     let deadline = Instant::now() + etcd.limits.request_timeout;
     let store = store_status(etcd, deadline).await;
-    let is_corrupt = store.as_ref().is_ok_and(|store| store.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt));
+    let is_corrupt = etcd.store.serving_state().is_diverged()
+        || store.as_ref().is_ok_and(|store| store.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt));
     checks.push(("data_corruption".into(), if is_corrupt { Err("alarm activated: CORRUPT".into()) } else { Ok(()) }));
     checks.push(("serializable_read".into(), store.map(drop)));
     if !params.excludes("linearizable_read") {

@@ -59,7 +59,7 @@ impl HealthService {
         let is_serving = match self {
             Self::Store(etcd) => {
                 let state = etcd.store.serving_state();
-                state.leader() != 0 && !state.is_stopping() && !state.is_removed()
+                state.leader() != 0 && !state.is_stopping() && !state.is_removed() && !state.is_diverged()
             }
             // etcd's services stand for the primary namespace.
             Self::Node(monitor) => service.is_empty() && monitor.is_serving().await,

@@ -11,6 +11,7 @@
 //! [gaps](AppliedTable::has_room_for) before it proposes. Replies are [evicted](AppliedTable::cache_reply) instead. Only the applied
 //! numbers decide whether a command runs, so an eviction never changes what is applied.
 
+use crate::digest_comparison::DigestComparison;
 use crate::reconciliation::{CapturedEntries, Reconciliation, ReplayEntry};
 use crate::reply_cache::{ReplyCache, ReplyLimits};
 use bytes::Bytes;
@@ -97,6 +98,8 @@ pub struct AppliedTable {
     /// Set if the members' states may have diverged, because they predate the group's agreement on time.
     reconciliation: Option<Reconciliation>,
     has_reconciliation_changed: bool,
+    digest_comparison: Option<DigestComparison>,
+    has_comparison_changed: bool,
     changed_batches: BTreeSet<(ReplicaId, BootCount)>,
     changed_sessions: BTreeSet<SessionId>,
 }
@@ -150,6 +153,7 @@ const SESSIONS_TAG: u8 = b's';
 const LOGGED_TIME_TAG: u8 = b't';
 const GROUP_TIME_TAG: u8 = b'e';
 const RECONCILIATION_TAG: u8 = b'p';
+const COMPARISON_TAG: u8 = b'd';
 
 impl AppliedTable {
     /// Marks a batch as applied. Returns false if it already was.
@@ -226,6 +230,17 @@ impl AppliedTable {
     ) -> Option<(CapturedEntries, Vec<ReplayEntry>)> {
         self.has_reconciliation_changed |= self.reconciliation.is_some();
         Some(self.reconciliation.take_if(|reconciliation| reconciliation.add_chunk(capture_id, chunk_position, entries))?.into_state())
+    }
+
+    /// The comparison of the members' digests; `None` before its first round.
+    pub fn digest_comparison(&self) -> Option<&DigestComparison> {
+        self.digest_comparison.as_ref()
+    }
+
+    /// Like [`digest_comparison`](Self::digest_comparison), for a change that must be stored.
+    pub fn digest_comparison_mut(&mut self) -> &mut Option<DigestComparison> {
+        self.has_comparison_changed = true;
+        &mut self.digest_comparison
     }
 
     /// The number of applied ticks; `None` if the group does not agree on time.
@@ -402,6 +417,9 @@ impl AppliedTable {
         if std::mem::take(&mut self.has_group_time_changed) {
             changes.push(Change { key: entry_key(GROUP_TIME_TAG, &()), value: self.group_time.map(|group_time| group_time.to_bytes()) });
         }
+        if std::mem::take(&mut self.has_comparison_changed) {
+            changes.push(Change { key: entry_key(COMPARISON_TAG, &()), value: self.digest_comparison.as_ref().map(Wire::to_bytes) });
+        }
         if std::mem::take(&mut self.has_reconciliation_changed) {
             changes.push(Change { key: entry_key(RECONCILIATION_TAG, &()), value: self.reconciliation.as_ref().map(Wire::to_bytes) });
         }
@@ -416,7 +434,8 @@ impl AppliedTable {
         let group_time = self.group_time.iter().map(|group_time| (entry_key(GROUP_TIME_TAG, &()), group_time.to_bytes()));
         let reconciliation =
             self.reconciliation.iter().map(|reconciliation| (entry_key(RECONCILIATION_TAG, &()), reconciliation.to_bytes()));
-        batches.chain(sessions).chain(logged_time).chain(group_time).chain(reconciliation).collect()
+        let comparison = self.digest_comparison.iter().map(|comparison| (entry_key(COMPARISON_TAG, &()), comparison.to_bytes()));
+        batches.chain(sessions).chain(logged_time).chain(group_time).chain(comparison).chain(reconciliation).collect()
     }
 
     /// Loads one state entry.
@@ -433,6 +452,7 @@ impl AppliedTable {
             }
             Some(&LOGGED_TIME_TAG) => self.logged_ms = u64::from_bytes(value)?,
             Some(&GROUP_TIME_TAG) => self.group_time = Some(GroupTime::from_bytes(value)?),
+            Some(&COMPARISON_TAG) => self.digest_comparison = Some(DigestComparison::from_bytes(value)?),
             Some(&RECONCILIATION_TAG) => self.reconciliation = Some(Reconciliation::from_bytes(value)?),
             _ => return Err(Corrupt::new("unknown entry in the table of applied batches and sessions")),
         }
@@ -445,7 +465,8 @@ impl AppliedTable {
         let mut bytes = Vec::new();
         for (key, value) in self.state_entries() {
             // The replay entries after a capture are stored in apply order, which may differ between replicas.
-            if ![Some(&LOGGED_TIME_TAG), Some(&RECONCILIATION_TAG)].contains(&key.first()) {
+            // The comparison includes a report on this copy.
+            if ![Some(&LOGGED_TIME_TAG), Some(&RECONCILIATION_TAG), Some(&COMPARISON_TAG)].contains(&key.first()) {
                 key.put(&mut bytes);
                 value.put(&mut bytes);
             }

@@ -7,6 +7,7 @@
 //! connected components of the dependency graph. It applies nothing itself, and knows nothing of clients or the state machine.
 
 mod applied_table;
+mod digest_comparison;
 mod graph;
 mod reconciliation;
 mod reply_cache;
@@ -15,6 +16,7 @@ mod slot_sequencer;
 mod stamp;
 
 pub use applied_table::{AppliedTable, DedupResult, SessionPosition};
+pub use digest_comparison::{Digest, DigestComparison, DigestReport};
 pub use graph::DependencyGraph;
 pub use reconciliation::{CapturedEntries, ReplayEntry};
 pub use reply_cache::ReplyLimits;

@@ -70,7 +70,7 @@ impl AccessControl {
         // Other state machines have no users.
         let Some(store) = primary.service::<StoreHandle>() else { return Some(Protection::Open) };
         let state = store.serving_state();
-        if state.is_removed() {
+        if state.is_removed() || state.is_diverged() {
             return None;
         }
         if state.auth().is_enabled() {

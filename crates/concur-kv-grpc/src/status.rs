@@ -27,6 +27,7 @@ pub fn rejection_status(rejection: StoreRequestError) -> Status {
         StoreRequestError::TimedOut => Status::new(Code::Unavailable, "etcdserver: request timed out"),
         StoreRequestError::NoLeader => Status::new(Code::Unavailable, "etcdserver: no leader"),
         StoreRequestError::NoSpace => Status::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
+        StoreRequestError::Diverged => Status::unavailable(format!("concur: {}", StoreRequestError::Diverged)),
         StoreRequestError::Stopped => Status::new(Code::Unavailable, "etcdserver: server stopped"),
         StoreRequestError::Unsupported(reason) => Status::unimplemented(reason),
     }

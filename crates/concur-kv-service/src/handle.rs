@@ -49,6 +49,9 @@ pub enum StoreRequestError {
     /// The node is stopping.
     #[error("the node is stopping")]
     Stopped,
+    /// This member's state differs from the majority's; the request had no effect.
+    #[error("this member's state has diverged; use another member")]
+    Diverged,
     /// The node does not support the request.
     #[error("{0}")]
     Unsupported(&'static str),
@@ -222,6 +225,7 @@ impl StoreHandle {
             Refused::Unknown if self.group.is_closed() => StoreRequestError::Stopped,
             Refused::Expired | Refused::Unknown if self.serving_state.leader() == 0 => StoreRequestError::NoLeader,
             Refused::Expired | Refused::Unknown => StoreRequestError::TimedOut,
+            Refused::Stopping if self.serving_state.is_diverged() => StoreRequestError::Diverged,
             Refused::Stopping => StoreRequestError::Stopped,
             Refused::NoSession => StoreRequestError::Unsupported("the session is not known"),
             Refused::NeedsQuery => StoreRequestError::Unsupported("a namespace ordered per key can read only one key at a time"),

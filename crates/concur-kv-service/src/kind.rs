@@ -67,6 +67,7 @@ impl Kind for StoreKind {
         serving_state.set_identity(local.identity());
         serving_state.set_history(local.replica().settings().configuration.history.0);
         serving_state.set_per_key(kv.config().ordering == concur_kv::Ordering::PerKey);
+        serving_state.set_diverged(local.replica().is_diverged());
         serving_state.set_member_state(local.replica().member_state());
         // This must precede the first request, which would otherwise see auth as disabled and be admitted.
         serving_state.auth().update_from(kv.auth());

@@ -21,6 +21,7 @@ pub struct ServingState {
     history: AtomicU64,
     is_stopping: AtomicBool,
     is_removed: AtomicBool,
+    is_diverged: AtomicBool,
     is_per_key: AtomicBool,
     /// Whether this node is a current member and has the state.
     is_member: watch::Sender<bool>,
@@ -109,6 +110,15 @@ impl ServingState {
     /// Sets whether the node has been removed.
     pub fn set_removed(&self, is_removed: bool) {
         self.is_removed.store(is_removed, Ordering::Relaxed);
+    }
+
+    /// Whether this member's state differs from the majority's, so that it must not be used.
+    pub fn is_diverged(&self) -> bool {
+        self.is_diverged.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_diverged(&self, is_diverged: bool) {
+        self.is_diverged.store(is_diverged, Ordering::Relaxed);
     }
 
     /// Whether the store is ordered per key, and so has no global revision.

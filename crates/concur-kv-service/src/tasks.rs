@@ -143,6 +143,9 @@ impl GroupTasks<Kv> for StoreTasks {
         let has_requests = !requests.is_empty();
         for request in requests.drain(..) {
             self.options.watch_hub.handle_request(request, local.replica().machine());
+            if local.replica().is_diverged() {
+                self.options.watch_hub.close();
+            }
         }
         self.request_buffer = requests;
         has_requests
@@ -157,6 +160,10 @@ impl GroupTasks<Kv> for StoreTasks {
         serving_state.auth().update_from(local.replica().machine().auth());
         // After the auth cache: frontends trust a member to know whether auth is enabled.
         serving_state.set_member_state(local.replica().member_state());
+        if serving_state.is_diverged() || local.replica().is_diverged() {
+            self.options.watch_hub.reset(local.replica().machine().revision());
+        }
+        serving_state.set_diverged(local.replica().is_diverged());
         self.options.watch_hub.advance(local.replica().machine());
         let is_leader_known_or_lost = local.leader().is_some() || serving_state.is_leader_lost();
         if is_leader_known_or_lost && !local.replica().is_holding_reads() {
@@ -201,7 +208,7 @@ impl GroupTasks<Kv> for StoreTasks {
         (status.storage_used_bytes, status.quota_bytes) = (store.used_bytes, store.quota_bytes);
         status.gauges.extend(self.options.watch_hub.gauges());
         let is_active = |kind: &AlarmKind| store.alarms.iter().any(|alarm| alarm.kind == *kind);
-        status.alarms = [AlarmKind::NoSpace, AlarmKind::Corrupt].into_iter().filter(is_active).map(alarm_name).collect();
+        status.alarms.extend([AlarmKind::NoSpace, AlarmKind::Corrupt].into_iter().filter(is_active).map(alarm_name));
         status.gauges.extend([("revision", status.revision), ("keys", store.keys), ("leases", store.leases)]);
         status.is_auth_enabled = machine.auth().is_enabled();
         status.gauges.insert(GroupStatus::AUTH_ENABLED_GAUGE, u64::from(status.is_auth_enabled));

@@ -156,7 +156,8 @@ impl StoreBuilder {
         store.used_bytes += version.size_bytes();
         store.live_key_count += u64::from(!version.is_delete());
         store.live_key_count -= u64::from(previous.is_some_and(|previous| !previous.is_delete()));
-        store.live_digest = store.live_digest.wrapping_add(version.live_hash()).wrapping_sub(previous.as_ref().map_or(0, Version::live_hash));
+        store.live_digest =
+            store.live_digest.wrapping_add(version.live_hash()).wrapping_sub(previous.as_ref().map_or(0, Version::live_hash));
         self.has_leased_keys |= version.lease != LeaseId::NONE;
     }
 

@@ -56,6 +56,7 @@ pub fn describe_alarm(views: &[(&NodeMeasurements, &NamespaceMeasurements)]) -> 
         "NOSPACE" => {
             ("has exceeded its quota and rejects writes; free space or raise the quota, and disarm NOSPACE".into(), "alarm disarm")
         }
+        "DIVERGED" | "INCONSISTENT" => ("has members whose states differ".into(), "status"),
         alarm => (format!("has the alarm {alarm}"), "alarm list"),
     })
 }

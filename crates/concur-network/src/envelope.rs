@@ -174,6 +174,11 @@ pub enum Body {
         /// The length of its recurring pauses.
         pause_ms: u32,
     },
+    /// The sender's state has diverged, so the receiver must request its snapshot from another member. Needs feature level 5.
+    SnapshotRedirect {
+        /// That member.
+        source: concur_core::ReplicaId,
+    },
 }
 
 /// How fast a voter's disk and links are.
@@ -353,6 +358,7 @@ impl Body {
             | Self::DistanceProbe { .. }
             | Self::DistanceEcho { .. }
             | Self::ProcessPause { .. }
+            | Self::SnapshotRedirect { .. }
             | Self::Term { .. } => false,
         }
     }
@@ -387,6 +393,7 @@ impl Body {
             | Self::NotAMember {}
             | Self::LeaderReport { .. }
             | Self::ProcessPause { .. }
+            | Self::SnapshotRedirect { .. }
             | Self::Term { .. } => 64,
         }
     }
@@ -450,6 +457,7 @@ wire_enum!(Body {
     26 => DistanceEcho { sent_at, is_upstream },
     27 => DiskSpace { is_full },
     28 => ProcessPause { pause_ms },
+    124 => SnapshotRedirect { source },
 });
 
 #[cfg(test)]

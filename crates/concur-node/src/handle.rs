@@ -370,14 +370,15 @@ impl<M: StateMachine> Handle<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`Refused`] if the queue is full, the node is shutting down, or its engine has failed.
+    /// Returns [`Refused`] if the queue is full, the node is shutting down, its engine has failed, or its state has diverged.
     pub async fn snapshot_source(&self, timeout: Duration) -> Result<SnapshotSource, Refused> {
         self.snapshot_source_until(Instant::now() + timeout).await
     }
 
     #[doc(hidden)]
     pub async fn snapshot_source_until(&self, deadline: Instant) -> Result<SnapshotSource, Refused> {
-        self.send_request(|reply| GroupRequest::Snapshot { deadline, reply }).await
+        // A diverged or stopped replica drops the request, which has no effect.
+        self.enqueue(|reply| GroupRequest::Snapshot { deadline, reply })?.await.map_err(|_| Refused::Stopping)
     }
 
     /// Returns the group's status.

@@ -20,6 +20,10 @@ pub const PENDING_COMMANDS_MAX: usize = 16_384;
 /// The default for [`Settings::leader_hold_down`], in election timeouts.
 const HOLD_DOWN_ELECTIONS: u32 = 10;
 
+/// The default for [`Settings::digest_interval`] in election timeouts, and its upper limit.
+const DIGEST_INTERVAL_ELECTIONS: u32 = 20;
+const DIGEST_INTERVAL_MAX: Duration = Duration::from_secs(30);
+
 /// The default for [`Settings::batches_in_flight_max`].
 pub const BATCHES_IN_FLIGHT_MAX: usize = 64;
 
@@ -113,6 +117,8 @@ pub struct Settings {
     /// The hold-down period: how long all voters must have been reachable and caught up before leadership is transferred to a preferred
     /// voter.
     pub leader_hold_down: Duration,
+    /// The time from a change of the state until this replica proposes that the members compare their digests. With `None` it never does.
+    pub digest_interval: Option<Duration>,
     /// The highest feature level that this replica supports. It cannot be part of a group at a higher level.
     pub feature_level_max: u32,
     /// Whether [`Output::applied_instances`] and [`Output::decisions`] are filled.
@@ -127,6 +133,7 @@ impl Settings {
             feed_bytes_max: config.retained_bytes_max,
             preferred_leaders: Vec::new(),
             leader_hold_down: config.election * HOLD_DOWN_ELECTIONS,
+            digest_interval: Some((config.election * DIGEST_INTERVAL_ELECTIONS).min(DIGEST_INTERVAL_MAX)),
             config,
             strategy,
             configuration: Arc::new(configuration),
@@ -372,7 +379,7 @@ pub enum Refused {
     Unknown,
     /// The session expired or was never opened; the request had no effect.
     NoSession,
-    /// The replica is stopping; the request had no effect.
+    /// The replica is stopping, was removed, or has diverged from the other members; the request had no effect.
     Stopping,
     /// In a partial order this request needs a query that can be committed like a command.
     NeedsQuery,
@@ -387,7 +394,7 @@ impl std::fmt::Display for Refused {
             Self::Expired => "the request timed out and had no effect",
             Self::Unknown => "the reply timed out or was too large; the command may still be applied",
             Self::NoSession => "request rejected: the session expired or was never opened",
-            Self::Stopping => "request rejected: the node is stopping",
+            Self::Stopping => "request rejected: the node is stopping, or has stopped serving this namespace",
             Self::NeedsQuery => "in a namespace ordered per key, this request must be a single query",
             Self::TooLarge => "the command exceeds the maximum message size, or a limit on the memory or time that it may take",
         })
@@ -621,12 +628,25 @@ pub struct Status {
     pub slow_members: Vec<(ReplicaId, SlowResource)>,
     /// The members outside the allowed regions.
     pub region_faults: Vec<RegionFault>,
+    /// The members whose states differ.
+    pub divergence: Divergence,
+    /// The number of comparisons of digests since the start in which a majority agreed.
+    pub digest_comparison_count: u64,
     /// A description of the uncommitted change that it proposed.
     pub pending_change: Option<String>,
     /// If this replica leads and another voter is preferred: a description of what delays the leadership transfer.
     pub pending_leader_transfer: Option<String>,
     /// How long the last epoch change took here, from applying the reconfiguration entry to the first vote in the next epoch.
     pub epoch_change_duration: Option<Duration>,
+}
+
+/// The result of comparing the members' digests. The default means that no difference is known.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Divergence {
+    /// The members that differ from a majority of the voters, and serve no clients.
+    pub diverged_members: ReplicaSet,
+    /// The members that differ from each other while no majority agrees. They keep serving.
+    pub disputed_members: ReplicaSet,
 }
 
 /// An indirect route to the leader.

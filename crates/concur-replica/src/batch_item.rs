@@ -1,8 +1,8 @@
-//! The items of a batch: client commands, and the replica's own entries for sessions, group time, ordering and reconciliation.
+//! The items of a batch: client commands, and the replica's own entries for sessions, group time, ordering, reconciliation and digests.
 
 use bytes::Bytes;
 use concur_core::{BatchId, Frontier, Malformed, Reader, SessionId, Wire, wire_enum};
-use concur_execution::{CapturedEntries, SessionPosition};
+use concur_execution::{CapturedEntries, DigestReport, SessionPosition};
 
 /// One item of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,6 +81,15 @@ pub(crate) enum Item {
         /// The number of sessions that remain.
         kept_count: u64,
     },
+    /// Every member computes the digest of its state machine at this position. Needs feature level 5.
+    ComputeDigest,
+    /// The digest that the proposer has computed. Needs feature level 5.
+    ReportDigest {
+        /// The id of the batch that contained the `ComputeDigest`.
+        round: BatchId,
+        /// The digest.
+        report: DigestReport,
+    },
 }
 
 wire_enum!(Item {
@@ -96,6 +105,8 @@ wire_enum!(Item {
     9 => AdaptiveTick { tick_count, elapsed_ms, tolerance_ms },
     10 => SessionTick { tick_count, elapsed_ms },
     11 => EvictSessions { kept_count },
+    124 => ComputeDigest,
+    125 => ReportDigest { round, report },
 });
 
 impl Item {
@@ -104,13 +115,20 @@ impl Item {
         if let Self::Command { body, .. } = self { Some(body) } else { None }
     }
 
+    /// Whether it is passed to the state machine, and may change it.
+    pub(crate) fn changes_machine(&self) -> bool {
+        matches!(self, Self::Command { .. } | Self::TimeTick { .. } | Self::AdaptiveTick { .. })
+    }
+
     /// The approximate size that it adds to a batch.
     pub(crate) fn size_bytes(&self) -> usize {
         match self {
             Self::Command { body, .. } | Self::Query { body } => 16 + body.len(),
             Self::StateChunk { entries, .. } => 32 + entries.iter().map(|(key, value)| 16 + key.len() + value.len()).sum::<usize>(),
             Self::AfterFrontier { frontier } => 16 + 16 * frontier.lanes.len(),
+            Self::ReportDigest { .. } => 48,
             Self::OpenSession { .. }
+            | Self::ComputeDigest
             | Self::ExpireSessions { .. }
             | Self::EvictSessions { .. }
             | Self::TimeTick { .. }

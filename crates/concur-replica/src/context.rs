@@ -1,6 +1,6 @@
 //! `Context` holds the state that every component of a replica reads: its settings, its lifecycle state and the time of the current step.
 
-use crate::api::{MemberState, OutgoingMessage, Output, RelayRoute, Settings};
+use crate::api::{Divergence, MemberState, OutgoingMessage, Output, RelayRoute, Settings};
 use crate::lifecycle::Lifecycle;
 use crate::residency::Residency;
 use concur_core::{BatchId, Epoch, Inspection, LinkDelays, ReconfigEntry, ReplicaId, ReplicaSet, Rng, Time, Wire};
@@ -37,6 +37,7 @@ pub(crate) struct Context {
     /// The route of a voter that cannot reach the leader directly.
     pub(crate) relay: Option<RelayRoute>,
     pub(crate) residency: Residency,
+    pub(crate) divergence: Divergence,
 }
 
 impl Context {
@@ -68,10 +69,21 @@ impl Context {
         self.is_evicted || (!self.lifecycle.is_empty() && self.settings.configuration.member(self.me()).is_none())
     }
 
+    /// Whether this replica's state differs from the majority's.
+    pub(crate) fn is_diverged(&self) -> bool {
+        self.divergence.diverged_members.contains(self.me())
+    }
+
+    /// Whether this replica applies nothing until it has a snapshot: it has no state, or its diverged state is being rebuilt.
+    pub(crate) fn needs_snapshot(&self) -> bool {
+        let role = || self.settings.configuration.member(self.me()).map(|member| member.role);
+        self.lifecycle.is_empty() || (self.is_diverged() && matches!(role(), Some(Role::Promised { .. })))
+    }
+
     /// Whether a peer is denied this replica's state. Below feature level 4, a removed member that lags can learn of its removal only from
     /// a snapshot, which it gets unless the group has allowed regions.
     pub(crate) fn denies_snapshot_to(&self, peer: ReplicaId) -> bool {
-        self.reports_removal_to(peer) || self.payload_recipients(ReplicaSet::one(peer)).is_empty()
+        self.is_diverged() || self.reports_removal_to(peer) || self.payload_recipients(ReplicaSet::one(peer)).is_empty()
     }
 
     /// Whether a peer is not a member, and its release understands a message that says so.

@@ -24,6 +24,7 @@
 //! | `proposer` | batches, forwards and retries commands |
 //! | `replication` | queues the protocol's inputs, holds its messages until their records are durable, and selects thrifty receivers |
 //! | `applier` | applies committed batches, and repairs diverged states |
+//! | `divergence` | compares the members' digests |
 //! | `reads` | requests read barriers and serves reads |
 //! | `confirmations` | holds a reply until the other members have applied its command |
 //! | `storage` | flushes changes to the engine, and computes the log truncation point |
@@ -54,6 +55,7 @@ mod batch_item;
 mod confirmations;
 mod congestion;
 mod context;
+mod divergence;
 mod feed;
 mod full_disks;
 #[cfg(fuzzing)]
@@ -82,5 +84,6 @@ pub use concur_execution::{Consistency, Level, SessionPosition, Stamp};
 pub use concur_network::LinkLoad;
 pub use replica::Replica;
 pub use stored_state::{
-    configuration_of, epoch_start_entries, is_replica_key, logged_ms_of, machine_key, read_replica_entries, rebase_to_epoch, stored_key,
+    configuration_of, epoch_start_entries, is_diverged, is_replica_key, logged_ms_of, machine_key, read_replica_entries, rebase_to_epoch,
+    stored_key,
 };

@@ -2,7 +2,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use concur_core::{Change, Corrupt, Mark, StoredState, Wire};
-use concur_execution::AppliedTable;
+use concur_execution::{AppliedTable, DigestComparison};
 use concur_peers::Configuration;
 use std::sync::Arc;
 
@@ -23,11 +23,22 @@ pub fn configuration_of(state: &[(Bytes, Bytes)]) -> Result<Option<Configuration
 
 /// The logged time (the batch's wall-clock timestamp) of the last command that these state entries include.
 pub fn logged_ms_of(state: &[(Bytes, Bytes)]) -> Result<u64, Corrupt> {
+    Ok(applied_table_of(state)?.logged_ms())
+}
+
+/// Whether these state entries belong to a copy whose digest differed from the majority's.
+pub fn is_diverged(state: &[(Bytes, Bytes)]) -> Result<bool, Corrupt> {
+    let history = configuration_of(state)?.map(|configuration| configuration.history);
+    let is_current = |comparison: &&DigestComparison| Some(comparison.history().1) == history;
+    Ok(applied_table_of(state)?.digest_comparison().filter(is_current).is_some_and(DigestComparison::is_diverged))
+}
+
+fn applied_table_of(state: &[(Bytes, Bytes)]) -> Result<AppliedTable, Corrupt> {
     let mut applied_table = AppliedTable::default();
     for (key, value) in state.iter().filter(|(key, _)| is_replica_key(key) && key != MARK_KEY && key != CONFIGURATION_KEY) {
         applied_table.load_entry(&key.slice(1..), value)?;
     }
-    Ok(applied_table.logged_ms())
+    Ok(applied_table)
 }
 
 /// Reads the replica's own entries from the stored state.

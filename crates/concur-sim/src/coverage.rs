@@ -54,6 +54,7 @@ const COMMON_TRANSITIONS: &[(&str, Option<Fault>)] = &[
     ("reply names unconfirmed members", Some(Fault::Loss)),
     ("message waits for a restart", Some(Fault::Stale)),
     ("log checkpoint", None),
+    ("digests compared", Some(Fault::Loss)),
     ("snapshot fetched", Some(Fault::PowerLoss)),
     ("state installed", Some(Fault::PowerLoss)),
     ("view lost", Some(Fault::PowerLoss)),

@@ -134,7 +134,8 @@ impl World<'_> {
         settings.preferred_leaders = tuning.lead.iter().map(|&machine| machine_name(machine)).collect();
         settings.leader_hold_down = tuning.lead_calm;
         match &self.run.overload {
-            Some(overload) => settings.batch_bytes_max = overload.schedule.batch_bytes_max,
+            // Its limits count only the clients' traffic.
+            Some(overload) => (settings.batch_bytes_max, settings.digest_interval) = (overload.schedule.batch_bytes_max, None),
             None => self.schedule.vary_settings(&mut settings),
         }
         Some(settings)

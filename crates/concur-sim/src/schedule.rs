@@ -278,6 +278,9 @@ impl Schedule {
         settings.ack_before_apply = Rng::new(self.seed ^ 0xac4f_1257).chance(500_000);
         // Only overload runs measure disks and links.
         settings.detects_slow_members = false;
+        // Runs without faults measure and show the protocol alone.
+        let digest_elections = Rng::new(self.seed ^ 0xd16e_5700).between(1, 12) as u32;
+        settings.digest_interval = self.has_faults().then(|| self.tuning.election * digest_elections);
         // A few clients never reach a node's thresholds.
         let mut rng = Rng::new(self.seed ^ 0x0e0a_d5ee);
         settings.bundle_commands_min = rng.chance(500_000).then(|| 1 + rng.below(3) as usize);

@@ -35,7 +35,7 @@ struct Shared {
 /// How far this node can serve a tree.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Availability {
-    /// It is joining, or has been removed.
+    /// It is joining, has been removed, or has diverged.
     #[default]
     NoState,
     /// It is a member with state, but the tree has not recorded the group's history.

@@ -172,7 +172,8 @@ impl Nodes {
         let NewNode { metadata, lifetime, is_hidden, data, acl } = new;
         self.acl_bytes += acl_bytes(acl) as u64;
         let (data, acl) = (data.map(Box::from), self.acls.acquire(acl));
-        let id = NodeId(self.arena.insert(Node { metadata, lifetime, is_hidden, data, acl, parent, children: None, is_dirty: false, hash: 0 }));
+        let id =
+            NodeId(self.arena.insert(Node { metadata, lifetime, is_hidden, data, acl, parent, children: None, is_dirty: false, hash: 0 }));
         if id != NodeId::ROOT {
             self[parent].children.get_or_insert_default().insert(last_name(path), id);
         }

@@ -258,6 +258,12 @@ impl WatchHub {
         stream_ids.into_iter().for_each(|stream| self.end_stream(stream, StreamEndReason::Stopped));
     }
 
+    /// Ends all streams of a diverged store. The state that replaces it may have a lower revision.
+    pub(crate) fn reset(&mut self, revision: Revision) {
+        self.close();
+        self.revision = revision;
+    }
+
     fn open_stream(&mut self, stream: StreamId, sender: ResponseSender, needs_leader: bool) {
         if self.streams.len() >= self.limits.streams_max {
             sender.end(StreamEndReason::Overloaded);

@@ -5,8 +5,9 @@ use super::local_replica::LocalReplica;
 use super::reports::GroupCondition;
 use crate::handle::{GroupStatus, MemberStatus};
 use concur_core::{ReplicaId, StateMachine};
-use concur_peers::describe_exclusion;
-use concur_replica::{MemberState, RegionFault};
+use concur_directory::health::{DIVERGED_ALARM, DIVERGENCE_PREFIX, INCONSISTENT_ALARM};
+use concur_peers::{Role, describe_exclusion};
+use concur_replica::{Divergence, MemberState, RegionFault};
 use std::collections::BTreeMap;
 
 /// The number of election timeouts without a commit after which a member's writes count as stalled. A failover takes fewer.
@@ -19,7 +20,11 @@ impl<M: StateMachine> LocalReplica<M> {
         let replica_status = self.replica.status();
         let load = replica_status.load;
         let is_stalled = load.stalled_for >= self.write_stall_timeout();
+        let (is_diverged, is_disputed) = (self.replica.is_diverged(), replica_status.divergence.disputed_members.contains(self.me()));
         GroupStatus {
+            is_diverged,
+            digest_comparisons: replica_status.digest_comparison_count,
+            alarms: is_diverged.then_some(DIVERGED_ALARM).into_iter().chain(is_disputed.then_some(INCONSISTENT_ALARM)).collect(),
             has_quorum: self.has_quorum(nodes),
             leader_changes: self.cached_status.leader_changes,
             queue_delay: load.queue_delay,
@@ -125,7 +130,26 @@ impl<M: StateMachine> LocalReplica<M> {
         format!("{}; {consequence}", describe_exclusion(name, region, allowed_regions))
     }
 
-    /// Describes the slow members, those outside the allowed regions, and this member's relay.
+    /// Describes the members whose states differ, with the remedy.
+    fn describe_divergence(&self, Divergence { diverged_members, disputed_members }: Divergence) -> impl Iterator<Item = String> {
+        let (namespace, members) = (&self.name, self.replica.settings().configuration.members.iter());
+        let diverged = members.filter(move |member| diverged_members.contains(member.id)).map(move |member| {
+            let name = self.member_name(member.id);
+            let remedy = match member.role {
+                Role::Voter => format!("run `concur member replace {name} --namespace {namespace}`"),
+                Role::Promised { .. } => "it is being rebuilt".into(),
+                Role::Observer => "remove this observer and add it again".into(),
+            };
+            format!("the state of {name} differs from the majority's, so {name} does not serve it; {remedy}")
+        });
+        let disputed = (!disputed_members.is_empty()).then(|| {
+            let names = disputed_members.iter().map(|id| self.member_name(id)).collect::<Vec<_>>().join(", ");
+            format!("the states of {names} differ, and no majority agrees; start any missing voter, or restore one member's snapshot")
+        });
+        diverged.chain(disputed).map(move |problem| format!("{DIVERGENCE_PREFIX}{namespace}: {problem}"))
+    }
+
+    /// Describes the diverged and the slow members, those outside the allowed regions, and this member's relay.
     fn warnings(&self, status: &concur_replica::Status) -> Vec<String> {
         let slow_members = status.slow_members.iter().map(|&(id, resource)| {
             format!("the {} of {} is much slower than those of the other voters", resource.as_str(), self.member_name(id))
@@ -134,7 +158,8 @@ impl<M: StateMachine> LocalReplica<M> {
             let [me, leader, via] = [self.me(), route.leader, route.via].map(|id| self.member_name(id));
             format!("{me} cannot reach the leader {leader}, and forwards through {via}")
         });
-        slow_members.chain(status.region_faults.iter().map(|fault| self.describe_region_fault(fault))).chain(relay).collect()
+        let region_faults = status.region_faults.iter().map(|fault| self.describe_region_fault(fault));
+        self.describe_divergence(status.divergence).chain(slow_members).chain(region_faults).chain(relay).collect()
     }
 
     /// The state of the group that the host uses for node-wide decisions.
@@ -233,9 +258,10 @@ fn acting_leader<M: StateMachine>(local: &LocalReplica<M>, nodes: &ConnectedNode
     // A hung member keeps its connections open, so prefer responsive ones.
     let responsive =
         Some(reachable.minus(local.replica.unresponsive_members())).filter(|responsive| !responsive.is_empty()).unwrap_or(reachable);
-    let preferred_leader = local.replica.settings().configuration.first.filter(|&preferred_leader| responsive.contains(preferred_leader));
+    let candidates = responsive.minus(local.replica.divergence().diverged_members);
+    let preferred_leader = local.replica.settings().configuration.first.filter(|&preferred_leader| candidates.contains(preferred_leader));
     let has_quorum = config.quorums.is_quorum(concur_core::Phase::Accept, responsive) && role != MemberState::Joining;
     // A learner reaches the voters through any one of them.
     let is_available = has_quorum || (role == MemberState::Observer && !reachable.is_empty());
-    is_available.then(|| preferred_leader.or_else(|| responsive.iter().next()))?
+    is_available.then(|| preferred_leader.or_else(|| candidates.iter().next()))?
 }

@@ -335,6 +335,7 @@ impl<M: StateMachine> LocalReplica<M> {
             Waiter::Reply(reply) => drop(reply.send(response)),
             Waiter::Command(reply) => drop(reply.send(response.map(|reply| (reply, confirmation)))),
             Waiter::Token(waiter) => waiter.respond(response, confirmation, self.applied_position()),
+            Waiter::Snapshot(_) if self.replica.is_diverged() => {}
             Waiter::Snapshot(reply) => self.engine_requests.push(EngineRequest::Snapshot(reply, response.is_ok())),
             Waiter::ReadCallback(callback) => callback(response.map(|reply| (self.replica.machine(), reply.stamp))),
         }

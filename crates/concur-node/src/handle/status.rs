@@ -151,7 +151,13 @@ pub struct GroupStatus {
     /// How often this voter has learned of a leader. A leaderless strategy has no changes.
     #[serde(skip)]
     pub leader_changes: u64,
-    /// The names of the state machine's active alarms, such as `NOSPACE`.
+    /// Whether this member's state differs from the majority's, so that it serves no clients.
+    #[serde(skip)]
+    pub is_diverged: bool,
+    /// The total number of comparisons of the members' digests in which a majority agreed.
+    #[serde(skip)]
+    pub digest_comparisons: u64,
+    /// The names of the active alarms, such as `NOSPACE`.
     pub alarms: Vec<&'static str>,
     /// The quantities that the state machine reports, such as `keys`. Each is exported as the metric `concur_NAME`.
     pub gauges: BTreeMap<&'static str, u64>,

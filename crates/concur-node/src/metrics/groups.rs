@@ -3,6 +3,7 @@
 use super::EpochTotals;
 use crate::handle::GroupStatus;
 use concur_core::GroupId;
+use concur_directory::health::{DIVERGED_ALARM, INCONSISTENT_ALARM};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -112,6 +113,7 @@ impl GroupMetrics {
             ("decided", "Total number of committed proposals", committed_count),
             ("executed", "Total number of applied proposals", applied_count),
             ("leader_changes", "Total number of leader changes seen", group.leader_changes),
+            ("digest_comparisons", "Total number of comparisons of digests in which a majority agreed", group.digest_comparisons),
             ("sent_messages", "Total number of messages sent to other members", group.sent_messages),
             ("sent_bytes", "Total size of the messages sent to other members", group.sent_bytes),
             ("acknowledged_commands", "Total number of commands whose clients got a successful reply", group.acknowledged_commands),
@@ -131,7 +133,7 @@ impl GroupMetrics {
     }
 
     fn add_state(&mut self, GroupSample { status: group, is_redacted, .. }: &GroupSample, labels: &Labels) {
-        for alarm in ["NOSPACE", "CORRUPT"] {
+        for alarm in ["NOSPACE", "CORRUPT", DIVERGED_ALARM, INCONSISTENT_ALARM] {
             self.gauges
                 .series("alarm", "Whether an alarm is active", &with(labels, "alarm", alarm))
                 .set(group.alarms.contains(&alarm).into());

@@ -10,6 +10,7 @@
 use super::Monitor;
 use crate::group_table::GroupEntry;
 use crate::handle::{GroupStatus, MemberState};
+use concur_directory::health::DIVERGED_ALARM;
 use concur_directory::{Availability, DIRECTORY_NAME, Holder, Lifecycle};
 use concur_http::probe::{self, CheckResult, HealthQuery, PLAIN_TEXT};
 use concur_http::text_response;
@@ -131,6 +132,9 @@ impl Monitor {
         let is_complete = matches!(probe, Probe::Health | Probe::Readiness);
         if status.state == MemberState::Removed && (is_complete || probe == Probe::Serving) {
             return Err("this node was removed".into());
+        }
+        if status.is_diverged && (is_complete || matches!(probe, Probe::Serving | Probe::Corruption)) {
+            return Err(format!("ALARM {DIVERGED_ALARM}"));
         }
         let is_checked = |alarm: &str| (is_complete || (probe == Probe::Corruption && alarm == "CORRUPT")) && !query.excludes(alarm);
         if let Some(alarm) = status.alarms.iter().find(|alarm| is_checked(alarm))

@@ -81,6 +81,9 @@ impl Applier {
         let BatchContext { id: batch, time_ms, is_local, stamp, .. } = *context;
         let request_id = context.waiting_clients.next().flatten().map(|(request_id, _)| request_id);
         let mut outcome = Ok(Bytes::new());
+        if item.changes_machine() {
+            components.divergence_detector.record_change(cx.now);
+        }
         match item {
             Item::Command { session, body } => {
                 match session.map_or(DedupResult::New, |position| components.state.applied_table.deduplicate(position, time_ms)) {
@@ -104,6 +107,10 @@ impl Applier {
             }
             Item::SessionTick { tick_count, elapsed_ms } => {
                 components.group_time.apply_session_tick(tick_count, elapsed_ms, batch, &mut components.state.applied_table, cx)
+            }
+            Item::ComputeDigest => components.divergence_detector.begin_round(batch, components.state, cx),
+            Item::ReportDigest { round, report } => {
+                components.divergence_detector.apply_report(batch.origin, (round, report), &mut components.state.applied_table, cx, out)
             }
             Item::CaptureState => self.reconciler.apply_capture_state(batch, components.state, components.proposer, cx, out),
             Item::StateChunk { capture_id, chunk_index, chunk_count: count, entries } => {

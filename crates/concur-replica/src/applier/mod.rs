@@ -9,6 +9,7 @@ use crate::applied_state::AppliedState;
 use crate::batch_item;
 use crate::batch_item::Item;
 use crate::context::Context;
+use crate::divergence::DivergenceDetector;
 use crate::group_time::GroupTime;
 use crate::peers::group_view::GroupView;
 use crate::proposer::Proposer;
@@ -46,6 +47,7 @@ pub(crate) struct ApplyComponents<'a, M> {
     pub(crate) state: &'a mut AppliedState<M>,
     pub(crate) proposer: &'a mut Proposer,
     pub(crate) group_time: &'a mut GroupTime,
+    pub(crate) divergence_detector: &'a mut DivergenceDetector,
 }
 
 /// The context shared by all items of a batch while they are applied.

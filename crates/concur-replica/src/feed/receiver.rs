@@ -137,7 +137,7 @@ impl FeedReceiver {
         let awaits_slow_link = !allowance.is_zero() && cx.now < self.progressed_at + cx.settings.config.election + allowance;
         self.unanswered_request_count += u32::from(!awaits_slow_link);
         let Some(source) = self.source else { return };
-        let frontier = (!cx.lifecycle.is_empty()).then(|| self.received_frontier(group.sequencer, cx));
+        let frontier = (!cx.needs_snapshot()).then(|| self.received_frontier(group.sequencer, cx));
         cx.send_body(ReplicaSet::one(source), false, Body::FeedRequest { frontier, is_start: true }, out);
     }
 
@@ -193,7 +193,7 @@ impl FeedReceiver {
         cx: &Context,
         out: &mut Output,
     ) -> Option<Vec<FeedEntry>> {
-        if !self.is_following(cx) || self.source != Some(from) || cx.lifecycle.is_empty() {
+        if !self.is_following(cx) || self.source != Some(from) || cx.needs_snapshot() {
             return None;
         }
         self.buffer_out_of_order(&chunk);

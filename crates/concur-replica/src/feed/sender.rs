@@ -132,6 +132,9 @@ impl FeedSender {
 
     fn send_snapshot_required(&mut self, id: ReplicaId, cx: &Context, out: &mut Output) {
         self.followers.remove(&id);
+        if cx.is_diverged() {
+            return; // The follower chooses another source.
+        }
         out.trace_notes.push(("snapshot required", None));
         cx.send_body(ReplicaSet::one(id), false, Body::SnapshotRequired {}, out);
     }

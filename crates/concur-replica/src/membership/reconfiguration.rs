@@ -84,6 +84,9 @@ impl Membership {
         }
         let mut next = current.next(change, find_strategy)?;
         let strategy = find_strategy(&next.strategy).ok_or_else(|| ChangeError::NoStrategy { strategy: next.strategy.clone() })?;
+        if let Some(id) = next.voters().iter().next().filter(|_| next.voters().is_subset(cx.divergence.diverged_members)) {
+            return Err(diverged_error(id, cx));
+        }
         let caught_up_members = group.caught_up_members();
         if let Some(error) = next.quorum_error(&strategy, caught_up_members) {
             return Err(error);
@@ -110,7 +113,14 @@ pub(super) fn check_promotable(id: ReplicaId, group: GroupView<'_>) -> Result<u6
     }
     let peer =
         group.peers.get(id).filter(|peer| peer.incarnation != 0).ok_or_else(|| ChangeError::NotSeen { name: member_name(id, cx) })?;
+    if cx.divergence.diverged_members.contains(id) {
+        return Err(diverged_error(id, cx));
+    }
     if group.is_caught_up(peer) { Ok(peer.incarnation) } else { Err(lag_error(id, group)) }
+}
+
+fn diverged_error(id: ReplicaId, cx: &Context) -> ChangeError {
+    ChangeError::UnderWay { what: format!("{} has diverged, and must be rebuilt first (see `concur status`)", member_name(id, cx)) }
 }
 
 fn lag_error(id: ReplicaId, group: GroupView<'_>) -> ChangeError {

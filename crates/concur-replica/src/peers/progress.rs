@@ -105,7 +105,7 @@ impl Peers {
         self.next_report_at = cx.now + cx.settings.config.heartbeat * PROGRESS_REPEAT_HEARTBEATS;
         // A replica whose state is not durable yet reports no progress, because others would rely on state that a crash could lose.
         let incarnation = cx.settings.incarnation;
-        let has_durable_state = !cx.lifecycle.has_no_durable_state() && !storage.is_engine_verifying();
+        let has_durable_state = !cx.lifecycle.has_no_durable_state() && !cx.needs_snapshot() && !storage.is_engine_verifying();
         cx.send_body(
             to,
             false,

@@ -107,6 +107,8 @@ fn add_to_footprint<M: StateMachine>(command: &QueuedCommand, footprint: &mut Fo
         | Item::AdaptiveTick { .. }
         | Item::SessionTick { .. }
         | Item::CaptureState
+        | Item::ComputeDigest
+        | Item::ReportDigest { .. }
         | Item::StateChunk { .. }
         | Item::AfterBatch { .. }
         | Item::AfterFrontier { .. } => {

@@ -54,7 +54,8 @@ impl<M: StateMachine> Replica<M> {
 
     fn handle_request(&mut self, request_id: RequestId, request: Request, options: CommandOptions, out: &mut Output) {
         let CommandOptions { priority, client, .. } = options;
-        if self.cx.is_stopping || self.cx.is_removed() || self.cx.refuses_data() {
+        let needs_state = !matches!(request, Request::Change { .. } | Request::ChangeInEpoch { .. });
+        if self.cx.is_stopping || self.cx.is_removed() || (self.cx.is_diverged() && needs_state) || self.cx.refuses_data() {
             return out.replies.push((request_id, Err(Refused::Stopping)));
         }
         if let Err(rejection) = session_limits::check_request(&request, &self.state.applied_table, &self.cx) {
@@ -147,6 +148,8 @@ impl<M: StateMachine> Replica<M> {
                 self.peers.handle_no_durable_state(from, incarnation, &self.cx)
             }
             Body::NotAMember {} => self.handle_eviction(epoch, out),
+            Body::SnapshotRequest { .. } if self.cx.is_diverged() => self.redirect_snapshot_request(from, out),
+            Body::SnapshotRedirect { source } => self.snapshots.receiver.handle_redirect(from, source, &self.peers, &self.cx, out),
             Body::SnapshotRequest { .. } if self.cx.denies_snapshot_to(from) => deny_request(from, &self.cx, out),
             Body::SnapshotRequest { transfer_id, chunk_index } => {
                 let request = ChunkRequest { from, transfer_id, chunk_index, is_link_busy: self.congestion.is_sending_snapshot_to(from) };

@@ -2,9 +2,10 @@
 
 use super::Replica;
 use crate::api::{Decision, InstalledSnapshot, Output};
+use crate::divergence::drop_obsolete_reports;
 use crate::snapshot::receiver::ReceivedSnapshot;
 use concur_core::{Epoch, Frontier, Ordering, ReplicaId, StateMachine, Value};
-use concur_execution::{NextDecision, Sequencer};
+use concur_execution::{DigestComparison, NextDecision, Sequencer};
 use concur_network::{EncodedChunk, FeedChunk, FeedEntry};
 
 /// A learner that receives this many batches in one chunk is catching up. It reports its progress immediately, because its promotion may
@@ -132,6 +133,7 @@ impl<M: StateMachine> Replica<M> {
         let group = self.peers.view(&self.state.sequencer, &self.cx);
         if let Some(snapshot) = self.snapshots.receiver.handle_chunk(from, chunk, &self.state.machine, group, out) {
             self.install_snapshot(snapshot, out);
+            self.enforce_digest_verdict(out);
         }
     }
 
@@ -145,6 +147,10 @@ impl<M: StateMachine> Replica<M> {
         self.storage.record_flush(&self.state.machine.changes());
         out.write_batch = None;
         self.state.applied_table = applied_table;
+        if self.state.applied_table.digest_comparison().is_some() {
+            self.state.applied_table.digest_comparison_mut().iter_mut().for_each(DigestComparison::record_copy);
+        }
+        self.divergence_detector.record_change(self.cx.now);
         self.group_time.reset_after_snapshot(self.cx.now);
         out.trace_notes.push(("state installed", None));
         out.has_state_changed = true;
@@ -155,6 +161,7 @@ impl<M: StateMachine> Replica<M> {
             out.trace_notes.push(("snapshot of a later epoch installed", None));
             return self.switch_epoch(configuration, mark, false, out);
         }
+        drop_obsolete_reports(&mut self.state.applied_table, &self.cx);
         self.state.sequencer.install_snapshot(&mark);
         self.applier.recheck_missing_instances();
         self.feeds.receiver.restart(self.cx.now);

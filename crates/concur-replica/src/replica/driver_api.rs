@@ -1,7 +1,7 @@
 //! The queries and controls that a driver uses between steps.
 
 use super::Replica;
-use crate::api::{MemberState, Settings, Status, WriteBatch};
+use crate::api::{Divergence, MemberState, Settings, Status, WriteBatch};
 use crate::applied_state::current_stamp;
 use crate::stored_state::MachineStoredState;
 use bytes::Bytes;
@@ -28,6 +28,8 @@ impl<M: StateMachine> Replica<M> {
             relay: self.cx.relay,
             slow_members: self.slow_members.flagged().collect(),
             region_faults: self.cx.region_faults(),
+            divergence: self.cx.divergence,
+            digest_comparison_count: self.divergence_detector.comparison_count,
             pending_change: self.proposer.pending_change(),
             pending_leader_transfer: self
                 .membership
@@ -134,6 +136,16 @@ impl<M: StateMachine> Replica<M> {
     /// Whether the replica has a state. A joining member has none until its first snapshot.
     pub fn has_state(&self) -> bool {
         !self.cx.lifecycle.is_empty()
+    }
+
+    /// Whether this replica's state differs from the majority's. It rejects reads and commands, and the driver must not serve its state.
+    pub fn is_diverged(&self) -> bool {
+        self.cx.is_diverged()
+    }
+
+    /// The members whose states differ.
+    pub fn divergence(&self) -> Divergence {
+        self.cx.divergence
     }
 
     /// Whether a command is partly applied. Until it is complete, the driver must not read the [state machine](Self::machine) for clients.

@@ -38,6 +38,7 @@
 use super::Replica;
 use crate::api::{Output, Refused, Reply};
 use crate::applied_state::current_stamp;
+use crate::divergence::drop_obsolete_reports;
 use crate::group_time::enable_group_time;
 use crate::lifecycle::{EpochChange, Lifecycle};
 use bytes::Bytes;
@@ -73,6 +74,7 @@ impl<M: StateMachine> Replica<M> {
         self.replication.thrifty.leave_epoch(&self.cx, out);
         self.feeds.sender.leave_epoch(&self.cx);
         self.membership.adopt_configuration(next, is_fresh_start, &mut self.cx);
+        drop_obsolete_reports(&mut self.state.applied_table, &self.cx);
         if enable_group_time(&mut self.state, &self.cx) {
             // Releases below feature level 1 did not always store a state machine's deletions.
             self.applier.reconciler.mark_diverged(&mut self.state.applied_table, self.cx.now);
@@ -114,6 +116,11 @@ impl<M: StateMachine> Replica<M> {
     /// Rejects the waiting requests of a replica that gets no further decisions. `outcome` is that of the commands in flight.
     fn reject_all_requests(&mut self, outcome: Refused, out: &mut Output) {
         self.proposer.reject_all(outcome, out);
+        self.reject_all_reads(out);
+    }
+
+    /// Rejects the waiting reads, so that their clients try another member.
+    pub(super) fn reject_all_reads(&mut self, out: &mut Output) {
         self.reads.reject_held_reads(out);
         let first_reply = out.replies.len();
         self.reads.expire(Time(u64::MAX), out);

@@ -40,12 +40,14 @@ impl<M: StateMachine> Replica<M> {
         self.slow_members.start_round_if_due(commit_latency, applied_count, &self.congestion, &self.cx, out);
         let (membership, mut components) = self.split_membership();
         membership.propose_automatic_change(&mut components, out);
+        membership.transfer_from_diverged_leader(&mut components, out);
         membership.transfer_from_slow_leader(&mut components, out);
         membership.transfer_to_preferred_leader(&mut components, out);
         let leader = self.cx.inspect().leader;
         self.group_time.update_tick_delay(leader, &self.peers, &self.cx);
         self.proposer.record_leader(leader, &self.cx);
         self.applier.reconciler.reconcile(&self.state, &self.storage, &self.peers, &mut self.proposer, &self.cx, out);
+        self.propose_digest_items(out);
         self.membership.terms.send_term_if_due(&self.cx, out);
         self.peers.report_progress_if_due(&self.state.sequencer, &self.storage, &self.cx, out);
     }

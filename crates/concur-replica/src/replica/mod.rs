@@ -2,6 +2,7 @@
 
 mod admission;
 mod catch_up;
+mod digests;
 mod driver_api;
 mod effects;
 mod epoch_change;
@@ -15,6 +16,7 @@ use crate::applier::{Applier, ApplyComponents};
 use crate::confirmations::Confirmations;
 use crate::congestion::Congestion;
 use crate::context::Context;
+use crate::divergence::DivergenceDetector;
 use crate::feed::Feeds;
 use crate::full_disks::FullDisks;
 use crate::group_time::GroupTime;
@@ -54,6 +56,7 @@ pub struct Replica<M> {
     membership: Membership,
     group_time: GroupTime,
     session_evictor: SessionEvictor,
+    divergence_detector: DivergenceDetector,
     feeds: Feeds,
     snapshots: Snapshots<M>,
     /// The next time to report progress and to expire requests.
@@ -103,6 +106,7 @@ impl<M: StateMachine> Replica<M> {
                 self.reads.retry_rejected(self.cx.now);
             }
             self.execute_or_defer(out);
+            self.enforce_digest_verdict(out);
             self.group_time.propose_tick_if_due(&self.state, &self.storage, &mut self.proposer, &self.cx, out);
             self.proposer.propose(&self.state.machine, &mut self.replication, &self.cx, out);
             self.reads.request_barrier(&self.peers, &mut self.replication, &self.cx, out);
@@ -157,7 +161,13 @@ impl<M: StateMachine> Replica<M> {
     fn split_applier(&mut self) -> (&mut Applier, ApplyComponents<'_, M>) {
         (
             &mut self.applier,
-            ApplyComponents { cx: &self.cx, state: &mut self.state, proposer: &mut self.proposer, group_time: &mut self.group_time },
+            ApplyComponents {
+                cx: &self.cx,
+                state: &mut self.state,
+                proposer: &mut self.proposer,
+                group_time: &mut self.group_time,
+                divergence_detector: &mut self.divergence_detector,
+            },
         )
     }
 

@@ -7,6 +7,7 @@ use crate::applier::Applier;
 use crate::confirmations::Confirmations;
 use crate::congestion::Congestion;
 use crate::context::Context;
+use crate::divergence::drop_obsolete_reports;
 use crate::feed::Feeds;
 use crate::full_disks::FullDisks;
 use crate::group_time::{GroupTime, enable_group_time};
@@ -108,6 +109,7 @@ impl<M: StateMachine> Replica<M> {
             is_evicted: false,
             relay: None,
             residency: Residency::default(),
+            divergence: Default::default(),
         };
         let mut replication = Replication::default();
         if !is_empty && cx.settings.may_vote() {
@@ -144,12 +146,18 @@ impl<M: StateMachine> Replica<M> {
             membership: Membership::new(now),
             group_time: GroupTime::new(now),
             session_evictor: Default::default(),
+            divergence_detector: Default::default(),
             feeds: Feeds::new(mark.frontier),
             snapshots: Snapshots::default(),
             housekeeping_at: now,
             cx,
         };
         enable_group_time(&mut replica.state, &replica.cx);
+        drop_obsolete_reports(&mut replica.state.applied_table, &replica.cx);
+        replica.enforce_digest_verdict(out);
+        if has_mark {
+            replica.divergence_detector.record_change(now);
+        }
         replica.perform_effects(ReplicaSet::EMPTY, out);
         replica.advance_floor();
         replica.step(now, wall_ms, out);

@@ -55,6 +55,8 @@ pub(crate) struct ReceivedSnapshot<M> {
 /// A snapshot that is being received.
 struct IncomingSnapshot<M> {
     source: ReplicaId,
+    /// The diverged member that has named the source.
+    redirected_by: Option<ReplicaId>,
     /// The transfer id; 0 until the first chunk arrives.
     transfer_id: u64,
     next_chunk: u64,
@@ -87,7 +89,8 @@ impl<M> SnapshotReceiver<M> {
     /// Starts fetching a snapshot that covers `frontier`, unless that frontier is already applied or a live source is already sending one.
     pub(crate) fn start_fetch(&mut self, from: ReplicaId, frontier: Option<&Frontier>, group: GroupView<'_>, out: &mut Output) {
         let cx = group.cx;
-        let is_responsive = |incoming: &IncomingSnapshot<M>| incoming.source == from || incoming.request_count < 2;
+        let is_responsive =
+            |incoming: &IncomingSnapshot<M>| incoming.source == from || incoming.redirected_by == Some(from) || incoming.request_count < 2;
         let is_in_flight = self.installed_mark.is_some() || self.incoming_snapshot.as_ref().is_some_and(is_responsive);
         if is_in_flight || from == cx.me() || frontier.is_some_and(|frontier| group.sequencer.covers(frontier)) {
             return;
@@ -126,6 +129,16 @@ impl<M> SnapshotReceiver<M> {
         let Some(incoming) = &mut self.incoming_snapshot else { return };
         if incoming.source == from && incoming.transfer_id == transfer_id && transfer_id != 0 {
             incoming.restart(now);
+            self.request_chunk_if_due(peers, cx, out);
+        }
+    }
+
+    /// Restarts a transfer at the member that its diverged source has named.
+    pub(crate) fn handle_redirect(&mut self, from: ReplicaId, source: ReplicaId, peers: &Peers, cx: &Context, out: &mut Output) {
+        let Some(incoming) = &mut self.incoming_snapshot else { return };
+        if incoming.source == from && cx.other_members().contains(source) {
+            (incoming.source, incoming.redirected_by) = (source, Some(from));
+            incoming.restart(cx.now);
             self.request_chunk_if_due(peers, cx, out);
         }
     }
@@ -206,7 +219,7 @@ impl<M> SnapshotReceiver<M> {
         if mark.frontier.epoch < cx.epoch() || cx.lifecycle.is_changing_epoch() {
             return reject("snapshot of another epoch dropped");
         }
-        if sequencer.covers(&mark.frontier) && !cx.lifecycle.is_empty() {
+        if sequencer.covers(&mark.frontier) && !cx.needs_snapshot() {
             return reject("stale snapshot dropped");
         }
         if !mark.frontier.covers(&sequencer.frontier()) {
@@ -274,6 +287,7 @@ impl<M> IncomingSnapshot<M> {
     fn new(source: ReplicaId, request_at: Time) -> Self {
         Self {
             source,
+            redirected_by: None,
             transfer_id: 0,
             next_chunk: 0,
             out_of_order_chunks: BTreeMap::new(),
@@ -285,7 +299,7 @@ impl<M> IncomingSnapshot<M> {
     }
 
     fn restart(&mut self, request_at: Time) {
-        *self = Self { attempt_count: self.attempt_count + 1, ..Self::new(self.source, request_at) };
+        *self = Self { attempt_count: self.attempt_count + 1, redirected_by: self.redirected_by, ..Self::new(self.source, request_at) };
     }
 }
 

@@ -60,6 +60,11 @@ impl Storage {
         (self.is_configuration_unflushed, self.is_flush_urgent) = (true, true);
     }
 
+    /// Makes the engine store the next changes without delay.
+    pub(crate) fn expedite_flush(&mut self) {
+        self.is_flush_urgent = true;
+    }
+
     /// Emits the pending changes as a write batch, unless they can be coalesced with later ones.
     pub(crate) fn flush_changes<M: StateMachine>(
         &mut self,

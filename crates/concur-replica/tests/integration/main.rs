@@ -9,6 +9,7 @@
 //! - [`overload`]: load shedding, and commands that overtake a backlog.
 //! - [`preferred_leader`]: leadership transfer to preferred voters.
 //! - [`read_levels`]: the freshness of each read level.
+//! - [`divergence`]: members compare digests, and a diverged one is rebuilt.
 //! - [`reconciliation`]: members with diverged states adopt one state.
 //! - [`restarts`]: serializable reads after a restart.
 //! - [`bundles`]: a busy leader proposes the batches of all members together.
@@ -20,6 +21,7 @@ mod all_protocols;
 mod bundles;
 mod confirmations;
 mod deferred_send;
+mod divergence;
 mod epochs;
 mod group_time;
 mod long_commands;

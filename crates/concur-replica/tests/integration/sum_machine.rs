@@ -16,6 +16,7 @@ pub(crate) struct SumMachine {
     dirty_keys: BTreeSet<u8>,
     /// Behaves like a machine that does not implement `changes`.
     pub(crate) reports_full_state: bool,
+    pub(crate) digest_version: Option<u32>,
     /// Whether the machine has deadlines, and the group time that has elapsed. Neither is replicated state.
     pub(crate) has_deadlines: bool,
     pub(crate) elapsed_ms: u64,
@@ -133,6 +134,10 @@ impl StateMachine for SumMachine {
         }
         (self.sums, self.dirty_keys, self.last_logged_ms) = (sums, BTreeSet::new(), self.last_logged_ms.map(|_| 0));
         Ok(())
+    }
+
+    fn digest_version(&self) -> Option<u32> {
+        self.digest_version
     }
 
     fn digest(&self) -> u64 {

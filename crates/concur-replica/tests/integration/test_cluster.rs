@@ -39,6 +39,7 @@ pub(crate) struct Setup {
     pub(crate) feature_level: u32,
     /// The state machine reports its full state instead of incremental changes.
     pub(crate) reports_full_state: bool,
+    pub(crate) digest_version: Option<u32>,
     /// Something in the state machine expires.
     pub(crate) has_deadlines: bool,
     /// See [`SumMachine::tolerance_ms`] and [`SumMachine::slow_step_count`]. A slow command advances one step per millisecond.
@@ -76,6 +77,7 @@ impl Setup {
             preferred_leaders: Vec::new(),
             feature_level: concur_peers::FEATURE_LEVEL,
             reports_full_state: false,
+            digest_version: None,
             has_deadlines: false,
             tolerance_ms: None,
             slow_step_count: 0,
@@ -264,6 +266,7 @@ impl TestCluster {
         let mut machine = SumMachine::new(settings.order == Ordering::Total);
         (machine.reports_full_state, machine.has_deadlines) = (self.setup.reports_full_state, self.setup.has_deadlines);
         (machine.tolerance_ms, machine.slow_step_count) = (self.setup.tolerance_ms, self.setup.slow_step_count);
+        machine.digest_version = self.setup.digest_version;
         let (rng, mut out) = (self.rng.fork(), Output::default());
         let replica = Replica::start(settings, recovered_state, machine, now, wall_ms, rng, &mut out)?;
         self.nodes[index].replica = Some(replica);

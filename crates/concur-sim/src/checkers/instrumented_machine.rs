@@ -184,6 +184,11 @@ impl StateMachine for InstrumentedMachine {
     fn digest(&self) -> u64 {
         self.chains.iter().fold(self.inner.digest(), |hash, (&id, chain)| mix_u64(mix_u64(hash, u64::from(id)), chain.hash))
     }
+
+    /// A run compares the digests of every machine at its end, so it may also do so earlier.
+    fn digest_version(&self) -> Option<u32> {
+        Some(0)
+    }
 }
 
 fn is_chain_key(key: &[u8]) -> bool {

@@ -189,6 +189,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
             absence_timeout: tuning.absence_max,
             feature_level_max: node.feature_level,
             is_recording_decisions: true,
+            digest_interval: Some(tuning.election * 8),
             ..Settings::new(Arc::new(config), strategy, boot)
         }
     }

@@ -85,6 +85,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     pub(crate) fn perform_output(&mut self, group: usize, node_index: usize, out: &mut Output) -> Result<(), Violation> {
         self.record_step(group, node_index, out);
         M::check_step(self, group, node_index, out).map_err(|violation| M::locate(self, group, node_index, violation))?;
+        self.check_digests(group, node_index).map_err(|violation| M::locate(self, group, node_index, violation))?;
         for outgoing in out.sends.drain(..) {
             M::send(self, group, node_index, outgoing);
         }
@@ -112,6 +113,17 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         }
         self.schedule_view_reads(group, node_index, &mut out.view_requests);
         M::take_replies(self, group, node_index, out).map_err(|violation| M::locate(self, group, node_index, violation))
+    }
+
+    /// Checks that a replica's comparison of digests has found no difference, which no fault of a run may cause.
+    fn check_digests(&self, group: usize, node_index: usize) -> Result<(), Violation> {
+        let divergence = self.nodes[node_index].driver(group).map(|driver| driver.replica.divergence()).unwrap_or_default();
+        let members = divergence.diverged_members.union(divergence.disputed_members);
+        if members.is_empty() {
+            Ok(())
+        } else {
+            Err(Violation::new("state", format!("r{node_index} found that the digests of {members:?} differ")))
+        }
     }
 
     /// Writes the records of a machine's replicas, and marks its CPU as busy for the duration of their steps.

@@ -95,10 +95,10 @@ impl StateMachine for CheckedStore {
             true
         })?;
         self.kv.load(&mut entries.into_iter())?;
-        let fully_loaded = (self.kv.digest(), self.kv.answer(&Query::Status));
+        let fully_loaded = (self.digest(), self.kv.answer(&Query::Status));
         self.kv.resume(state)?;
         assert_eq!(self.kv.started_from_index().err(), None, "a store accepts the index that it wrote");
-        assert_eq!((self.kv.digest(), self.kv.answer(&Query::Status)), fully_loaded, "a resumed store equals a fully loaded one");
+        assert_eq!((self.digest(), self.kv.answer(&Query::Status)), fully_loaded, "a resumed store equals a fully loaded one");
         Ok(())
     }
 
@@ -110,7 +110,8 @@ impl StateMachine for CheckedStore {
         self.kv.stored_in(state);
     }
 
+    /// Covers the whole state, and also the digest that a node compares.
     fn digest(&self) -> u64 {
-        self.kv.digest()
+        self.kv.digest().rotate_left(1) ^ StateMachine::digest(&self.kv)
     }
 }

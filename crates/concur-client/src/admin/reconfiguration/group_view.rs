@@ -42,6 +42,11 @@ impl GroupView {
         MemberState::from_name(&self.group.role) == Some(MemberState::Voter) || self.is_changing_epoch()
     }
 
+    /// Whether the member is a voter that serves clients, and so can authorise a change.
+    pub(super) fn is_serving_voter(&self) -> bool {
+        self.is_voter() && self.group.alarms.iter().all(|alarm| alarm != concur_directory::health::DIVERGED_ALARM)
+    }
+
     pub(super) fn is_changing_epoch(&self) -> bool {
         MemberState::from_name(&self.group.role) == Some(MemberState::ChangingEpoch)
     }

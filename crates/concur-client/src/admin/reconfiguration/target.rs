@@ -207,7 +207,7 @@ impl NamespaceTarget {
     pub(super) async fn connect_to_voter(&self) -> Result<(Connection, GroupView)> {
         let first_connection = self.connector.connect().await?;
         match GroupView::fetch(&first_connection, &self.namespace).await {
-            Ok(view) if view.is_voter() => return Ok((first_connection, view)),
+            Ok(view) if view.is_serving_voter() => return Ok((first_connection, view)),
             Err(failure) if self.connector.endpoints().len() == 1 => return Err(failure),
             _ => {}
         }
@@ -220,7 +220,7 @@ impl NamespaceTarget {
     async fn find_voter(&self, endpoints: &[String]) -> Option<Connection> {
         for endpoint in endpoints {
             let Ok(connection) = self.connector.connect_to(endpoint).await else { continue };
-            if GroupView::fetch(&connection, &self.namespace).await.is_ok_and(|view| view.is_voter()) {
+            if GroupView::fetch(&connection, &self.namespace).await.is_ok_and(|view| view.is_serving_voter()) {
                 return Some(connection);
             }
         }
