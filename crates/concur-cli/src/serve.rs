@@ -1,8 +1,9 @@
-//! `concur serve`: runs one node, configured by a configuration file or by etcd-style flags.
+//! `concur serve`: runs one node, configured by a list of nodes, a configuration file or etcd-style flags.
 
 mod consensus;
 mod frontend;
 mod local_cluster;
+mod nodes;
 mod process;
 mod tls;
 mod transport;
@@ -24,10 +25,12 @@ pub(crate) use transport::TransportArg;
 
 /// Run a cluster node
 ///
-/// Describe the cluster with a configuration file or with etcd-style flags. Without --name, a file whose members all have loopback
+/// Describe the cluster with --nodes, a configuration file or etcd-style flags. Without --name, a file whose members all have loopback
 /// addresses runs every member in this process. Logs go to standard error; set CONCUR_LOG to filter them.
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
+    #[command(flatten)]
+    node_list: nodes::NodeListArgs,
     /// Configuration file (TOML)
     #[arg(long, env = "CONCUR_CONFIG", value_name = "FILE", conflicts_with_all = ["initial_cluster", "initial_advertise_peer_urls"])]
     config: Option<PathBuf>,
@@ -146,22 +149,40 @@ pub(crate) enum LogFormat {
 impl ServeArgs {
     pub(crate) fn run(self) -> CliResult {
         init_logging(self.log_format);
-        let (system, name) = match self.resolve_system()? {
-            (system, Some(name)) => (system, name),
-            (system, None) => return local_cluster::run(&system),
+        let mut options = self.serve_options()?;
+        let (system, name) = if self.node_list.nodes.is_empty() {
+            match self.resolve_system()? {
+                (system, Some(name)) => (system, name),
+                (system, None) => return local_cluster::run(&system),
+            }
+        } else {
+            self.resolve_node_list(&mut options)?
         };
-        let names: Vec<&str> = system.members.iter().map(|member| member.name.as_str()).collect();
+        let names: Vec<&str> = match &options.node_list {
+            Some(list) => list.nodes.keys().map(String::as_str).collect(),
+            None => system.members.iter().map(|member| member.name.as_str()).collect(),
+        };
         if let Some((unknown_name, _)) = self.distance.iter().find(|(name, _)| !names.contains(&name.as_str())) {
             let message = format!("--distance: unknown member `{unknown_name}`; the members are {}", names.join(", "));
             return Err(Failure::new(ExitStatus::UsageError, message));
         }
-        let region = self.region.clone().filter(|region| !region.is_empty());
         let file_region = system.members.iter().find(|member| member.name == name).map(|member| &member.region);
-        if let Some((flag, file)) = region.as_ref().zip(file_region).filter(|(flag, file)| !file.is_empty() && flag != file) {
+        if let Some((flag, file)) = options.region.as_ref().zip(file_region).filter(|(flag, file)| !file.is_empty() && flag != file) {
             return Err(Failure::new(ExitStatus::UsageError, format!("--region is {flag}, but the file puts {name} in {file}")));
         }
+        if !system.insecure {
+            require_loopback_or_tls(options.trees.values().flat_map(|tree| &tree.listen))?;
+            require_loopback_or_tls(options.listen_peer.iter().chain(&options.listen_client))?;
+        }
+        if self.until_stdin_ends {
+            std::thread::spawn(exit_on_stdin_close);
+        }
+        run_node(&NodeSpec { system, name, options }).map_err(run_failure)
+    }
+
+    fn serve_options(&self) -> CliResult<ServeOptions> {
         let mut options = ServeOptions {
-            region,
+            region: self.region.clone().filter(|region| !region.is_empty()),
             data_dir: self.data_dir.clone(),
             listen_peer: parse_addresses("--listen-peer-urls", &self.listen_peer_urls)?,
             listen_client: parse_addresses("--listen-client-urls", &self.listen_client_urls)?,
@@ -182,14 +203,7 @@ impl ServeArgs {
         };
         self.frontend.apply(&mut options);
         self.trees.apply(&mut options)?;
-        if !system.insecure {
-            require_loopback_or_tls(options.trees.values().flat_map(|tree| &tree.listen))?;
-            require_loopback_or_tls(options.listen_peer.iter().chain(&options.listen_client).chain(&options.listen_metrics))?;
-        }
-        if self.until_stdin_ends {
-            std::thread::spawn(exit_on_stdin_close);
-        }
-        run_node(&NodeSpec { system, name, options }).map_err(run_failure)
+        Ok(options)
     }
 
     /// Returns the system and this node's member name, or `None` if this process runs all members.
@@ -198,14 +212,7 @@ impl ServeArgs {
             Some(file) => system_with_overrides(file, |system| self.apply_overrides(system))?,
             None => self.system_from_flags()?,
         };
-        self.apply_overrides(&mut system)?;
-        self.tls.apply(&mut system.security)?;
-        system.timeouts.heartbeat = self.heartbeat_interval.unwrap_or(system.timeouts.heartbeat);
-        system.timeouts.election = self.election_timeout.unwrap_or(system.timeouts.election);
-        system.limits.quota_bytes = self.quota_backend_bytes.unwrap_or(system.limits.quota_bytes);
-        if let Some(token) = &self.initial_cluster_token {
-            system.cluster_token.clone_from(token);
-        }
+        self.apply_flags(&mut system)?;
         let name = match (&self.name, &system.members[..]) {
             (Some(name), _) => name.clone(),
             (None, [sole_member]) => sole_member.name.clone(),
@@ -234,6 +241,19 @@ impl ServeArgs {
             || self.frontend.private_metrics
             || self.group_threads > 1
             || self.trees.is_set()
+    }
+
+    /// Applies all flags that override the file.
+    fn apply_flags(&self, system: &mut System) -> CliResult {
+        self.apply_overrides(system)?;
+        self.tls.apply(&mut system.security)?;
+        system.timeouts.heartbeat = self.heartbeat_interval.unwrap_or(system.timeouts.heartbeat);
+        system.timeouts.election = self.election_timeout.unwrap_or(system.timeouts.election);
+        system.limits.quota_bytes = self.quota_backend_bytes.unwrap_or(system.limits.quota_bytes);
+        if let Some(token) = &self.initial_cluster_token {
+            system.cluster_token.clone_from(token);
+        }
+        Ok(())
     }
 
     /// Applies the flags that must override the file before it is validated.

@@ -15,7 +15,7 @@ use concur_peers::{Configuration, Member, Newcomer, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-const NAME_CHARS_MAX: usize = 64;
+pub(crate) const NAME_CHARS_MAX: usize = 64;
 const NODE_NAME_CHARS_MAX: usize = 253;
 const REGIONS_MAX: usize = 256;
 const OBSERVERS_MAX: usize = 32;
@@ -197,8 +197,9 @@ impl Directory {
             AdminRequest::CancelNodeChange(name) => self.prepare_node_withdrawal(name, environment),
             AdminRequest::CancelNamespaceChange(name) => self.prepare_namespace_withdrawal(&name, environment),
             AdminRequest::DrainNode(name) => {
-                let is_active = self.require_node(&name)?.state == NodeState::Active;
-                Ok(is_active.then_some(Command::SetNodeState { name, state: NodeState::Draining }))
+                let state = self.require_node(&name)?.state;
+                let is_new_order = state == NodeState::Active || (state == NodeState::Draining && self.is_retiring(&name));
+                Ok(is_new_order.then_some(Command::SetNodeState { name, state: NodeState::Draining }))
             }
             AdminRequest::RemoveNode { name, force } => self.prepare_node_removal(name, force).map(Some),
             AdminRequest::RebuildNode(name) => {
@@ -366,7 +367,8 @@ impl Directory {
         }
         // A removal that has begun may be repeated without --force.
         let force = force || self.nodes[&name].state == NodeState::Leaving;
-        let blocks = |namespace: &&Namespace| !force || namespace.spec.placement == Placement::Pinned;
+        let is_on_every_node = |namespace: &Namespace| self.namespace(&namespace.name).is_some_and(|(id, _)| self.is_on_every_node(id));
+        let blocks = |namespace: &&Namespace| !force || (namespace.spec.placement == Placement::Pinned && !is_on_every_node(namespace));
         let names: Vec<&str> = self.namespaces_on(&name).filter(blocks).map(|namespace| namespace.name.as_str()).collect();
         let remedy = match force {
             true => "their members are pinned: change them with `concur namespace set --members` or `concur member`".to_owned(),
@@ -530,6 +532,7 @@ impl Directory {
         if !namespace.is_live() {
             return Err(NotReady(format!("the namespace `{name}` is being erased")));
         }
+        self.check_primary_update(id, name, &update)?;
         if update.members.is_some() && update.placement.as_ref().is_some_and(|placement| *placement != Placement::Pinned) {
             return Err(Invalid("name either the members or their number".into()));
         }
@@ -620,7 +623,7 @@ fn without_scheme(address: &str) -> &str {
     address.split_once("://").map_or(address, |(_, host_port)| host_port)
 }
 
-fn check_name(kind: &str, name: &str, chars_max: usize) -> Result<(), DirectoryError> {
+pub(crate) fn check_name(kind: &str, name: &str, chars_max: usize) -> Result<(), DirectoryError> {
     let is_valid = (1..=chars_max).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     if is_valid && !name.starts_with('.') {
         return Ok(());

@@ -21,6 +21,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Agent {
     directory_id: GroupId,
     absence_timeout: Duration,
+    is_listed: Option<bool>,
     unreachable_since: BTreeMap<String, Time>,
     /// When each node's disk was last full.
     out_of_space_at: BTreeMap<String, Time>,
@@ -101,7 +102,13 @@ impl Agent {
     /// The agent of a process that has just started. A node that it cannot reach for `absence_timeout` is replaced.
     pub fn new(directory_id: GroupId, absence_timeout: Duration) -> Self {
         let (unreachable_since, out_of_space_at, idle_since, voters) = Default::default();
-        Self { directory_id, absence_timeout, unreachable_since, out_of_space_at, idle_since, voters }
+        Self { directory_id, absence_timeout, is_listed: None, unreachable_since, out_of_space_at, idle_since, voters }
+    }
+
+    /// Sets whether the node is in its own list of nodes, if it has one. A retired node is removed after a tenth of the absence timeout.
+    #[must_use]
+    pub fn with_listing(self, is_listed: Option<bool>) -> Self {
+        Self { is_listed, ..self }
     }
 
     /// The state with which a node starts its replica of the directory: as a founder if the primary group names this disk, or once the
@@ -141,7 +148,8 @@ impl Agent {
             _ => return pass,
         }
         let is_idle = |job| !node.running_jobs.contains(&job);
-        let registration = self.registration(directory, node, hosting).filter(|_| is_idle(JobId::Register));
+        let registration =
+            self.registration(directory, node, hosting).or_else(|| self.listing(directory, node)).filter(|_| is_idle(JobId::Register));
         pass.jobs.extend(registration.map(|operations| (JobId::Register, Job::Perform(operations))));
         let is_registered = directory.nodes.get(&node.identity.name).is_some_and(|listed| listed.incarnation == node.incarnation);
         for (&id, namespace) in directory.namespaces.iter().filter(|(id, _)| is_idle(JobId::Host(**id))) {
@@ -199,6 +207,12 @@ impl Agent {
         })
     }
 
+    fn listing(&self, directory: &Directory, node: &LocalNode) -> Option<Vec<Operation>> {
+        let is_listed = self.is_listed.filter(|_| directory.nodes.contains_key(&node.identity.name))?;
+        let members = &node.groups.values().find(|group| group.name == DIRECTORY_NAME)?.configuration;
+        Some(vec![Operation::execute(directory.listing_command(&node.identity.name, is_listed, members)?)])
+    }
+
     fn update_availability(&mut self, directory: &Directory, node: &LocalNode, now: Time) -> Availability {
         let LocalNode { unreachable, out_of_space, .. } = node;
         self.out_of_space_at.retain(|_, time| now.since(*time) < self.absence_timeout);
@@ -213,6 +227,7 @@ impl Agent {
         Availability {
             unreachable: unreachable.clone(),
             absent: keys_older_than(&self.unreachable_since, self.absence_timeout, now),
+            stopped: keys_older_than(&self.unreachable_since, self.absence_timeout / 10, now),
             down: keys_older_than(&self.unreachable_since, stall_timeout, now),
             out_of_space: out_of_space.clone(),
             short_of_space: self.out_of_space_at.keys().cloned().collect(),

@@ -23,6 +23,12 @@ pub enum Command {
     AddNode(Newcomer),
     /// Sets whether a node takes namespaces.
     SetNodeState { name: String, state: NodeState },
+    /// A node has found itself in its list of nodes, or retires because it has not. From feature level 5, like the next two.
+    SetListed { name: String, is_listed: bool },
+    /// Makes a node leave, unless it has ended its retirement.
+    RemoveRetired { name: String },
+    /// Makes these nodes the members of the primary namespace.
+    SpreadPrimary { id: GroupId, nodes: BTreeSet<String> },
     /// Declares a node's disk lost.
     DeclareDiskLost { name: String, incarnation: u64 },
     /// Deletes a leaving node that is no longer a member of the directory.
@@ -80,6 +86,7 @@ impl Command {
             Self::Update { id, .. }
             | Self::ChangePlacement { id, .. }
             | Self::Place { id, .. }
+            | Self::SpreadPrimary { id, .. }
             | Self::Remove { id, .. }
             | Self::ConfirmErase { id, .. }
             | Self::AdoptPlacement { id, .. }
@@ -157,10 +164,15 @@ impl Directory {
         match command {
             Command::SetRegion { name, jurisdictions } => drop(self.regions.insert(name, Region { jurisdictions })),
             Command::AddNode(newcomer) => {
+                self.override_retirement(&newcomer.name, NodeState::Active);
                 let node = self.ensure_node(newcomer);
                 (node.state, node.is_explicit) = (NodeState::Active, true);
             }
             Command::SetNodeState { name, state } => self.set_node_state(&name, state)?,
+            Command::SetListed { name, is_listed } => self.set_listed(name, is_listed)?,
+            Command::RemoveRetired { name } if self.is_retiring(&name) => self.set_node_state(&name, NodeState::Leaving)?,
+            Command::RemoveRetired { .. } => return Err(DirectoryError::Conflict),
+            Command::SpreadPrimary { id, nodes } => self.spread_primary(id, nodes)?,
             Command::DeclareDiskLost { name, incarnation } => {
                 self.nodes.get_mut(&name).ok_or(DirectoryError::Conflict)?.lost_incarnation = Some(incarnation)
             }
@@ -243,6 +255,7 @@ impl Directory {
 
     fn set_node_state(&mut self, name: &str, state: NodeState) -> Result<(), DirectoryError> {
         self.nodes.get_mut(name).ok_or(DirectoryError::Conflict)?.state = state;
+        self.override_retirement(name, state);
         if state != NodeState::Active {
             for observers in self.namespaces.values_mut().filter_map(|namespace| namespace.spec.observers.as_mut()) {
                 observers.remove(name);
@@ -258,6 +271,7 @@ impl Directory {
         self.record_lost_disk(name, false, author);
         self.nodes.remove(name);
         self.recovery.awaited_nodes.remove(name);
+        self.listings.remove(name);
         for namespace in self.namespaces.values_mut() {
             namespace.holders.remove(name);
         }
@@ -514,7 +528,7 @@ impl Namespace {
     }
 
     /// Lists the members, the target and the observers as holders.
-    fn add_holders(&mut self) {
+    pub(crate) fn add_holders(&mut self) {
         let configuration = &self.configuration;
         for member in &configuration.members {
             // An operator has added a diverged node again, which takes a new disk.
@@ -557,4 +571,7 @@ wire_enum!(Command {
     51 => CancelRemoval { name },
     80 => ResumeAfterRecovery,
     90 => RecordBackupStart { id, region },
+    100 => SetListed { name, is_listed },
+    101 => RemoveRetired { name },
+    102 => SpreadPrimary { id, nodes },
 });

@@ -47,7 +47,8 @@ impl LeaderView {
             target: planned_move.target,
         });
         let change = next_directory_change(directory, configuration, &self.reachable, &self.availability.absent);
-        forgetting.chain(placing).map(Operation::execute).chain(change.map(|change| self.propose(change)))
+        let listing = directory.node_list_commands(configuration, &self.availability);
+        forgetting.chain(placing).chain(listing).map(Operation::execute).chain(change.map(|change| self.propose(change)))
     }
 
     fn namespace_duty(&self, directory: &Directory, namespace: &Namespace) -> Option<Vec<Operation>> {
@@ -58,9 +59,15 @@ impl LeaderView {
             _ if epoch > reported_epoch => Some(self.report(&[])),
             _ if epoch < reported_epoch || directory.is_paused() => None,
             _ => next_change(directory, namespace, &self.reachable)
+                .or_else(|| self.primary_change(directory))
                 .filter(|change| !is_pausing || !matches!(change, Change::Replace { .. } | Change::Remove { .. }))
                 .map(|change| vec![self.propose(change)]),
         }
+    }
+
+    fn primary_change(&self, directory: &Directory) -> Option<Change> {
+        let change = || directory.next_primary_change(&self.group.configuration, &self.reachable, &self.availability.absent);
+        directory.is_on_every_node(self.id).then(change).flatten()
     }
 
     /// Executes these commands in the group, and reports its configuration.

@@ -24,6 +24,7 @@
 //! - [`Erasure`] and [`UnscrubbedCopy`] tell a node when to scrub its files.
 //! - [`Lineage`] tells a node which peers belong to its own history.
 //! - [`plan_directory_recovery`] replaces a directory that has lost its quorum.
+//! - [`EmptyNode::next_step`] and [`Directory::prepare_admission`] bring the nodes of a list into one cluster.
 //! - [`Operators`] lists who may administer the cluster.
 //! - [`AuditLog`] records rules, holders, backups and receipts, and [`History`] replays it.
 //! - [`Agent`] applies these rules for one node, and returns the [`Operation`]s that the node or the simulator performs.
@@ -33,6 +34,7 @@
 mod admin;
 mod agent;
 mod audit;
+mod bootstrap;
 mod cluster_identity;
 mod commands;
 mod directory_recovery;
@@ -45,6 +47,7 @@ mod leader;
 mod lineage;
 mod machine;
 mod namespace_change;
+mod node_list;
 mod operation;
 mod operator_changes;
 mod operators;
@@ -70,6 +73,7 @@ pub use audit::{
     AuditEntry, AuditEvent, AuditFinding, AuditLog, AuditPage, Author, Backup, CopyState, ErasureReceipt, History, HolderCause,
     HoldingPeriod, NamespaceHistory, Origin, RegionChange,
 };
+pub use bootstrap::{Applicant, BootstrapRecord, BootstrapStep, EmptyNode, PollReplies, Presence};
 pub use cluster_identity::ClusterIdentity;
 pub use commands::{Command, GroupReport};
 pub use directory_recovery::{DIRECTORY_HISTORY_MAX, DirectoryRecoveryPlan, DirectoryReport, plan_directory_recovery};
@@ -79,6 +83,7 @@ pub use hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_
 pub use leader::LeaderView;
 pub use lineage::{DiskId, ForcedRecovery, HistoryRelation, Lineage};
 pub use namespace_change::{NamespaceChange, replaced_error};
+pub use node_list::{Admission, check_listed_name};
 pub use operation::{Operation, RunningGroup};
 pub use operator_changes::OperatorChange;
 pub use operators::{

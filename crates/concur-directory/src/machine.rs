@@ -7,6 +7,8 @@ use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, Wire};
 
 /// The key of the state without the audit log. Its number is the version of the encoding.
 const STATE_KEY: Bytes = Bytes::from_static(b"directory/2");
+/// The key of the listings. It exists only while there are any.
+const LISTINGS_KEY: Bytes = Bytes::from_static(b"node-list/1");
 /// The key of the operators. It is absent until there are any, because earlier releases reject it.
 const OPERATORS_KEY: Bytes = Bytes::from_static(b"operators/1");
 /// The key of the previous placements. It exists only while there are any.
@@ -60,8 +62,14 @@ impl StateMachine for Directory {
 
     fn changes(&mut self) -> Vec<Change> {
         let blocks = self.audit.take_changed_blocks().into_iter().map(|(number, block)| (block_key(number), block));
+        let listings = (self.version > 0 && self.listings.is_empty()).then_some(Change { key: LISTINGS_KEY, value: None });
         let placements = (self.version > 0).then(|| Change { key: PLACEMENTS_KEY, value: self.placements_entry().map(|(_, value)| value) });
-        blocks.chain(self.state_entries()).map(|(key, value)| Change { key, value: Some(value) }).chain(placements).collect()
+        blocks
+            .chain(self.state_entries())
+            .map(|(key, value)| Change { key, value: Some(value) })
+            .chain(listings)
+            .chain(placements)
+            .collect()
     }
 
     fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
@@ -83,6 +91,8 @@ impl StateMachine for Directory {
                 directory = Self::from_bytes(&value)?;
             } else if key == RECOVERY_KEY {
                 directory.recovery = Wire::from_bytes(&value)?;
+            } else if key == LISTINGS_KEY {
+                directory.listings = Wire::from_bytes(&value)?;
             } else if key == OPERATORS_KEY {
                 operators = Operators::from_bytes(&value)?;
             } else if key == PLACEMENTS_KEY {
@@ -104,7 +114,12 @@ impl Directory {
     fn state_entries(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
         let state = (self.version > 0).then(|| (STATE_KEY, self.to_bytes()));
         let recovery = (self.recovery.history.0 > 0).then(|| (RECOVERY_KEY, self.recovery.to_bytes()));
-        state.into_iter().chain(recovery).chain((self.operators.change_count > 0).then(|| (OPERATORS_KEY, self.operators.to_bytes())))
+        let listings = (!self.listings.is_empty()).then(|| (LISTINGS_KEY, self.listings.to_bytes()));
+        state
+            .into_iter()
+            .chain(recovery)
+            .chain(listings)
+            .chain((self.operators.change_count > 0).then(|| (OPERATORS_KEY, self.operators.to_bytes())))
     }
 }
 

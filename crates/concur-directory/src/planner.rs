@@ -29,6 +29,8 @@ pub struct Availability {
     pub absent: BTreeSet<String>,
     /// Those that have been unreachable for longer than a restart takes. Moves to them get another destination.
     pub down: BTreeSet<String>,
+    /// Those that have been unreachable for so long that they are removed if they have retired.
+    pub stopped: BTreeSet<String>,
     /// The namespaces whose moves have had no transfer for as long, for example because their leaders pause or their changes are refused.
     pub idle_moves: BTreeSet<GroupId>,
     /// The nodes whose disks are full or have failed. No move to them starts, and those in progress get another destination.
@@ -113,10 +115,11 @@ pub(crate) fn transfer_nodes<'a>(directory: &'a Directory, availability: &Availa
 pub fn plan(directory: &Directory, availability: &Availability) -> Plan {
     let (mut planner, mut plan) = (Planner::new(directory, availability, false), Plan::default());
     while PHASES.into_iter().any(|phase| planner.run_phase(phase, &mut plan.moves)) {}
-    for group in &planner.groups {
+    for group in planner.groups.iter().filter(|group| group.is_planned() || !directory.replaces_own_voters(group.id)) {
         if let Some(reason) = planner.unmet_need(group).filter(|_| plan.moves.len() < PLAN_STEPS_MAX || !group.is_planned()) {
             let remedy = match group.is_planned() {
                 true => "no other node can take it: add one in an allowed region",
+                false if directory.is_on_every_node(group.id) => "it keeps three voters: add a node",
                 false => "its members are pinned: change them, or let the planner choose with `--replicas`",
             };
             plan.blocked.push((group.namespace.name.clone(), format!("{}, and {remedy}", planner.explain(group, reason))));

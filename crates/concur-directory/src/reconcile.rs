@@ -130,7 +130,7 @@ fn update_address(directory: &Directory, configuration: &Configuration) -> Optio
     })
 }
 
-fn rebalance_votes<'a>(
+pub(crate) fn rebalance_votes<'a>(
     directory: &'a Directory,
     configuration: &'a Configuration,
     reachable: &BTreeSet<String>,

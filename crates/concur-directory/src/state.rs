@@ -25,6 +25,8 @@ pub struct Directory {
     /// For each namespace with a pending change of placement, the specification and the voters to which a withdrawal returns. The
     /// directory's encoding omits them, because earlier releases decode it.
     pub(crate) previous_placements: BTreeMap<GroupId, (NamespaceSpec, BTreeSet<String>)>,
+    /// The nodes that were started with a list. The directory's encoding omits them, because earlier releases decode it.
+    pub(crate) listings: BTreeMap<String, Listing>,
     /// The erasures of keys that wait for nodes, by id.
     pub erasures: BTreeMap<u64, Erasure>,
     /// The operators. The directory's encoding omits them, because clients receive it.
@@ -76,6 +78,15 @@ pub enum NodeState {
     Draining,
     /// It leaves the cluster once no namespace lists it.
     Leaving,
+}
+
+/// Whether a node is in its own list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Listing {
+    Listed,
+    Retiring,
+    /// An operator has drained it too, so it stays drained if it is listed again.
+    RetiringAndDrained,
 }
 
 /// A namespace.
@@ -323,6 +334,7 @@ impl Wire for Directory {
             audit: _,
             recovery: _,
             previous_placements: _,
+            listings: _,
         } = self;
         version.put(out);
         regions.put(out);
@@ -340,6 +352,7 @@ impl Wire for Directory {
 
 wire_struct!(Region { jurisdictions });
 wire_struct!(Node { peer, client, region, state, incarnation, lost_incarnation, is_explicit, unscrubbed_copies, scrub_error });
+wire_enum!(Listing { 0 => Listed, 1 => Retiring, 2 => RetiringAndDrained });
 wire_enum!(NodeState { 0 => Active, 1 => Draining, 2 => Leaving });
 wire_struct!(Namespace {
     name,

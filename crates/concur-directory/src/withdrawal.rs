@@ -20,6 +20,7 @@ impl Directory {
             NodeState::Active if node.incarnation != 0 || self.namespaces_on(name).any(|namespace| namespace.has_vote(name)) => None,
             NodeState::Active => Some(format!("concur {} remove {name}", if is_member { "member" } else { "node" })),
             NodeState::Leaving if !is_member => None,
+            NodeState::Draining if self.is_retiring(name) => None,
             NodeState::Draining | NodeState::Leaving => Some(format!("concur node cancel {name}")),
         }
     }
@@ -45,6 +46,9 @@ impl Directory {
                 Err(NotReady(format!("the disk of {name} is declared lost; to withdraw that, start it with its old data directory")))
             }
             (NodeState::Active, None) => Ok(None),
+            (NodeState::Draining, _) if self.is_retiring(&name) => {
+                Err(NotReady(format!("{name} is retiring; to end that, restart it with itself in --nodes")))
+            }
             (NodeState::Draining, _) => Ok(Some(Command::SetNodeState { name, state: NodeState::Active })),
             (NodeState::Leaving, None) => Err(NotReady(format!(
                 "{name} has left all its namespaces, and may already have been told to stop; add it again once `concur node list` no \
@@ -62,6 +66,7 @@ impl Directory {
         let is_member = self.namespaces_on(name).next().is_some();
         let node = self.nodes.get_mut(name).filter(|_| is_member).ok_or(DirectoryError::Conflict)?;
         (node.state, node.is_explicit) = (NodeState::Active, true);
+        self.override_retirement(name, NodeState::Active);
         Ok(())
     }
 

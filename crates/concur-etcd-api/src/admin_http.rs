@@ -33,7 +33,8 @@ pub(crate) fn handle_request<B>(etcd: Etcd, request: Request<B>) -> ResponseFutu
 fn respond(etcd: Etcd, request: Request<()>) -> ResponseFuture {
     let is_get = request.method() == Method::GET;
     let (path, params) = (request.uri().path().to_owned(), HealthQuery::parse(request.uri().query().unwrap_or("")));
-    if params.namespace.is_some() && ["/health", "/livez", "/readyz"].iter().any(|endpoint| path.starts_with(endpoint)) {
+    let is_probe = ["/health", "/livez", "/readyz"].iter().any(|endpoint| path.starts_with(endpoint));
+    if path == "/readyz/node" || (is_probe && params.namespace.is_some()) {
         return etcd.monitor.handle_request(request);
     }
     let headers = request.into_parts().0.headers;

@@ -109,6 +109,19 @@ impl Listeners {
         Ok(Self { sockets, dispatch: Dispatch::default() })
     }
 
+    /// Other handles to the same TCP sockets, to serve them for a while without closing them afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process has too many open files.
+    pub fn try_clone(&self) -> std::io::Result<Self> {
+        let copy = |(socket, tls): &(BoundSocket, Option<Arc<ServerTls>>)| match socket {
+            BoundSocket::Tcp(listener) => Some(listener.try_clone().map(|copy| (BoundSocket::Tcp(copy), tls.clone()))),
+            BoundSocket::Unix(..) => None,
+        };
+        Ok(Self { sockets: self.sockets.iter().filter_map(copy).collect::<Result<_, _>>()?, dispatch: Dispatch::default() })
+    }
+
     /// Whether no address is bound.
     pub fn is_empty(&self) -> bool {
         self.sockets.is_empty()

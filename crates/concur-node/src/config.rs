@@ -8,7 +8,7 @@ use super::join::MembershipQuery;
 use super::join::{JoinRecord, JoinedGroup, added_namespaces};
 use super::peers::LocalIdentity;
 use concur_core::{BootCount, Config, GroupId, Ordering, QuorumRule, QuorumSystem, ReplicaId, Strategy};
-use concur_directory::{Lineage, NamespaceSettings};
+use concur_directory::{BootstrapRecord, Lineage, NamespaceSettings};
 use concur_network::Fanout;
 use concur_peers::{Configuration, Role};
 use concur_replica::Settings;
@@ -66,6 +66,19 @@ impl GroupOptions {
     }
 }
 
+/// The result of enrolling a node that is started with a list of nodes.
+#[derive(Debug, Clone)]
+pub struct NodeListing {
+    /// Whether the node is in its own list. Otherwise it retires.
+    pub(crate) is_listed: bool,
+    /// The incarnation of its disk.
+    pub incarnation: u64,
+    /// The record of its cluster, if the disk is a founder.
+    pub(crate) bootstrap: Option<BootstrapRecord>,
+    /// The members' reply, if the node joins at this start.
+    pub(crate) joined: Option<(JoinRecord, Option<Lineage>)>,
+}
+
 /// The configuration of a node.
 #[derive(Debug, Clone)]
 pub struct NodeConfig {
@@ -77,6 +90,8 @@ pub struct NodeConfig {
     pub me: ReplicaId,
     /// Whether this node joins an existing cluster. A node that has data continues with it either way.
     pub join_existing: bool,
+    /// Present if the node is started with a list of nodes.
+    pub listing: Option<NodeListing>,
     /// Whether the members and the token apply only to the first start, as etcd's flags do. Later starts use the stored data.
     pub initial_cluster_only_at_bootstrap: bool,
     /// Whether members and strategy may change while the cluster runs.
@@ -152,11 +167,18 @@ impl NodeConfig {
         self.mix_in_addresses(self.link_cluster_id())
     }
 
-    /// The cluster id used on peer links, derived from the token and the member names.
+    /// The cluster id used on peer links, derived from the bootstrap record, or else from the token and the member names.
     pub fn link_cluster_id(&self) -> u64 {
+        if let Some(record) = self.bootstrap_record() {
+            return record.cluster();
+        }
         let mut names: Vec<&str> = self.members.iter().map(|member| member.name.as_str()).collect();
         names.sort_unstable();
         hash_strings(std::iter::once(self.cluster_token.as_str()).chain(names))
+    }
+
+    fn bootstrap_record(&self) -> Option<&BootstrapRecord> {
+        self.listing.as_ref()?.bootstrap.as_ref()
     }
 
     /// Mixes the members' peer addresses into an id.
@@ -213,7 +235,8 @@ impl NodeConfig {
                 reported_lineage: None,
             });
         }
-        let (join_record, reported_lineage) = self.request_join()?;
+        let joined = self.listing.as_ref().and_then(|listing| listing.joined.clone());
+        let (join_record, reported_lineage) = joined.map_or_else(|| self.request_join(), Ok)?;
         Ok(ClusterIdentity {
             link_cluster_id: join_record.link_cluster_id,
             name: join_record.name.clone(),
@@ -347,7 +370,9 @@ impl NodeConfig {
         let member = |id: ReplicaId| {
             let NodeMember { name, peer, client, .. } = self.members[usize::from(id.0)].clone();
             let region = self.members[usize::from(first_of_region(id).0)].region.clone();
-            concur_peers::Member { id, name, role: Role::Voter, weight: weight_of(id), incarnation: 0, peer, client, region, member_id: 0 }
+            let founder = self.bootstrap_record().and_then(|record| record.applicants.iter().find(|founder| founder.node.name == name));
+            let incarnation = founder.map_or(0, |founder| founder.incarnation);
+            concur_peers::Member { id, name, role: Role::Voter, weight: weight_of(id), incarnation, peer, client, region, member_id: 0 }
         };
         let mut configuration = Configuration::initial(group.strategy.traits.name, voters.iter().map(member).collect());
         configuration.kind.clone_from(&group.kind);

@@ -20,6 +20,10 @@ mod control;
 mod directory;
 mod driver;
 mod engine;
+#[cfg(feature = "serve")]
+pub mod enrolment;
+#[cfg(feature = "serve")]
+mod enrolment_record;
 mod error;
 pub mod etcd_guard;
 mod frontend;
@@ -55,7 +59,7 @@ mod sync_observer;
 
 pub use concur_directory::NamespaceSettings;
 pub use concur_directory::{RegionRule, RootHash};
-pub use config::{GroupOptions, NodeConfig, NodeMember};
+pub use config::{GroupOptions, NodeConfig, NodeListing, NodeMember};
 pub use control::{GroupError, NodeControl};
 pub use directory::{
     AdminError, DirectoryHandle, HostedGroups, HostedRecord, PendingPlacements, RestorePlanner, SavedPlacement, directory_id,

@@ -25,6 +25,14 @@ pub fn check_state_file(dir: &DataDir, is_log_truncated: bool) -> Result<(), Nod
 /// The subdirectory in which a restore builds a data directory.
 pub const RESTORE_STAGING_DIR: &str = ".restoring";
 
+/// The file that identifies the disk of a node that is started with a list.
+pub(crate) const ENROLMENT_FILE: &str = "enrolment";
+
+/// Whether an entry may exist in an empty data directory, because it comes with a new file system or from a node that awaits its cluster.
+pub fn precedes_data(path: &Path) -> bool {
+    path.ends_with("lost+found") || path.ends_with("tls") || path.file_stem().is_some_and(|stem| stem == ENROLMENT_FILE)
+}
+
 /// Rejects a directory with an unfinished restore, because the node would start with an empty store.
 pub(super) fn check_restore_finished(data_dir: &Path) -> Result<(), NodeError> {
     if data_dir.join(RESTORE_STAGING_DIR).exists() && !data_dir.join("identity").exists() {

@@ -39,6 +39,7 @@ pub(crate) struct NodeMetrics {
     scrub_seconds: Histogram,
     process: ProcessMetrics,
     in_flight_bytes: Gauge<u64, AtomicU64>,
+    pub(crate) rebuilt_seconds: Gauge<u64, AtomicU64>,
     epoch_totals: Mutex<BTreeMap<GroupId, EpochTotals>>,
 }
 
@@ -53,6 +54,10 @@ impl Default for NodeMetrics {
         registry.register("concur_inflight_bytes", "Size of the commands that await a response", in_flight_bytes.clone());
         let scrub_seconds = DurationBuckets { first_bound_s: 0.25, bucket_count: 14 }.new_metric();
         registry.register("concur_scrub_duration_seconds", "Duration of completed scrubs in seconds", scrub_seconds.clone());
+        let rebuilt_seconds = Gauge::default();
+        registry.register("concur_disk_rebuilt_timestamp_seconds", "When this disk replaced a lost one, or 0", rebuilt_seconds.clone());
+        // Until the node runs, its waiting room reports 1.
+        registry.register("concur_waiting_for_cluster", "Whether the node waits to start", Gauge::<u64, AtomicU64>::default());
         peers.register(&mut registry);
         process.register(&mut registry);
         Self {
@@ -63,6 +68,7 @@ impl Default for NodeMetrics {
             scrub_seconds,
             process,
             in_flight_bytes,
+            rebuilt_seconds,
             epoch_totals: Mutex::default(),
         }
     }

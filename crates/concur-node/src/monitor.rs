@@ -2,6 +2,7 @@
 //!
 //! A *redacted* monitor shows every namespace but the primary one under its id, and without its counts and sizes.
 
+mod node_readiness;
 mod probes;
 
 use crate::directory::DirectoryHandle;
@@ -22,6 +23,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use probes::Probe;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use tonic::body::Body;
 
@@ -40,6 +42,7 @@ pub struct Monitor {
     region: Arc<str>,
     check_timeout: Duration,
     is_redacted: bool,
+    has_settled: Arc<AtomicBool>,
     last_serving_result: Arc<tokio::sync::Mutex<Option<(Instant, bool)>>>,
 }
 
@@ -52,8 +55,18 @@ impl Monitor {
 
     /// Monitors groups that no node runs, for testing a frontend.
     pub fn for_groups(groups: Groups, check_timeout: Duration) -> Self {
-        let (metrics, budget, last_serving_result) = Default::default();
-        Self { groups, directory: None, metrics, budget, region: "".into(), check_timeout, is_redacted: false, last_serving_result }
+        let (metrics, budget, has_settled, last_serving_result) = Default::default();
+        Self {
+            groups,
+            directory: None,
+            metrics,
+            budget,
+            region: "".into(),
+            check_timeout,
+            is_redacted: false,
+            has_settled,
+            last_serving_result,
+        }
     }
 
     /// This monitor, redacted or not.
@@ -119,6 +132,7 @@ impl Monitor {
         let (samples, unreachable) = join(join_all(entries.iter().map(|group| self.sample(group))), self.unreachable_namespaces()).await;
         let groups = samples.into_iter().flatten().collect();
         let scrape = Scrape { region: &self.region, groups, unreachable: unreachable.unwrap_or_default() };
+        self.metrics.rebuilt_seconds.set(self.rebuilt_seconds().unwrap_or(0));
         if self.metrics.encode(&mut frontend_metrics, &scrape, self.budget.used_bytes()).is_err() {
             return text_response(StatusCode::INTERNAL_SERVER_ERROR, PLAIN_TEXT, "cannot encode the metrics\n");
         }
@@ -127,6 +141,14 @@ impl Monitor {
         } else {
             text_response(StatusCode::OK, PROMETHEUS_CONTENT_TYPE, from_open_metrics(&frontend_metrics))
         }
+    }
+
+    /// When this node's disk was created, if it has replaced a lost one.
+    fn rebuilt_seconds(&self) -> Option<u64> {
+        let handle = self.directory.as_ref()?;
+        let (incarnation, lost) =
+            (handle.0.node.local_identity.disk.incarnation, handle.local_copy()?.nodes.get(handle.node_name())?.lost_incarnation?);
+        (lost != incarnation).then_some(incarnation / 1000)
     }
 
     /// A removed member has no sample, because it would seem to lag and to lack a leader.

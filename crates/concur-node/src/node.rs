@@ -232,6 +232,7 @@ impl Node {
                         .or_else(|| directory.handle_settings_query(path))
                 };
                 let service = crate::peer_queries::QueryRouter { queries, peers: acceptor };
+                let service = crate::enrolment::EnrolmentRouter { directory: self.directory.clone(), next: service };
                 listeners
                     .serve(&mut listener_tasks, service, limits, &Default::default(), close_sender.subscribe())
                     .map_err(io("cannot listen"))?;
@@ -261,6 +262,8 @@ impl Node {
         agent_task.spawn(self.directory.clone().report_protection());
         #[cfg(feature = "serve")]
         agent_task.spawn(surveyor.sample_threads());
+        #[cfg(feature = "serve")]
+        agent_task.spawn(self.directory.clone().track_retirement());
         agent_task.spawn(Agent::new(self.directory.0, group_changes.clone(), self.hosted).run());
 
         let (GroupPlacement { groups, threads, registrations }, write_behind) = (self.placement, self.write_behind.clone());

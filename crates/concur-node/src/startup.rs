@@ -118,7 +118,7 @@ fn open_data_dir(config: &NodeConfig, cluster_identity: &ClusterIdentity, clock:
         cluster: *link_cluster_id,
         node: member_id(*link_cluster_id, name),
         name: name.clone(),
-        incarnation: clock.wall_clock_ms(),
+        incarnation: config.listing.as_ref().map_or_else(|| clock.wall_clock_ms(), |listing| listing.incarnation),
         salt: random(),
         feature_level: FEATURE_LEVEL,
     };
@@ -133,6 +133,8 @@ fn open_data_dir(config: &NodeConfig, cluster_identity: &ClusterIdentity, clock:
     };
     let mut dir = DataDir::open_with_init(&config.data_dir, &owner, write_initial_files)?;
     metadata_files::check_join_record(&mut dir, join_record.is_some())?;
+    #[cfg(feature = "serve")]
+    crate::enrolment_record::EnrolmentRecord::record_first_start(dir.root())?;
     Ok(dir)
 }
 

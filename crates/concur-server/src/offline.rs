@@ -25,6 +25,8 @@ pub use force_new_cluster::{RecoveredGroup, RecoveryOptions, force_new_cluster, 
 pub use machine_state::check_machine_state;
 pub use residency::RuleOverrides;
 pub use root_password::RootPassword;
+#[doc(hidden)]
+pub use snapshot::restore_backup_as;
 pub use snapshot::{
     Backup, NamespaceBackup, RestoredBackup, RestoredNamespace, SnapshotInfo, SnapshotOutline, Summary, inspect_file, inspect_snapshot,
     restore, restore_backup, restore_with_overrides,

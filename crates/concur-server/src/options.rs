@@ -114,6 +114,7 @@ impl NodeOptions {
             members: self.members.clone(),
             me: self.me,
             join_existing: self.joins,
+            listing: None,
             initial_cluster_only_at_bootstrap: self.described_once,
             dynamic_membership: self.dynamic,
             find_strategy: self.strategies,

@@ -42,6 +42,8 @@ mod finding;
 mod group_spec;
 mod launch;
 #[cfg(feature = "serve")]
+mod node_list;
+#[cfg(feature = "serve")]
 mod observers;
 mod prediction;
 pub mod regions;
@@ -87,6 +89,8 @@ pub use concur_tls::{TlsError, TlsOptions, TlsPolicy, Version};
 pub use explanations::{Explanation, explain, explanations};
 pub use finding::{Finding, Location, Severity, ValidationError};
 pub use launch::RunError;
+#[cfg(feature = "serve")]
+pub use node_list::NodeList;
 pub use prediction::{FailureOutcomes, Latency, Prediction};
 pub use round_trips::{RoundTrip, RoundTripSource, RoundTrips};
 pub use scenario::{Api, Bandwidth, Candidates, FailureScenario, Feature, NamespaceScenario, Scenario, Workload};

@@ -9,6 +9,7 @@ use concur_http::Listeners;
 use concur_http::ServeLimits;
 use concur_kv::{Kv, Retention};
 use concur_kv_service::auth::AuthOptions;
+use concur_node::enrolment::WaitingRoom;
 use concur_node::etcd_guard::reject_etcd_directory;
 use concur_node::{InProcessTransport, Node, NodeConfig, NodeError, PeerTransport, StreamProtocol};
 use concur_server::SPLIT_TXN_OPS_MAX;
@@ -21,6 +22,9 @@ use std::path::PathBuf;
 use std::pin::Pin;
 
 use std::time::Duration;
+
+/// Runs before a node opens its data directory, with its listeners for peers, clients and metrics. Returns `None` if the node must stop.
+type StartGate<'a> = &'a dyn Fn(&mut NodeConfig, &Listeners, [&Listeners; 2]) -> Result<Option<WaitingRoom>, RunError>;
 
 /// The options of a member that runs as a standalone process.
 #[derive(Debug, Clone, Default)]
@@ -42,6 +46,8 @@ pub struct ServeOptions {
     pub force_new_cluster: bool,
     /// Whether to join a running cluster, whose members the system lists. A node that has data continues with its own cluster either way.
     pub joins: bool,
+    /// The hosts among which the node finds its cluster. The system's only member is then this node, and `joins` forbids a bootstrap.
+    pub node_list: Option<crate::NodeList>,
     /// Members without a vote, which this node adds to the system's namespaces unless they are or were members. They start with `joins`.
     pub observers: Vec<crate::Member>,
     /// Whether the system's members and token apply only to the first start, like etcd's `--initial-cluster`. If the data directory
@@ -105,16 +111,20 @@ impl System {
         stop: impl Future<Output = ()> + Send + 'static,
         on_ready: impl FnOnce() + Send + 'static,
     ) -> Result<(), RunError> {
-        self.serve_until(name, serve_options, Box::pin(stop), Box::new(on_ready))
+        match &serve_options.node_list {
+            Some(list) => list.serve(self, name, serve_options, Box::pin(stop), Box::new(on_ready)),
+            None => self.serve_until(name, serve_options, Box::pin(stop), Box::new(on_ready), None),
+        }
     }
 
     /// The non-generic body of [`System::serve`], so that the node's code is compiled in this crate, at its optimisation level.
-    fn serve_until(
+    pub(crate) fn serve_until(
         &self,
         name: &str,
         serve_options: &ServeOptions,
         stop: Pin<Box<dyn Future<Output = ()> + Send>>,
         on_ready: Box<dyn FnOnce() + Send>,
+        gate: Option<StartGate<'_>>,
     ) -> Result<(), RunError> {
         self.validate()?;
         let mut options = self.node_options(name)?;
@@ -151,7 +161,7 @@ impl System {
         client_and_admin_addresses.extend(serve_options.trees.values().flat_map(|tree| tree.listen.clone()));
         let tls = self.open_tls(name, &options, &client_and_admin_addresses, &peer)?;
         options.dialer = tls.dialer.clone();
-        let transport = PeerTransport::Streams(tls.bind_peers(&peer).map_err(node_error)?, self.stream_protocol());
+        let peers = tls.bind_peers(&peer).map_err(node_error)?;
         let clients = tls.bind_clients(&client).map_err(node_error)?;
         let admin_listeners = tls.bind_clients(&serve_options.listen_metrics).map_err(node_error)?;
         let zookeeper = ZooKeeperFrontend::new(clients.hosts(), tls.client.clone(), &serve_options.trees).map_err(node_error)?;
@@ -164,7 +174,7 @@ impl System {
         let mut frontend = self.client_frontend(name, &options, clients)?;
         frontend.admin_listeners = admin_listeners;
         frontend.private_metrics = serve_options.private_metrics;
-        let config = NodeConfig {
+        let mut config = NodeConfig {
             threads_max: serve_options.group_threads.unwrap_or(1),
             jurisdictions: self.jurisdictions_by_region(),
             namespace_jurisdictions: self.jurisdictions_by_group(),
@@ -174,9 +184,16 @@ impl System {
         let tree_kind = TreeKind { trees: serve_options.trees.clone(), other_trees, quota_bytes };
         frontend.trees = Some(ConfiguredTrees(tree_kind.clone()));
         let kinds = with_trees(options.store_kinds(quota_bytes), tree_kind);
+        let waiting_room =
+            gate.map(|gate| gate(&mut config, &peers, [&frontend.client_listeners, &frontend.admin_listeners])).transpose()?;
+        if matches!(waiting_room, Some(None)) {
+            return Ok(());
+        }
+        let transport = PeerTransport::Streams(peers, self.stream_protocol());
         let node = Node::open(config, kinds, transport).map_err(node_error)?.with_frontend(frontend).with_frontend(zookeeper);
         let node = node.with_frontend(crate::observers::ObserverRegistration(serve_options.observers.clone()));
         let node = node.with_advertised_clients(&serve_options.advertise_client).with_display_name(serve_options.display_name.as_deref());
+        drop(waiting_room);
         node.run_until(on_ready, stop).map_err(node_error)
     }
 

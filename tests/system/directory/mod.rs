@@ -16,6 +16,7 @@ mod lab_commands;
 mod life_cycle;
 mod log_privacy;
 mod machines;
+mod node_list;
 mod pending_orders;
 mod permissions;
 mod protection;

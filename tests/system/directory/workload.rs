@@ -22,7 +22,11 @@ pub(super) struct Workload {
 impl Workload {
     /// Starts writing. With `watches`, a watch must report every write exactly once, and in order.
     pub(super) fn start(endpoints: Vec<String>, namespace: &str, watches: bool) -> Self {
-        let options = Options { namespace: namespace.into(), timeout: TIMEOUT, retries_max: 10_000, ..Options::new(endpoints) };
+        Self::with_options(Options::new(endpoints), namespace, watches)
+    }
+
+    pub(super) fn with_options(options: Options, namespace: &str, watches: bool) -> Self {
+        let options = Options { namespace: namespace.into(), timeout: TIMEOUT, retries_max: 10_000, ..options };
         let stop = Arc::new(AtomicBool::new(false));
         let (runtime, stop_flag) = (tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap(), stop.clone());
         let thread = std::thread::Builder::new().name(namespace.into()).spawn(move || runtime.block_on(run(options, &stop_flag, watches)));

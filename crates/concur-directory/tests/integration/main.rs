@@ -1,10 +1,12 @@
 //! Tests of the directory's requests, commands and planner, on a model of a cluster.
 
 mod audit;
+mod bootstrap;
 mod directory_recovery;
 mod life_cycle;
 mod lineage;
 mod model;
+mod node_list;
 mod operators;
 mod pending_orders;
 mod planner;

@@ -40,15 +40,18 @@ impl Model {
     }
 
     pub(crate) fn prepare(&self, request: AdminRequest) -> Result<Option<Command>, DirectoryError> {
-        let environment = Environment {
+        self.directory.prepare(request, &self.environment())
+    }
+
+    pub(crate) fn environment(&self) -> Environment {
+        Environment {
             find_strategy: concur_decision::find,
             availability: self.availability.clone(),
             cluster_id: 7,
             feature_level: self.feature_level.unwrap_or(concur_peers::FEATURE_LEVEL),
             primary_group: GroupId(0),
             initial_commands: Vec::new(),
-        };
-        self.directory.prepare(request, &environment)
+        }
     }
 
     pub(crate) fn send(&mut self, request: DirectoryRequest) -> Result<(), DirectoryError> {

@@ -142,6 +142,17 @@ impl DirectoryHandle {
         reply
     }
 
+    /// Reads the directory linearizably, and then the configuration of its group.
+    pub(crate) async fn read_with_members(&self) -> Result<(Arc<Directory>, Arc<Configuration>), String> {
+        let entry = self.0.groups.get_including_hidden(concur_directory::DIRECTORY_NAME);
+        let (entry, copy) = entry.zip(self.local_copy()).ok_or("the cluster's directory has not started yet")?;
+        let directory = self.refresh(&copy).await.map_err(|_| {
+            "the cluster's directory has no quorum. Start the nodes that have data; if too many disks are lost, run `concur namespace \
+             recover @directory`"
+        })?;
+        Ok((directory, entry.any_handle().status().await.map_err(|error| error.to_string())?.configuration))
+    }
+
     /// Reads the directory linearizably, and copies it only if it differs from `copy`.
     pub(super) async fn refresh(&self, copy: &Arc<Directory>) -> Result<Arc<Directory>, Refused> {
         let copy = copy.clone();
@@ -185,7 +196,7 @@ impl DirectoryHandle {
         Availability { unreachable: unreachable_nodes(&self.0, directory, snapshot), ..self.0.availability.borrow().clone() }
     }
 
-    fn environment(&self, directory: &Directory, snapshot: &NodeSnapshot, initial_commands: Vec<Bytes>) -> Environment {
+    pub(crate) fn environment(&self, directory: &Directory, snapshot: &NodeSnapshot, initial_commands: Vec<Bytes>) -> Environment {
         let config = &self.0.node.config;
         let identifying_group = snapshot.directory().or(snapshot.groups.get(&config.primary_group));
         Environment {

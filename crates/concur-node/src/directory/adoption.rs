@@ -66,6 +66,11 @@ impl PendingPlacements {
             let (_, rule) = pending.namespaces.entry(*id).or_insert((Placement::Pinned, RegionRule::Anywhere));
             *rule = RegionRule::Jurisdiction(jurisdiction.clone());
         }
+        // Under a list of nodes, a pinned namespace would neither grow with the cluster nor let a founder retire.
+        for group in config.groups.iter().filter(|_| config.listing.is_some()) {
+            let placement = if group.id == config.primary_group { Placement::Pinned } else { Placement::default() };
+            pending.namespaces.entry(group.id).or_insert((placement, RegionRule::Anywhere));
+        }
         pending.regions.extend(config.jurisdictions.clone().into_iter().filter(|(_, jurisdictions)| !jurisdictions.is_empty()));
         pending
     }
@@ -110,7 +115,7 @@ impl DirectoryHandle {
         if pending.namespaces.is_empty() {
             return;
         }
-        let bootstraps_directory = path.exists() && context.node.config.dynamic_membership;
+        let bootstraps_directory = (path.exists() || context.node.config.listing.is_some()) && context.node.config.dynamic_membership;
         loop {
             let copy = local_copy.borrow_and_update().clone();
             let needs_retry = match copy {

@@ -31,6 +31,7 @@ pub(crate) struct Agent {
 impl Agent {
     pub(crate) fn new(context: Arc<DirectoryContext>, changes: Arc<Notify>, hosted: HostedGroups) -> Self {
         let (decisions, (jobs, running_jobs, errors)) = (concur_directory::Agent::new(directory_id(), ABSENCE_TIMEOUT), Default::default());
+        let decisions = decisions.with_listing(context.node.config.listing.as_ref().map(|listing| listing.is_listed));
         Self { context, changes, decisions, hosted, jobs, running_jobs, errors }
     }
 

@@ -68,7 +68,7 @@ impl JobRunner {
             }
             Operation::Execute(command) => {
                 let action = match *command {
-                    Command::Register { .. } | Command::Adopt { .. } => "register this node".into(),
+                    Command::Register { .. } | Command::SetListed { .. } | Command::Adopt { .. } => "register this node".into(),
                     Command::Report(_) => format!("report the members of {name}"),
                     Command::ConfirmErase { .. } => "confirm an erasure".into(),
                     Command::ConfirmScrub { .. } => "confirm a scrub".into(),

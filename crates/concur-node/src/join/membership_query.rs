@@ -106,8 +106,7 @@ impl MembershipQuery<'_> {
         loop {
             let (mut replies, mut errors) = self.query_all(RESPONSE_TIMEOUT).await;
             if let Some(cluster) = replies.first().map(|reply| reply.cluster) {
-                replies.retain(|reply| reply.cluster == cluster);
-                match select_history(&mut replies).and_then(|lineage| Ok((JoinRecord::from_replies(self, cluster, &replies)?, lineage))) {
+                match self.evaluate(cluster, &mut replies) {
                     Ok((join_record, lineage)) => {
                         let listed_namespaces: Vec<String> = join_record.groups.iter().map(|group| group.namespace.clone()).collect();
                         if listed_namespaces != namespaces {
@@ -137,6 +136,23 @@ impl MembershipQuery<'_> {
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    /// Queries the members once. Returns why they do not accept this node yet.
+    pub(crate) async fn try_join(&self) -> Result<(JoinRecord, Option<Lineage>), String> {
+        let (mut replies, mut errors) = self.query_all(RESPONSE_TIMEOUT).await;
+        let result = match replies.first().map(|reply| reply.cluster) {
+            Some(cluster) => self.evaluate(cluster, &mut replies),
+            None => Err(errors.pop().ok_or("no other members are listed")?),
+        };
+        result.map_err(|(QueryError::Permanent(reason) | QueryError::Retryable(reason))| reason)
+    }
+
+    /// Keeps the replies of one cluster and history, and builds the join record from them.
+    fn evaluate(&self, cluster: u64, replies: &mut Vec<ClusterReply>) -> Result<(JoinRecord, Option<Lineage>), QueryError> {
+        replies.retain(|reply| reply.cluster == cluster);
+        let lineage = select_history(replies)?;
+        Ok((JoinRecord::from_replies(self, cluster, replies)?, lineage))
     }
 
     /// Queries all members concurrently, because a namespace may exist on only some of them.

@@ -31,6 +31,7 @@ pub(super) enum Probe {
     Liveness,
     Health,
     Readiness,
+    NodeReadiness,
     Corruption,
     LinearizableRead,
     NonLearner,
@@ -45,6 +46,7 @@ impl Probe {
             "/livez" | "/livez/serializable_read" | "/readyz/serializable_read" => Self::Liveness,
             "/health" => Self::Health,
             "/readyz" => Self::Readiness,
+            "/readyz/node" => Self::NodeReadiness,
             "/readyz/data_corruption" => Self::Corruption,
             "/readyz/linearizable_read" => Self::LinearizableRead,
             "/readyz/non_learner" => Self::NonLearner,
@@ -65,6 +67,9 @@ impl Monitor {
     }
 
     pub(super) async fn probe_response(&self, probe: Probe, query: &HealthQuery) -> Response<Body> {
+        if probe == Probe::NodeReadiness {
+            return probe::checks_response(&self.check_node().await, query);
+        }
         let mut groups = match query.namespace.as_ref().map(|namespace| self.groups.get(namespace)) {
             None => self.groups.all(),
             Some(Some(group)) => vec![group],
@@ -123,7 +128,12 @@ impl Monitor {
     }
 
     /// Fails with the reason, and with the group's status if its driver has responded.
-    async fn check_group(&self, group: &GroupEntry, probe: Probe, query: &HealthQuery) -> Result<(), (String, Option<Box<GroupStatus>>)> {
+    pub(super) async fn check_group(
+        &self,
+        group: &GroupEntry,
+        probe: Probe,
+        query: &HealthQuery,
+    ) -> Result<(), (String, Option<Box<GroupStatus>>)> {
         let status = self.group_status(group).await.map_err(|reason| (reason, None))?;
         self.check_status(group, &status, probe, query).await.map_err(|reason| (reason, Some(Box::new(status))))
     }

@@ -486,7 +486,12 @@ pub fn restore_with_overrides(
 ///
 /// The same as for [`restore`]. Also fails if a snapshot does not have the expected hash, or uses a strategy that this binary lacks.
 pub fn restore_backup(options: &NodeOptions, backup: &Backup, file_options: FileOptions) -> Result<RestoredBackup, OfflineError> {
-    let mut config = options.node_config();
+    restore_backup_as(options.node_config(), backup, file_options)
+}
+
+/// Like [`restore_backup`], for a node that may have a bootstrap record.
+#[doc(hidden)]
+pub fn restore_backup_as(mut config: NodeConfig, backup: &Backup, file_options: FileOptions) -> Result<RestoredBackup, OfflineError> {
     check_available(&config.data_dir)?;
     let (mut files, mut hosted) = (Vec::new(), HostedGroups::default());
     let (overrides, mut omissions) = (&backup.rule_overrides, Vec::new());
@@ -646,7 +651,8 @@ fn restore_files(
         }
     }
     let staging = Staging::begin(&config.data_dir)?;
-    let cluster = restored_cluster_id(fingerprint);
+    // A bootstrap record already covers the files and the password.
+    let cluster = if config.listing.is_some() { config.link_cluster_id() } else { restored_cluster_id(fingerprint) };
     let restored_namespaces = build_directory(config, staging.path(), cluster, &files, Epoch(file_options.epoch_min), root_hash.as_ref())?;
     for restored in &restored_namespaces {
         if let Some(record) = hosted.groups.get_mut(&group_id(&restored.namespace)) {
@@ -686,7 +692,8 @@ fn build_directory(
     let name = &config.members[usize::from(config.me.0)].name;
     let wall_ms = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64;
     let node = member_id(cluster, name);
-    let owner = Owner { cluster, node, name: name.clone(), incarnation: wall_ms, salt: random(), feature_level: FEATURE_LEVEL };
+    let incarnation = config.listing.as_ref().map_or(wall_ms, |listing| listing.incarnation);
+    let owner = Owner { cluster, node, name: name.clone(), incarnation, salt: random(), feature_level: FEATURE_LEVEL };
     let dir = DataDir::open(root, &owner)?;
     let mut engine = RedbEngine::open(&dir.state_file(), CACHE_BYTES)?;
     engine.pack()?;

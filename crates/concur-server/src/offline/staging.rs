@@ -5,15 +5,13 @@
 
 use concur_node::NodeError;
 use concur_node::io;
-use concur_node::metadata_files::RESTORE_STAGING_DIR;
+use concur_node::metadata_files::{RESTORE_STAGING_DIR, precedes_data};
 use concur_store::create_private_directory;
 use std::fs;
 use std::io::{ErrorKind, Result as IoResult};
 use std::path::{Path, PathBuf};
 
 const IDENTITY: &str = "identity";
-/// A newly created file system has this directory.
-const LOST_AND_FOUND: &str = "lost+found";
 
 pub(super) struct Staging {
     root: PathBuf,
@@ -68,5 +66,5 @@ impl Staging {
 
 fn list_entries(directory: &Path) -> IoResult<Vec<PathBuf>> {
     let paths: Vec<PathBuf> = fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<IoResult<_>>()?;
-    Ok(paths.into_iter().filter(|path| !path.ends_with(LOST_AND_FOUND)).collect())
+    Ok(paths.into_iter().filter(|path| !precedes_data(path)).collect())
 }

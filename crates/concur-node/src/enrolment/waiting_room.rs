@@ -1,0 +1,117 @@
+//! `WaitingRoom` answers on a node's ports until the node runs. It passes `/livez`, answers polls, and refuses all else with the reason.
+//!
+//! It has its own thread, so an orchestrator does not kill a node that restores a backup or replays a long log.
+
+use super::queries::{PRESENCE_PATH, reply};
+use super::stop_signal::new_runtime;
+use crate::error::{NodeError, io};
+use concur_directory::Presence;
+use concur_http::probe::{self, HealthQuery, PLAIN_TEXT};
+use concur_http::{Listeners, ResponseFuture, ServeLimits, is_grpc, text_response};
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
+use std::convert::Infallible;
+use std::future::ready;
+use std::task::{Context, Poll};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tonic::body::Body;
+use tower_service::Service;
+
+/// How long requests may take to finish when the node takes over.
+const DRAIN_TIME_MAX: Duration = Duration::from_millis(200);
+
+/// Serves copies of a node's listeners until it is dropped.
+#[derive(Debug)]
+pub struct WaitingRoom {
+    status: watch::Sender<WaitStatus>,
+    close_signal: watch::Sender<bool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Debug)]
+struct WaitStatus {
+    presence: Option<Presence>,
+    reason: String,
+}
+
+impl WaitingRoom {
+    /// Starts serving. `probes` are the listeners for clients and for metrics. Without a presence, polls are refused.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process lacks the threads or file descriptors.
+    pub fn open(peers: &Listeners, probes: [&Listeners; 2], presence: impl Into<Option<Presence>>) -> Result<Self, NodeError> {
+        let status = watch::Sender::new(WaitStatus { presence: presence.into(), reason: "this node is starting".into() });
+        let (runtime, close_signal, mut tasks) = (new_runtime()?, watch::Sender::new(false), JoinSet::new());
+        for (listeners, is_for_peers) in [(peers, true), (probes[0], false), (probes[1], false)] {
+            let (_context, service) = (runtime.enter(), WaitService { status: status.subscribe(), is_for_peers });
+            let limits = concur_http::client_limits(&ServeLimits::default(), DRAIN_TIME_MAX);
+            let serve = |copy: Listeners| copy.serve(&mut tasks, service, limits, &Default::default(), close_signal.subscribe());
+            listeners.try_clone().and_then(serve).map_err(io("cannot listen"))?;
+        }
+        let run = move || runtime.block_on(async { while tasks.join_next().await.is_some() {} });
+        let thread = std::thread::Builder::new().name("waiting-room".into()).spawn(run).map_err(io("cannot start a thread"))?;
+        Ok(Self { status, close_signal, thread: Some(thread) })
+    }
+
+    /// Sets the reply to polls.
+    pub fn set_presence(&self, presence: Presence) {
+        self.status.send_modify(|status| status.presence = Some(presence));
+    }
+
+    /// Sets what the node waits for, and logs it if it has changed.
+    pub fn set_reason(&self, reason: String) {
+        if self.status.borrow().reason != reason {
+            tracing::info!("not serving yet: {reason}");
+            self.status.send_modify(|status| status.reason = reason);
+        }
+    }
+}
+
+impl Drop for WaitingRoom {
+    fn drop(&mut self) {
+        self.close_signal.send_replace(true);
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+}
+
+#[derive(Clone)]
+struct WaitService {
+    status: watch::Receiver<WaitStatus>,
+    is_for_peers: bool,
+}
+
+impl Service<Request<Incoming>> for WaitService {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
+        let status = self.status.borrow();
+        let WaitStatus { presence, reason } = &*status;
+        Box::pin(ready(Ok(match request.uri().path() {
+            PRESENCE_PATH if self.is_for_peers => return reply(ready(presence.clone().ok_or_else(|| reason.clone()))),
+            _ if self.is_for_peers => tonic::Status::unavailable("it is not serving yet").into_http(),
+            _ if is_grpc(&request) => {
+                let mut refusal = tonic::Status::unavailable(format!("the node is not serving yet: {reason}"));
+                refusal.metadata_mut().insert(concur_proto::metadata::NOT_APPLIED, tonic::metadata::MetadataValue::from_static("true"));
+                refusal.into_http()
+            }
+            "/livez" | "/livez/serializable_read" => probe::checks_response(&[], &HealthQuery::default()),
+            "/health" => probe::health_response(false, reason),
+            "/metrics" => {
+                text_response(StatusCode::OK, PLAIN_TEXT, "# TYPE concur_waiting_for_cluster gauge\nconcur_waiting_for_cluster 1\n")
+            }
+            _ => probe::checks_response(&[("membership".into(), Err(reason.clone()))], &HealthQuery::default()),
+        })))
+    }
+}

@@ -1,0 +1,141 @@
+//! The file `enrolment` identifies the disk of a node that is started with a list, from before the disk has any data.
+
+use crate::error::{NodeError, io};
+use crate::metadata_files::{ENROLMENT_FILE, RESTORE_STAGING_DIR, invalid_data_error, precedes_data};
+use crate::random::random_id;
+use bytes::Bytes;
+use concur_core::{Wire, wire_enum, wire_struct};
+use concur_directory::{Applicant, BootstrapRecord};
+use concur_peers::Newcomer;
+use concur_store::dir::{DataDir, read_checksummed, write_checksummed};
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+const VERSION: u8 = 1;
+
+/// The contents of the file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EnrolmentRecord {
+    /// The node at its last start, and its disk.
+    pub applicant: Applicant,
+    /// The bootstrap that the disk has promised or founded.
+    pub(crate) promise: Option<BootstrapRecord>,
+    /// What the disk holds.
+    pub stage: EnrolmentStage,
+}
+
+/// What a disk holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EnrolmentStage {
+    /// Nothing, and it has never voted.
+    Empty,
+    /// A member's data.
+    Member,
+    /// No vote, and only data that other nodes have too.
+    Retired,
+    /// The remains of a retired node that its cluster has removed.
+    Erasing,
+}
+
+impl EnrolmentRecord {
+    /// Reads the file, if it exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it is damaged or cannot be read.
+    pub fn read(data_dir: &Path) -> Result<Option<Self>, NodeError> {
+        let path = data_dir.join(ENROLMENT_FILE);
+        let decode = |bytes| match <(u8, Self)>::from_bytes(&Bytes::from(bytes)) {
+            Ok((VERSION, record)) => Ok(record),
+            _ => Err(ErrorKind::InvalidData.into()),
+        };
+        read_checksummed(&path).and_then(|contents| contents.map(decode).transpose()).map_err(io(format!(
+            "cannot read {}, which identifies this node's disk. If it is damaged, move the data directory away, so that the node is rebuilt",
+            path.display()
+        )))
+    }
+
+    /// Reads the file and checks it against the directory, or creates it.
+    pub(crate) fn open(data_dir: &Path, node: Newcomer) -> Result<Self, NodeError> {
+        let (stored, identity) = (Self::read(data_dir)?, DataDir::peek_identity(data_dir)?);
+        let mut record = stored.clone().unwrap_or_else(|| Self::of_new_disk(node.clone(), 0));
+        let refuse = |reason: &str| Err(invalid_data_error(data_dir, reason));
+        if record.applicant.node.name != node.name {
+            return refuse(&format!("it belongs to the node {}. Use that name, or another directory", record.applicant.node.name));
+        }
+        record.applicant.node = node;
+        match (record.stage, identity) {
+            (EnrolmentStage::Erasing, _) => record.erase_data(data_dir)?,
+            (_, Some(identity)) if stored.is_none() || identity.incarnation != record.applicant.incarnation => {
+                return refuse(
+                    "its data was not created with --nodes. Keep the node's flags, or move the data with a backup and --restore",
+                );
+            }
+            (EnrolmentStage::Empty, Some(_)) => record.stage = EnrolmentStage::Member,
+            (_, Some(_)) => {}
+            // A first start was interrupted, and is repeated.
+            (EnrolmentStage::Empty, None) if stored.is_some() => {}
+            (EnrolmentStage::Empty, None) => {
+                if let Some(path) = create_and_list(data_dir).map_err(io(format!("cannot create {}", data_dir.display())))?.first() {
+                    return refuse(&format!("a new node needs an empty data directory, but {} exists", path.display()));
+                }
+            }
+            (_, None) => return refuse("its file `identity` is missing. Move the directory away, so that the node is rebuilt"),
+        }
+        if stored.as_ref() != Some(&record) {
+            record.write(data_dir)?;
+        }
+        Ok(record)
+    }
+
+    /// Must precede the disk's first vote. Otherwise a disk that kept only this file could found its cluster again.
+    pub(crate) fn record_first_start(data_dir: &Path) -> Result<(), NodeError> {
+        let record = Self::read(data_dir)?.filter(|record| record.stage == EnrolmentStage::Empty);
+        record.map_or(Ok(()), |record| Self { stage: EnrolmentStage::Member, ..record }.write(data_dir))
+    }
+
+    /// Turns the directory into a new disk. Subdirectories that the node did not create stay.
+    pub(crate) fn erase_data(&mut self, data_dir: &Path) -> Result<(), NodeError> {
+        self.stage = EnrolmentStage::Erasing;
+        self.write(data_dir)?;
+        let erase = || {
+            for path in create_and_list(data_dir)? {
+                if !path.is_dir() {
+                    fs::remove_file(path)?;
+                } else if path.ends_with("log") || path.ends_with(RESTORE_STAGING_DIR) {
+                    fs::remove_dir_all(path)?;
+                }
+            }
+            fs::File::open(data_dir)?.sync_all()
+        };
+        erase().map_err(io(format!("cannot erase {}", data_dir.display())))?;
+        *self = Self::of_new_disk(self.applicant.node.clone(), self.applicant.incarnation);
+        self.write(data_dir)
+    }
+
+    pub(crate) fn write(&self, data_dir: &Path) -> Result<(), NodeError> {
+        let path = data_dir.join(ENROLMENT_FILE);
+        write_checksummed(&path, &(VERSION, self.clone()).to_bytes()).map_err(io(format!("cannot write {}", path.display())))
+    }
+
+    fn of_new_disk(node: Newcomer, last_incarnation: u64) -> Self {
+        let wall_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let applicant = Applicant { node, incarnation: wall_ms.max(last_incarnation.saturating_add(1)), disk_id: random_id() };
+        Self { applicant, promise: None, stage: EnrolmentStage::Empty }
+    }
+}
+
+/// Creates a data directory durably if it is missing, and lists the entries that count as data.
+fn create_and_list(data_dir: &Path) -> std::io::Result<Vec<PathBuf>> {
+    if !data_dir.is_dir() {
+        concur_store::create_private_directory(data_dir)?;
+        fs::File::open(data_dir.join(".."))?.sync_all()?;
+    }
+    let paths: Vec<PathBuf> = fs::read_dir(data_dir)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<_>>()?;
+    Ok(paths.into_iter().filter(|path| !precedes_data(path)).collect())
+}
+
+wire_struct!(EnrolmentRecord { applicant, promise, stage });
+wire_enum!(EnrolmentStage { 0 => Empty, 1 => Member, 2 => Retired, 3 => Erasing });

@@ -1,0 +1,178 @@
+//! Runs a node that is given a list of hosts instead of a cluster's members.
+
+use crate::backup::{MergedBackup, SavedBackup};
+use crate::{Member, PeerManagement, Quorums, RunError, ServeOptions, System};
+use concur_core::internal::hash_field;
+use concur_http::Listeners;
+use concur_kv_service::auth::reproducible_hash;
+use concur_node::enrolment::{Enrolment, EnrolmentRecord, EnrolmentStage, InitialData, StopSignal, WaitingRoom};
+use concur_node::{NodeConfig, NodeError, group_id, io};
+use concur_server::offline::{self, Backup, FileOptions, OfflineError, RootPassword, SnapshotInfo};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{Error, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+
+/// How much of a password file is read.
+const PASSWORD_FILE_BYTES_MAX: u64 = 1024;
+
+/// The hosts of a cluster whose nodes bootstrap, join, rebuild a lost disk and retire by themselves; see [`ServeOptions::node_list`].
+#[derive(Debug, Clone, Default)]
+pub struct NodeList {
+    /// The peer address of each node, by name. A node with data that is missing here retires.
+    pub nodes: BTreeMap<String, String>,
+    /// A new cluster starts with authentication on, and with this file's first line as the password of `root`. Read only at a bootstrap.
+    pub root_password_file: Option<PathBuf>,
+    /// The backups from which a new cluster starts. Read only at a bootstrap.
+    pub backups: Vec<PathBuf>,
+}
+
+impl NodeList {
+    /// The maximum length of a list.
+    pub const NODES_MAX: usize = 32;
+
+    /// The name and the addresses with which a data directory was last started from a list.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory is damaged or cannot be read.
+    pub fn stored_member(data_dir: &Path) -> Result<Option<Member>, NodeError> {
+        Ok(EnrolmentRecord::read(data_dir)?.map(|record| record.applicant.node).map(|node| Member::new(node.name, node.peer, node.client)))
+    }
+
+    /// Checks that a node may run with this list, as [`System::serve`] does.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the list is invalid, if the system fixes its voters, or if anybody on the network could join.
+    pub fn check(&self, system: &System, options: &ServeOptions) -> Result<(), NodeError> {
+        let is_fixed = |namespace: &crate::Namespace| {
+            !namespace.members.is_empty()
+                || !namespace.jurisdiction.is_empty()
+                || namespace.quorums.is_some_and(|it| it != Quorums::Majority)
+        };
+        let verifies_peers = !system.security.peer.trusted_ca_file.as_os_str().is_empty();
+        let is_open = |address: &&String| !(concur_tls::is_loopback(address) || (concur_tls::is_tls(address) && verifies_peers));
+        let mut peer_addresses = self.nodes.values().chain(system.members.iter().map(|member| &member.peer)).chain(&options.listen_peer);
+        let regions = system.members.iter().map(|member| &member.region).chain(&options.region).filter(|region| !region.is_empty());
+        let names = self.nodes.keys().map(|name| ("node", name)).chain(regions.map(|region| ("region", region)));
+        let name_error = names.map(|(kind, name)| concur_directory::check_listed_name(kind, name)).find_map(Result::err);
+        let reason = if !(1..=Self::NODES_MAX).contains(&self.nodes.len()) {
+            format!("it has {} entries, and must have 1 to {}", self.nodes.len(), Self::NODES_MAX)
+        } else if let Some(error) = name_error {
+            error.to_string()
+        } else if BTreeSet::from_iter(self.nodes.values().map(|address| concur_tls::host_port(address))).len() < self.nodes.len() {
+            "two nodes have the same address".into()
+        } else if system.members.len() != 1 || system.quorums != Quorums::Majority || system.peer_management != PeerManagement::Dynamic {
+            "the cluster chooses its voters, so the configuration must not have members, quorums or a static membership".into()
+        } else if let Some(namespace) = system.namespaces.iter().find(|namespace| is_fixed(namespace)) {
+            format!("the namespace {} has members, a jurisdiction or quorums: create it with `concur namespace create`", namespace.name)
+        } else if let Some(address) = peer_addresses.find(is_open).filter(|_| !system.insecure) {
+            format!(
+                "anybody who reaches {address} could join the cluster. Use TLS with --peer-cert-file, --peer-key-file and \
+                 --peer-trusted-ca-file, or pass --insecure if the network is trusted"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(refusal("cannot use the list of nodes", reason))
+    }
+
+    pub(crate) fn serve(
+        &self,
+        system: &System,
+        name: &str,
+        options: &ServeOptions,
+        stop: Pin<Box<dyn Future<Output = ()> + Send>>,
+        on_ready: Box<dyn FnOnce() + Send>,
+    ) -> Result<(), RunError> {
+        let node_error = |error| RunError::Node { name: name.into(), error };
+        self.check(system, options).map_err(node_error)?;
+        let stop = StopSignal::spawn(stop).map_err(node_error)?;
+        let nodes = BTreeMap::from_iter(self.nodes.iter().map(|(name, address)| (name.clone(), concur_tls::address(address))));
+        let enrol = |config: &mut NodeConfig, peers: &Listeners, probes: [&Listeners; 2]| -> Result<_, RunError> {
+            config.preferred_leaders.clone_from(&system.lead);
+            let enrolment = Enrolment::open(config, &nodes).map_err(node_error)?;
+            let room = WaitingRoom::open(peers, probes, None).map_err(node_error)?;
+            let mut initial_data = InitialBackup { list: self, system, files: Vec::new(), backup: Backup::default() };
+            let result = stop.block_on(enrolment.run(&room, &mut initial_data)).map_err(node_error)?;
+            Ok(result.transpose()?.map(|()| room))
+        };
+        // The preferred leaders cannot be validated, because the other nodes' regions are unknown.
+        System { lead: Vec::new(), ..system.clone() }.serve_until(name, options, stop.wait(), on_ready, Some(&enrol))?;
+        if stop.is_set() || !nodes.contains_key(name) {
+            return Ok(());
+        }
+        // The node has learned of its removal only after its start. A failure makes its supervisor restart it.
+        match EnrolmentRecord::read(&options.data_dir.clone().unwrap_or_else(|| system.data_dir_of(name))) {
+            Ok(Some(record)) if record.stage == EnrolmentStage::Retired => {
+                Err(node_error(NodeError::Join { why: "the cluster has removed it after its retirement. Start it again".into() }))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Every founder restores its data directory, from an empty backup if it has no other. A password is thus part of the first state, and no
+/// request can precede it.
+struct InitialBackup<'a> {
+    list: &'a NodeList,
+    system: &'a System,
+    /// Keeps unpacked archives.
+    files: Vec<SavedBackup>,
+    backup: Backup,
+}
+
+impl InitialData for InitialBackup<'_> {
+    type Error = OfflineError;
+
+    fn read(&mut self, config: &NodeConfig, seed: u64) -> Result<u64, OfflineError> {
+        self.open_backups().map_err(io("cannot use --restore"))?;
+        let manifests = BTreeSet::from_iter(self.files.iter().map(|backup| backup.manifest.to_string()));
+        let regions = format!("{:?}", self.system.regions);
+        let hash = manifests.iter().chain([&regions]).fold(seed, |hash, text| hash_field(hash, text.as_bytes()));
+        let Some(path) = &self.list.root_password_file else { return Ok(hash) };
+        let what = format!("cannot use the root password in {}", path.display());
+        if let Some(primary) = self.backup.namespaces.iter().find(|saved| group_id(&saved.namespace) == config.primary_group)
+            && !matches!(offline::inspect_file(&primary.file, FileOptions::default())?, SnapshotInfo::Concur(it) if it.is_protected())
+        {
+            let reason = "the backup has authentication off. Restore it without the password, and then run `concur auth enable`";
+            return Err(refusal(&what, reason.into()).into());
+        }
+        let mut text = String::new();
+        std::fs::File::open(path).and_then(|file| file.take(PASSWORD_FILE_BYTES_MAX).read_to_string(&mut text)).map_err(io(&what))?;
+        let password = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
+        // Peers see the result, so it must be as slow to guess as a stored password.
+        let password_hash = reproducible_hash(password, hash).filter(|_| !password.is_empty());
+        self.backup.rule_overrides.root_password = Some(RootPassword::new(password));
+        Ok(hash_field(hash, &password_hash.ok_or_else(|| refusal(&what, "its first line must have 1 to 72 bytes".into()))?))
+    }
+
+    fn install(&mut self, config: &NodeConfig) -> Result<(), OfflineError> {
+        let members = config.members.iter().map(|member| Member { region: member.region.clone(), ..Member::new(&member.name, "", "") });
+        let regions = System { members: members.collect(), ..self.system.clone() }.jurisdictions_by_region();
+        self.backup.regions.extend(regions.into_iter().filter(|(_, jurisdictions)| !jurisdictions.is_empty()));
+        let restored = offline::restore_backup_as(config.clone(), &self.backup, FileOptions::default())?;
+        restored.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        for restored in restored.namespaces.iter().filter(|restored| restored.from.is_some()) {
+            tracing::info!(namespace = restored.namespace, "restored from the backup");
+        }
+        Ok(())
+    }
+}
+
+impl InitialBackup<'_> {
+    fn open_backups(&mut self) -> std::io::Result<()> {
+        self.files = self.list.backups.iter().map(|path| SavedBackup::open(path)).collect::<Result<_, _>>()?;
+        if !self.files.is_empty() {
+            let merged = MergedBackup::new(&self.files)?;
+            merged.warnings(None)?.iter().for_each(|warning| tracing::warn!("{}", warning.replace(char::is_control, " ")));
+            self.backup = merged.to_backup();
+        }
+        Ok(())
+    }
+}
+
+fn refusal(what: &str, reason: String) -> NodeError {
+    io(what)(Error::new(ErrorKind::InvalidInput, reason))
+}
