@@ -184,6 +184,21 @@ tests:
           - {labels: '{alertname="ConcurFilesLow", instance="b"}', value: 1}
           - {labels: '{alertname="ConcurRestarts", instance="b"}', value: 1}
 
+  - name: a long wait and a recent rebuild are reported
+    interval: 1m
+    input_series:
+      - {series: 'up{job="concur", instance="a"}', values: 1x70}
+      - {series: 'concur_waiting_for_cluster{job="concur", instance="a"}', values: 0x64 1x5}
+      - {series: 'concur_waiting_for_cluster{job="concur", instance="b"}', values: 1x70}
+      - {series: 'concur_disk_rebuilt_timestamp_seconds{job="concur", instance="c"}', values: 60x70}
+      - {series: 'concur_disk_rebuilt_timestamp_seconds{job="concur", instance="d"}', values: 0x49 3000x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="ConcurNodeWaiting", instance="b"}', value: 1}
+          - {labels: '{alertname="ConcurDiskRebuilt", instance="d"}', value: 1}
+
   - name: a backup from any member counts, and new and removed namespaces need none
     interval: 5m
     input_series:

@@ -58,6 +58,23 @@ groups:
           description: The cluster tolerates one failure fewer until the member returns.
 
       # Members are scraped at different moments, so each is compared with the others' progress of a minute ago.
+      - alert: ConcurNodeWaiting
+        expr: concur_waiting_for_cluster == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is waiting to start"
+          description: Its log and /readyz/node state the reason.
+
+      - alert: ConcurDiskRebuilt
+        expr: time() - (concur_disk_rebuilt_timestamp_seconds > 0) < 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} started with an empty disk, and replaced its previous one"
+          description: If that was not planned, check that its volume is mounted and persistent.
+
       - alert: ConcurMemberLags
         expr: |
           max without (epoch) (

@@ -47,7 +47,7 @@ impl LeaderView {
             target: planned_move.target,
         });
         let change = next_directory_change(directory, configuration, &self.reachable, &self.availability.absent);
-        let listing = directory.node_list_commands(configuration, &self.availability);
+        let listing = if directory.is_paused() { Vec::new() } else { directory.node_list_commands(configuration, &self.availability) };
         forgetting.chain(placing).chain(listing).map(Operation::execute).chain(change.map(|change| self.propose(change)))
     }
 

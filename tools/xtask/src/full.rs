@@ -18,7 +18,7 @@ struct Part {
 }
 
 #[rustfmt::skip]
-const PARTS: [Part; 24] = [
+const PARTS: [Part; 26] = [
     Part { name: "api", minutes: Some((1, 1)), count: None, run: check_api },
     Part { name: "targets", minutes: Some((1, 1)), count: None, run: |_| targets::check() },
     Part { name: "matrix", minutes: Some((10, 10)), count: None, run: |_| command_line("cargo test --locked -q --workspace --tests --no-fail-fast -- --ignored matrix").run() },
@@ -27,6 +27,7 @@ const PARTS: [Part; 24] = [
     Part { name: "advice", minutes: Some((4, 4)), count: None, run: |_| system_tests("advice:: --ignored --nocapture --test-threads 4").run() },
     Part { name: "crash", minutes: Some((5, 1)), count: Some(("faults per strategy", 40, 8)), run: run_crash_tests },
     Part { name: "namespaces", minutes: Some((10, 2)), count: Some(("namespaces", 50, 10)), run: run_namespace_tests },
+    Part { name: "nodes", minutes: Some((8, 5)), count: Some(("strategies", 7, 1)), run: run_node_list_tests },
     Part { name: "residency", minutes: Some((4, 1)), count: Some(("strategies", 7, 1)), run: run_auditor_search },
     Part { name: "drill", minutes: Some((3, 3)), count: None, run: run_drill },
     Part { name: "scrub", minutes: Some((3, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
@@ -200,6 +201,16 @@ fn run_namespace_tests(options: &Options) -> Result<()> {
     let mut tests = system_tests("directory::life_cycle directory::growth --test-threads 1");
     tests.env("CONCUR_NAMESPACE_COUNT", options.count.to_string()).env("CONCUR_KILL_SEED", first_seed(2)?.to_string()).run()?;
     if options.is_quick { Ok(()) } else { system_tests("directory::idle_cost --ignored --nocapture").run() }
+}
+
+fn run_node_list_tests(options: &Options) -> Result<()> {
+    ensure!(tools::is_root()?, "this part needs root, to create mount namespaces");
+    command_line("cargo test --locked -q --workspace --test integration -- --ignored bootstrap::deeper_search").run()?;
+    system_tests("directory::node_list --ignored --skip every_disk --test-threads 2").run()?;
+    for strategy in tools::strategies()?.iter().take(options.count.try_into()?) {
+        system_tests("directory::node_list::every_disk --ignored").env("CONCUR_TEST_STRATEGY", strategy).run()?;
+    }
+    Ok(())
 }
 
 fn run_auditor_search(options: &Options) -> Result<()> {
