@@ -1,0 +1,63 @@
+//! `Versions` is the replicated record of the versions that a group's members run.
+//!
+//! Each member logs an [`Announcement`]. The *active* version is the highest that all members have supported at once, and never decreases.
+//! It changes at one position of the log, so all members reject the same commands.
+
+use crate::encoding::{Rejection, encode_versioned, split_version};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The version field of an encoded announcement. No command has it.
+pub(crate) const ANNOUNCEMENT_MARKER: u32 = 0;
+
+/// A member's statement of its version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Announcement {
+    /// The member's name.
+    pub member: String,
+    /// Its machine's version.
+    pub version: u32,
+    /// The names of all members.
+    pub members: Vec<String>,
+}
+
+impl Announcement {
+    /// Encodes the announcement as a command.
+    pub fn to_command(&self) -> Bytes {
+        encode_versioned(ANNOUNCEMENT_MARKER, self)
+    }
+
+    /// Whether a command is an announcement, which only members may send.
+    pub fn matches(command: &[u8]) -> bool {
+        matches!(split_version(command), Ok((ANNOUNCEMENT_MARKER, _)))
+    }
+}
+
+/// The active version, and each member's announced version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Versions {
+    pub(crate) active: u32,
+    pub(crate) announced: BTreeMap<String, u32>,
+}
+
+impl Versions {
+    /// The versions after an announcement.
+    #[must_use]
+    pub fn after(&self, Announcement { member, version, members }: &Announcement) -> Self {
+        let mut announced = self.announced.clone();
+        announced.insert(member.clone(), *version);
+        announced.retain(|name, _| members.contains(name));
+        let common_version = members.iter().map(|name| announced.get(name).copied().unwrap_or(0)).min();
+        Self { active: self.active.max(common_version.unwrap_or(0)), announced }
+    }
+
+    /// Checks that a version is active.
+    pub(crate) fn require(&self, required: u32) -> Result<(), Rejection> {
+        if required <= self.active {
+            return Ok(());
+        }
+        let outdated_members = self.announced.iter().filter(|(_, version)| **version < required).map(|(name, _)| name.clone()).collect();
+        Err(Rejection::InactiveVersion { required, active: self.active, outdated_members })
+    }
+}
