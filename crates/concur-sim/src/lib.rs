@@ -26,6 +26,7 @@
 //! cluster with a directory, whose namespaces come and go. [`tree`] runs a tree with ZooKeeper clients.
 //!
 //! These functions run the key-value store. A [`Simulator`] runs any other state machine, given its workload and checker as a [`kind`].
+//! [`check_state_machine`] needs only a generator of commands.
 //!
 //! [`record`] reports a run as structured [`Observation`]s, and a [`ScriptedRun`] takes its requests and faults from the caller.
 //!
@@ -53,6 +54,7 @@ pub mod kind;
 pub mod latency;
 pub mod literature;
 pub mod load;
+mod machine_check;
 pub mod namespaces;
 mod nodes;
 mod observation;
@@ -80,8 +82,10 @@ pub use aliases::*;
 pub use check::{CheckMode, check};
 pub use checkers::ledger::Violation;
 pub use cluster::trace::Trace;
+pub use concur_core::Rng;
 pub use coverage::Coverage;
 pub use fault::{Episode, Fault};
+pub use machine_check::{MachineCheck, MachineFailure, check_state_machine};
 pub use observation::{MachineStatus, Observation, ObservationKind, RecordedOutcome, RecordedRun, ReplicaView};
 pub use outcome::{Outcome, Verdict};
 pub use plan::{ChangeKind, ChangeRecipient, PlannedChange};

@@ -26,6 +26,7 @@ mod groups;
 mod latency;
 mod load;
 mod locks;
+mod machine_check;
 mod namespaces;
 mod overload;
 mod published_results;

@@ -1,0 +1,181 @@
+//! [`check_state_machine`] tests an application's state machine against the rules that replication relies on.
+//!
+//! `rules` runs short command sequences on copies of the machine, which is fast and gives minimal failures. `replication` then runs it in
+//! the fault simulator. Neither knows which replies are correct: that is for the application's own tests.
+
+mod replication;
+mod rules;
+
+use crate::checkers::ledger::Violation;
+use bytes::Bytes;
+use concur_core::{ELAPSED_MS_MAX, Rng, StateMachine};
+use rules::{Action, Rules, Step};
+use std::fmt;
+use std::time::{Duration, Instant};
+
+/// The real time between two runs of a sequence. The long pause exposes a clock that is read in whole seconds.
+const SHORT_PAUSE: Duration = Duration::from_millis(1);
+const LONG_PAUSE: Duration = Duration::from_secs(1);
+const SHRINK_TIME_MAX: Duration = Duration::from_secs(10);
+/// A non-deterministic machine may pass a sequence by chance.
+const ATTEMPTS_PER_CANDIDATE: usize = 8;
+const START_TIME_MS: u64 = 1_700_000_000_000;
+
+/// Checks a state machine with the default [`MachineCheck`], which takes a few seconds.
+///
+/// `new_machine` creates an empty machine, `generate` a random command, and `encode` its bytes. Draw keys from a small set, so that
+/// commands conflict.
+///
+/// | rule | requirement |
+/// | --- | --- |
+/// | `determinism` | the same commands give the same replies, state and digest, also a second later and without a waiting client |
+/// | `image` | `image` is sorted by key, without duplicates |
+/// | `changes` | the reported changes add up to `image` |
+/// | `restart` | a machine that restarts, or installs a snapshot, continues like one that does not |
+/// | `footprint` | commands whose footprints do not conflict commute, and do not affect such queries |
+/// | `panic` | no method panics, even for a truncated command |
+/// | `replication` | replicas agree under every strategy, with crashes, partitions and membership changes |
+///
+/// # Errors
+///
+/// The first broken rule, with a short sequence of commands that breaks it.
+pub fn check_state_machine<M: StateMachine, C: fmt::Debug>(
+    new_machine: impl Fn() -> M + Sync,
+    generate: impl FnMut(&mut Rng) -> C,
+    encode: impl Fn(&C) -> Bytes,
+) -> Result<(), MachineFailure> {
+    MachineCheck::default().run(new_machine, generate, encode)
+}
+
+/// The parameters of [`check_state_machine`]. Use a struct literal that ends in `..MachineCheck::default()`.
+#[derive(Debug, Clone)]
+pub struct MachineCheck {
+    /// The seed of the commands and the faults.
+    pub seed: u64,
+    /// The number of command sequences, at least 1. The default is 32.
+    pub sequences: usize,
+    /// The number of commands in a sequence, at least 1. The default is 32. The time grows with its square.
+    pub sequence_length: usize,
+    /// The number of simulated runs per strategy. The default is 4.
+    pub simulations: u64,
+    /// Encoded queries, whose answers are compared wherever states are.
+    pub queries: Vec<Bytes>,
+}
+
+/// A rule that a state machine broke. `Debug` prints the same text as `Display`, so that `unwrap` shows it.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MachineFailure {
+    /// The rule's name, as listed at [`check_state_machine`].
+    pub rule: &'static str,
+    /// The observed difference, and its usual cause.
+    pub message: String,
+    /// The commands that break the rule, from an empty machine.
+    pub commands: Vec<String>,
+}
+
+impl Default for MachineCheck {
+    fn default() -> Self {
+        Self { seed: 0, sequences: 32, sequence_length: 32, simulations: 4, queries: Vec::new() }
+    }
+}
+
+type SequenceCheck<'a> = &'a dyn Fn(&[Step]) -> Result<(), Violation>;
+
+impl MachineCheck {
+    /// Like [`check_state_machine`], with these parameters.
+    ///
+    /// # Errors
+    ///
+    /// The first broken rule.
+    pub fn run<M: StateMachine, C: fmt::Debug>(
+        &self,
+        new_machine: impl Fn() -> M + Sync,
+        mut generate: impl FnMut(&mut Rng) -> C,
+        encode: impl Fn(&C) -> Bytes,
+    ) -> Result<(), MachineFailure> {
+        let (mut rng, mut time_ms) = (Rng::new(self.seed), START_TIME_MS);
+        let mut generate = |rng: &mut Rng| {
+            let command = generate(rng);
+            (format!("{command:?}"), encode(&command))
+        };
+        let sequences: Vec<_> = (0..self.sequences.max(1)).map(|_| self.generate_sequence(&mut rng, &mut time_ms, &mut generate)).collect();
+        let truncated_sequences: Vec<_> = sequences.iter().map(|steps| truncate_commands(steps, &mut rng)).collect();
+        let (rules, all_steps) = (Rules { new_machine: &new_machine, queries: &self.queries }, sequences.concat());
+        // Determinism comes first, because its absence breaks the other rules too.
+        check_sequences(&sequences, &|steps| rules.check_determinism(steps, SHORT_PAUSE))?;
+        check_sequences(&[sequences[..sequences.len().min(4)].concat()], &|steps| rules.check_determinism(steps, LONG_PAUSE))?;
+        check_sequences(&truncated_sequences, &|steps| rules.check_determinism(steps, Duration::ZERO))?;
+        check_sequences(&sequences, &|steps| rules.check_storage(steps))?;
+        check_sequences(&sequences, &|steps| rules.check_footprints(steps))?;
+        replication::check(&new_machine, &all_steps, self.seed, self.simulations, SHRINK_TIME_MAX)
+            .map_err(|(message, commands)| MachineFailure { rule: "replication", message, commands })
+    }
+
+    fn generate_sequence(&self, rng: &mut Rng, time_ms: &mut u64, generate: &mut dyn FnMut(&mut Rng) -> (String, Bytes)) -> Vec<Step> {
+        let mut steps = Vec::new();
+        for _ in 0..self.sequence_length.max(1) {
+            let ((text, body), elapsed_ms) = (generate(rng), rng.between(1, ELAPSED_MS_MAX));
+            *time_ms += elapsed_ms;
+            steps.push(Step { text, action: Action::Apply { body, time_ms: *time_ms } });
+            let (text, action) = match rng.below(12) {
+                0 => ("(the member restarts)".into(), Action::Restart),
+                1 => ("(a lagging member installs the state)".into(), Action::InstallSnapshot),
+                2..5 => ("(the changes are stored)".into(), Action::Store),
+                5..8 => (format!("({elapsed_ms} ms of group time pass)"), Action::Elapse(elapsed_ms)),
+                _ => continue,
+            };
+            steps.push(Step { text, action });
+        }
+        steps
+    }
+}
+
+impl fmt::Display for MachineFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the state machine breaks the rule `{}`: {}", self.rule, self.message)?;
+        self.commands.iter().enumerate().try_for_each(|(index, command)| write!(f, "\n{:4}. {command}", index + 1))
+    }
+}
+
+impl fmt::Debug for MachineFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl std::error::Error for MachineFailure {}
+
+fn truncate_commands(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
+    let mut steps = steps.to_vec();
+    for Step { text, action } in steps.iter_mut().step_by(2) {
+        if let Action::Apply { body, .. } = action {
+            body.truncate(rng.below(body.len().max(1) as u64) as usize);
+            *text = format!("{text}, truncated to {body:?}");
+        }
+    }
+    steps
+}
+
+fn check_sequences(sequences: &[Vec<Step>], check: SequenceCheck<'_>) -> Result<(), MachineFailure> {
+    let check = |steps: &[Step]| -> Result<(), Violation> { crate::panic_guard::catch_panic(|| check(steps))? };
+    sequences.iter().try_for_each(|steps| check(steps).map_err(|violation| shrink_sequence(steps.clone(), violation, &check)))
+}
+
+/// Removes ever smaller ranges of steps, as long as the same rule breaks.
+fn shrink_sequence(mut steps: Vec<Step>, mut violation: Violation, check: SequenceCheck<'_>) -> MachineFailure {
+    let (deadline, mut range_length, mut stable_passes) = (Instant::now() + SHRINK_TIME_MAX, steps.len(), 0);
+    while stable_passes < ATTEMPTS_PER_CANDIDATE {
+        range_length = range_length.div_ceil(2).max(1);
+        stable_passes += usize::from(range_length == 1);
+        let mut start = 0;
+        while start < steps.len() && range_length < steps.len() && Instant::now() < deadline {
+            let candidate = [&steps[..start], &steps[steps.len().min(start + range_length)..]].concat();
+            match check(&candidate) {
+                Err(smaller) if smaller.kind == violation.kind => (steps, violation, stable_passes) = (candidate, smaller, 0),
+                _ => start += range_length,
+            }
+        }
+    }
+    MachineFailure { rule: violation.kind, message: violation.message, commands: steps.into_iter().map(|step| step.text).collect() }
+}
