@@ -10,6 +10,7 @@
 //!
 //! The cache never evicts: a missing key does not exist. If the prefix outgrows the size limit, the cache fails permanently.
 
+use crate::watch::prefix_range;
 use crate::lease::now;
 use crate::retry::backoff;
 use crate::{Change, ClientError, Store, Watch, Watcher};
@@ -337,10 +338,4 @@ impl CacheState {
         }
         Ok(())
     }
-}
-
-/// The range of all keys with a prefix. A single zero byte is both the smallest key and the end of an unbounded range.
-pub(crate) fn prefix_range(prefix: &Bytes) -> RangeQuery {
-    let key = if prefix.is_empty() { Bytes::from_static(&[0]) } else { prefix.clone() };
-    RangeQuery { key, range_end: concur_core::internal::prefix_end(prefix).into(), ..RangeQuery::default() }
 }

@@ -1,6 +1,6 @@
 //! Erasure of keys together with their history.
 
-use crate::cache::prefix_range;
+use crate::watch::prefix_range;
 use crate::client::Stamped;
 use crate::error::ClientError;
 use crate::store::{MISMATCHED_REPLY, Store};

@@ -34,6 +34,8 @@
 //! If the cluster has a [`directory`], the endpoints may be any of its nodes. The client asks them for the namespace's members, and follows
 //! the namespace when it moves.
 //!
+//! [`typed`] has the client of an application's own state machine. [`Options::in_process`] connects any client to an embedded member.
+//!
 //! The feature `admin` adds the module `admin` for operators: membership changes, backups, erasure, status and measurements.
 
 #[cfg(feature = "admin")]
@@ -64,6 +66,7 @@ mod session;
 mod store;
 mod token_tracker;
 pub mod tree;
+pub mod typed;
 mod watch;
 
 pub use aliases::*;
@@ -79,7 +82,7 @@ pub use erasure::Erased;
 pub use error::ClientError;
 pub use keep_alive::KeepAlive;
 pub use lease::Lease;
-pub use lock::{FencingToken, Lock, LockError, LockOptions, LockState};
+pub use lock::{FencingToken, Lock, LockError, LockOptions, LockState, ParseFencingTokenError};
 pub use lock_queue::{LockContender, LockQueue};
 pub use options::{Login, Options};
 pub use store::Store;

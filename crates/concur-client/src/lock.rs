@@ -50,6 +50,22 @@ impl fmt::Display for FencingToken {
     }
 }
 
+impl std::str::FromStr for FencingToken {
+    type Err = ParseFencingTokenError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (epoch, revision) = text.split_once('.').filter(|_| !text.contains('+')).ok_or(ParseFencingTokenError)?;
+        let parse = |number: &str| number.parse::<u64>().map_err(|_| ParseFencingTokenError);
+        Ok(Self { epoch: parse(epoch)?, revision: parse(revision)? })
+    }
+}
+
+/// The error for text that is not a [`FencingToken`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("invalid fencing token: expected EPOCH.REVISION, such as 3.1027")]
+#[non_exhaustive]
+pub struct ParseFencingTokenError;
+
 /// How to acquire a lock. Start from [`LockOptions::new`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]

@@ -1,5 +1,6 @@
 //! The options of a client.
 
+use concur_tls::{Dialer, InProcessEndpoint};
 use std::time::Duration;
 
 /// Options of a client. Use a struct literal that ends in `..Options::default()`, or start from [`Options::new`].
@@ -32,7 +33,7 @@ pub struct Options {
     /// The maximum size of a response.
     pub answer_bytes_max: usize,
     /// TLS settings: the trusted CAs and the client certificate.
-    pub dialer: concur_tls::Dialer,
+    pub dialer: Dialer,
     /// Whether the client measures its round trips, and prefers a member in another region that is at least 10 ms and a fifth nearer than
     /// the first endpoint that responds. It sends reads below `strong` and watches there, and all requests if that member is within 10 ms.
     /// The default is `true`. If all members have one region, this has no effect.
@@ -57,7 +58,7 @@ impl Default for Options {
             retries_max: 100,
             in_flight_max: 1024,
             answer_bytes_max: 256 << 20,
-            dialer: concur_tls::Dialer::default(),
+            dialer: Dialer::default(),
             prefer_nearest: true,
             region: String::new(),
         }
@@ -70,10 +71,16 @@ impl Options {
         Self { endpoints: endpoints.into_iter().map(Into::into).collect(), ..Self::default() }
     }
 
+    /// The default options for a member in this process; see `concur::RunningMember::endpoint`. The client uses only that member, unless
+    /// you add [`endpoints`](Self::endpoints).
+    pub fn in_process(endpoint: InProcessEndpoint) -> Self {
+        Self { dialer: Dialer::default().with_in_process(endpoint), prefer_nearest: false, ..Self::new([InProcessEndpoint::ADDRESS]) }
+    }
+
     /// Whether an address that the cluster has named may be used. With only TLS endpoints, credentials must not be sent in the clear.
     pub(crate) fn may_dial(&self, address: &str) -> bool {
-        !address.is_empty()
-            && (concur_tls::is_tls(address) || !self.endpoints.iter().all(|endpoint| concur_tls::is_tls(&concur_tls::address(endpoint))))
+        let mut endpoints = self.endpoints.iter().filter(|endpoint| *endpoint != InProcessEndpoint::ADDRESS);
+        !address.is_empty() && endpoints.any(|endpoint| concur_tls::is_tls(address) || !concur_tls::is_tls(&concur_tls::address(endpoint)))
     }
 }
 

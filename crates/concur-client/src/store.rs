@@ -6,7 +6,7 @@ use crate::lease::Lease;
 use crate::options::Options;
 use crate::retry::random_nonzero;
 use crate::scope::Scope;
-use crate::watch::{Watch, Watcher};
+use crate::watch::{Watch, Watcher, prefix_range};
 use bytes::Bytes;
 use concur_core::{Confirmation, Freshness, Level, Wire};
 use concur_kv::{
@@ -99,6 +99,15 @@ impl Store {
         Ok(Stamped { value: value.kvs.into_iter().next(), stamp })
     }
 
+    /// Reads all keys with a prefix, in order.
+    ///
+    /// # Errors
+    ///
+    /// As for [`query`](Self::query).
+    pub async fn get_prefix(&self, prefix: impl Into<Bytes>, level: impl Into<Freshness>) -> Result<Stamped<RangeAnswer>, ClientError> {
+        self.range(level, prefix_range(&prefix.into())).await
+    }
+
     /// Reads a range of keys.
     ///
     /// # Errors
@@ -146,6 +155,16 @@ impl Store {
     /// As for [`execute`](Self::execute).
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<Stamped<DeleteReply>, ClientError> {
         self.delete_range(DeleteRange { key: key.into(), ..DeleteRange::default() }).await
+    }
+
+    /// Deletes all keys with a prefix. The empty prefix deletes every key.
+    ///
+    /// # Errors
+    ///
+    /// As for [`execute`](Self::execute).
+    pub async fn delete_prefix(&self, prefix: impl Into<Bytes>) -> Result<Stamped<DeleteReply>, ClientError> {
+        let RangeQuery { key, range_end, .. } = prefix_range(&prefix.into());
+        self.delete_range(DeleteRange { key, range_end, ..DeleteRange::default() }).await
     }
 
     /// Deletes a range of keys.
@@ -196,7 +215,7 @@ impl Store {
     /// # async fn example(store: concur_client::Store) -> Result<(), concur_client::ClientError> {
     /// use concur_client::Watch;
     ///
-    /// let mut watcher = store.watch(Watch { key: "jobs/".into(), range_end: "jobs0".into(), ..Watch::default() }).await?;
+    /// let mut watcher = store.watch(Watch::prefix("jobs/")).await?;
     /// for change in watcher.next().await? {
     ///     println!("{:?} is {:?} at revision {}", change.key, change.value, change.revision);
     /// }

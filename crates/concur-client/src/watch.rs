@@ -36,6 +36,20 @@ pub struct Watch {
     pub previous: bool,
 }
 
+impl Watch {
+    /// Watches all keys with a prefix, from the next revision.
+    pub fn prefix(prefix: impl Into<Bytes>) -> Self {
+        let RangeQuery { key, range_end, .. } = prefix_range(&prefix.into());
+        Self { key, range_end, ..Self::default() }
+    }
+}
+
+/// The range of all keys with a prefix. A single zero byte is both the smallest key and the end of an unbounded range.
+pub(crate) fn prefix_range(prefix: &Bytes) -> RangeQuery {
+    let key = if prefix.is_empty() { Bytes::from_static(&[0]) } else { prefix.clone() };
+    RangeQuery { key, range_end: concur_core::internal::prefix_end(prefix).into(), ..RangeQuery::default() }
+}
+
 /// One change of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {

@@ -1,4 +1,4 @@
-//! `Listener` accepts connections on a TCP port or a Unix socket.
+//! `Listener` accepts connections on a TCP port, a Unix socket or an in-process endpoint.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::sync::mpsc;
 
 /// A bound socket.
 #[derive(Debug)]
@@ -14,6 +15,8 @@ pub enum Listener {
     Tcp(TcpListener),
     /// A Unix socket, and its file, which is removed with it.
     Unix(UnixListener, SocketFile),
+    /// The queue of an [`InProcessEndpoint`](concur_tls::InProcessEndpoint).
+    InProcess(mpsc::Receiver<std::net::TcpStream>),
 }
 
 /// The file of a Unix socket, removed on drop.
@@ -34,7 +37,7 @@ impl From<TcpListener> for Listener {
 
 impl Listener {
     /// The next connection and its remote address, which is unspecified for a Unix socket.
-    pub(super) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+    pub(super) async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
         match self {
             Self::Tcp(listener) => {
                 let (stream, remote_address) = listener.accept().await?;
@@ -44,6 +47,10 @@ impl Listener {
                 // A dual-stack socket reports an IPv4 client by a mapped address.
                 Ok((stream, SocketAddr::new(remote_address.ip().to_canonical(), remote_address.port())))
             }
+            Self::InProcess(queue) => match queue.recv().await {
+                Some(stream) => Ok((TcpStream::from_std(stream)?, (Ipv6Addr::UNSPECIFIED, 0).into())),
+                None => std::future::pending().await,
+            },
             Self::Unix(listener, _) => {
                 let (stream, _) = listener.accept().await?;
                 // A connected Unix socket uses the same read and write calls as TCP, so it is wrapped as a `TcpStream`.

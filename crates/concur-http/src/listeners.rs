@@ -9,7 +9,7 @@ use crate::listener::{Listener, SocketFile};
 use crate::message::ResponseFuture;
 use crate::metered_stream::TrafficCounters;
 use crate::server::{Dispatch, Socket, serve_with};
-use concur_tls::{ServerTls, TlsError, host_port, is_tls, unix_path};
+use concur_tls::{InProcessEndpoint, ServerTls, TlsError, host_port, is_tls, unix_path};
 use http::{Request, Response};
 use hyper::body::Incoming;
 use rustix::net::{AddressFamily, SocketType, sockopt};
@@ -22,7 +22,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tonic::body::Body;
 use tower_service::Service;
@@ -61,6 +61,7 @@ pub struct Listeners {
 enum BoundSocket {
     Tcp(TcpListener),
     Unix(UnixListener, SocketFile),
+    InProcess(mpsc::Receiver<std::net::TcpStream>),
 }
 
 /// The IP addresses and TLS settings of a set of listeners, on which further ports can be bound.
@@ -117,9 +118,16 @@ impl Listeners {
     pub fn try_clone(&self) -> std::io::Result<Self> {
         let copy = |(socket, tls): &(BoundSocket, Option<Arc<ServerTls>>)| match socket {
             BoundSocket::Tcp(listener) => Some(listener.try_clone().map(|copy| (BoundSocket::Tcp(copy), tls.clone()))),
-            BoundSocket::Unix(..) => None,
+            BoundSocket::Unix(..) | BoundSocket::InProcess(_) => None,
         };
         Ok(Self { sockets: self.sockets.iter().filter_map(copy).collect::<Result<_, _>>()?, dispatch: Dispatch::default() })
+    }
+
+    /// Adds a listener for clients in this process.
+    pub fn with_in_process_endpoint(mut self) -> (Self, InProcessEndpoint) {
+        let (endpoint, queue) = InProcessEndpoint::with_queue();
+        self.sockets.push((BoundSocket::InProcess(queue), None));
+        (self, endpoint)
     }
 
     /// Whether no address is bound.
@@ -131,7 +139,7 @@ impl Listeners {
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let local_address = |(socket, _): &(BoundSocket, _)| match socket {
             BoundSocket::Tcp(listener) => listener.local_addr().ok(),
-            BoundSocket::Unix(..) => None,
+            BoundSocket::Unix(..) | BoundSocket::InProcess(_) => None,
         };
         self.sockets.iter().filter_map(local_address).collect()
     }
@@ -140,7 +148,7 @@ impl Listeners {
     pub fn hosts(&self) -> ListenHosts {
         let host = |(socket, tls): &(BoundSocket, Option<Arc<ServerTls>>)| match socket {
             BoundSocket::Tcp(listener) => Some((listener.local_addr().ok()?.ip(), tls.clone())),
-            BoundSocket::Unix(..) => None,
+            BoundSocket::Unix(..) | BoundSocket::InProcess(_) => None,
         };
         let mut hosts: Vec<_> = self.sockets.iter().filter_map(host).collect();
         hosts.sort_by_key(|(host, tls)| (!host.is_unspecified(), *host, tls.is_none()));
@@ -152,7 +160,7 @@ impl Listeners {
     pub fn into_tcp_sockets(self) -> Vec<(TcpListener, Option<Arc<ServerTls>>)> {
         let tcp_socket = |(socket, tls)| match socket {
             BoundSocket::Tcp(listener) => Some((listener, tls)),
-            BoundSocket::Unix(..) => None,
+            BoundSocket::Unix(..) | BoundSocket::InProcess(_) => None,
         };
         self.sockets.into_iter().filter_map(tcp_socket).collect()
     }
@@ -183,6 +191,7 @@ impl Listeners {
         for (socket, tls) in self.sockets {
             let listener = match socket {
                 BoundSocket::Tcp(listener) => tokio::net::TcpListener::from_std(listener).map(Listener::Tcp),
+                BoundSocket::InProcess(queue) => Ok(Listener::InProcess(queue)),
                 BoundSocket::Unix(listener, file) => {
                     tokio::net::UnixListener::from_std(listener).map(|listener| Listener::Unix(listener, file))
                 }

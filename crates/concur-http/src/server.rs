@@ -136,7 +136,7 @@ pub async fn serve_with<S>(
 where
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible, Future = ResponseFuture> + Clone + Send + 'static,
 {
-    let Socket { listener, tls, traffic } = socket;
+    let Socket { mut listener, tls, traffic } = socket;
     let builder = Arc::new(connection_builder(&limits));
     let limits = Arc::new(limits);
     let mut tasks = JoinSet::new();

@@ -1,5 +1,6 @@
 //! The table of a node's running groups, in which frontends look up handles.
 
+use crate::group_observer::GroupObserver;
 use crate::handle::{AnyHandle, Handle};
 #[cfg(feature = "serve")]
 use crate::recorders::RequestRecorder;
@@ -80,6 +81,7 @@ pub struct GroupEntry {
     service: Option<Box<dyn Any + Send + Sync>>,
     settings: RwLock<NamespaceSettings>,
     ports: RwLock<BTreeMap<u16, Result<(), String>>>,
+    observer: Option<GroupObserver>,
     is_hidden: AtomicBool,
     is_planned: AtomicBool,
     #[cfg(feature = "serve")]
@@ -97,6 +99,7 @@ impl GroupEntry {
             service,
             settings,
             ports,
+            observer: None,
             is_hidden,
             is_planned,
             #[cfg(feature = "serve")]
@@ -108,6 +111,15 @@ impl GroupEntry {
     #[cfg(feature = "serve")]
     pub fn requests(&self) -> &RequestRecorder {
         &self.requests
+    }
+
+    /// A new observer of the group. Only an entry that a test has created has none.
+    pub fn observer(&self) -> Option<GroupObserver> {
+        self.observer.clone()
+    }
+
+    pub(crate) fn with_observer(self, observer: GroupObserver) -> Self {
+        Self { observer: Some(observer), ..self }
     }
 
     pub(crate) fn with_settings(self, settings: NamespaceSettings, is_hidden: bool) -> Self {

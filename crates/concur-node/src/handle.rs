@@ -17,12 +17,13 @@ pub use status::{GroupStatus, MemberStatus};
 pub use token::{ConfirmedTokenResult, ReadOptions, TokenRefused, TokenRequest, TokenResult};
 
 use bytes::Bytes;
-use concur_core::{Confirmation, Epoch, Footprint, GroupId, ReadToken, SessionId, StateMachine, Wire};
+use concur_core::{Confirmation, Epoch, Footprint, GroupId, ReadToken, SessionId, StateLost, StateMachine, Wire};
 use concur_peers::{Change, ChangeError, Configuration, Outcome};
 pub use concur_replica::{
     BATCHES_IN_FLIGHT_MAX, ClientId, Consistency, Level, MemberState, PENDING_COMMANDS_MAX, Refused, Reply, SessionPosition, Stamp,
 };
 use concur_store::engine::{EngineError, EngineReader, StateView};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
@@ -270,7 +271,7 @@ impl<M: StateMachine> Handle<M> {
     /// # Errors
     ///
     /// Fails in the same cases as [`query`](Self::query), and with [`Refused::NeedsQuery`] if a partial order cannot serve the read through
-    /// a callback.
+    /// a callback. If `read_state` panics, the read fails with [`Refused::Unknown`], and only [`StateLost`] stops the member.
     pub async fn read_with<T, F>(
         &self,
         level: impl Into<Consistency>,
@@ -282,7 +283,12 @@ impl<M: StateMachine> Handle<M> {
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
     {
-        self.read_until(level.into(), footprint, Instant::now() + timeout, read_state).await
+        let read_state = |machine: &M| match catch_unwind(AssertUnwindSafe(|| read_state(machine))) {
+            Err(payload) if payload.is::<StateLost>() => resume_unwind(payload),
+            result => result.ok(),
+        };
+        let (value, stamp) = self.read_until(level.into(), footprint, Instant::now() + timeout, read_state).await?;
+        Ok((value.ok_or(Refused::Unknown)?, stamp))
     }
 
     #[doc(hidden)]

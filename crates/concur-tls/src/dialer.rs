@@ -1,6 +1,7 @@
 //! The client side of a connection.
 
 use crate::files::Reloadable;
+use crate::in_process::InProcessEndpoint;
 use crate::trust::TrustStore;
 use crate::verifiers::{AllowedNames, InsecureServerVerifier, ServerVerifier};
 use crate::{Stream, TlsError, TlsOptions, TlsPolicy, listener};
@@ -23,7 +24,7 @@ use tower_service::Service;
 /// Opens connections, with TLS for `https://` addresses and in plaintext otherwise. The default dialer uses the system's trust store and
 /// presents no certificate.
 #[derive(Debug, Clone, Default)]
-pub struct Dialer(Option<Arc<DialerSettings>>);
+pub struct Dialer { settings: Option<Arc<DialerSettings>>, in_process: Option<InProcessEndpoint> }
 
 impl Dialer {
     /// Creates a dialer that trusts the CAs in `options` and presents its certificate. It accepts any server if `skip_verification` is set,
@@ -35,7 +36,13 @@ impl Dialer {
     pub fn new(options: TlsOptions, policy: TlsPolicy, skip_verification: bool) -> Result<Self, TlsError> {
         policy.check()?;
         policy.warn_about_unsupported_suites();
-        Ok(Self(Some(Arc::new(DialerSettings::new(options, policy, skip_verification)?))))
+        Ok(Self { settings: Some(Arc::new(DialerSettings::new(options, policy, skip_verification)?)), in_process: None })
+    }
+
+    /// Makes [`InProcessEndpoint::ADDRESS`] lead to `endpoint`.
+    #[must_use]
+    pub fn with_in_process(self, endpoint: InProcessEndpoint) -> Self {
+        Self { in_process: Some(endpoint), ..self }
     }
 
     /// Returns a connector for tonic endpoints.
@@ -60,6 +67,10 @@ impl Dialer {
     }
 
     async fn connect(self, uri: Uri) -> io::Result<Stream> {
+        if uri.authority().is_some_and(|authority| authority.as_str() == InProcessEndpoint::ADDRESS) {
+            let endpoint = self.in_process.ok_or_else(|| io::Error::other("the dialer lacks the endpoint: call `Dialer::with_in_process`"))?;
+            return endpoint.connect().await.map(Stream::Plain);
+        }
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let is_https = uri.scheme_str() == Some("https");
         let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
@@ -77,7 +88,7 @@ impl Dialer {
 
     /// Builds the configuration for one handshake from the current files. May block on file I/O.
     pub(crate) fn configuration(&self) -> io::Result<ClientConfig> {
-        match &self.0 {
+        match &self.settings {
             Some(settings) => Ok(settings.configuration()),
             None => Ok(DialerSettings::new(TlsOptions::default(), TlsPolicy::default(), false).map_err(io::Error::other)?.configuration()),
         }

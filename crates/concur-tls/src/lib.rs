@@ -24,6 +24,8 @@ mod certificate_info;
 mod crypto;
 #[cfg(feature = "connections")]
 mod dialer;
+#[cfg(feature = "connections")]
+mod in_process;
 mod error;
 #[cfg(feature = "connections")]
 mod files;
@@ -65,6 +67,8 @@ use std::path::PathBuf;
 pub use aliases::*;
 #[cfg(feature = "connections")]
 pub use dialer::{Connector, Dialer};
+#[cfg(feature = "connections")]
+pub use in_process::InProcessEndpoint;
 pub use error::TlsError;
 #[cfg(feature = "connections")]
 pub use listener::{HANDSHAKES_MAX, ServerTls};

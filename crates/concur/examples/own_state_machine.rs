@@ -1,4 +1,4 @@
-//! Replicates a custom state machine across three processes over TCP: an allocator of unique IDs. Each process reserves a block of IDs.
+//! Replicates a byte-level state machine across three processes over TCP: an allocator of unique IDs. Each process reserves a block of IDs.
 //!
 //! cargo run --example own_state_machine
 //!
@@ -56,7 +56,12 @@ impl StateMachine for IdAllocator {
         Ok(())
     }
 
-    /// Must be equal for equal states: members compare digests to detect divergence.
+    /// Makes the members compare their digests, to detect divergence.
+    fn digest_version(&self) -> Option<u32> {
+        Some(1)
+    }
+
+    /// Must be equal for equal states.
     fn digest(&self) -> u64 {
         self.next_id
     }

@@ -6,7 +6,7 @@ use concur_core::{Freshness, StateMachine};
 use concur_http::Listeners;
 use concur_kv_service::StoreHandle;
 use concur_node::handle::Handle;
-use concur_node::{DirectoryHandle, GroupOptions, Groups, Kinds, Node, NodeConfig, PeerTransport};
+use concur_node::{DirectoryHandle, GroupObserver, GroupOptions, Groups, Kinds, Node, NodeConfig, PeerTransport};
 
 use concur_server::NodeOptions;
 #[cfg(feature = "serve")]
@@ -18,9 +18,13 @@ use std::marker::PhantomData;
 #[cfg(feature = "serve")]
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::JoinHandle;
 use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
+
+/// The name of the kind of an application's state machines. Data directories record it.
+pub(crate) const CUSTOM_KIND: &str = "custom";
 
 /// A system whose members all run in this process. Dropping it stops every member.
 #[derive(Debug)]
@@ -39,7 +43,30 @@ pub struct RunningMember<M> {
     /// The default read level of each namespace.
     pub(crate) default_read_levels: BTreeMap<String, Freshness>,
     stop: watch::Sender<bool>,
+    stop_reason: watch::Receiver<Option<StopReason>>,
     thread: Option<JoinHandle<Result<(), RunError>>>,
+}
+
+/// Why a member has stopped; see [`RunningMember::stopped`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StopReason {
+    /// The program stopped or dropped it.
+    Requested,
+    /// It was removed from the cluster.
+    Removed,
+    /// It failed or panicked, with this message. [`RunningMember::stop`] returns the error.
+    Failed(String),
+}
+
+impl std::fmt::Display for StopReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Requested => "the program stopped the member",
+            Self::Removed => "the member was removed from the cluster",
+            Self::Failed(message) => message,
+        })
+    }
 }
 
 /// The source of a member's state machines: the built-in key-value store, or the application's factory.
@@ -52,7 +79,7 @@ pub(crate) enum StateMachineSource {
 impl StateMachineSource {
     /// Returns a source that calls `factory` with each namespace's name.
     pub(crate) fn custom<M: StateMachine>(factory: impl Fn(&str) -> M + Send + Sync + 'static) -> Self {
-        Self::Custom(Kinds::new("custom", move |group: &GroupOptions| factory(&group.name)))
+        Self::Custom(Kinds::new(CUSTOM_KIND, move |group: &GroupOptions| factory(&group.name)))
     }
 }
 
@@ -71,6 +98,8 @@ struct NodeHandles {
     directory: DirectoryHandle,
     #[cfg(feature = "serve")]
     client_addresses: Vec<SocketAddr>,
+    #[cfg(feature = "serve")]
+    endpoint: concur_tls::InProcessEndpoint,
     readiness: watch::Receiver<bool>,
 }
 
@@ -86,7 +115,9 @@ pub(crate) async fn start_member<M: StateMachine>(
     let (sender, handles) = oneshot::channel();
     let node_name = name.clone();
     #[cfg(feature = "serve")]
-    let frontend = system.client_frontend(&name, &options, member.client_listeners.unwrap_or_default())?;
+    let (client_listeners, endpoint) = member.client_listeners.unwrap_or_default().with_in_process_endpoint();
+    #[cfg(feature = "serve")]
+    let frontend = system.client_frontend(&name, &options, client_listeners)?;
     let kinds = match state_machines {
         StateMachineSource::Stores { quota_bytes } => options.store_kinds(quota_bytes),
         StateMachineSource::Custom(kinds) => kinds,
@@ -113,10 +144,25 @@ pub(crate) async fn start_member<M: StateMachine>(
             directory: node.directory(),
             #[cfg(feature = "serve")]
             client_addresses,
+            #[cfg(feature = "serve")]
+            endpoint,
             readiness: node.ready_sender(),
         };
         let _ = sender.send(handles);
         runtime.block_on(node.run(stop_receiver)).map_err(node_error)
+    };
+    let ((reason_sender, stop_reason), is_stop_requested, node_name) = (watch::channel(None), stop.subscribe(), name.clone());
+    let run_node = move || {
+        let result = catch_unwind(AssertUnwindSafe(run_node)).unwrap_or_else(|payload| {
+            let message = payload.downcast_ref::<String>().map(String::as_str).or_else(|| payload.downcast_ref::<&str>().copied());
+            Err(RunError::Io { what: format!("{node_name} panicked"), source: std::io::Error::other(message.unwrap_or("no message")) })
+        });
+        reason_sender.send_replace(Some(match &result {
+            Ok(()) if *is_stop_requested.borrow() => StopReason::Requested,
+            Ok(()) => StopReason::Removed,
+            Err(error) => StopReason::Failed(error.to_string()),
+        }));
+        result
     };
     let thread = std::thread::Builder::new().name(format!("concur-{name}")).spawn(run_node);
     let thread = thread.map_err(|source| RunError::Io { what: "cannot start a thread".into(), source })?;
@@ -127,6 +173,7 @@ pub(crate) async fn start_member<M: StateMachine>(
             machine: PhantomData,
             default_read_levels: system.read_levels(),
             stop,
+            stop_reason,
             thread: Some(thread),
         }),
         Err(_) => Err(match thread.join() {
@@ -151,7 +198,7 @@ impl<M: StateMachine> Cluster<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`RunError::Io`] if a member stops before it is ready.
+    /// Returns [`RunError::Io`] if a member has stopped.
     pub async fn ready(&self) -> Result<(), RunError> {
         for member in &self.members {
             member.ready().await?;
@@ -179,6 +226,27 @@ impl<M> RunningMember<M> {
     pub fn request_stop(&self) {
         let _ = self.stop.send(true);
     }
+
+    /// Waits until the member has stopped and released its data directory. The future does not borrow the member.
+    pub fn stopped(&self) -> impl Future<Output = StopReason> + use<M> {
+        let mut receiver = self.stop_reason.clone();
+        async move {
+            let reason = receiver.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
+            reason.unwrap_or_else(|| StopReason::Failed("the member's thread panicked".into()))
+        }
+    }
+
+    /// Observes this member's role, leader and members in a namespace, if it hosts the namespace.
+    pub fn observe(&self, namespace: &str) -> Option<GroupObserver> {
+        self.node.groups.get(namespace)?.observer()
+    }
+
+    /// Returns the endpoint for `concur_client::Options::in_process`. It serves the same API as a client address, with the same
+    /// permissions and limits.
+    #[cfg(feature = "serve")]
+    pub fn endpoint(&self) -> concur_tls::InProcessEndpoint {
+        self.node.endpoint.clone()
+    }
 }
 
 impl<M: StateMachine> RunningMember<M> {
@@ -196,13 +264,14 @@ impl<M: StateMachine> RunningMember<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`RunError::Io`] if the member stops before it is ready.
+    /// Returns [`RunError::Io`] with the [reason](Self::stopped) if the member has stopped, even if it was ready before.
     pub async fn ready(&self) -> Result<(), RunError> {
-        let wait_result = self.node.readiness.clone().wait_for(|ready| *ready).await.map(drop);
-        wait_result.map_err(|_| RunError::Io {
-            what: format!("{} stopped before it was ready; `RunningMember::stop` returns the error", self.name),
-            source: std::io::ErrorKind::Other.into(),
-        })
+        let was_ready = self.node.readiness.clone().wait_for(|ready| *ready).await.is_ok();
+        if was_ready && self.node.readiness.has_changed().is_ok() {
+            return Ok(());
+        }
+        let reason = self.stopped().await.to_string();
+        Err(RunError::Io { what: format!("{} has stopped", self.name), source: std::io::Error::other(reason) })
     }
 
     /// Returns the addresses of the client listeners.

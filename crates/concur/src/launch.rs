@@ -220,7 +220,7 @@ impl System {
     }
 
     /// Starts every member.
-    async fn start_all<M: StateMachine>(&self, state_machines: StateMachineSource) -> Result<Cluster<M>, RunError> {
+    pub(crate) async fn start_all<M: StateMachine>(&self, state_machines: StateMachineSource) -> Result<Cluster<M>, RunError> {
         self.validate()?;
 
         let mut system = self.clone();

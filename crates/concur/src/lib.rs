@@ -20,7 +20,8 @@
 //! | --- | --- |
 //! | all members in this process | [`System::concur`] |
 //! | one member | [`System::node`] |
-//! | your own [`StateMachine`] instead of the key-value store | [`System::concur_with`] |
+//! | your own [`typed::Machine`] instead of the key-value store | [`System::concur_typed`] |
+//! | your own byte-level [`StateMachine`] | [`System::concur_with`] |
 //!
 //! A [`Store`] provides put, get, delete and watch; a [`Handle`] sends commands and queries to a custom state machine. The package's
 //! `examples/` directory shows both.
@@ -61,10 +62,11 @@ mod system;
 mod toml_reader;
 mod toml_writer;
 pub mod tree;
+pub mod typed;
 mod validation;
 
 pub use aliases::*;
-pub use cluster::{Cluster, RunningMember};
+pub use cluster::{Cluster, RunningMember, StopReason};
 pub use concur_core::{ApplyContext, Change, Consistency, Corrupt, Footprint, Frontier, ReplicaId, Span, StateMachine, Strategy};
 pub use concur_core::{ApplyStep, Loader, ReplyNeeds, StateLost, StoredState};
 pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
@@ -78,13 +80,15 @@ pub use concur_kv_service::ETCD_VERSION;
 #[cfg(feature = "serve")]
 pub use concur_kv_service::auth::AuthOptions;
 pub use concur_network::Fanout;
-pub use concur_node::NodeError;
+pub use concur_node::{GroupObserver, GroupView, NodeError};
 pub use concur_node::handle::{
     Answer, ClientId, GroupStatus, Handle, Level as ReadLevel, MemberState, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply,
     Session, SnapshotSource, Stamp, TokenRefused,
 };
 pub use concur_server::NodeOptions;
 
+#[cfg(feature = "serve")]
+pub use concur_tls::InProcessEndpoint;
 pub use concur_tls::{TlsError, TlsOptions, TlsPolicy, Version};
 pub use explanations::{Explanation, explain, explanations};
 pub use finding::{Finding, Location, Severity, ValidationError};

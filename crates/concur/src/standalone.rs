@@ -274,7 +274,7 @@ impl System {
 
     /// Sets `quorum_size` to the number of listed members, so that validation passes. A joining node learns the real voters from the
     /// cluster.
-    fn with_all_members_voting(&self) -> Self {
+    pub(crate) fn with_all_members_voting(&self) -> Self {
         Self { quorum_size: self.members.len(), ..self.clone() }
     }
 
@@ -368,7 +368,7 @@ impl System {
         tls_result.map_err(|error| RunError::Node { name: name.into(), error: error.into() })
     }
 
-    async fn start_single_member<M: StateMachine>(
+    pub(crate) async fn start_single_member<M: StateMachine>(
         &self,
         name: &str,
         state_machines: StateMachineSource,

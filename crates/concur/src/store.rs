@@ -13,6 +13,9 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A key-value store, accessed through one member.
 ///
+/// It calls the member directly, and does not retry. For leases, locks, elections and recipes, open a `concur_client::Store` on
+/// `RunningMember::endpoint`.
+///
 /// # Examples
 ///
 /// ```no_run

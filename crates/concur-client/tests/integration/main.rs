@@ -5,6 +5,7 @@ mod auth;
 mod cache;
 mod cluster;
 mod conflicting_metadata;
+mod embedded;
 mod nearest;
 mod outcomes;
 mod read_levels;

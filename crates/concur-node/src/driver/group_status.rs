@@ -3,6 +3,7 @@
 use super::clock::ConnectedNodes;
 use super::local_replica::LocalReplica;
 use super::reports::GroupCondition;
+use crate::group_observer::GroupView;
 use crate::handle::{GroupStatus, MemberStatus};
 use concur_core::{ReplicaId, StateMachine};
 use concur_directory::health::{DIVERGED_ALARM, DIVERGENCE_PREFIX, INCONSISTENT_ALARM};
@@ -186,6 +187,19 @@ impl<M: StateMachine> LocalReplica<M> {
         self.replica.settings().config.election * STALL_ELECTIONS
     }
 
+    fn publish_view(&self, status: &concur_replica::Status, nodes: &ConnectedNodes) {
+        // Other members only guess the leader.
+        let leader = self.cached_status.leader.filter(|_| status.role == MemberState::Voter);
+        let view = GroupView {
+            state: status.role,
+            leader: leader.map(|id| self.member_name(id).to_owned()),
+            is_leader: leader == Some(self.me()),
+            has_quorum: self.has_quorum(nodes),
+            configuration: status.configuration.clone(),
+        };
+        self.views.send_if_modified(|current| std::mem::replace(current, view) != *current);
+    }
+
     /// Updates the cached status, and logs changes of leadership.
     pub(super) fn refresh_status(&mut self, nodes: &ConnectedNodes) {
         let status = self.replica.status();
@@ -218,6 +232,7 @@ impl<M: StateMachine> LocalReplica<M> {
             self.cached_status.leader_changes += u64::from(knows_leader && leader.is_some());
             self.cached_status.logged_leader = leader;
         }
+        self.publish_view(&status, nodes);
         if self.cached_status.logged_transfer_delay != status.pending_leader_transfer {
             status.pending_leader_transfer.iter().for_each(|reason| tracing::info!(namespace = self.name, "{reason}"));
             self.cached_status.logged_transfer_delay = status.pending_leader_transfer;

@@ -4,6 +4,7 @@ use super::group_tasks::Urgency;
 use super::member_ids::MemberIds;
 use super::reports::{EngineRequest, GroupRegistration};
 use crate::config::{GroupOptions, NodeConfig};
+use crate::group_observer::GroupView;
 use crate::group_table::GroupEntry;
 use crate::handle::token::{TOKEN_FEATURE_LEVEL, TokenWaiter};
 use crate::handle::{Answer, ConfirmedResult, ReadCallback, SnapshotSource, TokenRefused, TokenRequest};
@@ -20,7 +21,7 @@ use slab::Slab;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 /// The timeout of the initial read. If the replica takes longer to catch up, another read must restart it.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -47,6 +48,8 @@ pub struct LocalReplica<M> {
     /// The preferred leaders of the node's configuration.
     default_leaders: Vec<String>,
     pub(crate) cached_status: CachedStatus,
+    /// Updated with the cached status.
+    pub(crate) views: watch::Sender<GroupView>,
     pub(crate) now: Instant,
     /// Whether commands that need disk space are rejected.
     pub(crate) rejects_growth: bool,
@@ -139,6 +142,7 @@ impl<M: StateMachine> LocalReplica<M> {
             settings: options.settings.clone(),
             default_leaders: config.preferred_leaders.clone(),
             executes_everywhere: options.executes_everywhere,
+            views: watch::Sender::new(GroupView { state: replica.role(), configuration: replica.settings().configuration.clone(), ..GroupView::default() }),
             replica,
             cached_status: CachedStatus::default(),
             now: Instant::now(),

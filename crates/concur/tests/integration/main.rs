@@ -3,3 +3,4 @@
 mod directory;
 mod embedded_cluster;
 mod golden_diagnostics;
+mod observation;

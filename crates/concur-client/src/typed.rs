@@ -1,0 +1,91 @@
+//! [`TypedClient`] sends the commands and queries of a typed state machine.
+//!
+//! The module also has the items that define a [`Machine`], so that a client program need not depend on the `concur` crate.
+
+use crate::client::{Client, Stamped};
+use crate::error::ClientError;
+use crate::options::Options;
+use crate::store::MISMATCHED_REPLY;
+use concur_core::Freshness;
+pub use concur_core::Footprint;
+pub use concur_typed::{Context, Machine, Map, Maps, Rejection};
+use concur_typed::{decode_reply, encode_command, encode_query};
+use std::marker::PhantomData;
+use std::time::{Duration, Instant};
+
+const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A client of a namespace that runs the machine `M`, over the network or [in a member's process](Options::in_process).
+pub struct TypedClient<M> {
+    client: Client,
+    machine: PhantomData<fn() -> M>,
+}
+
+/// The error of a typed request.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TypedError {
+    /// The request failed, or its reply has another type. The error states whether a command may be applied.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// The machine rejected the request, which had no effect.
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+}
+
+impl<M: Machine> TypedClient<M> {
+    /// Creates a client, which connects on its first request. Must be called on a tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Client::open`].
+    pub fn open(options: Options) -> Result<Self, ClientError> {
+        Ok(Self { client: Client::open(options)?, machine: PhantomData })
+    }
+
+    /// The underlying client, which has the read token.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Applies a command exactly once, even if the client has to resend it. In a new cluster, a command of a version above 1 waits up to
+    /// half the timeout for the members to announce their versions.
+    ///
+    /// # Errors
+    ///
+    /// A [`Rejection`], or any error of [`Client::execute`].
+    pub async fn execute(&self, command: &M::Command) -> Result<Stamped<M::Reply>, TypedError> {
+        let (command, deadline) = (encode_command::<M>(command), self.client.deadline());
+        let wait_until = deadline - self.client.inner.options.timeout / 2;
+        loop {
+            let (Stamped { value, stamp }, _) = self.client.execute_until(command.clone(), deadline).await?;
+            match decode_reply(&value).ok_or_else(|| ClientError::Unknown("the reply does not have the type `Machine::Reply`".into()))? {
+                Err(Rejection::InactiveVersion { outdated_members, .. }) if outdated_members.is_empty() && Instant::now() < wait_until => {}
+                result => return Ok(Stamped { value: result?, stamp }),
+            }
+            tokio::time::sleep(ANNOUNCEMENT_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Evaluates a query at a [`Level`](crate::Level) or a [`Freshness`].
+    ///
+    /// # Errors
+    ///
+    /// A [`Rejection`], or any error of [`Client::read`].
+    pub async fn query(&self, level: impl Into<Freshness>, query: &M::Query) -> Result<Stamped<M::Answer>, TypedError> {
+        let Stamped { value, stamp } = self.client.read(level, encode_query::<M>(query)).await?;
+        Ok(Stamped { value: decode_reply(&value).ok_or(MISMATCHED_REPLY)??, stamp })
+    }
+}
+
+impl<M> Clone for TypedClient<M> {
+    fn clone(&self) -> Self {
+        Self { client: self.client.clone(), machine: PhantomData }
+    }
+}
+
+impl<M> std::fmt::Debug for TypedClient<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("TypedClient").field(&self.client).finish()
+    }
+}

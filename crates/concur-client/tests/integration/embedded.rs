@@ -1,0 +1,149 @@
+//! Typed state machines, and clients in a member's process.
+
+use concur::typed::{Context, Machine, Map, Maps, Rejection, Typed, decode_reply, encode_command};
+use concur::{Footprint, Member, Network, RunningMember, System};
+use concur_client::typed::{TypedClient, TypedError};
+use concur_client::{ClientError, FencingToken, Level, Options, Store, Watch};
+use concur_sim::MachineCheck;
+use concur_testkit::{TempDir, free_address};
+use serde::{Deserialize, Serialize};
+use std::time::{Duration, Instant};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Command {
+    Increment(u8),
+    Reset(u8),
+}
+
+#[derive(Default)]
+struct Counter<const VERSION: u32>(Map<u8, u64>);
+
+impl<const VERSION: u32> Machine for Counter<VERSION> {
+    type Command = Command;
+    type Reply = u64;
+    type Query = u8;
+    type Answer = Option<u64>;
+    const VERSION: u32 = VERSION;
+
+    fn introduced_in(command: &Command) -> u32 {
+        if matches!(command, Command::Reset(_)) { 2 } else { 1 }
+    }
+
+    fn maps(&mut self, maps: &mut Maps<'_>) {
+        maps.add("counts", &mut self.0);
+    }
+
+    fn footprint((Command::Increment(key) | Command::Reset(key)): &Command) -> Footprint {
+        Footprint::write(vec![*key].into())
+    }
+
+    fn apply(&mut self, command: Command, _: &Context) -> u64 {
+        match command {
+            Command::Increment(key) => {
+                let count = self.0.get(&key).unwrap_or(0) + 1;
+                self.0.insert(key, count);
+                count
+            }
+            Command::Reset(key) => self.0.remove(&key).unwrap_or(0),
+        }
+    }
+
+    fn query(&self, key: u8) -> Option<u64> {
+        self.0.get(&key)
+    }
+}
+
+fn in_process<M>(member: &RunningMember<M>) -> Options {
+    Options { timeout: TIMEOUT, ..Options::in_process(member.endpoint()) }
+}
+
+#[test]
+fn page_quotes_the_whole_example() {
+    let blocks = include_str!("../../../../docs/embedding.md").split("```rust,ignore\n").skip(1);
+    let program: Vec<&str> = blocks.take(3).filter_map(|block| block.split("```").next()).collect();
+    assert_eq!(include_str!("../../examples/counter.rs").split_once("\n\n").unwrap().1, program.join("\n"));
+}
+
+#[test]
+fn typed_machine_passes_the_check() {
+    let check = MachineCheck { sequences: 4, simulations: 0, ..MachineCheck::default() };
+    let generate = |rng: &mut concur_core::Rng| [Command::Increment, Command::Reset][rng.below(2) as usize](rng.below(3) as u8);
+    check.run(Typed::<Counter<2>>::for_tests, generate, encode_command::<Counter<2>>).unwrap();
+}
+
+#[tokio::test]
+async fn new_command_is_rejected_until_the_last_member_is_upgraded() {
+    let (directory, names) = (TempDir::new("typed"), ["n1", "n2", "n3"]);
+    let members = names.map(|name| Member::new(name, free_address(), free_address())).to_vec();
+    let options = Options { timeout: TIMEOUT, ..Options::new(members.iter().map(|member| member.client.clone())) };
+    let system = System { members, data_dir: directory.to_path_buf(), ..System::default() };
+    let (client, mut old_members, mut new_members) = (TypedClient::<Counter<2>>::open(options).unwrap(), Vec::new(), Vec::new());
+    for name in names {
+        old_members.push(system.node_typed::<Counter<1>>(name).await.unwrap());
+    }
+    let deadline = Instant::now() + TIMEOUT * 2;
+    for (index, member) in old_members.into_iter().enumerate() {
+        assert_eq!(client.execute(&Command::Increment(0)).await.unwrap().value, index as u64 + 1);
+        let outdated_members = names[index..].iter().map(|name| name.to_string()).collect();
+        let rejection = TypedError::Rejected(Rejection::InactiveVersion { required: 2, active: 1, outdated_members });
+        while client.execute(&Command::Reset(0)).await.unwrap_err() != rejection {
+            assert!(Instant::now() < deadline);
+        }
+        member.stop().await.unwrap();
+        new_members.push(system.node_typed::<Counter<2>>(names[index]).await.unwrap());
+    }
+    while let Err(error) = client.execute(&Command::Reset(1)).await {
+        assert!(Instant::now() < deadline, "{error}");
+    }
+    let local_client = TypedClient::<Counter<2>>::open(in_process(&new_members[0])).unwrap();
+    assert_eq!(local_client.execute(&Command::Reset(0)).await.unwrap().value, 3);
+
+    new_members.remove(0).stop().await.unwrap();
+    let error = system.node_typed::<Counter<1>>("n1").await.err().unwrap().to_string();
+    assert!(error.contains("this program has version 1: upgrade it"), "{error}");
+    for member in new_members {
+        member.stop().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn new_cluster_activates_its_version_and_rejects_announcements_of_clients() {
+    let system = System { network: Network::InProcess, decision_making: concur::find("epaxos").unwrap().into(), ..System::default() };
+    let cluster = system.concur_typed::<Counter<2>>().await.unwrap();
+    let announcement = concur_typed::Announcement { member: "n1".into(), version: 9, members: vec!["n1".into()] }.to_command();
+    let reply = cluster.members()[0].handle("default").unwrap().execute(None, announcement, TIMEOUT).await.unwrap();
+    assert_eq!(decode_reply::<()>(&reply.body), Some(Err(Rejection::Malformed)));
+    let client = TypedClient::<Counter<2>>::open(in_process(&cluster.members()[1])).unwrap();
+    let requests = tokio::spawn(async move {
+        client.execute(&Command::Reset(0)).await?;
+        client.execute(&Command::Increment(0)).await?;
+        client.query(Level::Strong, &0).await
+    });
+    assert_eq!(requests.await.unwrap().unwrap().value, Some(1));
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn store_works_in_a_member_without_listeners() {
+    let cluster = System { network: Network::InProcess, ..System::default() }.concur().await.unwrap();
+    assert!(cluster.members()[0].client_addresses().is_empty());
+    let [first, second] = [0, 1].map(|index| Store::open(in_process(&cluster.members()[index])).unwrap());
+    first.put("jobs0", "").await.unwrap();
+    let mut watcher = second.watch(Watch::prefix("jobs/")).await.unwrap();
+    first.put("jobs/1", "").await.unwrap();
+    assert_eq!(watcher.next().await.unwrap()[0].key, "jobs/1");
+    assert_eq!(second.get_prefix("", Level::Strong).await.unwrap().value.kvs.len(), 2);
+    assert_eq!(second.delete_prefix("jobs/").await.unwrap().value.deleted, 1);
+
+    let lock = first.lock("lock", TIMEOUT).await.unwrap();
+    assert_eq!(lock.token().to_string().parse(), Ok(lock.token()));
+    assert!(["", "1", "1.", "1.2.3", "-1.2", "+1.2"].iter().all(|text| text.parse::<FencingToken>().is_err()));
+    assert!(second.try_lock("lock", TIMEOUT).await.unwrap().is_none());
+
+    let options = Options { timeout: Duration::from_millis(100), ..in_process(&cluster.members()[0]) };
+    drop((lock, watcher));
+    cluster.stop().await.unwrap();
+    assert!(matches!(Store::open(options).unwrap().put("k", "v").await, Err(ClientError::NotDone(_))));
+}
