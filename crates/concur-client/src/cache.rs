@@ -10,9 +10,9 @@
 //!
 //! The cache never evicts: a missing key does not exist. If the prefix outgrows the size limit, the cache fails permanently.
 
-use crate::watch::prefix_range;
 use crate::lease::now;
 use crate::retry::backoff;
+use crate::watch::prefix_range;
 use crate::{Change, ClientError, Store, Watch, Watcher};
 use bytes::Bytes;
 use concur_core::Freshness;

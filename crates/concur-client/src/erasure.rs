@@ -1,9 +1,9 @@
 //! Erasure of keys together with their history.
 
-use crate::watch::prefix_range;
 use crate::client::Stamped;
 use crate::error::ClientError;
 use crate::store::{MISMATCHED_REPLY, Store};
+use crate::watch::prefix_range;
 use bytes::Bytes;
 use concur_kv::{Command, KvError, Reply, Revision};
 

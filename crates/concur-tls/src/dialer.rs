@@ -24,7 +24,10 @@ use tower_service::Service;
 /// Opens connections, with TLS for `https://` addresses and in plaintext otherwise. The default dialer uses the system's trust store and
 /// presents no certificate.
 #[derive(Debug, Clone, Default)]
-pub struct Dialer { settings: Option<Arc<DialerSettings>>, in_process: Option<InProcessEndpoint> }
+pub struct Dialer {
+    settings: Option<Arc<DialerSettings>>,
+    in_process: Option<InProcessEndpoint>,
+}
 
 impl Dialer {
     /// Creates a dialer that trusts the CAs in `options` and presents its certificate. It accepts any server if `skip_verification` is set,
@@ -68,7 +71,8 @@ impl Dialer {
 
     async fn connect(self, uri: Uri) -> io::Result<Stream> {
         if uri.authority().is_some_and(|authority| authority.as_str() == InProcessEndpoint::ADDRESS) {
-            let endpoint = self.in_process.ok_or_else(|| io::Error::other("the dialer lacks the endpoint: call `Dialer::with_in_process`"))?;
+            let endpoint =
+                self.in_process.ok_or_else(|| io::Error::other("the dialer lacks the endpoint: call `Dialer::with_in_process`"))?;
             return endpoint.connect().await.map(Stream::Plain);
         }
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();

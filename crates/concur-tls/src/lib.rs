@@ -24,14 +24,14 @@ mod certificate_info;
 mod crypto;
 #[cfg(feature = "connections")]
 mod dialer;
-#[cfg(feature = "connections")]
-mod in_process;
 mod error;
 #[cfg(feature = "connections")]
 mod files;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzzing;
+#[cfg(feature = "connections")]
+mod in_process;
 #[cfg(feature = "connections")]
 mod listener;
 #[cfg(feature = "connections")]
@@ -67,9 +67,9 @@ use std::path::PathBuf;
 pub use aliases::*;
 #[cfg(feature = "connections")]
 pub use dialer::{Connector, Dialer};
+pub use error::TlsError;
 #[cfg(feature = "connections")]
 pub use in_process::InProcessEndpoint;
-pub use error::TlsError;
 #[cfg(feature = "connections")]
 pub use listener::{HANDSHAKES_MAX, ServerTls};
 #[cfg(feature = "connections")]

@@ -104,7 +104,9 @@ impl<M: Machine> Typed<M> {
         let (active, own) = (versions.active, M::VERSION);
         if active > own {
             // Any reply could diverge, and `Corrupt` would tell the operator to discard intact data.
-            resume_unwind(Box::new(format!("version {active} of the state machine is active, but this program has version {own}: upgrade it")));
+            resume_unwind(Box::new(format!(
+                "version {active} of the state machine is active, but this program has version {own}: upgrade it"
+            )));
         }
         let old_value = self.stored_versions();
         self.versions = versions;
@@ -128,7 +130,10 @@ impl<M: Machine> Typed<M> {
             }
         }));
         let value = result.unwrap_or_else(|| Err("`Machine::maps` does not list it".into())).map_err(|error| {
-            Corrupt::new(format!("this program cannot read the map `{}` ({error}); first try the program that wrote it", map_name.escape_ascii()))
+            Corrupt::new(format!(
+                "this program cannot read the map `{}` ({error}); first try the program that wrote it",
+                map_name.escape_ascii()
+            ))
         })?;
         self.tracker.digest ^= hash_entry(key, &value);
         Ok(())

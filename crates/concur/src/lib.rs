@@ -80,11 +80,11 @@ pub use concur_kv_service::ETCD_VERSION;
 #[cfg(feature = "serve")]
 pub use concur_kv_service::auth::AuthOptions;
 pub use concur_network::Fanout;
-pub use concur_node::{GroupObserver, GroupView, NodeError};
 pub use concur_node::handle::{
     Answer, ClientId, GroupStatus, Handle, Level as ReadLevel, MemberState, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply,
     Session, SnapshotSource, Stamp, TokenRefused,
 };
+pub use concur_node::{GroupObserver, GroupView, NodeError};
 pub use concur_server::NodeOptions;
 
 #[cfg(feature = "serve")]

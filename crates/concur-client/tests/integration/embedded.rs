@@ -147,3 +147,54 @@ async fn store_works_in_a_member_without_listeners() {
     cluster.stop().await.unwrap();
     assert!(matches!(Store::open(options).unwrap().put("k", "v").await, Err(ClientError::NotDone(_))));
 }
+
+/// A command adds that many rows, with scattered keys.
+#[derive(Default)]
+struct Rows(Map<u32, u32>);
+
+impl Machine for Rows {
+    type Command = u32;
+    type Reply = ();
+    type Query = ();
+    type Answer = usize;
+
+    fn introduced_in(_: &u32) -> u32 {
+        1
+    }
+
+    fn maps(&mut self, maps: &mut Maps<'_>) {
+        maps.add("rows", &mut self.0);
+    }
+
+    fn apply(&mut self, count: u32, _: &Context) {
+        (0..count).for_each(|value| self.0.insert((self.0.len() as u32).wrapping_mul(0x9e37_79b1), value));
+    }
+
+    fn query(&self, (): ()) -> usize {
+        self.0.len()
+    }
+}
+
+#[tokio::test]
+#[ignore = "cargo xtask full matrix"]
+async fn matrix_million_entries_are_written_and_recovered() {
+    let directory = TempDir::new("rows");
+    let system = System { quorum_size: 1, data_dir: directory.to_path_buf(), ..System::default() };
+    let cluster = system.concur_typed::<Rows>().await.unwrap();
+    let client = TypedClient::<Rows>::open(in_process(&cluster.members()[0])).unwrap();
+    for round in 1..=10 {
+        let started_at = Instant::now();
+        for _ in 0..200 {
+            client.execute(&500).await.unwrap();
+        }
+        println!("the rows up to {round}00,000 took {:?}", started_at.elapsed());
+    }
+    cluster.stop().await.unwrap();
+    let mut options = concur::offline::RecoveryOptions::default();
+    options.ignore_quorum = true;
+    concur::offline::recover_with(&system.data_dir_of("n1"), concur::find, &options, |_| Typed::<Rows>::default()).unwrap();
+    let cluster = system.concur_typed::<Rows>().await.unwrap();
+    let client = TypedClient::<Rows>::open(in_process(&cluster.members()[0])).unwrap();
+    assert_eq!(client.query(Level::Strong, &()).await.unwrap().value, 1_000_000);
+    cluster.stop().await.unwrap();
+}

@@ -142,7 +142,11 @@ impl<M: StateMachine> LocalReplica<M> {
             settings: options.settings.clone(),
             default_leaders: config.preferred_leaders.clone(),
             executes_everywhere: options.executes_everywhere,
-            views: watch::Sender::new(GroupView { state: replica.role(), configuration: replica.settings().configuration.clone(), ..GroupView::default() }),
+            views: watch::Sender::new(GroupView {
+                state: replica.role(),
+                configuration: replica.settings().configuration.clone(),
+                ..GroupView::default()
+            }),
             replica,
             cached_status: CachedStatus::default(),
             now: Instant::now(),

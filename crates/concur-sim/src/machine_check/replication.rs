@@ -36,7 +36,8 @@ pub(super) fn check<M: StateMachine>(
     for seed in (0..simulations).map(|run| first_seed.wrapping_add(run)) {
         let ordering = if seed.is_multiple_of(2) { Ordering::PerKey } else { Ordering::Total };
         for strategy in concur_decision::registry() {
-            let mut schedule = simulator.generate(&Options { replicas: Some(3), ordering: Some(ordering), ..Options::new(*strategy) }, seed);
+            let mut schedule =
+                simulator.generate(&Options { replicas: Some(3), ordering: Some(ordering), ..Options::new(*strategy) }, seed);
             schedule.tuning.message_bytes_max = schedule.tuning.message_bytes_max.max(MESSAGE_BYTES_MIN);
             let reason = match simulator.run(&schedule).verdict {
                 Verdict::Valid => continue,

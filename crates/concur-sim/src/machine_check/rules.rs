@@ -89,7 +89,9 @@ impl<M: StateMachine> Rules<'_, M> {
         for (is_client_waiting, circumstance) in [(true, "in a second run"), (false, "in a second run, without a waiting client")] {
             for (expected, actual) in expected_states.iter().zip(run(is_client_waiting)?) {
                 let advice = "Use no clock, no random numbers and no iteration in hash order";
-                expected.compare(&actual).map_err(|difference| Violation::new("determinism", format!("{circumstance}, {difference}. {advice}")))?;
+                expected
+                    .compare(&actual)
+                    .map_err(|difference| Violation::new("determinism", format!("{circumstance}, {difference}. {advice}")))?;
             }
         }
         Ok(())
@@ -176,7 +178,9 @@ impl<M: StateMachine> Rules<'_, M> {
 fn read_image(machine: &dyn StateMachine) -> Result<Image, Violation> {
     let entries: Vec<_> = machine.image().collect();
     match entries.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
-        Some(pair) => Err(Violation::new("image", format!("the key {:?} precedes {:?}. Sort the keys by their bytes", pair[0].0, pair[1].0))),
+        Some(pair) => {
+            Err(Violation::new("image", format!("the key {:?} precedes {:?}. Sort the keys by their bytes", pair[0].0, pair[1].0)))
+        }
         None => Ok(entries.into_iter().collect()),
     }
 }
