@@ -113,26 +113,25 @@ fn pruning_spares_last_copies_other_clusters_and_other_files() {
 
 #[test]
 fn clients_and_backups_do_not_follow_a_reused_address() {
-    let mut fleet = Fleet::start("reused-address", 3, [0, 1, 2]);
-    fleet.retry("namespace create orders --members n0");
-    fleet.run("namespace set default --members n2");
-    fleet.founders = [0; 3];
-    fleet.run("put key own");
+    let orders = "[[namespace]]\nname = \"orders\"\n";
+    let mut fleet = Fleet { founders: [0; 3], ..Fleet::in_regions("reused-address", &[""; 3], &format!("{orders}members = [\"n2\"]\n")) };
+    (0..3).for_each(|i| fleet.cluster.start(i));
+    fleet.retry("region add paris");
+    fleet.retry("put key own -n orders");
     fleet.cluster.kill(2);
-    let (address, peer) = (fleet.cluster.client_address(2).to_owned(), free_address());
-    let urls = format!("--listen-client-urls http://{address} --listen-peer-urls http://{peer} --initial-cluster n2=http://{peer}");
-    let mut other = crate::concur();
-    other.args(format!("serve --name n2 {urls} --data-dir {}", fleet.cluster.dir().file("other")).split(' '));
-    fleet.cluster.spawn(2, &mut other);
-    fleet.retry(&format!("put key foreign --endpoints {address}"));
+    let (address, mut other) = (fleet.cluster.client_address(2), crate::cluster("reused-address", 1).with_config(orders));
+    let config = other.dir().join("system.toml");
+    fs::write(&config, fs::read_to_string(&config).unwrap().replace(other.client_address(0), address)).unwrap();
+    other.start(0);
+    fleet.retry(&format!("put key foreign -n orders --endpoints {address}"));
 
-    for command in ["put key stray --timeout 1s", "user add stray:secret", &format!("snapshot save {}", fleet.cluster.dir().file("file"))] {
-        assert!(!fleet.command(command).output().unwrap().status.success(), "{command}");
+    for command in ["put key stray --timeout 1s", "user add stray:secret", &format!("snapshot save {}", other.dir().file("file"))] {
+        assert!(!fleet.command(&format!("{command} -n orders")).output().unwrap().status.success(), "{command}");
     }
-    let backup = fleet.cluster.dir().file("backup");
-    let output = fleet.command(&format!("backup save {backup} --endpoints {},{address}", fleet.endpoints()[0])).output().unwrap();
-    assert!(!output.status.success() && !fs::exists(format!("{backup}/0000-default.snapshot")).unwrap(), "{output:?}");
-    assert!(fleet.run(&format!("get key --endpoints {address}")).contains("foreign"));
+    let save = format!("backup save {} --endpoints {},{address}", other.dir().file("backup"), fleet.endpoints()[0]);
+    let output = fleet.command(&save).output().unwrap();
+    assert!(!output.status.success() && text(&output.stderr).contains("belongs to another cluster"), "{output:?}");
+    assert!(fleet.run(&format!("get key -n orders --endpoints {address}")).contains("foreign"));
 }
 
 #[test]
