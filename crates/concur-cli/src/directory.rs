@@ -12,6 +12,7 @@ pub(crate) mod evidence;
 mod holders;
 mod namespace;
 mod node;
+mod recover;
 mod region;
 
 pub(crate) use audit::AuditCommand;

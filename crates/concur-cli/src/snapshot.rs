@@ -116,13 +116,13 @@ pub(crate) struct BumpRevisionArgs {
     #[arg(long, env = "CONCUR_MARK_COMPACTED", requires = "bump_revision")]
     mark_compacted: bool,
     /// Start in this epoch or a later one, so that locks' fencing tokens exceed those of the old cluster
-    #[arg(long, env = "CONCUR_MIN_EPOCH", value_name = "EPOCH")]
-    min_epoch: Option<u32>,
+    #[arg(long, env = "CONCUR_MIN_EPOCH", value_parser = clap::value_parser!(u64).range(..1 << 48), value_name = "EPOCH")]
+    min_epoch: Option<u64>,
 }
 
 impl BumpRevisionArgs {
     pub(crate) fn file_options(&self) -> FileOptions {
-        FileOptions { raise: self.bump_revision, epoch_min: self.min_epoch.map_or(0, u64::from), ..FileOptions::default() }
+        FileOptions { raise: self.bump_revision, epoch_min: self.min_epoch.unwrap_or(0), ..FileOptions::default() }
     }
 }
 

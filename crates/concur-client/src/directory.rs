@@ -17,7 +17,7 @@ pub use concur_directory::{
     AuditChain, AuditEntry, AuditEvent, AuditFileError, AuditFinding, AuditLogError, Backup, ClusterView, CopyState, DirectoryError,
     DirectoryRequest, ErasureReceipt, ErasureView, History, HolderCause, HoldingPeriod, NamespaceHistory, NamespaceSettings, NamespaceSpec,
     NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NodeState, NodeView, Origin, Outage, Placement, PlannedMove,
-    RegionChange, RegionRule, RegionView, Survival, VerifiedLog,
+    RegionChange, RegionRule, RegionView, SuccessionView, Survival, VerifiedLog,
 };
 
 #[doc(hidden)]

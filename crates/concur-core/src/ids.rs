@@ -139,6 +139,22 @@ pub struct Epoch(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct GroupId(pub u64);
 
+impl GroupId {
+    /// The bits that a namespace keeps when it is recovered or restored in a running cluster.
+    const INHERITED_BITS: u64 = (1 << 40) - 1;
+
+    /// An id for a group that replaces this one. Only the low 24 bits of `random` count.
+    #[must_use]
+    pub fn successor(self, random: u64) -> Self {
+        Self(self.0 & Self::INHERITED_BITS | random << Self::INHERITED_BITS.count_ones())
+    }
+
+    /// Whether the ids are equal, or one descends from the other through [successors](Self::successor).
+    pub fn is_related_to(self, other: Self) -> bool {
+        (self.0 ^ other.0) & Self::INHERITED_BITS == 0
+    }
+}
+
 /// One sequence of instances. Slot protocols have a single lane, EPaxos has one for each voter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LaneId(pub u8);

@@ -75,10 +75,10 @@ impl ReadToken {
         if self.cluster != cluster {
             *self = Self { cluster, ..Self::default() };
         }
-        let entry = self.positions.entry(group).or_default();
-        if entry.history != history {
-            *entry = GroupPosition { history, ..GroupPosition::default() };
+        if self.has_other_history(group, history) {
+            self.positions.retain(|other, _| !other.is_related_to(group));
         }
+        let entry = self.positions.entry(group).or_insert_with(|| GroupPosition { history, ..GroupPosition::default() });
         let frontier = if is_write { &mut entry.write_frontier } else { &mut entry.read_frontier };
         frontier.join(&applied);
         frontier.round_up(RANGES_MAX);
@@ -102,10 +102,13 @@ impl ReadToken {
         self.merge(response, true)
     }
 
+    fn has_other_history(&self, group: GroupId, history: Epoch) -> bool {
+        let related = || self.positions.iter().find(|(other, _)| other.is_related_to(group)).map(|(_, entry)| entry);
+        self.positions.get(&group).or_else(related).is_some_and(|entry| entry.history != history)
+    }
+
     fn merge(&mut self, other: &Self, is_own: bool) -> Result<(), HistoryMismatch> {
-        let has_other_history = |(group, entry): (&GroupId, &GroupPosition)| {
-            self.positions.get(group).is_some_and(|own_entry| own_entry.history != entry.history)
-        };
+        let has_other_history = |(group, entry): (&GroupId, &GroupPosition)| self.has_other_history(*group, entry.history);
         if !self.is_empty() && !other.is_empty() && (self.cluster != other.cluster || other.positions.iter().any(has_other_history)) {
             return Err(HistoryMismatch);
         }
@@ -151,7 +154,7 @@ impl ReadToken {
             return Ok(None);
         }
         let entry = self.positions.get(&group);
-        if self.cluster != cluster || entry.is_some_and(|entry| entry.history != history) {
+        if self.cluster != cluster || self.has_other_history(group, history) {
             return Err(HistoryMismatch);
         }
         let Some(GroupPosition { read_frontier, write_frontier, .. }) = entry else { return Ok(None) };

@@ -335,6 +335,16 @@ impl Wire for String {
     }
 }
 
+impl<T: Wire> Wire for Box<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        (**self).put(out);
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, Malformed> {
+        T::get(r).map(Self::new)
+    }
+}
+
 impl<T: Wire> Wire for Option<T> {
     fn put(&self, out: &mut Vec<u8>) {
         out.push(u8::from(self.is_some()));
@@ -446,17 +456,17 @@ macro_rules! wire_newtype {
 }
 
 /// Implements [`Wire`] for an enum whose variants have named fields, or none: `wire_enum!(Message { 0 => Vote { term }, 1 => Ping {} })`.
-/// A tuple variant of one field is listed as `2 => Append(body)`.
+/// A tuple variant is listed as `2 => Append(body)`.
 #[macro_export]
 macro_rules! wire_enum {
-    ($name:ident { $($tag:literal => $variant:ident $({ $($field:ident),* $(,)? })? $(( $inner:ident ))?),* $(,)? }) => {
+    ($name:ident { $($tag:literal => $variant:ident $({ $($field:ident),* $(,)? })? $(( $($inner:ident),* ))?),* $(,)? }) => {
         impl $crate::Wire for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 match self {
-                    $(Self::$variant $({ $($field),* })? $(( $inner ))? => {
+                    $(Self::$variant $({ $($field),* })? $(( $($inner),* ))? => {
                         out.push($tag);
                         $($($crate::Wire::put($field, out);)*)?
-                        $($crate::Wire::put($inner, out);)?
+                        $($($crate::Wire::put($inner, out);)*)?
                     })*
                 }
             }
@@ -464,8 +474,8 @@ macro_rules! wire_enum {
                 match r.byte()? {
                     $($tag => {
                         $($(let $field = $crate::Wire::get(r)?;)*)?
-                        $(let $inner = $crate::Wire::get(r)?;)?
-                        Ok(Self::$variant $({ $($field),* })? $(( $inner ))?)
+                        $($(let $inner = $crate::Wire::get(r)?;)*)?
+                        Ok(Self::$variant $({ $($field),* })? $(( $($inner),* ))?)
                     })*
                     _ => Err($crate::Malformed { what: stringify!($name) }),
                 }

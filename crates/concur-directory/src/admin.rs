@@ -40,7 +40,7 @@ pub enum AdminRequest {
     DrainNode(String),
     /// Withdraws this node's drain or removal.
     CancelNodeChange(String),
-    /// Withdraws the pending change of this namespace's placement.
+    /// Withdraws the pending change of this namespace's placement, or its pending recovery or restore.
     CancelNamespaceChange(String),
     /// Removes a node.
     RemoveNode {
@@ -91,6 +91,23 @@ pub enum AdminRequest {
         /// The change.
         change: crate::NamespaceChange,
     },
+    /// Replaces a namespace that has lost its quorum with one survivor's copy.
+    RecoverNamespace {
+        /// The id of the new group, which makes a retry harmless.
+        id: GroupId,
+        /// Its name.
+        name: String,
+        /// The survivor; `None` chooses the most advanced.
+        source: Option<String>,
+        /// Whether to recover it although a quorum of its voters is reachable.
+        ignores_quorum: bool,
+        /// The time of the order.
+        wall_ms: u64,
+    },
+    /// Creates or replaces a namespace with a snapshot that a node has received.
+    RestoreNamespace(Box<crate::RestoreRequest>),
+    /// Erases the copies that this namespace had before it was recovered or restored.
+    ReleaseFormerCopies(String),
     /// Bootstraps the directory, if the cluster has none.
     Bootstrap,
     /// Reads a page of the audit log, from the entry with this index.
@@ -196,6 +213,11 @@ impl Directory {
             AdminRequest::AddNode(newcomer) => self.prepare_node(newcomer, environment),
             AdminRequest::CancelNodeChange(name) => self.prepare_node_withdrawal(name, environment),
             AdminRequest::CancelNamespaceChange(name) => self.prepare_namespace_withdrawal(&name, environment),
+            AdminRequest::RecoverNamespace { id, name, source, ignores_quorum, wall_ms } => {
+                self.prepare_recovery((id, &name), source, ignores_quorum, wall_ms, environment)
+            }
+            AdminRequest::RestoreNamespace(request) => self.prepare_restore(&request, environment),
+            AdminRequest::ReleaseFormerCopies(name) => self.prepare_release(name),
             AdminRequest::DrainNode(name) => {
                 let state = self.require_node(&name)?.state;
                 let is_new_order = state == NodeState::Active || (state == NodeState::Draining && self.is_retiring(&name));
@@ -392,7 +414,8 @@ impl Directory {
             }
             None => {}
         }
-        if id.0 == 0 || self.namespaces.contains_key(&id) || self.removed_ids.contains(&id) {
+        self.check_no_succession(name)?;
+        if id.0 == 0 || self.is_id_used(id) {
             return Err(AlreadyExists("the id of the new namespace has been used before".into()));
         }
         if self.namespaces.len() >= NAMESPACES_MAX {
@@ -533,6 +556,7 @@ impl Directory {
             return Err(NotReady(format!("the namespace `{name}` is being erased")));
         }
         self.check_primary_update(id, name, &update)?;
+        self.check_no_succession(name)?;
         if update.members.is_some() && update.placement.as_ref().is_some_and(|placement| *placement != Placement::Pinned) {
             return Err(Invalid("name either the members or their number".into()));
         }
@@ -648,6 +672,9 @@ wire_enum!(AdminRequest {
     50 => CancelNodeChange(name),
     51 => CancelNamespaceChange(name),
     60 => ChangeNamespace { name, id, change },
+    70 => RecoverNamespace { id, name, source, ignores_quorum, wall_ms },
+    71 => RestoreNamespace(request),
+    72 => ReleaseFormerCopies(name),
 });
 wire_struct!(NamespaceUpdate { placement, members, regions, observers, settings });
 wire_struct!(AdminReply { directory, directory_members, availability, plan, is_stale, configured_settings, outages, audit });

@@ -153,6 +153,10 @@ impl Agent {
         pass.jobs.extend(registration.map(|operations| (JobId::Register, Job::Perform(operations))));
         let is_registered = directory.nodes.get(&node.identity.name).is_some_and(|listed| listed.incarnation == node.incarnation);
         for (&id, namespace) in directory.namespaces.iter().filter(|(id, _)| is_idle(JobId::Host(**id))) {
+            if let Some(operations) = directory.seal_operations((id, namespace), node, &mut pass.hosting) {
+                pass.jobs.extend((!operations.is_empty()).then_some((JobId::Host(id), Job::Perform(operations))));
+                continue;
+            }
             let is_leaver = matches!(namespace.holders.get(&node.identity.name), Some(crate::Holder::Leaver(_)));
             if is_leaver && directory.is_paused() {
                 continue;
@@ -160,11 +164,19 @@ impl Agent {
             let action = record_hosting(id, namespace, node, is_registered, &mut pass.hosting);
             pass.jobs.extend(action.map(|action| (JobId::Host(id), Job::Perform(hosting_operations(id, node, &action)))));
         }
+        for (&id, succession) in directory.successions.pending.iter().filter(|_| is_registered) {
+            pass.jobs.extend(succession.operations(id, node, &pass.hosting).map(|operations| (JobId::Host(id), Job::Perform(operations))));
+        }
         // An orphan of a removed namespace needs no order, because an id is never used again.
-        let is_holder = |id| directory.namespaces.get(id).is_some_and(|namespace| namespace.holders.contains_key(&node.identity.name));
-        for &id in node
-            .groups
-            .keys()
+        let is_holder = |id| {
+            directory.namespaces.get(id).is_some_and(|namespace| {
+                namespace.holders.contains_key(&node.identity.name) || directory.successions.replaced_ids.contains(id)
+            })
+        };
+        let copies = node.groups.keys().chain(hosting.seals.keys().filter(|id| !node.groups.contains_key(id)));
+        let new_jobs: BTreeSet<JobId> = pass.jobs.iter().map(|(job, _)| *job).collect();
+        let is_idle = |job| is_idle(job) && !new_jobs.contains(&job);
+        for &id in copies
             .filter(|id| !directory.is_paused() && directory.removed_ids.contains(id) && !is_holder(*id) && is_idle(JobId::Host(**id)))
         {
             pass.hosting.begin_erase(id, FINAL_EPOCH);
@@ -180,7 +192,7 @@ impl Agent {
             let newer = reported.filter(|reported| reported.epoch > group.configuration.epoch);
             pass.newer_configurations.extend(newer.map(|configuration| (id, configuration.clone())));
             let voters_age = self.track_voters(id, group, now).map(|changed_at| now.since(changed_at));
-            if group.is_leader && is_idle(JobId::Lead(id)) {
+            if group.is_leader && !pass.hosting.is_sealed(id) && is_idle(JobId::Lead(id)) {
                 let (is_directory, availability, reachable) = (id == self.directory_id, pass.availability.clone(), reachable.clone());
                 let view = LeaderView { id, is_directory, group: group.clone(), availability, reachable, voters_age };
                 pass.jobs.extend((!view.duties(directory).is_empty()).then_some((JobId::Lead(id), Job::Lead(view))));

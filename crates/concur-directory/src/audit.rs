@@ -113,6 +113,13 @@ pub enum AuditEvent {
     DataAccessed { node: String },
     /// A node began to send a snapshot to a client in this region, which is empty if the client declared none.
     BackupStarted { region: String },
+    /// The namespace was recovered or restored in the running cluster, and took its name from the group with this id.
+    NamespaceReplaced {
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        predecessor: u64,
+    },
+    /// An operator released the copies of the groups that the namespace has replaced.
+    FormerCopiesReleased,
 }
 
 impl AuditEvent {
@@ -125,6 +132,8 @@ impl AuditEvent {
                 | Self::OperatorRemoved { .. }
                 | Self::DataAccessed { .. }
                 | Self::BackupStarted { .. }
+                | Self::NamespaceReplaced { .. }
+                | Self::FormerCopiesReleased
         )
     }
 }
@@ -176,6 +185,8 @@ wire_enum!(AuditEvent {
     40 => OperatorSet { name, role },
     41 => OperatorRemoved { name },
     42 => DataAccessed { node },
+    70 => NamespaceReplaced { predecessor },
+    71 => FormerCopiesReleased,
     80 => DirectoryRecovered { node },
     90 => BackupStarted { region },
 });

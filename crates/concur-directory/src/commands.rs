@@ -5,7 +5,7 @@
 
 use crate::{
     AuditEvent, Author, Directory, DirectoryError, Holder, HolderCause, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node,
-    NodeState, OperatorChange, Placement, Region, RegionRule,
+    NodeState, OperatorChange, Placement, Region, RegionRule, SuccessionStep,
 };
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, Wire, wire_enum, wire_struct};
@@ -76,6 +76,10 @@ pub enum Command {
     RecordAccess { id: GroupId, node: String },
     /// A node runs a replica whose membership had ended by this reported epoch, and has no order to erase it.
     ReportOrphan { id: GroupId, node: String, epoch: Epoch },
+    /// Advances the succession whose successor has this id.
+    Succession(GroupId, SuccessionStep),
+    /// Orders the holders of a namespace's replaced groups to erase them. From feature level 5.
+    ReleaseFormerCopies { name: String },
 }
 
 impl Command {
@@ -118,7 +122,7 @@ pub struct GroupReport {
 pub(crate) const FINAL_EPOCH: Epoch = Epoch(u64::MAX);
 
 /// A ready namespace whose members are all holders of this kind.
-fn new_namespace(group: GroupReport, spec: NamespaceSpec, holder: Holder) -> Namespace {
+pub(crate) fn new_namespace(group: GroupReport, spec: NamespaceSpec, holder: Holder) -> Namespace {
     Namespace {
         name: group.name,
         is_per_key: group.is_per_key,
@@ -150,9 +154,10 @@ impl Directory {
     ///
     /// As for [`execute`](Self::execute).
     pub fn execute_as(&mut self, command: Command, author: &Author) -> Result<(), DirectoryError> {
-        let before = self.audited_state(command.scope());
+        // A succession records its own changes, in the name of the operator who ordered it.
+        let before = (!matches!(command, Command::Succession(..))).then(|| self.audited_state(command.scope()));
         self.change(command, author)?;
-        self.record_changes(before, author);
+        before.into_iter().for_each(|before| self.record_changes(before, author));
         self.complete_erasures(author);
         self.complete_placements();
         self.record_ordered_rules();
@@ -190,9 +195,15 @@ impl Directory {
                 self.set_target(id, Some(target))?
             }
             Command::Place { .. } => return Err(DirectoryError::Conflict),
-            Command::Remove { id, frees_name } => self.remove(id, frees_name),
+            Command::Remove { id, frees_name } => {
+                self.erase_other_groups(id, author);
+                self.remove(id, frees_name);
+            }
+            Command::Succession(id, step) => self.advance_succession(id, step, author)?,
+            Command::ReleaseFormerCopies { name } => self.release_former_copies(&name, author)?,
             Command::Report(report) => self.record_report(report, author),
             Command::ConfirmErase { id, node, epoch } => self.confirm_erase(id, &node, epoch, author),
+            Command::ReportOrphan { id, node, .. } if self.successions.replaced_ids.contains(&id) => self.add_former_holder(id, node)?,
             Command::ReportOrphan { id, node, epoch } => self.order_orphan_erased(id, node, epoch)?,
             Command::Adopt { group, settings } => self.adopt_with_settings(group, settings),
             Command::AdoptPlacement { id, placement, rule, regions } => self.adopt_placement(id, placement, rule, regions),
@@ -234,12 +245,13 @@ impl Directory {
             id.put(&mut bytes);
             namespace.spec.put(&mut bytes);
         }
+        self.successions.pending.keys().for_each(|id| id.put(&mut bytes));
         concur_core::internal::fnv1a(bytes)
     }
 
     /// Whether the directory has never listed a group, and its name is free.
     pub fn is_unknown(&self, group: &GroupReport) -> bool {
-        !self.namespaces.contains_key(&group.id) && !self.removed_ids.contains(&group.id) && self.namespace(&group.name).is_none()
+        !self.is_id_used(group.id) && self.namespace(&group.name).is_none()
     }
 
     fn live_namespace_mut(&mut self, id: GroupId) -> Result<&mut Namespace, DirectoryError> {
@@ -569,6 +581,8 @@ wire_enum!(Command {
     41 => RecordAccess { id, node },
     50 => ChangePlacement { id, spec, target },
     51 => CancelRemoval { name },
+    70 => Succession(id, step),
+    71 => ReleaseFormerCopies { name },
     80 => ResumeAfterRecovery,
     90 => RecordBackupStart { id, region },
     100 => SetListed { name, is_listed },

@@ -29,6 +29,15 @@ pub enum Goal<'a> {
         /// The [`placement_id`](NamespaceView::placement_id) in the request's reply. With it, the goal fails if the order is replaced.
         placement_id: Option<u64>,
     },
+    /// A recovered or restored namespace serves clients, and has the voters that its order named.
+    NamespaceReplaced {
+        /// Its name.
+        name: &'a str,
+        /// Its [new id](crate::SuccessionView::id).
+        id: GroupId,
+    },
+    /// The reachable nodes have deleted a namespace's released copies.
+    CopiesReleased(&'a str),
     /// A removed namespace is deleted, and scrubbed by every holder that can scrub.
     NamespaceErased {
         /// Its name.
@@ -82,6 +91,12 @@ impl Goal<'_> {
                 }
             }
             Self::NamespaceErased { name, id, force } => removal_progress(view, name, id, force),
+            Self::NamespaceReplaced { name, id } => succession_progress(view, name, id),
+            Self::CopiesReleased(name) => {
+                let mut leavers = view.namespace(name).into_iter().flat_map(|namespace| &namespace.leavers);
+                let awaited = leavers.find(|node| view.node(node).is_some_and(|node| node.is_reachable));
+                awaited.map_or(Progress::Done, |node| Progress::Waiting(format!("{node} is deleting its copy")))
+            }
             Self::KeysScrubbed(id) => scrub_progress(view, id),
         }
     }
@@ -101,7 +116,10 @@ impl Goal<'_> {
             },
             Self::NamespacePlaced { name, placement_id: Some(id) } if view.namespace(name)?.placement_id != id => return None,
             Self::NamespaceStarted(name) | Self::NamespacePlaced { name, .. } => view.namespace(name)?.withdrawal.as_ref()?,
-            Self::NamespaceErased { .. } | Self::KeysScrubbed(_) => {
+            Self::NamespaceReplaced { name, id } => {
+                return (view.succession(name)?.id == id).then(|| format!("To withdraw it, run `concur namespace cancel {name}`"));
+            }
+            Self::NamespaceErased { .. } | Self::CopiesReleased(_) | Self::KeysScrubbed(_) => {
                 return Some("It cannot be withdrawn, because the holders delete the data at once".into());
             }
         };
@@ -112,7 +130,7 @@ impl Goal<'_> {
 fn settling_progress(view: &ClusterView) -> Progress {
     let missing_nodes: Vec<String> = view.nodes.iter().filter(|node| !node.has_joined).filter_map(NodeView::wait_line).collect();
     let is_changing = |namespace: &&NamespaceView| matches!(namespace.state, NamespaceState::Creating | NamespaceState::Moving);
-    match view.moves.len() + view.namespaces.iter().filter(is_changing).count() {
+    match view.moves.len() + view.successions.len() + view.namespaces.iter().filter(is_changing).count() {
         _ if !missing_nodes.is_empty() => Progress::Waiting(missing_nodes.join("; ")),
         0 => view.directory_change.clone().map_or(Progress::Done, Progress::Waiting),
         count => waiting(format!("moves left: {count}"), &view.namespaces),
@@ -159,6 +177,18 @@ fn move_progress(view: &ClusterView, namespace: &NamespaceView) -> Progress {
     }
 }
 
+fn succession_progress(view: &ClusterView, name: &str, id: GroupId) -> Progress {
+    match (view.succession(name).filter(|succession| succession.id == id), view.namespace(name).filter(|namespace| namespace.id == id)) {
+        (Some(succession), _) if succession.has_failed => Progress::Failed(succession.waiting.clone()),
+        (Some(succession), _) => Progress::Waiting(succession.waiting.clone()),
+        (None, None) => Progress::Failed(format!("another command has withdrawn the order, or replaced {name}")),
+        (None, Some(namespace)) if namespace.state == NamespaceState::Moving && !namespace.target.is_empty() => {
+            waiting(format!("{name} is getting the voters {}", namespace.target.join(", ")), [namespace])
+        }
+        (None, Some(_)) => Goal::NamespaceStarted(name).progress(view),
+    }
+}
+
 fn removal_progress(view: &ClusterView, name: &str, id: GroupId, force: bool) -> Progress {
     let holders = view.namespaces.iter().filter(|namespace| namespace.id == id).flat_map(|namespace| &namespace.leavers);
     let (mut awaited, unreachable): (Vec<_>, Vec<_>) =
@@ -178,6 +208,13 @@ fn removal_progress(view: &ClusterView, name: &str, id: GroupId, force: bool) ->
 fn scrub_progress(view: &ClusterView, id: u64) -> Progress {
     let Some(erasure) = view.erasures.iter().find(|erasure| erasure.id == id) else { return Progress::Done };
     let scrubbing: Vec<_> = erasure.awaited.iter().filter(|node| view.scrub_obstacle(node).is_none()).cloned().collect();
+    let name = &erasure.namespace;
+    let keeps_copy = |node: &String| view.namespace(name).is_some_and(|namespace| namespace.former_holders.contains(node));
+    if erasure.awaited.iter().any(keeps_copy) {
+        return Progress::Failed(format!(
+            "the former copies of {name} may have the keys; the erasure completes after `concur namespace release {name}`"
+        ));
+    }
     match view.namespace(&erasure.namespace).and_then(|namespace| namespace.outage.as_ref()) {
         Some(outage) => Progress::Waiting(outage.message.clone()),
         None if erasure.awaited.is_empty() => Progress::Waiting("waiting for the leader's report".into()),

@@ -154,6 +154,10 @@ impl Assessment<'_> {
         if let Some(reason) = stall.as_ref().or(listed.blocked.as_ref()) {
             self.add_error(Kind::MoveBlocked, &format!("cannot move: {reason}"));
         }
+        if !listed.former_holders.is_empty() {
+            let (nodes, name) = (listed.former_holders.join(", "), &listed.name);
+            self.add(Kind::Other, false, format!("its former copies are kept on {nodes}; `concur namespace release {name}` erases them"));
+        }
         if !listed.outside.is_empty() {
             self.add_error(Kind::OutsideRule, &format!("has data outside its rule, on {}", listed.outside.join(", ")));
         }

@@ -8,7 +8,7 @@
 //! that membership has ended, the replica is an *orphan*, and the node asks for an order to erase it.
 
 use crate::{Command, GroupReport, Holder, Namespace, NamespaceSettings};
-use concur_core::{Epoch, GroupId, wire_struct};
+use concur_core::{Epoch, GroupId, Malformed, Reader, Wire, wire_struct};
 use concur_peers::{Configuration, Member, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +24,9 @@ pub struct HostingState {
     pub settings: BTreeMap<GroupId, (u64, NamespaceSettings)>,
     /// The groups that are still being created, and are hidden from clients.
     pub hidden: BTreeSet<GroupId>,
+    /// For each sealed group, the successors for which it was sealed, and its own id once it is replaced. With an empty set, the group is
+    /// about to run again. The encoding omits this field, because earlier releases decode it.
+    pub seals: BTreeMap<GroupId, BTreeSet<GroupId>>,
 }
 
 /// How a group first started on a node.
@@ -120,6 +123,12 @@ impl HostingState {
         self.groups.remove(&id);
         self.settings.remove(&id);
         self.hidden.remove(&id);
+        self.seals.remove(&id);
+    }
+
+    /// Whether a group must not run, and must keep its data.
+    pub fn is_sealed(&self, id: GroupId) -> bool {
+        self.seals.get(&id).is_some_and(|orders| !orders.is_empty())
     }
 
     /// Whether a running group may be shown to clients. One that is removed during its creation must stay hidden until it has stopped.
@@ -138,5 +147,18 @@ impl HostingState {
     }
 }
 
-wire_struct!(HostingState { groups, tombstones, settings, hidden });
+impl Wire for HostingState {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.groups.put(out);
+        self.tombstones.put(out);
+        self.settings.put(out);
+        self.hidden.put(out);
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, Malformed> {
+        let ((groups, tombstones), (settings, hidden)) = Wire::get(r)?;
+        Ok(Self { groups, tombstones, settings, hidden, ..Self::default() })
+    }
+}
+
 wire_struct!(HostedRecord { name, is_per_key, configuration, has_joined });

@@ -48,7 +48,12 @@ impl LeaderView {
         });
         let change = next_directory_change(directory, configuration, &self.reachable, &self.availability.absent);
         let listing = if directory.is_paused() { Vec::new() } else { directory.node_list_commands(configuration, &self.availability) };
-        forgetting.chain(placing).chain(listing).map(Operation::execute).chain(change.map(|change| self.propose(change)))
+        forgetting
+            .chain(placing)
+            .chain(listing)
+            .chain(directory.seed_orders())
+            .map(Operation::execute)
+            .chain(change.map(|change| self.propose(change)))
     }
 
     fn namespace_duty(&self, directory: &Directory, namespace: &Namespace) -> Option<Vec<Operation>> {

@@ -22,6 +22,7 @@
 //! - [`hosting_action`] tells a node when to start or erase its copy of a namespace.
 //! - [`next_change`] and [`next_directory_change`] tell a leader how to bring its group closer to the target.
 //! - [`Erasure`] and [`UnscrubbedCopy`] tell a node when to scrub its files.
+//! - [`Succession`] replaces a namespace that is recovered or restored.
 //! - [`Lineage`] tells a node which peers belong to its own history.
 //! - [`plan_directory_recovery`] replaces a directory that has lost its quorum.
 //! - [`EmptyNode::next_step`] and [`Directory::prepare_admission`] bring the nodes of a list into one cluster.
@@ -61,6 +62,7 @@ mod request;
 mod scrub;
 mod spec;
 mod state;
+mod succession;
 mod view;
 mod waits;
 mod withdrawal;
@@ -95,6 +97,9 @@ pub use reconcile::{next_change, next_directory_change};
 pub use request::{DirectoryRequest, NewNamespace, NewNode};
 pub use spec::{NamespaceSettings, NamespaceSpec, Placement, RegionRule, Survival};
 pub use state::{Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, Region, UnscrubbedCopy};
+pub use succession::{
+    CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep, SuccessionView, Successions, clock_epoch,
+};
 pub use view::{ClusterView, ErasureView, NamespaceState, NamespaceView, NodeView, RegionView};
 
 /// The name of the directory's group. No namespace can have it.

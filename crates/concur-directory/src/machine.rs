@@ -1,6 +1,6 @@
 //! The directory as a replicated state machine.
 
-use crate::{AuditLog, Author, Command, Directory, DirectoryError, Operators};
+use crate::{AuditLog, Author, Command, Directory, DirectoryError, Operators, Successions};
 use bytes::Bytes;
 use concur_core::internal::fnv1a;
 use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, Wire};
@@ -15,6 +15,8 @@ const OPERATORS_KEY: Bytes = Bytes::from_static(b"operators/1");
 const PLACEMENTS_KEY: Bytes = Bytes::from_static(b"placements/1");
 /// The key of the state that only a recovered directory has.
 const RECOVERY_KEY: Bytes = Bytes::from_static(b"directory/recovery/1");
+/// The key of the successions. It exists only while there are any.
+const SUCCESSIONS_KEY: Bytes = Bytes::from_static(b"successions/1");
 
 impl Command {
     /// Encodes the command for the log. With a [fingerprint](Directory::fingerprint), it applies only while that is unchanged.
@@ -64,11 +66,14 @@ impl StateMachine for Directory {
         let blocks = self.audit.take_changed_blocks().into_iter().map(|(number, block)| (block_key(number), block));
         let listings = (self.version > 0 && self.listings.is_empty()).then_some(Change { key: LISTINGS_KEY, value: None });
         let placements = (self.version > 0).then(|| Change { key: PLACEMENTS_KEY, value: self.placements_entry().map(|(_, value)| value) });
+        let successions =
+            (self.version > 0).then(|| Change { key: SUCCESSIONS_KEY, value: self.successions_entry().map(|(_, value)| value) });
         blocks
             .chain(self.state_entries())
             .map(|(key, value)| Change { key, value: Some(value) })
             .chain(listings)
             .chain(placements)
+            .chain(successions)
             .collect()
     }
 
@@ -78,7 +83,8 @@ impl StateMachine for Directory {
                 .blocks_from(0)
                 .map(|(number, block)| (block_key(number), block))
                 .chain(self.state_entries())
-                .chain(self.placements_entry()),
+                .chain(self.placements_entry())
+                .chain(self.successions_entry()),
         )
     }
 
@@ -97,6 +103,8 @@ impl StateMachine for Directory {
                 operators = Operators::from_bytes(&value)?;
             } else if key == PLACEMENTS_KEY {
                 directory.previous_placements = Wire::from_bytes(&value)?;
+            } else if key == SUCCESSIONS_KEY {
+                directory.successions = Wire::from_bytes(&value)?;
             } else {
                 return Err(Corrupt::new("the directory's state has unknown entries"));
             }
@@ -109,6 +117,10 @@ impl StateMachine for Directory {
 impl Directory {
     fn placements_entry(&self) -> Option<(Bytes, Bytes)> {
         (!self.previous_placements.is_empty()).then(|| (PLACEMENTS_KEY, self.previous_placements.to_bytes()))
+    }
+
+    fn successions_entry(&self) -> Option<(Bytes, Bytes)> {
+        (self.successions != Successions::default()).then(|| (SUCCESSIONS_KEY, self.successions.to_bytes()))
     }
 
     fn state_entries(&self) -> impl Iterator<Item = (Bytes, Bytes)> {

@@ -1,6 +1,6 @@
 //! The interface between an [`Agent`](crate::Agent) and a node's groups: what it sees of them, and the operations that it requests.
 
-use crate::{Command, GroupReport};
+use crate::{Command, GroupReport, Seed};
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId};
 use concur_peers::{Change, Configuration};
@@ -24,12 +24,21 @@ pub struct RunningGroup {
 /// One step of a job. A request to a group goes to the replica that ran when the job began.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// Start a replica from the group's [record](crate::HostedRecord).
+    /// Start a replica from the group's [record](crate::HostedRecord). A group that was sealed may instead come from the node's configuration.
     Start(GroupId),
     /// Stop the replica, if it runs.
     Stop(GroupId),
     /// Durably erase the stopped replica's log records and state.
     Erase(GroupId),
+    /// Apply a sealed copy's log in memory, and [confirm the seal](crate::SuccessionStep::ConfirmSeal) with its position.
+    ReportPosition {
+        /// The group that will replace it.
+        successor: GroupId,
+        /// The sealed group.
+        group: GroupId,
+    },
+    /// Durably install a successor's first state.
+    Seed(GroupId, Box<Seed>),
     /// Rewrite the node's files without the groups that it has erased, and without the earlier epochs of the others.
     Scrub,
     /// Execute a command in a namespace.

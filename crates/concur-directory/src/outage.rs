@@ -21,7 +21,7 @@ impl Outage {
     pub fn data_loss(name: &str, members: &str) -> Self {
         let message = format!(
             "the data of namespace {name} is lost: it was only on the old disks of {members}. Bring one of those data directories back, \
-             or run `concur namespace remove {name}` and create it again, empty"
+             run `concur namespace restore {name}`, or run `concur namespace remove {name}` and create it again, empty"
         );
         Self { is_data_lost: true, message }
     }
@@ -32,7 +32,11 @@ impl Directory {
     pub fn outages(&self, availability: &Availability, find_strategy: fn(&str) -> Option<Strategy>) -> BTreeMap<GroupId, Outage> {
         let outage = |(id, namespace): (GroupId, &Namespace)| {
             let quorum_loss = || self.quorum_loss(namespace, availability, &find_strategy(&namespace.configuration.strategy)?);
-            Some((id, self.data_loss(namespace).or_else(quorum_loss)?))
+            let succession = self.succession(&namespace.name).map(|(_, succession)| Outage {
+                is_data_lost: false,
+                message: format!("namespace {} is being {}", namespace.name, succession.participle()),
+            });
+            Some((id, succession.or_else(|| self.data_loss(namespace)).or_else(quorum_loss)?))
         };
         self.live_namespaces().filter(|(_, namespace)| namespace.lifecycle == Lifecycle::Ready).filter_map(outage).collect()
     }
@@ -66,7 +70,7 @@ impl Directory {
         available == 0 || (!namespace.configuration.quorums_by_region && 2 * available <= voters().map(|voter| voter.weight).sum())
     }
 
-    fn quorum_loss(&self, namespace: &Namespace, availability: &Availability, strategy: &Strategy) -> Option<Outage> {
+    pub(crate) fn quorum_loss(&self, namespace: &Namespace, availability: &Availability, strategy: &Strategy) -> Option<Outage> {
         let (mut available_voters, mut causes) = (ReplicaSet::default(), Vec::new());
         for voter in namespace.configuration.members.iter().filter(|member| member.role.votes()) {
             if let Some(fault) = self.voter_fault(voter, availability) {
@@ -75,7 +79,8 @@ impl Directory {
                 available_voters.insert(voter.id);
             }
         }
-        let message = format!("namespace {} has no quorum: {}", namespace.name, causes.join(", "));
+        let (name, causes) = (&namespace.name, causes.join(", "));
+        let message = format!("namespace {name} has no quorum: {causes}. If that is permanent, see `concur namespace recover {name}`");
         namespace.configuration.quorum_error(strategy, available_voters).map(|_| Outage { is_data_lost: false, message })
     }
 }

@@ -299,7 +299,8 @@ impl<'a> Planner<'a> {
                 newcomers,
                 allowed: planner.allowed_nodes(&namespace.spec.regions),
                 diverged,
-                lacks_quorum: current & (planner.unreachable | rebuilt) != 0 && directory.lacks_quorum(namespace, availability),
+                lacks_quorum: directory.succession(&namespace.name).is_some()
+                    || current & (planner.unreachable | rebuilt) != 0 && directory.lacks_quorum(namespace, availability),
             });
         }
         planner.busy = (0..transfers.len()).filter(|&node| is_paced && transfers[node] >= TRANSFERS_PER_NODE_MAX).map(bit).sum();

@@ -25,7 +25,10 @@ impl AdminReply {
             })
             .for_each(|entry| log.push(entry));
         (*audit, directory.audit) = (log.page(audit_index.unwrap_or(0)), log);
-        directory.namespaces.retain(|other, _| *other == id);
+        let name = directory.namespaces.get(&id).map(|namespace| namespace.name.clone()).unwrap_or_default();
+        directory.successions.replaced_ids = directory.former_groups(&name).map(|(former, _)| former).collect();
+        directory.successions.pending.retain(|_, succession| succession.predecessor == Some(id));
+        directory.namespaces.retain(|other, _| *other == id || directory.successions.replaced_ids.contains(other));
         directory.erasures.retain(|_, erasure| erasure.group == id);
         directory.removed_ids.clear();
         directory.nodes.retain(|name, node| {

@@ -107,7 +107,7 @@ impl DirectoryRequest {
     }
 
     /// Withdraws a pending change of a namespace's members, observers, replicas or regions. It returns to the last placement that it had
-    /// reached, and keeps its settings.
+    /// reached, and keeps its settings. Also withdraws a pending recovery or restore.
     pub fn cancel_namespace_change(name: impl Into<String>) -> Self {
         Self::new(AdminRequest::CancelNamespaceChange(name.into()))
     }
@@ -136,6 +136,25 @@ impl DirectoryRequest {
         Self::new(AdminRequest::RemoveNamespace { name: name.into(), force })
     }
 
+    /// Replaces a namespace that has lost its quorum with the copy on the node `source`, or else with the most advanced copy. **Writes that
+    /// this copy lacks are lost.** The order is in [`ClusterView::successions`](crate::ClusterView::successions), also after a dry run.
+    pub fn recover_namespace(name: impl Into<String>, source: Option<String>) -> Self {
+        Self::new(AdminRequest::RecoverNamespace { id: GroupId(0), name: name.into(), source, ignores_quorum: false, wall_ms: 0 })
+    }
+
+    /// Makes a recovery proceed although a quorum of the namespace's voters is reachable.
+    pub fn ignore_quorum(mut self) -> Self {
+        if let AdminRequest::RecoverNamespace { ignores_quorum, .. } = &mut self.request {
+            *ignores_quorum = true;
+        }
+        self
+    }
+
+    /// Erases the copies that a namespace had before it was recovered or restored.
+    pub fn release_former_copies(name: impl Into<String>) -> Self {
+        Self::new(AdminRequest::ReleaseFormerCopies(name.into()))
+    }
+
     /// Bootstraps the directory, if the cluster has none. This starts the audit log.
     pub fn bootstrap() -> Self {
         Self::new(AdminRequest::Bootstrap)
@@ -160,7 +179,7 @@ impl DirectoryRequest {
     /// The request as it is sent, and whether it is a dry run. A new namespace gets `random_id`.
     #[doc(hidden)]
     pub fn into_parts(mut self, random_id: u64) -> (AdminRequest, bool) {
-        if let AdminRequest::CreateNamespace { id, .. } = &mut self.request {
+        if let AdminRequest::CreateNamespace { id, .. } | AdminRequest::RecoverNamespace { id, .. } = &mut self.request {
             *id = GroupId(random_id);
         }
         (self.request, self.is_dry_run)

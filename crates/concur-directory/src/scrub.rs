@@ -31,7 +31,12 @@ impl Directory {
             Some(group) => group.configuration.epoch > erasure.epoch,
             None => self.namespaces.get(&erasure.group).is_none_or(|namespace| !namespace.holders.contains_key(name)),
         };
-        let ready = self.erasures.iter().filter(|(_, erasure)| erasure.awaited.contains_key(name) && is_ready(erasure));
+        let has_former_copy =
+            |erasure: &Erasure| self.former_groups(&erasure.namespace).any(|(_, former)| former.holders.contains_key(name));
+        let ready = self
+            .erasures
+            .iter()
+            .filter(|(_, erasure)| erasure.awaited.contains_key(name) && is_ready(erasure) && !has_former_copy(erasure));
         let erasures: Vec<u64> = ready.map(|(&id, _)| id).collect();
         (!erasures.is_empty() || self.has_copy_to_scrub(node)).then(|| {
             vec![Operation::Scrub, Operation::execute(Command::ConfirmScrub { node: name.clone(), version: self.version, erasures })]
@@ -69,8 +74,11 @@ impl Directory {
             return Ok(());
         }
         let namespace = self.namespaces.get(&group).ok_or(DirectoryError::Conflict)?;
-        let has_data =
-            |(name, node): &(&String, &Node)| namespace.holders.contains_key(*name) || node.unscrubbed_copies.contains_key(&group);
+        let has_data = |(name, node): &(&String, &Node)| {
+            namespace.holders.contains_key(*name)
+                || node.unscrubbed_copies.contains_key(&group)
+                || self.has_former_data(name, &namespace.name)
+        };
         let (name, nodes): (_, Vec<String>) =
             (namespace.name.clone(), self.nodes.iter().filter(has_data).map(|(name, _)| name.clone()).collect());
         self.record(author, group, &name, event);

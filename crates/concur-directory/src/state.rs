@@ -1,6 +1,6 @@
 //! The directory's replicated state.
 
-use crate::{AuditLog, NamespaceSpec, Operators, Placement, RegionRule};
+use crate::{AuditLog, NamespaceSpec, Operators, Placement, RegionRule, Successions};
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, Malformed, Reader, Wire, wire_enum, wire_struct};
 use concur_peers::{Configuration, Newcomer, Role};
@@ -29,6 +29,8 @@ pub struct Directory {
     pub(crate) listings: BTreeMap<String, Listing>,
     /// The erasures of keys that wait for nodes, by id.
     pub erasures: BTreeMap<u64, Erasure>,
+    /// The recoveries and restores of namespaces. The directory's encoding omits them, because earlier releases decode it.
+    pub successions: Successions,
     /// The operators. The directory's encoding omits them, because clients receive it.
     pub operators: Operators,
     /// The audit log. The directory's encoding omits it, because it is stored in blocks and read in pages.
@@ -127,7 +129,7 @@ pub enum Lifecycle {
     Ready,
     /// Its holders are erasing it. Its name is taken until they all have, because a holder that has not heard of this may still serve it.
     Erasing,
-    /// It was removed by force, and its name is free. The remaining holders erase it when they return.
+    /// It was removed by force or has a successor, and no longer has its name. Its leavers erase it when they return.
     Abandoned,
 }
 
@@ -141,7 +143,8 @@ pub enum Holder {
     Member,
     /// It must erase any copy that is not a member of this epoch or a later one.
     Leaver(Epoch),
-    /// A forced recovery dropped it, so its copy may have writes that the namespace lacks. It is erased only with the namespace.
+    /// A forced recovery dropped it, so its copy may have writes that the namespace lacks. It is erased only with the namespace, or once an
+    /// operator releases the copies of a replaced group.
     Diverged,
 }
 
@@ -332,6 +335,7 @@ impl Wire for Directory {
             erasures,
             operators: _,
             audit: _,
+            successions: _,
             recovery: _,
             previous_placements: _,
             listings: _,

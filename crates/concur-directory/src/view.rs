@@ -1,7 +1,9 @@
 //! [`ClusterView`] is the form in which programs read the directory.
 
 use crate::waits::Waits;
-use crate::{AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, PlannedMove};
+use crate::{
+    AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, PlannedMove, SuccessionView,
+};
 use concur_core::internal::fnv1a;
 use concur_core::{GroupId, Wire};
 use std::collections::BTreeMap;
@@ -28,6 +30,8 @@ pub struct ClusterView {
     pub moves: Vec<PlannedMove>,
     /// The erasures of keys that have not completed.
     pub erasures: Vec<ErasureView>,
+    /// The recoveries and restores of namespaces that have not switched the name yet.
+    pub successions: Vec<SuccessionView>,
 }
 
 /// An erasure of keys that has not completed.
@@ -122,6 +126,10 @@ pub struct NamespaceView {
     pub target: Vec<String>,
     /// The former members that have not erased their copies yet.
     pub leavers: Vec<String>,
+    /// The nodes that keep a copy from before a recovery or a restore, until an operator releases it.
+    pub former_holders: Vec<String>,
+    /// The node from whose copy or snapshot it was last recovered or restored in this cluster.
+    pub source_node: Option<String>,
     /// The nodes outside its rule that may have its data: members, and former members that have not scrubbed their files.
     pub outside: Vec<String>,
     /// Whether its members have recorded its present rule, and enforce it.
@@ -167,6 +175,11 @@ impl ClusterView {
         self.namespaces.iter().find(|namespace| namespace.name == name && namespace.state != NamespaceState::Abandoned)
     }
 
+    /// The pending recovery or restore of the namespace with this name.
+    pub fn succession(&self, name: &str) -> Option<&SuccessionView> {
+        self.successions.iter().find(|succession| succession.namespace == name)
+    }
+
     /// The namespaces that serve clients.
     pub fn serving_namespaces(&self) -> impl Iterator<Item = &NamespaceView> {
         self.namespaces.iter().filter(|namespace| matches!(namespace.state, NamespaceState::Ready | NamespaceState::Moving))
@@ -183,7 +196,11 @@ impl ClusterView {
     pub fn namespace_waits(&self) -> Vec<String> {
         let line =
             |namespace: &NamespaceView| Some(wait_line("namespace", &namespace.name, namespace.waiting.as_ref()?, &namespace.withdrawal));
-        self.namespaces.iter().filter_map(line).collect()
+        let restores = self.successions.iter().filter(|succession| self.namespace(&succession.namespace).is_none());
+        let restore_line = |SuccessionView { namespace: name, waiting, .. }: &SuccessionView| {
+            wait_line("namespace", name, waiting, &Some(format!("concur namespace cancel {name}")))
+        };
+        self.namespaces.iter().filter_map(line).chain(restores.map(restore_line)).collect()
     }
 
     /// The same for nodes, and lines for the planner's pause and the directory's own pending change.
@@ -262,7 +279,11 @@ impl AdminReply {
                 let members = configuration.members.iter().filter(|member| namespace.is_live() && member.role.votes() == votes);
                 sorted(members.map(|member| &member.name))
             };
-            let has_data = |(name, node): &(&String, &Node)| holders.contains_key(*name) || node.unscrubbed_copies.contains_key(&id);
+            let has_data = |(name, node): &(&String, &Node)| {
+                holders.contains_key(*name) || node.unscrubbed_copies.contains_key(&id) || directory.has_former_data(name, &namespace.name)
+            };
+            let former_holders = || directory.former_groups(name).filter(|_| namespace.is_live()).flat_map(|(_, former)| &former.holders);
+            let seeded = namespace.first_configuration.as_ref().filter(|first| first.history.0 > 0);
             let outside = directory.nodes.iter().filter(has_data).map(|(name, _)| name);
             let outside = sorted(outside.filter(|name| !directory.allows_node(&namespace.spec.regions, name)));
             let has_former_holder_outside = outside.iter().any(|name| configuration.member_by_name(name).is_none());
@@ -288,7 +309,9 @@ impl AdminReply {
                 voters: members(true),
                 learners: members(false),
                 target: sorted(namespace.target.iter().flatten()),
-                leavers: sorted(holders.iter().filter(|(_, holder)| matches!(holder, Holder::Leaver(_))).map(|(name, _)| name)),
+                leavers: holder_names(holders.iter().chain(former_holders()).filter(|(_, holder)| matches!(holder, Holder::Leaver(_)))),
+                former_holders: holder_names(former_holders().filter(|(_, holder)| **holder == Holder::Diverged)),
+                source_node: seeded.and_then(|first| Some(first.members.first()?.name.clone())),
                 waiting: waits.of_namespace(id, namespace, &outside),
                 withdrawal: directory.namespace_withdrawal(id, namespace),
                 placement_id: fnv1a(
@@ -301,7 +324,12 @@ impl AdminReply {
                 is_protected: namespace.is_protected,
             }
         };
-        let mut namespaces: Vec<_> = directory.namespaces.iter().map(namespace_view).collect();
+        // A replaced group is shown as a part of its successor.
+        let is_listed = |(id, namespace): &(&GroupId, &Namespace)| {
+            !directory.successions.replaced_ids.contains(id)
+                || directory.namespace(&namespace.name).is_none_or(|(_, current)| !current.is_live())
+        };
+        let mut namespaces: Vec<_> = directory.namespaces.iter().filter(is_listed).map(namespace_view).collect();
         namespaces.sort_by(|a, b| a.name.cmp(&b.name));
         let nodes = directory.nodes.iter().map(|(name, node)| NodeView {
             name: name.clone(),
@@ -328,6 +356,7 @@ impl AdminReply {
         });
         let regions = directory.regions.iter();
         ClusterView {
+            successions: directory.succession_views(availability),
             has_directory: !directory_members.members.is_empty(),
             is_stale: *is_stale,
             regions: regions
@@ -341,6 +370,10 @@ impl AdminReply {
             erasures: erasures.collect(),
         }
     }
+}
+
+fn holder_names<'a>(holders: impl Iterator<Item = (&'a String, &'a Holder)>) -> Vec<String> {
+    BTreeMap::from_iter(holders).into_keys().cloned().collect()
 }
 
 fn sorted<'a>(names: impl IntoIterator<Item = &'a String>) -> Vec<String> {

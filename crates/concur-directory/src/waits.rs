@@ -65,6 +65,10 @@ impl<'a> Waits<'a> {
 
     /// What a namespace waits for. `outside` are the nodes outside its rule that may have its data.
     pub(crate) fn of_namespace(&self, id: GroupId, namespace: &Namespace, outside: &[String]) -> Option<String> {
+        let AdminReply { directory, availability, .. } = self.reply;
+        if let Some((successor, _)) = directory.succession(&namespace.name).filter(|_| namespace.is_live()) {
+            return directory.succession_wait(successor, availability);
+        }
         let mut reasons = match namespace.lifecycle {
             Lifecycle::Creating(_) => self.creation_reasons(namespace),
             Lifecycle::Ready => self.change_reasons(id, namespace),
@@ -79,7 +83,12 @@ impl<'a> Waits<'a> {
             }
         }
         let unscrubbed = outside.iter().filter(|name| !namespace.holders.contains_key(*name));
-        reasons.extend(unscrubbed.map(|name| format!("{name} {}", self.scrub_state(name))));
+        let keeps_copy =
+            |name| directory.former_groups(&namespace.name).any(|(_, former)| former.holders.get(name) == Some(&Holder::Diverged));
+        reasons.extend(unscrubbed.map(|name| match keeps_copy(name) {
+            true => format!("{name} keeps a former copy until `concur namespace release {}`", namespace.name),
+            false => format!("{name} {}", self.scrub_state(name)),
+        }));
         if !reasons.is_empty() && self.reply.directory.is_paused() {
             return self.planner_pause.clone();
         }

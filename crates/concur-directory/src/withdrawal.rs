@@ -28,6 +28,11 @@ impl Directory {
     /// The command that withdraws a namespace's pending order.
     pub(crate) fn namespace_withdrawal(&self, id: GroupId, namespace: &Namespace) -> Option<String> {
         match namespace.lifecycle {
+            _ if namespace.is_live() && self.succession(&namespace.name).is_some() => {
+                Some(format!("concur namespace cancel {}", namespace.name))
+            }
+            // Removing a successor would erase the former copies too.
+            Lifecycle::Creating(_) if namespace.configuration.history.0 > 0 => None,
             Lifecycle::Creating(_) => Some(format!("concur namespace remove {} --force", namespace.name)),
             _ => {
                 let is_withdrawable = |(spec, voters): &(_, _)| !namespace.is_ordered_to(spec, voters);
@@ -71,6 +76,9 @@ impl Directory {
     }
 
     pub(crate) fn prepare_namespace_withdrawal(&self, name: &str, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
+        if let Some((successor, _)) = self.succession(name) {
+            return Ok(Some(Command::Succession(successor, crate::SuccessionStep::Withdraw)));
+        }
         let (id, namespace) = self.require_namespace(name)?;
         let (mut spec, voters) = self.previous_placement(id).ok_or_else(|| NotReady(describe_missing_order(namespace)))?;
         if namespace.is_ordered_to(&spec, &voters) {
@@ -147,8 +155,9 @@ pub(crate) fn placement_command(id: GroupId, spec: NamespaceSpec, target: Option
     }
 }
 
-fn describe_missing_order(Namespace { name, lifecycle, .. }: &Namespace) -> String {
+fn describe_missing_order(Namespace { name, lifecycle, configuration, .. }: &Namespace) -> String {
     match lifecycle {
+        Lifecycle::Creating(_) if configuration.history.0 > 0 => format!("`{name}` has its new data, so the order cannot be withdrawn"),
         Lifecycle::Creating(_) => format!("`{name}` is being created; to withdraw that, run `concur namespace remove {name} --force`"),
         Lifecycle::Erasing | Lifecycle::Abandoned => {
             format!("the removal of `{name}` cannot be withdrawn, because its holders delete it at once")

@@ -38,6 +38,8 @@ pub enum AdminScope {
     Cluster,
     /// A group that has lost its quorum. The primary namespace may have none either, so an open cluster needs only one member's word.
     Recovery,
+    /// It recovers or restores the primary namespace, which may have no quorum to confirm that the cluster is open.
+    PrimaryRecovery,
 }
 
 /// What a call needs.
@@ -57,7 +59,7 @@ impl AdminScope {
             Self::Backup => (OperatorRole::Backup, true, QuorumCheck::Brief),
             Self::Data | Self::Consensus => (OperatorRole::Admin, true, QuorumCheck::WithDirectory),
             Self::Node => (OperatorRole::Admin, false, QuorumCheck::WithDirectory),
-            Self::Recovery => (OperatorRole::Admin, false, QuorumCheck::Brief),
+            Self::Recovery | Self::PrimaryRecovery => (OperatorRole::Admin, false, QuorumCheck::Brief),
             Self::DryRun | Self::Cluster => (OperatorRole::Admin, false, QuorumCheck::Always),
         };
         Rule { role, admits_namespace_root, check }
@@ -232,6 +234,12 @@ impl AccessControl {
             }
             Protection::Local(_) | Protection::Remote => Err(self.unidentified_status(credentials).await),
             Protection::Open => self.authorize_in_open_cluster(group, credentials, scope).await,
+            Protection::Unconfirmed | Protection::Unknown if self.directory_confirms_openness(scope).await => {
+                self.authorize_in_open_cluster(group, credentials, scope).await
+            }
+            Protection::Unconfirmed if scope == AdminScope::PrimaryRecovery => Err(Status::unavailable(
+                "cannot verify the caller: neither the primary namespace nor the directory has a quorum; recover the directory first",
+            )),
             Protection::Unconfirmed if scope == AdminScope::View && primary.is_none() => Err(self.referral_status()),
             Protection::Unconfirmed if check == QuorumCheck::Brief => self.authorize_in_open_cluster(group, credentials, scope).await,
             Protection::Unconfirmed => Err(Status::unavailable(
@@ -245,6 +253,17 @@ impl AccessControl {
         }
     }
 
+    /// For the recovery of the primary namespace, and for following it, a quorum of the directory confirms that the cluster is open.
+    async fn directory_confirms_openness(&self, scope: AdminScope) -> bool {
+        let directory = &self.namespaces.directory;
+        let was_primary_replaced = |copy: std::sync::Arc<concur_directory::Directory>| {
+            let has_new_group = |primary: &concur_directory::Namespace| primary.first_configuration.is_some();
+            copy.primary_namespace().is_some_and(|(_, primary)| copy.succession(&primary.name).is_some() || has_new_group(primary))
+        };
+        (scope == AdminScope::PrimaryRecovery || scope == AdminScope::View && directory.local_copy().is_some_and(was_primary_replaced))
+            && directory.confirms_openness().await
+    }
+
     async fn authorize_in_open_cluster(
         &self,
         group: Option<&GroupEntry>,
@@ -254,7 +273,7 @@ impl AccessControl {
         if let Some(group) = group.filter(|group| (self.is_superuser)(group, credentials) == Some(false)) {
             return Err(superuser_required(&group.name));
         }
-        if matches!(scope, AdminScope::Node | AdminScope::Cluster | AdminScope::Recovery) {
+        if matches!(scope, AdminScope::Node | AdminScope::Cluster | AdminScope::Recovery | AdminScope::PrimaryRecovery) {
             self.authorize_stand_in(credentials).await?;
         }
         if let Some(group) = group {

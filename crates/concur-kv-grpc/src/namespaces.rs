@@ -129,6 +129,9 @@ impl Namespaces {
 
     /// Why this node cannot serve a namespace that it does not run; `None` if there is no such namespace.
     pub fn absence_message(&self, name: &str) -> Option<String> {
+        if self.directory.local_copy().is_some_and(|directory| directory.succession(name).is_some()) {
+            return Some(format!("namespace `{name}` is being recovered or restored; retry later"));
+        }
         let data_loss = self.directory.local_copy().and_then(|directory| directory.data_loss(directory.namespace(name)?.1));
         match data_loss {
             Some(outage) => Some(outage.message),

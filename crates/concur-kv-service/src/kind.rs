@@ -5,10 +5,10 @@ use crate::handle::StoreHandle;
 use crate::loader::background_loader;
 use crate::tasks::{StoreTasks, StoreTasksOptions};
 use crate::watch::{WatchHub, WatchLimits};
-use concur_core::Ordering;
+use concur_core::{Corrupt, Ordering};
 use concur_kv::{Kv, Retention};
 use concur_node::handle::Handle;
-use concur_node::{Attachment, GroupContext, GroupOptions, Kind, Kinds, LocalReplica};
+use concur_node::{Attachment, EntryScan, EntryVisitor, GroupContext, GroupOptions, Kind, Kinds, LocalReplica, Seed};
 use std::time::Duration;
 
 /// The options of all stores of a node.
@@ -50,6 +50,14 @@ impl Kind for StoreKind {
             Ordering::Partial => concur_kv::Ordering::PerKey,
         };
         Kv::new(concur_kv::Config { ordering, quota_bytes: self.0.quota_bytes, ..concur_kv::Config::default() })
+    }
+
+    fn write_successor_state(&self, seed: &Seed, scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>) -> Result<(), Corrupt> {
+        let has_auth = concur_kv::write_successor_state(scan, |revision| seed.raised_revision(revision), seed.auth_revision_min, emit)?;
+        if seed.requires_auth && !has_auth {
+            return Err(Corrupt::new("the copy precedes `auth enable`, and would be open to all; to accept that, name it with --survivor"));
+        }
+        Ok(())
     }
 
     fn attach(&self, context: &GroupContext, handle: &Handle<Kv>, local: &mut LocalReplica<Kv>) -> Option<Attachment<Kv>> {

@@ -125,6 +125,16 @@ impl Admin for NativeFrontend {
         self.directory_call(&request).with_options(dry_run, include_cluster).change_namespace(name, id, NamespaceChange::Cancel).await
     }
 
+    async fn recover_namespace(&self, request: Request<pb::RecoverNamespaceRequest>) -> CallResult<pb::RecoverNamespaceResponse> {
+        let message = request.get_ref().clone();
+        self.directory_call(&request).with_options(message.dry_run, message.include_cluster).recover_namespace(message).await
+    }
+
+    async fn release_former_copies(&self, request: Request<pb::ReleaseFormerCopiesRequest>) -> CallResult<pb::NamespaceResponse> {
+        let pb::ReleaseFormerCopiesRequest { name, dry_run, include_cluster } = request.get_ref().clone();
+        self.directory_call(&request).with_options(dry_run, include_cluster).release_former_copies(name).await
+    }
+
     async fn list_members(&self, request: Request<pb::ListMembersRequest>) -> CallResult<pb::Configuration> {
         self.handle_list_members(&request).await
     }

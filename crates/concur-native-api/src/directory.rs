@@ -44,6 +44,9 @@ impl Directory for NativeFrontend {
         let pb::AdministerRequest { request, dry_run } = request.into_inner();
         let request =
             AdminRequest::from_bytes(&request).map_err(|_| Status::invalid_argument("cannot decode the request; upgrade this node"))?;
+        if matches!(request, AdminRequest::RestoreNamespace(_)) {
+            return Err(Status::invalid_argument("a restore needs its snapshot; use the administration service"));
+        }
         let audit_index = audit_index_of(&request);
         let mut reply = match self.send_to_directory(&sender, request, dry_run).await? {
             Ok(reply) => reply,
@@ -82,8 +85,17 @@ impl NativeFrontend {
         request: AdminRequest,
         dry_run: bool,
     ) -> Result<Result<AdminReply, DirectoryError>, Status> {
+        // Without a directory or a quorum, the caller could not be verified.
+        if matches!(request, AdminRequest::RecoverNamespace { .. })
+            && !self.shared.directory.exists().await
+            && self.shared.directory.lacks_primary_quorum().await
+        {
+            let reason = "the cluster has no directory, and its primary namespace has no quorum to found one; stop a survivor and run `concur recover`";
+            return Ok(Err(DirectoryError::NotReady(reason.into())));
+        }
         let scope = match () {
             () if request.is_read_only() => AdminScope::View,
+            () if self.shared.directory.local_copy().is_some_and(|copy| copy.replaces_primary(&request)) => AdminScope::PrimaryRecovery,
             () if dry_run => AdminScope::DryRun,
             () => AdminScope::Cluster,
         };

@@ -307,7 +307,7 @@ impl NodeConfig {
             };
             let strategy = (self.find_strategy)(&configuration.strategy).ok_or_else(unknown_strategy_error)?;
             let Some(me) = configuration.member_by_name(&cluster_identity.name).map(|member| member.id) else { continue };
-            let configured_group = groups.iter().find(|group| group.id == joined_group.id);
+            let configured_group = groups.iter().find(|group| group.id.is_related_to(joined_group.id));
             // A namespace that this node's configuration does not list gets the policies of the default one.
             let template = configured_group.or(self.groups.first());
             let group = GroupOptions {
@@ -343,7 +343,7 @@ impl NodeConfig {
 
     /// The settings that this node's configuration has for a group.
     pub(crate) fn configured_settings(&self, id: GroupId) -> NamespaceSettings {
-        self.groups.iter().find(|group| group.id == id).map(|group| group.settings.clone()).unwrap_or_default()
+        self.groups.iter().find(|group| group.id.is_related_to(id)).map(|group| group.settings.clone()).unwrap_or_default()
     }
 
     /// The regions of the jurisdiction that this node's configuration has for a group.
@@ -437,6 +437,7 @@ pub(crate) struct ClusterIdentity {
 }
 
 /// A group that this node is a member of.
+#[derive(Clone)]
 pub(crate) struct Membership {
     pub(crate) me: ReplicaId,
     pub(crate) configuration: Configuration,

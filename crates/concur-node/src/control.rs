@@ -3,9 +3,11 @@
 use crate::config::GroupOptions;
 use crate::error::NodeError;
 use crate::group_table::GroupEntry;
+use bytes::Bytes;
 use concur_core::{GroupId, ReplicaSet};
 use concur_directory::{GroupReport, NamespaceSettings};
 use concur_peers::Configuration;
+use concur_store::engine::EngineCommand;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -42,6 +44,9 @@ pub enum GroupError {
     /// The node lacks the space for a scrub, or cannot write to its disk.
     #[error("cannot scrub this node's files: {0}")]
     ScrubFailed(String),
+    /// The disk is too full for the state of a recovered or restored group.
+    #[error("its disk lacks the space for another copy")]
+    NoSpace,
     /// The node is shutting down, or has stopped.
     #[error("the node is stopping")]
     NodeStopped,
@@ -60,10 +65,11 @@ pub(crate) enum ControlRequest {
     StopById(GroupId, StopReply),
     /// Erase the data of a group that does not run.
     Erase(GroupId, StopReply),
-    /// Store the first state of a group that has never run. The last entry is the mark.
-    #[cfg(feature = "serve")]
-    Seed(GroupId, Vec<(bytes::Bytes, bytes::Bytes)>, StopReply),
     Scrub(StopReply),
+    /// Pass a command to the engine for a group that does not run, and reply once it is done.
+    Engine(GroupId, Box<EngineCommand>, StopReply),
+    /// Return the log records of a group that does not run.
+    Records(GroupId, oneshot::Sender<Result<Vec<Bytes>, GroupError>>),
     Configure(GroupId, Box<NamespaceSettings>, StopReply),
     /// Let a group that lags accept messages from the members of a later configuration.
     LearnMembers(GroupId, Box<Configuration>, StopReply),
@@ -188,8 +194,13 @@ impl NodeControl {
     }
 
     #[cfg(feature = "serve")]
-    pub(crate) async fn seed_group(&self, id: GroupId, entries: Vec<(bytes::Bytes, bytes::Bytes)>) -> Result<(), GroupError> {
-        self.send_request(|reply| ControlRequest::Seed(id, entries, reply)).await
+    pub(crate) async fn seed_group(&self, id: GroupId, entries: Vec<(Bytes, Bytes)>) -> Result<(), GroupError> {
+        let mark = entries.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
+        let batch = entries.into_iter().map(|(key, value)| (key, Some(value))).collect();
+        for command in [EngineCommand::BeginInstall(id), EngineCommand::Install(id, batch), EngineCommand::FinishInstall(id, mark)] {
+            self.send_request(|reply| ControlRequest::Engine(id, Box::new(command), reply)).await?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn configure_group(&self, id: GroupId, settings: NamespaceSettings) -> Result<(), GroupError> {
@@ -202,6 +213,16 @@ impl NodeControl {
 
     pub(crate) async fn snapshot(&self) -> Result<NodeSnapshot, GroupError> {
         self.send_request(ControlRequest::Snapshot).await
+    }
+
+    /// Blocks until the engine has performed a command for a group that does not run.
+    pub(crate) fn run_on_engine(&self, id: GroupId, command: EngineCommand) -> Result<(), GroupError> {
+        tokio::runtime::Handle::current().block_on(self.send_request(|reply| ControlRequest::Engine(id, Box::new(command), reply)))
+    }
+
+    /// Blocks until it has the log records of a group that does not run.
+    pub(crate) fn stopped_records(&self, id: GroupId) -> Result<Vec<Bytes>, GroupError> {
+        tokio::runtime::Handle::current().block_on(self.send_request(|reply| ControlRequest::Records(id, reply)))
     }
 
     async fn send_request<T>(

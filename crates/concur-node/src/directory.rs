@@ -34,7 +34,7 @@ use crate::control::NodeControl;
 use crate::group_table::Groups;
 use crate::handle::{Handle, Level, Refused};
 use crate::kind::GroupContext;
-use concur_core::Footprint;
+use concur_core::{Footprint, GroupId};
 use concur_directory::{Availability, Command, DIRECTORY_NAME, Directory, DirectoryError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,6 +75,7 @@ pub(crate) struct DirectoryContext {
     /// Held while this node recovers the directory.
     #[cfg(feature = "serve")]
     pub(crate) recovery_lock: tokio::sync::Mutex<()>,
+    pub(crate) seeder: crate::seeding::Seeder,
 }
 
 impl DirectoryContext {
@@ -89,6 +90,12 @@ impl DirectoryContext {
     /// A superseded directory counts as one without a quorum, so that it gives no new orders.
     fn handle(&self) -> Result<Handle<Directory>, Refused> {
         self.entry().filter(|_| !*self.is_superseded.borrow()).and_then(|entry| entry.handle()).ok_or(Refused::Expired)
+    }
+
+    /// The id of the configuration's primary namespace, which differs once it has been recovered or restored.
+    fn configured_primary(&self) -> GroupId {
+        let configured_id = self.node.config.primary_group;
+        self.groups.all().iter().map(|entry| entry.id).find(|id| id.is_related_to(configured_id)).unwrap_or(configured_id)
     }
 
     fn timeout(&self) -> Duration {

@@ -10,10 +10,13 @@ use crate::handle::{Handle, InFlightBudget};
 use crate::lineage::LineageStore;
 use crate::peers::LocalIdentity;
 use crate::random::random;
-use concur_core::{Rng, StateMachine};
+use bytes::Bytes;
+use concur_core::{Corrupt, Rng, StateMachine};
+use concur_directory::{CopyPosition, Seed};
 use concur_replica::{Output, RecoveredState, Replica, Settings};
 use concur_store::engine::RedbStoredState;
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,7 +24,12 @@ use std::sync::Arc;
 /// Reads and probes share a group's channel with commands. With a small limit on commands, the replica must be the one that rejects them.
 const REQUEST_QUEUE_MIN: usize = 4096;
 
-/// A kind of group, such as a key-value store. Both methods are called on the thread that runs the group.
+/// Takes an entry of a stored state, and returns whether to continue.
+pub type EntryVisitor<'a> = dyn FnMut(Bytes, Bytes) -> Result<bool, Corrupt> + 'a;
+/// Visits the entries of a stored state, in key order.
+pub type EntryScan<'a> = dyn Fn(&mut EntryVisitor<'_>) -> Result<(), Corrupt> + 'a;
+
+/// A kind of group, such as a key-value store. A machine stays on the thread that has created it.
 ///
 /// A function from [`GroupOptions`] to a state machine is a kind without background tasks.
 pub trait Kind: Send + Sync + 'static {
@@ -30,6 +38,15 @@ pub trait Kind: Send + Sync + 'static {
 
     /// Creates an empty state machine, into which the node loads the group's stored state.
     fn create_machine(&self, group: &GroupOptions) -> Self::Machine;
+
+    /// Passes to `emit` the machine's entries with which a recovered or restored group begins. By default they are unchanged.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the entries cannot be read, or must not be used.
+    fn write_successor_state(&self, _seed: &Seed, scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>) -> Result<(), Corrupt> {
+        scan(emit)
+    }
 
     /// Creates the background tasks of a group whose state is loaded, before its first request.
     fn attach(
@@ -102,9 +119,13 @@ impl Kinds {
 
     /// The kind of a group, with its name.
     pub(crate) fn kind_of(&self, group: &GroupOptions) -> Result<(&'static str, Arc<dyn AnyKind>), NodeError> {
-        self.0.iter().find(|(name, _)| group.kind.is_empty() || *name == group.kind).cloned().ok_or_else(|| {
-            let reason = format!("its kind `{}` is not one of {self:?}", group.kind);
-            io(format!("cannot start the group `{}`", group.name))(std::io::Error::new(std::io::ErrorKind::InvalidInput, reason))
+        self.find(&group.kind, &group.name)
+    }
+
+    pub(crate) fn find(&self, kind: &str, namespace: &str) -> Result<(&'static str, Arc<dyn AnyKind>), NodeError> {
+        self.0.iter().find(|(name, _)| kind.is_empty() || *name == kind).cloned().ok_or_else(|| {
+            let reason = format!("its kind `{kind}` is not one of {self:?}");
+            io(format!("cannot start the group `{namespace}`"))(std::io::Error::new(std::io::ErrorKind::InvalidInput, reason))
         })
     }
 }
@@ -126,9 +147,20 @@ pub(crate) struct UnstartedGroup {
     pub(crate) context: Arc<GroupContext>,
 }
 
+/// The state of a sealed group at the end of its log.
+pub(crate) struct SealedCopy {
+    pub(crate) position: CopyPosition,
+    /// The state to which `changes` apply, unless they replace it.
+    pub(crate) stored_state: Option<RedbStoredState>,
+    pub(crate) changes: BTreeMap<Bytes, Option<Bytes>>,
+}
+
 /// A [`Kind`] without the type of its state machine.
 pub(crate) trait AnyKind: Send + Sync {
     fn start_group(&self, group: UnstartedGroup) -> Result<StartedGroup, NodeError>;
+    /// Applies a group's whole log in memory; `None` if it has no state.
+    fn replay_group(&self, group: UnstartedGroup) -> Result<Option<SealedCopy>, NodeError>;
+    fn write_seed(&self, seed: &Seed, scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>) -> Result<(), Corrupt>;
 }
 
 impl<K: Kind> AnyKind for K {
@@ -165,5 +197,26 @@ impl<K: Kind> AnyKind for K {
         let entry = Arc::new(entry.with_settings(options.settings, is_hidden));
         let registration = local.registration(entry, recovered_bytes, options.checkpoint_bytes);
         Ok(StartedGroup { group: Box::new(ReplicaGroup::new(local, tasks, output, requests)), registration })
+    }
+
+    fn replay_group(&self, group: UnstartedGroup) -> Result<Option<SealedCopy>, NodeError> {
+        let UnstartedGroup { options, settings, recovered_state, stored_state, .. } = group;
+        let replay =
+            || concur_replica::replay_log(settings, recovered_state, Some(Arc::new(stored_state.clone())), self.create_machine(&options));
+        let log = catch_state_read_error(replay)?.map_err(|error| NodeError::Corrupt { group: options.name.clone(), error })?;
+        let frontier = log.replica.mark().frontier;
+        let position = CopyPosition {
+            is_sound: !log.replica.is_diverged(),
+            epoch: frontier.epoch,
+            logged_ms: log.logged_ms(),
+            applied: frontier.count(),
+            term: log.replica.term(),
+        };
+        let copy = SealedCopy { position, stored_state: (!log.is_full_state).then_some(stored_state), changes: log.changes };
+        Ok(log.replica.has_state().then_some(copy))
+    }
+
+    fn write_seed(&self, seed: &Seed, scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>) -> Result<(), Corrupt> {
+        self.write_successor_state(seed, scan, emit)
     }
 }

@@ -6,11 +6,11 @@ use crate::directory::HostedGroups;
 use crate::driver::{GroupLaunch, LaunchGroup};
 use crate::error::NodeError;
 use crate::ids::is_directory_id;
-use crate::kind::{GroupContext, Kinds, UnstartedGroup};
+use crate::kind::{GroupContext, Kinds, SealedCopy, UnstartedGroup};
 use crate::metadata_files;
 use crate::random::random_id;
 use bytes::Bytes;
-use concur_core::{BootCount, GroupId};
+use concur_core::{BootCount, Corrupt, GroupId};
 use concur_peers::{Configuration, IDENTITY_LEVEL, KIND_LEVEL};
 use concur_replica::RecoveredState;
 use concur_store::engine::{RedbStoredState, StoredStates};
@@ -25,6 +25,8 @@ pub(crate) struct GroupLauncher {
     pub(crate) initial_feature_level: u32,
     /// The client-visible cluster id of new groups.
     pub(crate) cluster_id: u64,
+    /// The groups of the configuration and the join record. They have no hosted record from which to start after a seal.
+    pub(crate) initial_memberships: Vec<Membership>,
 }
 
 /// A group's membership, reconciled with its stored state.
@@ -57,6 +59,9 @@ impl GroupLauncher {
                 [configuration, &membership.configuration].map(|configuration| self.kinds.name_of(&configuration.kind));
             let difference = format!("namespace {} is of the kind `{stored}`, not `{configured}`", membership.group.name);
             return Err(NodeError::OtherSystem { path: config.data_dir.clone(), difference });
+        }
+        if configuration.is_none() && membership.is_hosted && !membership.has_joined && membership.configuration.history.0 > 0 {
+            return Err(corrupt_error(Corrupt::new("the recovered or restored state is missing")));
         }
         let stored_cluster_id = configuration.as_ref().map(|configuration| configuration.cluster_id);
         let is_reconfigured = configuration.is_some_and(|configuration| self.adopt_stored_configuration(&mut membership, configuration));
@@ -137,7 +142,8 @@ impl LaunchGroup for GroupLauncher {
             GroupSource::Options(group) => Ok((group.id, group.name.clone())),
             GroupSource::Hosted(id) => {
                 let record = HostedGroups::read(&self.context.config.data_dir)?.groups.remove(id);
-                Ok((*id, record.ok_or_else(|| GroupError::NotAMember(format!("{:x}", id.0)))?.name))
+                let name = record.map(|record| record.name).or_else(|| Some(self.initial_membership(*id)?.group.name));
+                Ok((*id, name.ok_or_else(|| GroupError::NotAMember(format!("{:x}", id.0)))?))
             }
         }
     }
@@ -146,10 +152,11 @@ impl LaunchGroup for GroupLauncher {
         let (config, (id, name)) = (&self.context.config, self.name_of(source)?);
         let hosted = HostedGroups::read(&config.data_dir)?;
         let membership = match source {
+            _ if hosted.is_sealed(id) => None,
             // A node that has erased a group has forgotten its votes there.
             GroupSource::Options(_) if hosted.tombstones.contains_key(&id) => None,
             GroupSource::Options(group) => self.configured_membership(group)?,
-            GroupSource::Hosted(_) => config.hosted_membership(&hosted, id, &self.cluster_identity)?,
+            GroupSource::Hosted(_) => self.hosted_membership(&hosted, id)?,
         };
         let mut recovered_group = self.recover_group(membership.ok_or(GroupError::NotAMember(name))?, records)?;
         self.assign_cluster_id(&mut recovered_group);
@@ -158,6 +165,32 @@ impl LaunchGroup for GroupLauncher {
 }
 
 impl GroupLauncher {
+    /// Applies the log of a sealed group in memory; `None` if it has no state.
+    pub(crate) fn replay_group(&self, id: GroupId, records: Vec<Bytes>) -> Result<Option<SealedCopy>, GroupError> {
+        let context = self.context.clone();
+        let Some(membership) = self.hosted_membership(&HostedGroups::read(&context.config.data_dir)?, id)? else { return Ok(None) };
+        let RecoveredGroup { membership, recovered_state, stored_state, .. } = self.recover_group(membership, records)?;
+        let settings = context.config.replica_settings(&membership, &context.local_identity, BootCount(random_id()));
+        let (_, kind) = self.kinds.kind_of(&membership.group)?;
+        Ok(kind.replay_group(UnstartedGroup {
+            options: membership.group,
+            is_hidden: true,
+            settings,
+            recovered_state,
+            stored_state,
+            context,
+        })?)
+    }
+
+    fn hosted_membership(&self, hosted: &HostedGroups, id: GroupId) -> Result<Option<Membership>, NodeError> {
+        let membership = self.context.config.hosted_membership(hosted, id, &self.cluster_identity)?;
+        Ok(membership.or_else(|| self.initial_membership(id).filter(|_| !hosted.tombstones.contains_key(&id))))
+    }
+
+    fn initial_membership(&self, id: GroupId) -> Option<Membership> {
+        self.initial_memberships.iter().find(|membership| membership.group.id == id).cloned()
+    }
+
     fn configured_membership(&self, group: &GroupOptions) -> Result<Option<Membership>, NodeError> {
         let config = &self.context.config;
         // The options of a group in the node's configuration cannot change while the node runs.

@@ -51,6 +51,7 @@ pub mod random;
 #[cfg(feature = "serve")]
 mod recorders;
 mod region;
+mod seeding;
 #[cfg(feature = "serve")]
 mod settings_query;
 mod startup;
@@ -59,7 +60,7 @@ mod surveyor;
 mod sync_observer;
 
 pub use concur_directory::NamespaceSettings;
-pub use concur_directory::{RegionRule, RootHash};
+pub use concur_directory::{RegionRule, RootHash, Seed};
 pub use config::{GroupOptions, NodeConfig, NodeListing, NodeMember};
 pub use control::{GroupError, NodeControl};
 pub use directory::{
@@ -73,7 +74,7 @@ pub use frontend::{Frontend, FrontendContext};
 pub use group_observer::{GroupObserver, GroupView};
 pub use group_table::{GroupEntry, Groups};
 pub use ids::{Identity, group_id, is_directory_id};
-pub use kind::{Attachment, GroupContext, Kind, Kinds};
+pub use kind::{Attachment, EntryScan, EntryVisitor, GroupContext, Kind, Kinds};
 pub use lineage::record_forced_recovery;
 pub use node::Node;
 #[cfg(feature = "serve")]

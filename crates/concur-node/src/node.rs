@@ -51,7 +51,7 @@ pub struct Node {
     /// Declared after its users, because dropping it releases the directory lock.
     data_dir: DataDir,
     engine_events: mpsc::UnboundedReceiver<EngineEvent>,
-    launcher: GroupLauncher,
+    launcher: Arc<GroupLauncher>,
     stopped_groups: BTreeMap<GroupId, Vec<Bytes>>,
     groups: Groups,
     control: (NodeControl, mpsc::Receiver<ControlRequest>),
@@ -74,6 +74,7 @@ impl Node {
         let OpenedStorage { data_dir, log, engine, launcher, launches, stopped_groups, hosted, identity: public_identity } =
             open_storage(config, kinds.with(DIRECTORY_KIND, DirectoryKind(directory_sender.clone())), &transport)?;
         directory_sender.send_replace(crate::directory::load_previous_copy(&hosted, &launcher.stored_states).map(Arc::new));
+        let launcher = Arc::new(launcher);
         let (mut write_behind, engine_events) = WriteBehindQueue::start(engine).map_err(io("cannot start the state engine's thread"))?;
         launches.iter().for_each(|launch| write_behind.add_group(launch.id, &launch.stored_state));
         let (write_behind, context) = (SharedWriteBehind::new(write_behind), &launcher.context);
@@ -93,6 +94,7 @@ impl Node {
             next_directory: watch::Sender::default(),
             #[cfg(feature = "serve")]
             recovery_lock: Default::default(),
+            seeder: crate::seeding::Seeder { launcher: launcher.clone(), control: control.0.clone() },
             backup_times: crate::directory::BackupTimes::load(&context.config.data_dir),
         };
         Ok(Self {
@@ -278,7 +280,7 @@ impl Node {
             engine_events: self.engine_events,
             peers,
             lineage: context.lineage.clone(),
-            launcher: Box::new(self.launcher),
+            launcher: self.launcher,
             group_table: self.groups,
             control_requests: self.control.1,
             group_changes,

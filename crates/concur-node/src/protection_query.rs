@@ -95,7 +95,9 @@ impl DirectoryHandle {
         let (directory, mut survey) = (directory.as_deref(), ProtectionSurvey::default());
         for (id, namespace) in directory.iter().flat_map(|directory| directory.live_namespaces()) {
             match &namespace.lifecycle {
-                Lifecycle::Creating(commands) => survey.protected.extend((!commands.is_empty()).then(|| namespace.name.clone())),
+                Lifecycle::Creating(commands) => {
+                    survey.protected.extend((namespace.is_protected || !commands.is_empty()).then(|| namespace.name.clone()))
+                }
                 _ => drop(survey.unverified.insert(id, namespace.name.clone())),
             }
         }

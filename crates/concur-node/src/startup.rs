@@ -55,6 +55,7 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
     #[cfg_attr(not(feature = "serve"), allow(unused_mut))]
     let mut hosted = HostedGroups::read(&config.data_dir)?;
     let has_directory = memberships::apply_hosted(&mut memberships, &hosted, &config, &cluster_identity, &engine)?;
+    let sealed: Vec<_> = memberships.extract_if(.., |membership| hosted.is_sealed(membership.group.id)).collect();
     let lineage = Arc::new(LineageStore::open(&data_dir)?);
     lineage.set_groups(memberships.iter().map(|membership| (membership.group.id, &membership.configuration)));
     if is_restart && !has_directory && !matches!(transport, PeerTransport::InProcess(_)) {
@@ -82,8 +83,16 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
     let context =
         Arc::new(GroupContext { config, last_alive_ms, state_file: data_dir.state_file(), clock, local_identity, lineage, budget });
     let (stored_states, initial_feature_level) = (engine.stored_states(), data_dir.identity().feature_level);
-    let mut launcher =
-        GroupLauncher { context: context.clone(), kinds, cluster_identity, stored_states, initial_feature_level, cluster_id };
+    let initial_memberships = memberships.iter().cloned().chain(sealed).filter(|membership| !membership.is_hosted).collect();
+    let mut launcher = GroupLauncher {
+        context: context.clone(),
+        kinds,
+        cluster_identity,
+        stored_states,
+        initial_feature_level,
+        cluster_id,
+        initial_memberships,
+    };
 
     let mut groups = Vec::new();
     for membership in memberships.drain(..) {
@@ -92,14 +101,18 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
     }
     // Check before starting any group: another cluster's data would look like corruption.
     if launcher.cluster_identity.join_record.is_none() {
-        metadata_files::check_cluster_description(&mut data_dir, &context.config, groups.iter().any(|group| group.is_reconfigured))?;
+        let is_reconfigured = !hosted.seals.is_empty() || groups.iter().any(|group| group.is_reconfigured);
+        metadata_files::check_cluster_description(&mut data_dir, &context.config, is_reconfigured)?;
     }
     // A new group takes the stored cluster id, even if the node's configuration has changed since.
     launcher.cluster_id = groups.iter().find_map(|group| group.stored_cluster_id).unwrap_or(cluster_id);
     groups.iter_mut().for_each(|group| launcher.assign_cluster_id(group));
 
     let local_identity = &context.local_identity;
-    let primary = groups.iter().map(|group| &group.membership).min_by_key(|membership| membership.group.id != context.config.primary_group);
+    let primary = groups
+        .iter()
+        .map(|group| &group.membership)
+        .min_by_key(|membership| !membership.group.id.is_related_to(context.config.primary_group));
     let identity = primary.map_or(Identity { cluster: local_identity.link_cluster_id, member: local_identity.node_id }, |primary| {
         public_identity(local_identity, &primary.configuration)
     });

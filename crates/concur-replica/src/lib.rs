@@ -64,6 +64,7 @@ pub mod fuzzing;
 mod group_time;
 mod inbox;
 mod lifecycle;
+mod log_replay;
 mod membership;
 mod peers;
 mod proposer;
@@ -82,6 +83,7 @@ mod stored_state;
 pub use api::*;
 pub use concur_execution::{Consistency, Level, SessionPosition, Stamp};
 pub use concur_network::LinkLoad;
+pub use log_replay::{ReplayedLog, replay_log};
 pub use replica::Replica;
 pub use stored_state::{
     configuration_of, epoch_start_entries, is_diverged, is_replica_key, logged_ms_of, machine_key, read_replica_entries, rebase_to_epoch,

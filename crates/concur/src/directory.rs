@@ -9,7 +9,8 @@ use std::time::Instant;
 
 pub use concur_directory::{
     ClusterView, DirectoryError, DirectoryRequest, ErasureView, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate,
-    NamespaceView, NewNamespace, NewNode, NodeState, NodeView, Outage, Placement, PlannedMove, RegionRule, RegionView, Survival,
+    NamespaceView, NewNamespace, NewNode, NodeState, NodeView, Outage, Placement, PlannedMove, RegionRule, RegionView, SuccessionView,
+    Survival,
 };
 pub use concur_node::AdminError;
 

@@ -17,6 +17,7 @@ mod life_cycle;
 mod log_privacy;
 mod machines;
 mod node_list;
+mod online_recovery;
 mod pending_orders;
 mod permissions;
 mod protection;

@@ -2,6 +2,7 @@
 
 use super::args::{ListArgs, ProgressArgs};
 use super::evidence::{findings, join};
+use super::recover::{RecoverArgs, ReleaseArgs};
 use crate::connection::{OnlyNamespaceArgs, block_on, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::flag_sources::FlagSources;
@@ -37,10 +38,14 @@ pub(crate) enum NamespaceCommand {
     Set(SetArgs),
     /// Move a namespace to other regions, and wait until the former holders outside have scrubbed their files
     Move(MoveArgs),
-    /// Withdraw a pending `move` or `set`, and return to the last placement that the namespace had reached
+    /// Withdraw a pending `move`, `set`, `recover` or `restore`
     Cancel(CancelArgs),
     /// Remove a namespace, and scrub its data from its holders' files
     Remove(RemoveArgs),
+    /// Bring back a namespace that has permanently lost its quorum, from a survivor's copy
+    Recover(RecoverArgs),
+    /// Erase the copies that a namespace had before it was recovered or restored
+    Release(ReleaseArgs),
 }
 
 #[derive(Debug, Args)]
@@ -193,6 +198,8 @@ impl NamespaceCommand {
             Self::Set(args) => block_on(args.run()),
             Self::Move(args) => block_on(args.run()),
             Self::Cancel(args) => block_on(args.run()),
+            Self::Recover(args) => block_on(args.run()),
+            Self::Release(args) => block_on(args.run()),
             Self::Remove(args) => block_on(args.run()),
         }
     }
@@ -367,7 +374,13 @@ impl CancelArgs {
         let Self { name, progress } = self;
         let admin = progress.request.admin()?;
         let view = admin.send(progress.request.prepare(DirectoryRequest::cancel_namespace_change(&name))).await?;
-        let namespace = require_namespace(&view, &name)?;
+        let Some(namespace) = view.namespace(&name) else {
+            return progress.request.print(
+                &view,
+                json!({ "name": name, "state": "removed" }),
+                &format!("the restore of {name} is withdrawn"),
+            );
+        };
         // The order is withdrawn once the directory has recorded that. The node that stalled it must not stall this command too.
         let is_reachable = |node: &String| view.node(node).is_some_and(|node| node.is_reachable);
         let goal = match namespace.outage.is_none() && namespace.outside.iter().all(is_reachable) {
@@ -607,6 +620,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         "learners": namespace.learners,
         "target": namespace.target,
         "leavers": namespace.leavers,
+        "former_holders": namespace.former_holders,
         "outside": namespace.outside,
         "blocked": namespace.blocked,
         "waiting": namespace.waiting,

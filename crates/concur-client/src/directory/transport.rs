@@ -87,6 +87,13 @@ async fn send_typed(
             let message = pb::CancelNamespaceChangeRequest { name, id, dry_run, include_cluster };
             admin.cancel_namespace_change(message).await?.into_inner().cluster
         }
+        AdminRequest::RecoverNamespace { id, name, source: source_node, ignores_quorum: ignore_quorum, .. } => {
+            let message = pb::RecoverNamespaceRequest { name, request_id: id.0, source_node, ignore_quorum, dry_run, include_cluster };
+            admin.recover_namespace(message).await?.into_inner().cluster
+        }
+        AdminRequest::ReleaseFormerCopies(name) => {
+            admin.release_former_copies(pb::ReleaseFormerCopiesRequest { name, dry_run, include_cluster }).await?.into_inner().cluster
+        }
         AdminRequest::Erase { id, name, epoch, key_count, revision } => {
             let message = pb::ScrubRequest { namespace: name, erasure_id: id, epoch, key_count, revision, dry_run, include_cluster };
             admin.scrub(message).await?.into_inner().cluster

@@ -59,6 +59,8 @@ pub struct NamespaceHistory {
     pub erasures: Vec<ErasureReceipt>,
     /// When it was recovered by force.
     pub recoveries_ms: Vec<u64>,
+    /// The ids of the groups that had its name before it was recovered or restored, oldest first. Their backups count as its own.
+    pub predecessors: Vec<u64>,
 }
 
 /// The time for which one disk of one node had a copy of a namespace.
@@ -152,7 +154,12 @@ impl History {
 
     /// The copies that may still exist outside a namespace's present rule.
     pub fn stays_outside<'a>(&'a self, namespace: &'a NamespaceHistory) -> impl Iterator<Item = &'a HoldingPeriod> {
-        namespace.stays.iter().filter(|period| period.state != CopyState::Scrubbed && !self.allows(namespace.rule(), &period.region))
+        let former_copies = namespace.predecessors.iter().filter_map(|id| self.namespaces.get(id)).flat_map(|former| &former.stays);
+        namespace
+            .stays
+            .iter()
+            .chain(former_copies)
+            .filter(|period| period.state != CopyState::Scrubbed && !self.allows(namespace.rule(), &period.region))
     }
 
     fn apply(&mut self, AuditEntry { time_ms, operator, namespace: name, namespace_id, event }: AuditEntry) {
@@ -166,7 +173,15 @@ impl History {
             }
             AuditEvent::OperatorSet { .. } | AuditEvent::OperatorRemoved { .. } => {}
             AuditEvent::DirectoryRecovered { .. } => self.gaps_ms.push(time_ms),
+            AuditEvent::NamespaceReplaced { predecessor } => {
+                let former = self.namespaces.get(&predecessor).map(|former| (former.predecessors.clone(), former.backups.clone()));
+                if let Some(namespace) = self.namespaces.get_mut(&namespace_id) {
+                    (namespace.predecessors, namespace.backups) = former.unwrap_or_default();
+                    namespace.predecessors.push(predecessor);
+                }
+            }
             event => {
+                let lost_disks = matches!(event, AuditEvent::KeysErased { .. }).then(|| self.lost_former_disks(namespace_id));
                 let is_outside = match (&event, self.namespaces.get(&namespace_id)) {
                     (
                         AuditEvent::HolderAdded { region, .. } | AuditEvent::BackupSaved { region } | AuditEvent::BackupStarted { region },
@@ -178,8 +193,16 @@ impl History {
                 let namespace =
                     self.namespaces.entry(namespace_id).or_insert_with(|| NamespaceHistory::new(name, Origin::Adopted, time_ms));
                 namespace.apply(event, time_ms, operator, is_outside);
+                namespace.erasures.last_mut().zip(lost_disks).into_iter().for_each(|(receipt, disks)| receipt.lost.extend(disks));
             }
         }
+    }
+
+    /// The nodes whose disks left the cluster with a copy of one of a namespace's predecessors.
+    fn lost_former_disks(&self, id: u64) -> Vec<String> {
+        let predecessors = self.namespaces.get(&id).into_iter().flat_map(|namespace| &namespace.predecessors);
+        let copies = predecessors.filter_map(|id| self.namespaces.get(id)).flat_map(|former| &former.stays);
+        copies.filter(|copy| copy.state == CopyState::Lost).map(|copy| copy.node.clone()).collect()
     }
 }
 
@@ -191,7 +214,7 @@ impl NamespaceHistory {
 
     fn new(name: String, origin: Origin, added_ms: u64) -> Self {
         let (rules, (stays, backups, erasures, recoveries_ms)) = (vec![(added_ms, RegionRule::Anywhere)], Default::default());
-        Self { name, origin, added_ms, removed_ms: None, rules, stays, backups, erasures, recoveries_ms }
+        Self { name, origin, added_ms, removed_ms: None, rules, stays, backups, erasures, recoveries_ms, predecessors: Vec::new() }
     }
 
     fn apply(&mut self, event: AuditEvent, time_ms: u64, operator: String, is_outside: bool) {
@@ -201,6 +224,7 @@ impl NamespaceHistory {
             | AuditEvent::OperatorRemoved { .. }
             | AuditEvent::DirectoryRecovered { .. }
             | AuditEvent::DataAccessed { .. } => {}
+            AuditEvent::NamespaceReplaced { .. } | AuditEvent::FormerCopiesReleased => {}
             AuditEvent::RuleSet { rule } => {
                 // The first rule directly follows the namespace's first entry.
                 if self.stays.is_empty() {

@@ -84,7 +84,7 @@ impl Directory {
         let (mut events, history) = (Vec::new(), namespace.configuration.history);
         let is_adopted = before.is_none() && namespace.first_configuration.is_none();
         match &before {
-            None if !is_adopted => events.push(AuditEvent::NamespaceAdded { origin: Origin::Created }),
+            None if !is_adopted && history.0 == 0 => events.push(AuditEvent::NamespaceAdded { origin: Origin::Created }),
             None => events.push(AuditEvent::NamespaceAdded { origin: if history.0 > 0 { Origin::Restored } else { Origin::Adopted } }),
             Some(before) if before.history != history => events.push(AuditEvent::NamespaceRecovered),
             Some(_) => {}

@@ -62,7 +62,8 @@ impl History {
         }
         findings.extend(erasures.iter().filter(|erasure| !erasure.awaited.is_empty()).map(PendingErasure));
         findings.extend((*origin == Origin::Adopted && is_restricted).then_some(Adopted));
-        findings.extend((*origin == Origin::Restored).then_some(Restored));
+        findings
+            .extend((*origin == Origin::Restored && (namespace.predecessors.is_empty() || recoveries_ms.is_empty())).then_some(Restored));
         findings.extend(recoveries_ms.iter().copied().map(Recovered));
         let has_existed = |time_ms: &u64| *origin != Origin::Created || namespace.added_ms <= *time_ms;
         findings.extend(self.gaps_ms.iter().copied().filter(has_existed).map(LogGap));

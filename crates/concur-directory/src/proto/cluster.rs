@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     ClusterView, DirectoryError, ErasureView, NamespaceSpec, NamespaceState, NamespaceView, NodeState, NodeView, Outage, Placement,
-    PlannedMove, RegionView,
+    PlannedMove, RegionView, SuccessionView,
 };
 use concur_core::{GroupId, Malformed};
 
@@ -31,6 +31,7 @@ impl From<ClusterView> for pb::Cluster {
             nodes: view.nodes.into_iter().map(Into::into).collect(),
             namespaces: view.namespaces.into_iter().map(Into::into).collect(),
             moves: view.moves.into_iter().map(planned_move).collect(),
+            successions: view.successions.into_iter().map(Into::into).collect(),
             erasures: view.erasures.into_iter().map(erasure).collect(),
         }
     }
@@ -58,6 +59,7 @@ impl TryFrom<pb::Cluster> for ClusterView {
             nodes: cluster.nodes.into_iter().map(node_from_proto).collect::<Result<_, _>>()?,
             namespaces: cluster.namespaces.into_iter().map(namespace_from_proto).collect::<Result<_, _>>()?,
             moves: cluster.moves.into_iter().map(planned_move).collect(),
+            successions: cluster.successions.into_iter().map(Into::into).collect(),
             erasures: cluster.erasures.into_iter().map(erasure).collect(),
         })
     }
@@ -123,6 +125,18 @@ fn node_from_proto(node: pb::Node) -> Result<NodeView, Malformed> {
     })
 }
 
+impl From<SuccessionView> for pb::Succession {
+    fn from(SuccessionView { id, namespace, survivors, voters, warnings, waiting, has_failed }: SuccessionView) -> Self {
+        Self { id: id.0, namespace, survivors, voters, warnings, waiting, has_failed }
+    }
+}
+
+impl From<pb::Succession> for SuccessionView {
+    fn from(pb::Succession { id, namespace, survivors, voters, warnings, waiting, has_failed }: pb::Succession) -> Self {
+        Self { id: GroupId(id), namespace, survivors, voters, warnings, waiting, has_failed }
+    }
+}
+
 impl From<NamespaceView> for pb::Namespace {
     fn from(namespace: NamespaceView) -> Self {
         let state = match namespace.state {
@@ -155,6 +169,8 @@ impl From<NamespaceView> for pb::Namespace {
             learners: namespace.learners,
             target: namespace.target,
             leavers: namespace.leavers,
+            former_holders: namespace.former_holders,
+            source_node: namespace.source_node,
             outside: namespace.outside,
             is_rule_enforced: namespace.is_rule_enforced,
             is_protected: namespace.is_protected,
@@ -197,6 +213,8 @@ fn namespace_from_proto(namespace: pb::Namespace) -> Result<NamespaceView, Malfo
         learners: namespace.learners,
         target: namespace.target,
         leavers: namespace.leavers,
+        former_holders: namespace.former_holders,
+        source_node: namespace.source_node,
         outside: namespace.outside,
         is_rule_enforced: namespace.is_rule_enforced,
         is_protected: namespace.is_protected,

@@ -35,6 +35,8 @@ fn cluster_round_trips() {
         withdrawal: Some("e".into()),
     };
     let namespace = |state: i32| pb::Namespace {
+        former_holders: vec!["n7".into()],
+        source_node: Some("n8".into()),
         name: "a".into(),
         id: 7,
         state,
@@ -65,6 +67,7 @@ fn cluster_round_trips() {
     };
     let (from_node, to_node) = (Some("n1".into()), None);
     let cluster = pb::Cluster {
+        successions: vec![pb::Succession { id: 3, namespace: "a".into(), has_failed: true, ..Default::default() }],
         has_directory: true,
         is_stale: false,
         regions: vec![pb::Region { name: "paris".into(), jurisdictions: names("eu") }],
@@ -83,6 +86,7 @@ fn every_audit_event_round_trips() {
     let events = (1..).take_while(|&event| pb::audit_entry::Event::try_from(event).is_ok());
     for (event, variant) in events.flat_map(|event| (0..3).map(move |variant| (event, variant))) {
         let entry = AuditEntry::try_from(pb::AuditEntry {
+            predecessor_id: Some(9),
             time_ms: 1,
             operator: "a".into(),
             namespace: "b".into(),

@@ -124,6 +124,8 @@ pub const GATEWAY_PATHS: &[(&str, &str, &str)] = &[
     ("concur/admin/namespace/update", ADMIN, "UpdateNamespace"),
     ("concur/admin/namespace/remove", ADMIN, "RemoveNamespace"),
     ("concur/admin/namespace/cancel", ADMIN, "CancelNamespaceChange"),
+    ("concur/admin/namespace/recover", ADMIN, "RecoverNamespace"),
+    ("concur/admin/namespace/release", ADMIN, "ReleaseFormerCopies"),
     ("concur/admin/member/list", ADMIN, "ListMembers"),
     ("concur/admin/member/add", ADMIN, "AddMember"),
     ("concur/admin/member/remove", ADMIN, "RemoveMember"),

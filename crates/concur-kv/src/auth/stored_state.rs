@@ -105,6 +105,11 @@ impl PortableAuth {
         })
     }
 
+    /// The entry of a summary at which no earlier token is valid.
+    pub(crate) fn raised_summary(enabled: bool, revision: AuthRevision) -> (Bytes, Bytes) {
+        (EntryId::Summary.key(), Summary { format: FORMAT, enabled, revision, disabled_at: revision }.to_bytes())
+    }
+
     /// Encodes the entry. Tokens from another cluster mean nothing here, so the revisions that invalidate old tokens are 0.
     pub(crate) fn to_entry(&self) -> (Bytes, Bytes) {
         match self.clone() {

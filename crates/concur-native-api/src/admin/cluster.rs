@@ -176,6 +176,25 @@ impl DirectoryCall<'_> {
         Ok(self.describe_namespace(name, id, if is_removal { NamespaceGoal::Removal } else { placement }, view))
     }
 
+    pub(super) async fn recover_namespace(&self, message: pb::RecoverNamespaceRequest) -> CallResult<pb::RecoverNamespaceResponse> {
+        let pb::RecoverNamespaceRequest { name, request_id, source_node: source, ignore_quorum: ignores_quorum, .. } = message;
+        if requested_namespace_id(self.headers, None)?.is_some() {
+            self.find_namespace(&self.list().await?, &name)?;
+        }
+        let id = GroupId(id_or_random(request_id));
+        let view = self.send(AdminRequest::RecoverNamespace { id, name: name.clone(), source, ignores_quorum, wall_ms: 0 }).await?;
+        let succession = view.succession(&name).cloned();
+        let id = succession.as_ref().map(|succession| succession.id).or(view.namespace(&name).map(|namespace| namespace.id));
+        let operation = id.and_then(|id| self.operation(&OperationHandle::Namespace { name, id, goal: NamespaceGoal::Replacement }, &view));
+        Ok(Response::new(pb::RecoverNamespaceResponse { succession: succession.map(Into::into), operation, cluster: self.cluster(view) }))
+    }
+
+    pub(super) async fn release_former_copies(&self, name: String) -> CallResult<pb::NamespaceResponse> {
+        let id = self.find_namespace(&self.list().await?, &name)?.id;
+        let view = self.send(AdminRequest::ReleaseFormerCopies(name.clone())).await?;
+        Ok(self.describe_namespace(name, id, NamespaceGoal::Release, view))
+    }
+
     pub(super) async fn list_audit_entries(&self, offset: u64, limit: u32) -> CallResult<pb::ListAuditEntriesResponse> {
         let mut reply = self.request(AdminRequest::ReadAudit(offset), false).await?;
         let (page, limit) = (std::mem::take(&mut reply.audit), if limit == 0 { usize::MAX } else { limit as usize });

@@ -27,6 +27,10 @@ pub(super) enum NamespaceGoal {
     /// The namespace has the placement with this id.
     Placement(u64),
     Removal,
+    /// The namespace is recovered or restored, under the id of the handle.
+    Replacement,
+    /// The reachable nodes have deleted its former copies.
+    Release,
     /// A member that is joining in this epoch votes.
     Promotion {
         epoch: u64,
@@ -45,6 +49,8 @@ impl OperationHandle {
             ("evacuate", _) => node(NodeGoal::Evacuation),
             ("create", &[name, id]) => namespace(name, id, NamespaceGoal::Creation),
             ("place", &[name, id, placement]) => namespace(name, id, NamespaceGoal::Placement(placement.parse().ok()?)),
+            ("replace", &[name, id]) => namespace(name, id, NamespaceGoal::Replacement),
+            ("release", &[name, id]) => namespace(name, id, NamespaceGoal::Release),
             ("remove", &[name, id]) => namespace(name, id, NamespaceGoal::Removal),
             ("promote", &[name, id, epoch, member]) => {
                 namespace(name, id, NamespaceGoal::Promotion { epoch: epoch.parse().ok()?, member: member.into() })
@@ -79,6 +85,8 @@ impl OperationHandle {
                 NamespaceGoal::Creation => Goal::NamespaceStarted(name),
                 NamespaceGoal::Placement(placement_id) => Goal::NamespacePlaced { name, placement_id: Some(*placement_id) },
                 NamespaceGoal::Removal => Goal::NamespaceErased { name, id: *id, force: false },
+                NamespaceGoal::Replacement => Goal::NamespaceReplaced { name, id: *id },
+                NamespaceGoal::Release => Goal::CopiesReleased(name),
                 NamespaceGoal::Promotion { .. } => Goal::NamespaceListed(name),
             },
             Self::Erasure { id, .. } => Goal::KeysScrubbed(*id),
@@ -88,7 +96,7 @@ impl OperationHandle {
     /// A [`Goal`] ignores the namespace's id, and the nodes that cannot scrub. An operation is done only when nothing is left.
     fn refine(&self, progress: Progress, view: &ClusterView) -> Progress {
         let unscrubbed: Vec<&String> = match self {
-            Self::Node { .. } => return progress,
+            Self::Node { .. } | Self::Namespace { goal: NamespaceGoal::Replacement, .. } => return progress,
             Self::Erasure { id, .. } => {
                 view.erasures.iter().filter(|erasure| erasure.id == *id).flat_map(|erasure| &erasure.awaited).collect()
             }
@@ -137,6 +145,8 @@ impl fmt::Display for OperationHandle {
             Self::Namespace { name, id: GroupId(id), goal } => match goal {
                 NamespaceGoal::Creation => write!(f, "create/{name}/{id}"),
                 NamespaceGoal::Placement(placement_id) => write!(f, "place/{name}/{id}/{placement_id}"),
+                NamespaceGoal::Replacement => write!(f, "replace/{name}/{id}"),
+                NamespaceGoal::Release => write!(f, "release/{name}/{id}"),
                 NamespaceGoal::Removal => write!(f, "remove/{name}/{id}"),
                 NamespaceGoal::Promotion { epoch, member } => write!(f, "promote/{name}/{id}/{epoch}/{member}"),
             },

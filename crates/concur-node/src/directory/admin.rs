@@ -8,8 +8,10 @@ use crate::handle::{Level, Refused};
 use crate::ids::{is_directory_id, member_id};
 use bytes::Bytes;
 use concur_core::{Footprint, GroupId, Wire};
-use concur_directory::{AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment, Node};
+use concur_directory::{AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment, Node, RestoreRequest};
 use concur_peers::{Change, ChangeError, Configuration, Outcome};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -45,7 +47,7 @@ impl DirectoryHandle {
     /// The id of the primary namespace. The directory overrides this node's configuration, which for a joined node may lack it.
     pub fn primary_group(&self) -> GroupId {
         let listed_id = self.local_copy().and_then(|directory| Some(directory.primary_namespace()?.0));
-        listed_id.unwrap_or(self.0.node.config.primary_group)
+        listed_id.unwrap_or_else(|| self.0.configured_primary())
     }
 
     /// The primary namespace, if it runs on this node.
@@ -132,13 +134,31 @@ impl DirectoryHandle {
         }
     }
 
+    /// Validates a restore before its upload, and returns the nodes that may receive the file.
+    ///
+    /// # Errors
+    ///
+    /// As for [`request`](Self::request).
+    pub async fn restore_nodes(&self, request: &RestoreRequest) -> Result<BTreeSet<String>, AdminError> {
+        let snapshot = self.snapshot().await?;
+        let directory = if self.0.handle().is_ok() { self.0.read().await? } else { self.preview_directory(&snapshot) };
+        Ok(directory.restore_nodes(request, &self.environment(&directory, &snapshot, Vec::new()))?)
+    }
+
+    /// The file from which this node seeds a restored group. It is deleted once the state is installed, or the order withdrawn.
+    pub fn seed_path(&self, id: GroupId) -> PathBuf {
+        self.0.seeder.upload_path(id)
+    }
+
     fn reply(&self, request: &AdminRequest, directory: Directory, members: Configuration, availability: Availability) -> AdminReply {
         let mut reply = AdminReply::new(directory, members, availability);
         if let AdminRequest::ReadAudit(index) = request {
             reply.audit = reply.directory.audit.page(*index);
         }
         reply.diagnose(self.0.node.config.find_strategy);
-        reply.configured_settings = self.0.node.config.groups.iter().map(|group| (group.id, group.settings.clone())).collect();
+        let present_id =
+            |id: GroupId| reply.directory.live_namespaces().map(|(id, _)| id).find(|live| live.is_related_to(id)).unwrap_or(id);
+        reply.configured_settings = self.0.node.config.groups.iter().map(|group| (present_id(group.id), group.settings.clone())).collect();
         reply
     }
 
@@ -160,7 +180,17 @@ impl DirectoryHandle {
         Ok(self.0.handle()?.read_with(Level::Strong, Footprint::Everything, LOOKUP_TIMEOUT, read).await?.0)
     }
 
-    fn prepare(&self, directory: &Directory, request: AdminRequest, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
+    fn prepare(
+        &self,
+        directory: &Directory,
+        mut request: AdminRequest,
+        environment: &Environment,
+    ) -> Result<Option<Command>, DirectoryError> {
+        if let AdminRequest::RecoverNamespace { id, name, wall_ms, .. } = &mut request
+            && let Some((predecessor, _)) = directory.namespace(name)
+        {
+            (*id, *wall_ms) = (predecessor.successor(concur_core::internal::fnv1a(id.0.to_le_bytes())), self.0.node.clock.wall_clock_ms());
+        }
         if let AdminRequest::CreateNamespace { id, name, kind, .. } = &request {
             if !kind.is_empty() && !self.0.other_kinds.contains(&kind.as_str()) {
                 let kinds = self.0.other_kinds.join(", ");
@@ -198,7 +228,7 @@ impl DirectoryHandle {
 
     pub(crate) fn environment(&self, directory: &Directory, snapshot: &NodeSnapshot, initial_commands: Vec<Bytes>) -> Environment {
         let config = &self.0.node.config;
-        let identifying_group = snapshot.directory().or(snapshot.groups.get(&config.primary_group));
+        let identifying_group = snapshot.directory().or(snapshot.groups.get(&self.0.configured_primary()));
         Environment {
             find_strategy: config.find_strategy,
             availability: self.availability(directory, snapshot),
@@ -239,7 +269,7 @@ impl DirectoryHandle {
         let context = &self.0;
         let not_ready =
             |reason: &dyn std::fmt::Display| DirectoryError::NotReady(format!("cannot found the cluster's directory: {reason}"));
-        let primary = snapshot.groups.get(&context.node.config.primary_group);
+        let primary = snapshot.groups.get(&context.configured_primary());
         let primary = primary.ok_or_else(|| not_ready(&"this node is not a member of the primary namespace; send the request to one"))?;
         loop {
             let reply = primary.entry.any_handle().change(Change::FoundDirectory, context.timeout()).await?;

@@ -141,7 +141,7 @@ impl DirectoryHandle {
 /// Proposes the directory if this node leads the primary namespace. The group refuses until all its voters have started.
 async fn propose_bootstrap(context: &DirectoryContext) {
     let Ok(snapshot) = context.control.snapshot().await else { return };
-    if let Some(primary) = snapshot.groups.get(&context.node.config.primary_group).filter(|primary| primary.is_leader) {
+    if let Some(primary) = snapshot.groups.get(&context.configured_primary()).filter(|primary| primary.is_leader) {
         let _ = primary.entry.any_handle().change(Change::FoundDirectory, context.timeout()).await;
     }
 }

@@ -171,6 +171,7 @@ impl Agent {
         };
         let entry = snapshot.groups.get(&group).map(|group| group.entry.clone());
         let name = entry.as_ref().map(|entry| &entry.name).or(directory.namespaces.get(&group).map(|namespace| &namespace.name));
+        let name = name.or(directory.successions.pending.get(&group).map(|succession| &succession.name));
         let runner = JobRunner {
             directory: snapshot.directory().map(|group| group.entry.id),
             context: self.context.clone(),

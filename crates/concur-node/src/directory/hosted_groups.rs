@@ -13,6 +13,8 @@ use std::path::Path;
 
 const FILE_NAME: &str = "hosted";
 const VERSION: u8 = 1;
+/// The version of a file that ends with seals. Earlier releases reject it, and so cannot run a sealed group.
+const SEALS_VERSION: u8 = 2;
 
 /// The contents of the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,9 +28,16 @@ impl HostedGroups {
     /// Fails if the file is damaged, or is from a later release.
     pub fn read(data_dir: &Path) -> Result<Self, NodeError> {
         let path = data_dir.join(FILE_NAME);
-        let decode = |bytes| match <(u8, HostingState)>::from_bytes(&Bytes::from(bytes)) {
-            Ok((VERSION, state)) => Ok(Self(state)),
-            _ => Err(ErrorKind::InvalidData.into()),
+        let decode = |bytes| {
+            let bytes = Bytes::from(bytes);
+            let state = match bytes.first() {
+                Some(&VERSION) => <(u8, HostingState)>::from_bytes(&bytes).ok().map(|(_, state)| state),
+                Some(&SEALS_VERSION) => {
+                    <(u8, HostingState, _)>::from_bytes(&bytes).ok().map(|(_, state, seals)| HostingState { seals, ..state })
+                }
+                _ => None,
+            };
+            state.map(Self).ok_or_else(|| ErrorKind::InvalidData.into())
         };
         read_checksummed(&path).and_then(|contents| contents.map_or(Ok(Self::default()), decode)).map_err(io(format!(
             "cannot read {}, which records the namespaces of this node. Move the data directory away and rebuild the node from its peers",
@@ -43,7 +52,11 @@ impl HostedGroups {
     /// Fails if the disk cannot be written.
     pub fn write(&self, data_dir: &Path) -> Result<(), NodeError> {
         let path = data_dir.join(FILE_NAME);
-        write_checksummed(&path, &(VERSION, self.0.clone()).to_bytes()).map_err(io(format!("cannot write {}", path.display())))
+        let contents = match self.seals.is_empty() {
+            true => (VERSION, self.0.clone()).to_bytes(),
+            false => (SEALS_VERSION, self.0.clone(), self.seals.clone()).to_bytes(),
+        };
+        write_checksummed(&path, &contents).map_err(io(format!("cannot write {}", path.display())))
     }
 }
 

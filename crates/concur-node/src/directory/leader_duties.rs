@@ -1,14 +1,20 @@
 //! Performs the jobs that the agent starts: the duties of a group's leader, and the [`Operation`]s of which every job consists.
 
 use super::DirectoryContext;
+use crate::control::GroupError;
 use crate::group_table::GroupEntry;
 use crate::handle::TokenRequest;
 use crate::ids::member_id;
-use concur_core::{Epoch, ReadToken, Wire};
-use concur_directory::{Command, Job, Operation};
+use crate::seeding::{SeedError, Seeder};
+use concur_core::{Epoch, GroupId, ReadToken, Wire};
+use concur_directory::{Command, Job, Operation, SuccessionStep};
 use concur_peers::{Change, Outcome};
 use std::fmt::Display;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The backoff after a failure to read or install a state. Each attempt may read a whole namespace.
+const SEED_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// What a job works on.
 pub(super) struct JobRunner {
@@ -48,10 +54,18 @@ impl JobRunner {
             Operation::Start(id) => control.start_hosted_group(id).await.map_err(|error| failure("start", &error)),
             Operation::Stop(id) => control.stop_group_by_id(id).await.map_err(|error| failure("stop", &error)),
             Operation::Erase(id) => {
+                self.context.seeder.remove_upload(id).map_err(|error| failure("erase", &error))?;
                 control.erase_group(id).await.map_err(|error| failure("erase", &error))?;
                 tracing::info!(namespace = name, "erased this node's copy");
                 Ok(())
             }
+            Operation::ReportPosition { successor, group } => {
+                let position = self.run_seeder(successor, "read its copy", move |seeder| seeder.position(group)).await?;
+                tracing::info!(namespace = name, ?position, "sealed this node's copy");
+                let step = SuccessionStep::ConfirmSeal { node: self.context.name().to_owned(), position };
+                self.context.execute(Command::Succession(successor, step), None).await.map_err(|error| failure("recover", &error))
+            }
+            Operation::Seed(id, seed) => self.run_seeder(id, "install the state", move |seeder| seeder.install(id, &seed)).await,
             Operation::Scrub => self.scrub().await,
             Operation::Write(_, body) => {
                 let request = TokenRequest::Write { session: None, body };
@@ -77,6 +91,27 @@ impl JobRunner {
                 self.context.execute(*command, None).await.map_err(|error| format!("cannot {action} in the directory: {error}"))
             }
         }
+    }
+
+    /// Runs a step of a succession on another thread, or tells the directory why it fails.
+    async fn run_seeder<T: Send + 'static>(
+        &self,
+        successor: GroupId,
+        action: &str,
+        step: impl FnOnce(&Seeder) -> Result<T, SeedError> + Send + 'static,
+    ) -> Result<T, String> {
+        let seeder = self.context.seeder.clone();
+        let cause = match tokio::task::spawn_blocking(move || step(&seeder)).await {
+            Ok(Ok(result)) => return Ok(result),
+            Ok(Err(error @ SeedError::Group(GroupError::NodeStopped))) => return Err(error.to_string()),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the state machine has panicked".into(),
+        };
+        let reason = format!("{} cannot {action} of {}: {cause}", self.context.name(), self.name);
+        // The next attempt reports it again.
+        let _ = self.context.execute(Command::Succession(successor, SuccessionStep::ReportError(reason.clone())), None).await;
+        tokio::time::sleep(SEED_RETRY_DELAY).await;
+        Err(reason)
     }
 
     /// Scrubs the node's files, or tells the directory why it cannot.

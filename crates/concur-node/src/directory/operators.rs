@@ -51,6 +51,18 @@ impl DirectoryHandle {
         Ok(self.supports_operators().await)
     }
 
+    /// Whether a quorum of the directory confirms that auth was disabled in the primary namespace when it was last mirrored.
+    pub async fn confirms_openness(&self) -> bool {
+        let Some(copy) = self.local_copy() else { return false };
+        self.supports_operators().await && self.refresh(&copy).await.is_ok_and(|current| !current.operators.primary.is_enabled)
+    }
+
+    /// Whether this node runs the primary namespace, and no quorum of it responds.
+    pub async fn lacks_primary_quorum(&self) -> bool {
+        let Some(primary) = self.primary_entry() else { return false };
+        primary.any_handle().probe_quorum(CATCH_UP_TIMEOUT).await.is_err()
+    }
+
     /// Briefly tries to bring this node's [copy](Self::local_copy) up to date.
     pub async fn catch_up(&self) {
         let catch_up = async {

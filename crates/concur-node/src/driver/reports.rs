@@ -68,6 +68,8 @@ pub(crate) enum EngineRequest {
     StartGroup,
     /// Complete the erasure of a group.
     Erase(StopReply),
+    /// Complete the earlier commands.
+    Barrier(StopReply),
     /// Return unused space to the file system.
     Defragment(oneshot::Sender<Result<(), DefragmentError>>),
 }

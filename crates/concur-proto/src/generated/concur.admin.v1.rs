@@ -312,6 +312,31 @@ pub struct Cluster {
     /// The pending change of the directory's own members.
     #[prost(string, optional, tag = "9")]
     pub directory_change: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "10")]
+    pub successions: ::prost::alloc::vec::Vec<Succession>,
+}
+/// A recovery or a restore of a namespace that has not switched the name yet.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Succession {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// The id that the namespace will have.
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
+    /// The reachable nodes that may have a copy.
+    #[prost(string, repeated, tag = "3")]
+    pub survivors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The voters that the namespace will have.
+    #[prost(string, repeated, tag = "4")]
+    pub voters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the namespace may lose.
+    #[prost(string, repeated, tag = "5")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "6")]
+    pub waiting: ::prost::alloc::string::String,
+    /// Whether the order needs an operator.
+    #[prost(bool, tag = "7")]
+    pub has_failed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Move {
@@ -599,7 +624,7 @@ pub struct NodeResponse {
 pub struct Namespace {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// A namespace that is removed and created again gets another. That of `default` is 0.
+    /// A namespace that is created again, recovered or restored gets another. `default` begins with 0.
     #[prost(uint64, tag = "2")]
     pub id: u64,
     #[prost(enumeration = "namespace::State", tag = "3")]
@@ -668,6 +693,12 @@ pub struct Namespace {
     /// It changes when another placement is ordered.
     #[prost(uint64, tag = "27")]
     pub placement_id: u64,
+    /// The nodes that keep a copy from before a recovery or a restore.
+    #[prost(string, repeated, tag = "28")]
+    pub former_holders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The node from whose copy or snapshot it was last recovered or restored.
+    #[prost(string, optional, tag = "29")]
+    pub source_node: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `Namespace`.
 pub mod namespace {
@@ -914,6 +945,44 @@ pub struct CancelNamespaceChangeRequest {
     #[prost(bool, tag = "3")]
     pub dry_run: bool,
     #[prost(bool, tag = "4")]
+    pub include_cluster: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoverNamespaceRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// A random number, which makes a retry harmless. With 0, the server chooses one.
+    #[prost(uint64, tag = "2")]
+    pub request_id: u64,
+    /// The survivor whose copy is used. The default is the most advanced.
+    #[prost(string, optional, tag = "3")]
+    pub source_node: ::core::option::Option<::prost::alloc::string::String>,
+    /// Recovers the namespace although a quorum of its voters is reachable.
+    #[prost(bool, tag = "4")]
+    pub ignore_quorum: bool,
+    #[prost(bool, tag = "5")]
+    pub dry_run: bool,
+    #[prost(bool, tag = "6")]
+    pub include_cluster: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoverNamespaceResponse {
+    /// Absent once the name has been switched.
+    #[prost(message, optional, tag = "1")]
+    pub succession: ::core::option::Option<Succession>,
+    /// Absent after a dry run.
+    #[prost(message, optional, tag = "2")]
+    pub operation: ::core::option::Option<Operation>,
+    #[prost(message, optional, tag = "3")]
+    pub cluster: ::core::option::Option<Cluster>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseFormerCopiesRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+    #[prost(bool, tag = "3")]
     pub include_cluster: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1294,6 +1363,8 @@ pub struct AuditEntry {
     /// `viewer`, `backup` or `admin`.
     #[prost(string, optional, tag = "17")]
     pub operator_role: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "70")]
+    pub predecessor_id: ::core::option::Option<u64>,
 }
 /// Nested message and enum types in `AuditEntry`.
 pub mod audit_entry {
@@ -1352,6 +1423,9 @@ pub mod audit_entry {
         DataAccessed = 19,
         /// region: a node began to send a snapshot. BACKUP_SAVED follows if it succeeds.
         BackupStarted = 20,
+        /// predecessor_id: the id that the namespace had before it was recovered or restored.
+        NamespaceReplaced = 70,
+        FormerCopiesReleased = 71,
     }
     impl Event {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1382,6 +1456,8 @@ pub mod audit_entry {
                 Self::DirectoryRecovered => "DIRECTORY_RECOVERED",
                 Self::DataAccessed => "DATA_ACCESSED",
                 Self::BackupStarted => "BACKUP_STARTED",
+                Self::NamespaceReplaced => "NAMESPACE_REPLACED",
+                Self::FormerCopiesReleased => "FORMER_COPIES_RELEASED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1409,6 +1485,8 @@ pub mod audit_entry {
                 "DIRECTORY_RECOVERED" => Some(Self::DirectoryRecovered),
                 "DATA_ACCESSED" => Some(Self::DataAccessed),
                 "BACKUP_STARTED" => Some(Self::BackupStarted),
+                "NAMESPACE_REPLACED" => Some(Self::NamespaceReplaced),
+                "FORMER_COPIES_RELEASED" => Some(Self::FormerCopiesReleased),
                 _ => None,
             }
         }
@@ -2282,7 +2360,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("concur.admin.v1.Admin", "RemoveNamespace"));
             self.inner.unary(req, path, codec).await
         }
-        /// Restores the last placement that a namespace has reached.
+        /// Restores the last placement that a namespace has reached, or withdraws its pending recovery or restore.
         pub async fn cancel_namespace_change(
             &mut self,
             request: impl tonic::IntoRequest<super::CancelNamespaceChangeRequest>,
@@ -2307,6 +2385,56 @@ pub mod admin_client {
                 .insert(
                     GrpcMethod::new("concur.admin.v1.Admin", "CancelNamespaceChange"),
                 );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces a namespace that has lost its quorum with one survivor's copy, under a new id. Writes that this copy lacks are lost.
+        pub async fn recover_namespace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecoverNamespaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecoverNamespaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/RecoverNamespace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RecoverNamespace"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Erases the copies that a namespace had before it was recovered or restored. Their nodes are `leavers` until they have.
+        pub async fn release_former_copies(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleaseFormerCopiesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NamespaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/ReleaseFormerCopies",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ReleaseFormerCopies"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to Erase; other nodes reject them
@@ -2984,10 +3112,30 @@ pub mod admin_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Restores the last placement that a namespace has reached.
+        /// Restores the last placement that a namespace has reached, or withdraws its pending recovery or restore.
         async fn cancel_namespace_change(
             &self,
             request: tonic::Request<super::CancelNamespaceChangeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NamespaceResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Replaces a namespace that has lost its quorum with one survivor's copy, under a new id. Writes that this copy lacks are lost.
+        async fn recover_namespace(
+            &self,
+            request: tonic::Request<super::RecoverNamespaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecoverNamespaceResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Erases the copies that a namespace had before it was recovered or restored. Their nodes are `leavers` until they have.
+        async fn release_former_copies(
+            &self,
+            request: tonic::Request<super::ReleaseFormerCopiesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::NamespaceResponse>,
             tonic::Status,
@@ -4138,6 +4286,96 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CancelNamespaceChangeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/RecoverNamespace" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecoverNamespaceSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::RecoverNamespaceRequest>
+                    for RecoverNamespaceSvc<T> {
+                        type Response = super::RecoverNamespaceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecoverNamespaceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::recover_namespace(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecoverNamespaceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/ReleaseFormerCopies" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReleaseFormerCopiesSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ReleaseFormerCopiesRequest>
+                    for ReleaseFormerCopiesSvc<T> {
+                        type Response = super::NamespaceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReleaseFormerCopiesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::release_former_copies(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReleaseFormerCopiesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

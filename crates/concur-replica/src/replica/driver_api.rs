@@ -163,6 +163,10 @@ impl<M: StateMachine> Replica<M> {
         (self.state.sequencer.mark().to_bytes(), self.state.entries(&self.cx))
     }
 
+    pub(crate) fn logged_ms(&self) -> u64 {
+        self.state.applied_table.logged_ms()
+    }
+
     /// The stamp for a reply that touches no state.
     pub fn current_stamp(&self) -> Stamp {
         current_stamp(Level::Eventual, &self.state.sequencer, &self.cx)

@@ -14,7 +14,7 @@
 use super::root_password::{RootPassword, RootState, check_no_references, replace_reference};
 use super::{CACHE_BYTES, FORCED_EPOCH_GAP, OfflineError, state_summary};
 use bytes::Bytes;
-use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, Rng, StateMachine, Strategy, Time};
+use concur_core::{BootCount, Config, Corrupt, Epoch, GroupId, Ordering, ReplicaId, StateMachine, Strategy};
 use concur_kv::{Kv, Revision};
 use concur_node::join::{JoinRecord, added_namespaces, find_running_quorums};
 use concur_node::metadata_files::{
@@ -23,9 +23,7 @@ use concur_node::metadata_files::{
 use concur_node::random::random_id;
 use concur_node::{HostedGroups, HostedRecord, NodeError, PendingPlacements, directory_id, is_directory_id, record_forced_recovery};
 use concur_peers::{Configuration, Role};
-use concur_replica::{
-    Event, Output, RecoveredState, Replica, Settings, configuration_of, logged_ms_of, machine_key, read_replica_entries, rebase_to_epoch,
-};
+use concur_replica::{RecoveredState, Settings, configuration_of, machine_key, read_replica_entries, rebase_to_epoch, replay_log};
 use concur_store::dir::{DataDir, Identity};
 use concur_store::engine::{Engine, EngineError, RedbEngine};
 use concur_store::log::Log;
@@ -35,9 +33,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The election timeout of the replica that replays the log, and the simulated time for which it runs.
+/// The election timeout of the replica that replays the log.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-const REPLAY_DURATION: Duration = Duration::from_secs(10);
 
 type StateEntries = Vec<(Bytes, Bytes)>;
 /// Calls [`Survivor::replay_log`] with an application's own state machine.
@@ -235,6 +232,7 @@ fn recover_groups(
             install_state(&mut node.engine, id, Vec::new(), Vec::new())?;
             dropped_groups.push(id);
         }
+        node.hosted.seals.retain(|group, _| !kept_groups.contains_key(group));
         without_directory(node.hosted, &dropped_groups).write(data_dir)?;
     }
     finish_recovery(&dir)?;
@@ -254,7 +252,7 @@ fn check_quorum_loss(
     }
     let reason = format!(
         "a quorum is running for {}. A recovery covers all of this node's namespaces, so it would stop those members and lose their latest \
-         writes. Start this node again, and save an unavailable namespace with `concur backup save --allow-stale`. To accept the loss, pass \
+         writes. Start this node again, and bring an unavailable namespace back with `concur namespace recover`. To accept the loss, pass \
          --ignore-quorum",
         quorums.join(", ")
     );
@@ -325,6 +323,15 @@ impl<'a> StoppedNode<'a> {
             }
         }
         groups.retain(|id| !is_directory_id(*id));
+        // Only the latest copy of a namespace is recovered. The earlier ones stay sealed, and an unfinished successor has no record.
+        let history = |group: &GroupId| match self.hosted.groups.get(group) {
+            Some(record) => Some(record.configuration.history),
+            None => (super::group_id(&super::namespace_name(self.dir.root(), *group)) == *group).then_some(Epoch(0)),
+        };
+        let rank = |group: &GroupId| (history(group), self.hosted.seals.contains_key(group));
+        let has_state = |group: &&GroupId| reader.mark(**group).is_ok_and(|mark| mark.is_some_and(|mark| !mark.is_empty()));
+        let copies: Vec<GroupId> = groups.iter().filter(has_state).copied().collect();
+        groups.retain(|group| !copies.iter().any(|other| other.is_related_to(*group) && rank(other) > rank(group)));
         Ok(groups)
     }
 
@@ -461,27 +468,8 @@ impl Survivor<'_> {
             Corrupt::new(format!("the group uses the strategy `{}`, which this binary does not support", configuration.strategy))
         })?;
         let Some(me) = configuration.member_by_name(&self.identity.name).map(|member| member.id) else { return Ok((entries, 0)) };
-        let is_total_order = strategy.traits.order == Ordering::Total;
-        let configuration = if is_total_order { with_sole_voting_weight(configuration, me) } else { configuration };
-        let wall_ms = logged_ms_of(&entries)?;
-        let mut output = Output::default();
         let settings = self.settings(me, &configuration, strategy, ordering);
-        let recovered = RecoveredState { records, state_entries: entries };
-        let mut replica = Replica::start(settings, recovered, machine, Time(0), wall_ms, Rng::new(1), &mut output)?;
-        let (mut now, mut was_applying) = (Time(0), false);
-        // The step that completes a long batch leaves the remaining decisions to the next.
-        while now.since(Time(0)) < REPLAY_DURATION || was_applying || replica.is_applying() {
-            replica.offer(Event::RecordsDurable(output.last_ticket));
-            if let Some(batch) = &output.write_batch {
-                replica.offer(Event::StateStored(batch.mark.frontier.clone()));
-            }
-            output.clear();
-            was_applying = replica.is_applying();
-            if !was_applying {
-                now = replica.wake_at().max(now + Duration::from_millis(1));
-            }
-            replica.step(now, wall_ms, &mut output);
-        }
+        let replica = replay_log(settings, RecoveredState { records, state_entries: entries }, None, machine)?.replica;
         Ok((replica.snapshot().1, replica.term()))
     }
 
@@ -507,12 +495,6 @@ impl Survivor<'_> {
                 concur_kv::Ordering::Total => Ordering::Total,
                 concur_kv::Ordering::PerKey => Ordering::Partial,
             },
-            // A replay has no peers, clients or ticks: each step applies its decisions and emits its changes.
-            write_batch_bytes_min: 0,
-            ack_before_apply: false,
-            bundle_commands_min: None,
-            queue_delay_target: None,
-            detects_slow_members: false,
             ..Settings::new(Arc::new(config), strategy, BootCount(random_id()))
         }
     }
@@ -534,14 +516,4 @@ impl Survivor<'_> {
         new_configuration.directory_founders.clear();
         new_configuration
     }
-}
-
-/// Returns the same epoch's configuration with all voting weight on `me`. The others remain voters, because rotation and slot ownership
-/// depend on their number.
-fn with_sole_voting_weight(mut configuration: Configuration, me: ReplicaId) -> Configuration {
-    for member in &mut configuration.members {
-        member.weight = u64::from(member.id == me);
-    }
-    (configuration.counts, configuration.quorums_by_region, configuration.first) = (None, false, None);
-    configuration
 }

@@ -160,6 +160,7 @@ impl World<'_> {
         let command = |body| Request::Command { session: None, body, timeout };
         let (group, request) = match operation {
             Operation::Execute(directory_command) => (DIRECTORY_ID, command(directory_command.encode(fingerprint))),
+            Operation::ReportPosition { .. } | Operation::Seed(..) => unreachable!("the operator orders no succession"),
             Operation::Write(group, body) => (group, command(body)),
             Operation::ProbeQuorum(group) => (group, strong_read(Footprint::read(Bytes::from_static(b"health")))),
             Operation::Change(group, epoch, change) => (group, Request::ChangeInEpoch { epoch, change, timeout }),
@@ -301,6 +302,8 @@ impl World<'_> {
             Operation::Start(group) => format!("starts {}", self.describe(*group)),
             Operation::Stop(group) => format!("stops {}", self.describe(*group)),
             Operation::Erase(group) => format!("erases {}", self.describe(*group)),
+            Operation::ReportPosition { group, .. } => format!("reports the position of {}", self.describe(*group)),
+            Operation::Seed(group, seed) => format!("seeds {}#{}", seed.name, group.0),
             Operation::Scrub => "scrubs its files".into(),
             Operation::Write(group, _) => format!("initialises {}", self.describe(*group)),
             Operation::ProbeQuorum(group) => format!("probes the quorum of {}", self.describe(*group)),

@@ -285,6 +285,29 @@ async fn read_names(member: &RunningMember<NameSet>) -> String {
 }
 
 #[test]
+fn custom_machine_is_recovered_while_its_members_run() {
+    use concur::directory::DirectoryRequest;
+    runtime().block_on(async {
+        let system = System { network: concur::Network::InProcess, peer_management: concur::PeerManagement::Dynamic, ..System::default() };
+        let cluster = system.concur_with(|_| NameSet::default()).await.unwrap();
+        let (member, directory) = (&cluster.members()[0], cluster.members()[0].directory());
+        execute(member, "+a").await;
+        execute(member, "-first").await;
+        retry_until_ok(|| directory.send(DirectoryRequest::recover_namespace("default", None).ignore_quorum())).await;
+        retry_until_ok(|| async {
+            let view = directory.send(DirectoryRequest::list()).await.unwrap();
+            let is_recovered = view.namespace("default").is_some_and(|primary| primary.source_node.is_some() && primary.voters.len() == 3);
+            is_recovered.then_some(()).ok_or(format!("{view:?}"))
+        })
+        .await;
+        for member in cluster.members() {
+            assert_eq!(read_names(member).await, "a");
+        }
+        cluster.stop().await.unwrap();
+    });
+}
+
+#[test]
 fn deletions_survive_restart_without_change_tracking() {
     runtime().block_on(async {
         for strategy in concur::strategies().iter().filter(|strategy| ["raft", "epaxos"].contains(&strategy.traits.name)) {

@@ -43,9 +43,11 @@ impl Host {
                 id,
                 self.resources.data_dir.free_bytes().map_or(0, |free_bytes| free_bytes - (free_bytes / 2).min(LOG_HEADROOM_BYTES)),
             ),
-            EngineRequest::Snapshot(..) | EngineRequest::OpenView(_) | EngineRequest::StartGroup | EngineRequest::Erase(_) => {
-                EngineCommand::Barrier(id)
-            }
+            EngineRequest::Snapshot(..)
+            | EngineRequest::OpenView(_)
+            | EngineRequest::StartGroup
+            | EngineRequest::Erase(_)
+            | EngineRequest::Barrier(_) => EngineCommand::Barrier(id),
         };
         self.engine_requests.next_id += 1;
         self.engine_requests.by_id.insert(id, (group, request));
@@ -58,7 +60,7 @@ impl Host {
         match request {
             EngineRequest::OpenView(view) => self.notify_group(group, GroupNotice::ViewUnavailable(view)),
             EngineRequest::StartGroup => self.fail_start(group, GroupError::StorageUnavailable),
-            EngineRequest::Erase(reply) => drop(reply.send(Err(GroupError::StorageUnavailable))),
+            EngineRequest::Erase(reply) | EngineRequest::Barrier(reply) => drop(reply.send(Err(GroupError::StorageUnavailable))),
             EngineRequest::Snapshot(..) | EngineRequest::Defragment(_) => {}
         }
     }
@@ -80,6 +82,8 @@ impl Host {
             }
             EngineRequest::OpenView(view) => self.notify_group(group, GroupNotice::OpenView(view)),
             EngineRequest::StartGroup => self.launch_group(group),
+            EngineRequest::Barrier(reply) if self.disk_space.is_engine_stalled => drop(reply.send(Err(GroupError::NoSpace))),
+            EngineRequest::Barrier(reply) => drop(reply.send(Ok(()))),
             EngineRequest::Erase(reply) => self.after_sync(SyncWaiter::Erasure(reply)),
         }
     }

@@ -17,6 +17,9 @@ use concur_store::engine::EngineCommand;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
+/// The disk space that the installation of a successor's state leaves to the running groups.
+const INSTALL_HEADROOM_BYTES: u64 = 64 << 20;
+
 impl Host {
     /// Handles the queued requests to start and stop groups. Returns whether there were any.
     pub(super) fn poll_control(&mut self, cx: &mut Context<'_>) -> bool {
@@ -29,15 +32,9 @@ impl Host {
                 ControlRequest::Start(source, reply) => self.handle_start(source, reply),
                 ControlRequest::StopById(id, reply) => self.begin_stop(id, reply),
                 ControlRequest::Erase(id, reply) => self.handle_erase(id, reply),
-                #[cfg(feature = "serve")]
-                ControlRequest::Seed(id, mut entries, reply) => {
-                    let mark = entries.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
-                    entries.sort();
-                    let batch = entries.into_iter().map(|(key, value)| (key, Some(value))).collect();
-                    let commands =
-                        [EngineCommand::BeginInstall(id), EngineCommand::Install(id, batch), EngineCommand::FinishInstall(id, mark)];
-                    self.with_engine(|write_behind| commands.into_iter().try_for_each(|command| write_behind.enqueue(command)));
-                    self.submit_engine_request(id, EngineRequest::Erase(reply));
+                ControlRequest::Engine(id, command, reply) => self.handle_engine_command(id, *command, reply),
+                ControlRequest::Records(id, reply) => {
+                    drop(reply.send(self.check_stopped(id).map(|()| self.stopped_groups.get(&id).cloned().unwrap_or_default())))
                 }
                 ControlRequest::Scrub(reply) => self.scrubs.request(reply),
                 ControlRequest::Configure(id, settings, reply) => {
@@ -180,7 +177,7 @@ impl Host {
     fn handle_stop(&mut self, name: String, reply: StopReply) {
         let id = match self.resources.group_table.get(&name).map(|entry| entry.id) {
             None => return drop(reply.send(Err(GroupError::NotRunning(name)))),
-            Some(id) if id == self.resources.primary_group => return drop(reply.send(Err(GroupError::IsPrimaryGroup(name)))),
+            Some(id) if id.is_related_to(self.resources.primary_group) => return drop(reply.send(Err(GroupError::IsPrimaryGroup(name)))),
             Some(id) => id,
         };
         self.begin_stop(id, reply);
@@ -219,12 +216,31 @@ impl Host {
         let _ = stopping_group.reply.send(Ok(()));
     }
 
-    fn handle_erase(&mut self, id: GroupId, reply: StopReply) {
-        if let Some(name) = self.groups.get(&id).map(|group| &group.name).or(self.starting_groups.get(&id).map(|group| &group.name)) {
-            return drop(reply.send(Err(GroupError::AlreadyRunning(name.clone()))));
+    /// Checks that a group does not run, and that its stored state can be changed.
+    fn check_stopped(&self, id: GroupId) -> Result<(), GroupError> {
+        match self.groups.get(&id).map(|group| &group.name).or(self.starting_groups.get(&id).map(|group| &group.name)) {
+            Some(name) => Err(GroupError::AlreadyRunning(name.clone())),
+            None if self.engine_error.is_some() => Err(GroupError::StorageUnavailable),
+            None => Ok(()),
         }
-        if self.engine_error.is_some() {
-            return drop(reply.send(Err(GroupError::StorageUnavailable)));
+    }
+
+    fn handle_engine_command(&mut self, id: GroupId, command: EngineCommand, reply: StopReply) {
+        if let Err(error) = self.check_stopped(id) {
+            return drop(reply.send(Err(error)));
+        }
+        if matches!(command, EngineCommand::Install(..))
+            && self.resources.data_dir.free_bytes().is_ok_and(|free| free < INSTALL_HEADROOM_BYTES)
+        {
+            return drop(reply.send(Err(GroupError::NoSpace)));
+        }
+        self.with_engine(|write_behind| write_behind.enqueue(command));
+        self.submit_engine_request(id, EngineRequest::Barrier(reply));
+    }
+
+    fn handle_erase(&mut self, id: GroupId, reply: StopReply) {
+        if let Err(error) = self.check_stopped(id) {
+            return drop(reply.send(Err(error)));
         }
         self.stopped_groups.remove(&id);
         self.resources.log_writer.log.remove_group(id);

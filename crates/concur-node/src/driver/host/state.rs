@@ -49,7 +49,7 @@ pub(crate) struct HostResources {
     pub(crate) engine_events: mpsc::UnboundedReceiver<EngineEvent>,
     pub(crate) peers: Peers,
     pub(crate) lineage: Arc<LineageStore>,
-    pub(crate) launcher: Box<dyn LaunchGroup>,
+    pub(crate) launcher: Arc<dyn LaunchGroup>,
     pub(crate) group_table: Groups,
     pub(crate) control_requests: mpsc::Receiver<ControlRequest>,
     /// Wakes the directory's agent when a configuration, a leader or a connection changes.
@@ -253,7 +253,7 @@ pub(crate) struct NodeMembership {
 
 impl NodeMembership {
     pub(super) fn new(mut listings: Vec<GroupListing>, primary_group: GroupId) -> Self {
-        listings.sort_by_key(|listing| listing.id != primary_group);
+        listings.sort_by_key(|listing| !listing.id.is_related_to(primary_group));
         let members = listings.iter().rev().flat_map(|listing| &listing.configuration.members);
         let initial_addresses = members.map(|member| (member.name.clone(), member.peer.clone())).collect();
         Self { listings, initial_addresses, ..Self::default() }

@@ -1,0 +1,107 @@
+//! Applies a stopped replica's log without its peers, for a recovery from quorum loss.
+//!
+//! In a total order, it applies every entry that the replica has accepted, because the lost members can no longer report which were
+//! acknowledged. In a partial order, it applies the entries that the replica knows to be committed. It writes nothing.
+
+use crate::{Event, Output, RecoveredState, Replica, Settings, WriteBatch, configuration_of, logged_ms_of};
+use bytes::Bytes;
+use concur_core::{Config, Corrupt, Ordering, Rng, StateMachine, StoredState, Time};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The election timeout of the replica, and the simulated time for which it runs.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+const REPLAY_DURATION: Duration = Duration::from_secs(10);
+
+/// The result of [`replay_log`].
+pub struct ReplayedLog<M: StateMachine> {
+    /// The replica at the end of its log.
+    pub replica: Replica<M>,
+    /// The entries in which its state differs from the stored one; `None` marks a deletion.
+    pub changes: BTreeMap<Bytes, Option<Bytes>>,
+    /// Whether `changes` replace the whole stored state.
+    pub is_full_state: bool,
+}
+
+/// Applies the whole log. The arguments are those of [`Replica::start_from`].
+///
+/// # Errors
+///
+/// [`Corrupt`] if the replica cannot start.
+pub fn replay_log<M: StateMachine>(
+    settings: Settings,
+    recovered_state: RecoveredState,
+    stored_state: Option<Arc<dyn StoredState>>,
+    machine: M,
+) -> Result<ReplayedLog<M>, Corrupt> {
+    let (settings, wall_ms) = (replay_settings(settings, &recovered_state)?, logged_ms_of(&recovered_state.state_entries)?);
+    let (mut output, has_stored_nothing) = (Output::default(), recovered_state.state_entries.is_empty());
+    let replica = Replica::start_from(settings, recovered_state, stored_state, machine, Time(0), wall_ms, Rng::new(1), &mut output)?;
+    let mut log = ReplayedLog { replica, changes: BTreeMap::new(), is_full_state: false };
+    let (mut now, mut was_applying) = (Time(0), false);
+    // The step that completes a long batch leaves the remaining decisions to the next.
+    while now.since(Time(0)) < REPLAY_DURATION || was_applying || log.replica.is_applying() {
+        log.replica.offer(Event::RecordsDurable(output.last_ticket));
+        log.add_changes(output.write_batch.take());
+        output.clear();
+        was_applying = log.replica.is_applying();
+        if !was_applying {
+            now = log.replica.wake_at().max(now + Duration::from_millis(1));
+        }
+        log.replica.step(now, wall_ms, &mut output);
+    }
+    for batch in [output.write_batch, log.replica.take_unflushed()] {
+        log.add_changes(batch);
+    }
+    // A machine's initial content is not a change.
+    if has_stored_nothing && log.replica.has_state() {
+        log.changes = log.replica.snapshot().1.into_iter().map(|(key, value)| (key, Some(value))).collect();
+    }
+    Ok(log)
+}
+
+impl<M: StateMachine> ReplayedLog<M> {
+    /// The logged time of the last applied batch; 0 in a partial order, where it does not show how much was applied.
+    pub fn logged_ms(&self) -> u64 {
+        if self.replica.settings().strategy.traits.order == Ordering::Total { self.replica.logged_ms() } else { 0 }
+    }
+
+    fn add_changes(&mut self, batch: Option<WriteBatch>) {
+        let Some(batch) = batch else { return };
+        if batch.is_full_state {
+            self.changes.clear();
+            self.is_full_state = true;
+        }
+        self.changes.extend(batch.changes.into_iter().map(|change| (change.key, change.value)));
+    }
+}
+
+impl<M: StateMachine> std::fmt::Debug for ReplayedLog<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ReplayedLog").field("mark", &self.replica.mark()).finish_non_exhaustive()
+    }
+}
+
+fn replay_settings(mut settings: Settings, recovered_state: &RecoveredState) -> Result<Settings, Corrupt> {
+    let mut configuration = configuration_of(&recovered_state.state_entries)?.unwrap_or_else(|| (*settings.configuration).clone());
+    let is_total_order = settings.find_strategy(&configuration.strategy).is_some_and(|strategy| strategy.traits.order == Ordering::Total);
+    if is_total_order && configuration.voters().contains(settings.config.me) {
+        // The others remain voters, because rotation and slot ownership depend on their number.
+        configuration.members.iter_mut().for_each(|member| member.weight = u64::from(member.id == settings.config.me));
+        (configuration.counts, configuration.quorums_by_region, configuration.first) = (None, false, None);
+    }
+    settings.adopt_configuration(configuration)?;
+    Ok(Settings {
+        config: Arc::new(Config { heartbeat: ELECTION_TIMEOUT / 10, election: ELECTION_TIMEOUT, ..(*settings.config).clone() }),
+        // A replay has no peers or clients: each step applies its decisions and emits its changes.
+        write_batch_bytes_min: 0,
+        ack_before_apply: false,
+        bundle_commands_min: None,
+        queue_delay_target: None,
+        detects_slow_members: false,
+        preferred_leaders: Vec::new(),
+        configured_regions: None,
+        ..settings
+    })
+}
