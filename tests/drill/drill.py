@@ -97,7 +97,7 @@ class Cluster:
             if words[-1] == "&":
                 self.members[words[words.index("--name") + 1]].spawn(words[:-1])
             elif words[0] == "export":
-                self.environment.update(word.split("=", 1) for word in words[1:])
+                self.environment.update(word.partition("=")[::2] for word in words[1:])
             else:
                 result = self.attempt(command)
                 output = result.stdout + result.stderr

@@ -13,6 +13,7 @@ mod holders;
 mod namespace;
 mod node;
 mod recover;
+mod recover_directory;
 mod region;
 
 pub(crate) use audit::AuditCommand;

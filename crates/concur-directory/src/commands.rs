@@ -155,7 +155,9 @@ impl Directory {
     /// As for [`execute`](Self::execute).
     pub fn execute_as(&mut self, command: Command, author: &Author) -> Result<(), DirectoryError> {
         // A succession records its own changes, in the name of the operator who ordered it.
-        let before = (!matches!(command, Command::Succession(..))).then(|| self.audited_state(command.scope()));
+        // In a recovered directory, adopting a group can retire another.
+        let before = (!matches!(command, Command::Succession(..)))
+            .then(|| self.audited_state(command.scope().filter(|id| self.recovery.history.0 == 0 || self.is_id_used(*id))));
         self.change(command, author)?;
         before.into_iter().for_each(|before| self.record_changes(before, author));
         self.complete_erasures(author);
@@ -249,9 +251,9 @@ impl Directory {
         concur_core::internal::fnv1a(bytes)
     }
 
-    /// Whether the directory has never listed a group, and its name is free.
+    /// Whether the directory has never listed a group, and can adopt it.
     pub fn is_unknown(&self, group: &GroupReport) -> bool {
-        !self.is_id_used(group.id) && self.namespace(&group.name).is_none()
+        !self.is_id_used(group.id) && (self.namespace(&group.name).is_none() || self.rival_of(group).is_some())
     }
 
     fn live_namespace_mut(&mut self, id: GroupId) -> Result<&mut Namespace, DirectoryError> {
@@ -338,7 +340,9 @@ impl Directory {
         let spec = NamespaceSpec { placement: Placement::Pinned, regions, ..NamespaceSpec::default() };
         self.adopt_regions(group.configuration.allowed_regions.iter().flatten().map(|region| (region.clone(), BTreeSet::new())).collect());
         self.add_members_as_nodes(&group.configuration);
+        let (id, rival) = (group.id, self.rival_of(&group));
         self.namespaces.insert(group.id, new_namespace(group, spec, Holder::Member));
+        rival.into_iter().for_each(|rival| self.retire_loser(id, rival));
     }
 
     fn adopt_with_settings(&mut self, group: GroupReport, settings: NamespaceSettings) {

@@ -6,7 +6,9 @@
 //! The copy may lack any number of commands, and the lost voters may even continue behind a partition. So the successor drops pending
 //! moves, takes each namespace's rule from its reports, and moves and erases nothing until the operator resumes it.
 
-use crate::{AuditEvent, Author, DIRECTORY_NAME, Directory, DirectoryError, HostedRecord, HostingState, NODES_MAX, RegionRule};
+use crate::{
+    AuditEvent, Author, DIRECTORY_NAME, Directory, DirectoryError, GroupReport, HostedRecord, HostingState, NODES_MAX, RegionRule,
+};
 use concur_core::{Epoch, GroupId, wire_struct};
 use concur_peers::{Configuration, Member, Newcomer, Role};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,6 +66,8 @@ pub(crate) struct RecoveryState {
     pub(crate) is_paused: bool,
     /// The nodes that have not registered since the recovery, and so may not obey this directory.
     pub(crate) awaited_nodes: BTreeSet<String>,
+    /// The namespaces of the recovered copy.
+    inherited_ids: BTreeSet<GroupId>,
     /// The namespaces that were ordered to change their rules since the recovery.
     ordered_rules: BTreeSet<GroupId>,
 }
@@ -195,8 +199,17 @@ impl Directory {
         let mut ancestors = self.recovery.ancestors.clone();
         ancestors.extend([self.position()]);
         let awaited_nodes = next.nodes.keys().cloned().collect();
-        next.recovery = RecoveryState { history, ancestors, is_paused: true, awaited_nodes, ordered_rules: BTreeSet::new() };
+        next.recovery = RecoveryState {
+            history,
+            ancestors,
+            is_paused: true,
+            awaited_nodes,
+            inherited_ids: self.namespaces.keys().copied().collect(),
+            ordered_rules: BTreeSet::new(),
+        };
         next.previous_placements.clear();
+        // A withdrawal would erase a successor that may have begun to serve.
+        next.successions.pending.clear();
         for (id, _) in self.live_namespaces() {
             next.namespaces.entry(id).and_modify(|namespace| namespace.target = None);
             next.inherit_rule(id);
@@ -209,6 +222,20 @@ impl Directory {
     /// Whether a node has not registered since the directory's recovery.
     pub(crate) fn awaits_node(&self, name: &str) -> bool {
         self.recovery.awaited_nodes.contains(name)
+    }
+
+    /// The group that has this one's name, if the two differ by a recovery or restore that this directory has missed.
+    pub(crate) fn rival_of(&self, group: &GroupReport) -> Option<GroupId> {
+        let (id, listed) = self.namespace(&group.name).filter(|_| self.recovery.history.0 > 0 && self.succession(&group.name).is_none())?;
+        (listed.is_live() && id.is_related_to(group.id)).then_some(id)
+    }
+
+    /// Leaves the name to the later of two rivals, unless this directory has started the listed one. The other keeps its copies.
+    pub(crate) fn retire_loser(&mut self, adopted_id: GroupId, listed_id: GroupId) {
+        let (adopted, listed) = (&self.namespaces[&adopted_id], &self.namespaces[&listed_id]);
+        let is_own = listed.first_configuration.is_some() && !self.recovery.inherited_ids.contains(&listed_id);
+        let is_replaced = !is_own && adopted.configuration.history > listed.configuration.history;
+        self.retire(if is_replaced { listed_id } else { adopted_id });
     }
 
     /// Takes a namespace's rule from its reported configuration, unless this history has ordered one.
@@ -257,4 +284,4 @@ impl HostingState {
 
 wire_struct!(DirectoryReport { node, incarnation, configuration, copy, has_quorum, is_sound, ancestors });
 wire_struct!(DirectoryRecoveryPlan { source, version, is_quorum_lost, followers, unreachable });
-wire_struct!(RecoveryState { history, ancestors, is_paused, awaited_nodes, ordered_rules });
+wire_struct!(RecoveryState { history, ancestors, is_paused, awaited_nodes, inherited_ids, ordered_rules });

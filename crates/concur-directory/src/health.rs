@@ -56,7 +56,9 @@ pub fn assess_health(status: &mut StatusResponse, directory: Option<&ClusterView
         let scrub_error = directory.and_then(|directory| directory.node(&node.name)?.scrub_error.as_ref());
         let scrub_error = scrub_error.map(|error| format!("{SCRUB_ERROR_PREFIX}{error}")).filter(|error| !node.errors.contains(error));
         node.errors.extend(scrub_error);
-        let is_leaderless = !node.replicas.is_empty() && node.replicas.iter().all(|replica| replica.leader.is_empty());
+        let is_primary = |replica: &ReplicaStatus| status.namespaces.iter().any(|it| it.is_primary && it.name == replica.namespace);
+        let is_leaderless = node.replicas.iter().any(|replica| replica.leader.is_empty() && is_primary(replica))
+            || (!node.replicas.is_empty() && node.replicas.iter().all(|replica| replica.leader.is_empty()));
         if node.health() == NodeHealth::Healthy && (is_leaderless || !node.errors.is_empty()) {
             node.set_health(NodeHealth::Degraded);
         }

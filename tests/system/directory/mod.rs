@@ -6,6 +6,7 @@ mod admin_api;
 mod auditor;
 mod backup_residency;
 mod backups;
+mod directory_recovery;
 mod growth;
 mod health;
 mod histories;

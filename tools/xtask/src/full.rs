@@ -262,6 +262,7 @@ fn run_partition_tests(options: &Options) -> Result<()> {
 
 fn run_drill(_: &Options) -> Result<()> {
     tools::require(&["openssl", "python3"])?;
+    system_tests("directory_recovery:: --ignored").run()?;
     script("tests/drill/drill.py").arg(tools::build_concur()?).run()
 }
 

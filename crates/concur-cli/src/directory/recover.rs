@@ -9,7 +9,7 @@ use serde_json::json;
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
-    /// Name of the namespace
+    /// Name of the namespace, or `@directory` for the cluster's directory
     name: String,
     /// Survivor whose copy is used [default: the most advanced]
     #[arg(long, env = "CONCUR_SURVIVOR", value_name = "NODE")]
@@ -20,6 +20,9 @@ pub(crate) struct RecoverArgs {
     /// Confirm that acknowledged writes may be lost
     #[arg(long, env = "CONCUR_YES")]
     yes: bool,
+    /// Let a recovered directory move and erase namespaces again
+    #[arg(long, env = "CONCUR_RESUME", conflicts_with = "dry_run")]
+    resume: bool,
     #[command(flatten)]
     progress: ProgressArgs,
 }
@@ -37,7 +40,17 @@ pub(crate) struct ReleaseArgs {
 
 impl RecoverArgs {
     pub(super) async fn run(self) -> CliResult {
-        let Self { name, survivor, ignore_quorum, yes, progress } = self;
+        let Self { name, survivor, ignore_quorum, yes, resume, progress } = self;
+        match (name == "@directory", resume) {
+            (true, _) if survivor.is_some() || ignore_quorum => {
+                let reason = "--survivor and --ignore-quorum do not apply to the directory; stop the nodes that must not take part";
+                return Err(Failure::new(ExitStatus::UsageError, reason));
+            }
+            (true, true) => return super::recover_directory::resume(&progress.request).await,
+            (true, false) => return super::recover_directory::recover(&progress.request, yes).await,
+            (false, true) => return Err(Failure::new(ExitStatus::UsageError, "--resume applies only to `@directory`")),
+            (false, false) => {}
+        }
         let (admin, request) = (progress.request.admin()?, DirectoryRequest::recover_namespace(&name, survivor));
         let request = if ignore_quorum { request.ignore_quorum() } else { request };
         let mut view = admin.send(request.clone().dry_run()).await?;

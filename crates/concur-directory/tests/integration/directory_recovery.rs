@@ -2,7 +2,9 @@
 
 use crate::model::{Model, names};
 use concur_core::{Epoch, StateMachine};
-use concur_directory::{Author, Command, Directory, DirectoryReport, DirectoryRequest, RegionRule, plan_directory_recovery};
+use concur_directory::{
+    Author, Command, Directory, DirectoryReport, DirectoryRequest, GroupReport, Holder, RegionRule, plan_directory_recovery,
+};
 use concur_peers::{Configuration, Newcomer};
 
 fn report(name: &str, directory: &Directory, configuration: &Configuration) -> DirectoryReport {
@@ -96,4 +98,20 @@ fn separate_recoveries_differ_and_the_later_one_wins() {
     };
     assert_ne!(history("n0", 600_000), history("n2", 600_000));
     assert!(history("n0", 660_000) > history("n2", 600_000));
+}
+
+#[test]
+fn successor_adopts_the_latest_missed_recovery_and_keeps_the_other_copies() {
+    let mut model = Model::with_nodes(&["a"; 3]);
+    let first = model.create("app", |_| ()).unwrap();
+    recover(&mut model);
+    let [earlier, later] = [0x1111_1111_1111_1111, 0x2222_2222_2222_2222].map(|random| first.successor(random));
+    for (id, history) in [(later, Epoch(20)), (earlier, Epoch(10))] {
+        let configuration = Configuration { epoch: history, history, ..model.namespace("app").configuration.clone() };
+        model.directory.execute(Command::Report(GroupReport { id, name: "app".into(), is_per_key: false, configuration })).unwrap();
+        assert_eq!(model.directory.namespace("app").unwrap().0, later);
+    }
+    for id in [first, earlier] {
+        assert_eq!(Vec::from_iter(model.directory.namespaces[&id].holders.values().copied()), [Holder::Diverged; 3]);
+    }
 }

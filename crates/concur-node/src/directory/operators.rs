@@ -99,7 +99,7 @@ impl DirectoryHandle {
         self.0.execute_for(author, command, None).await
     }
 
-    async fn replica_status(&self) -> Option<GroupStatus> {
+    pub(super) async fn replica_status(&self) -> Option<GroupStatus> {
         self.0.entry()?.any_handle().status().await.ok()
     }
 

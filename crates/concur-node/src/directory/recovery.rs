@@ -241,7 +241,7 @@ impl DirectoryHandle {
 
     async fn report_directory(&self, probes_quorum: bool) -> Result<PeerReport, DirectoryError> {
         let has_quorum = probes_quorum && self.refresh(&self.local_copy().unwrap_or_default()).await.is_ok();
-        let is_sound = self.storage_errors().await.is_empty();
+        let is_sound = self.replica_status().await.is_some_and(|status| status.errors.is_empty() && !status.is_diverged);
         let (snapshot, copy) = (self.0.control.snapshot().await.map_err(|error| self.failure(error))?, self.local_copy());
         let members = snapshot.groups.values().flat_map(|group| &group.configuration.members).map(|member| (&member.name, &member.peer));
         let nodes = copy.iter().flat_map(|copy| &copy.nodes).map(|(name, node)| (name, &node.peer));
