@@ -91,6 +91,7 @@ impl NodeList {
         let stop = StopSignal::spawn(stop).map_err(node_error)?;
         let nodes = BTreeMap::from_iter(self.nodes.iter().map(|(name, address)| (name.clone(), concur_tls::address(address))));
         let enrol = |config: &mut NodeConfig, peers: &Listeners, probes: [&Listeners; 2]| -> Result<_, RunError> {
+            config.jurisdictions = known_jurisdictions(system, config);
             config.preferred_leaders.clone_from(&system.lead);
             let enrolment = Enrolment::open(config, &nodes).map_err(node_error)?;
             let room = WaitingRoom::open(peers, probes, None).map_err(node_error)?;
@@ -149,8 +150,7 @@ impl InitialData for InitialBackup<'_> {
     }
 
     fn install(&mut self, config: &NodeConfig) -> Result<(), OfflineError> {
-        let members = config.members.iter().map(|member| Member { region: member.region.clone(), ..Member::new(&member.name, "", "") });
-        let regions = System { members: members.collect(), ..self.system.clone() }.jurisdictions_by_region();
+        let regions = known_jurisdictions(self.system, config);
         self.backup.regions.extend(regions.into_iter().filter(|(_, jurisdictions)| !jurisdictions.is_empty()));
         let restored = offline::restore_backup_as(config.clone(), &self.backup, FileOptions::default())?;
         restored.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -171,6 +171,12 @@ impl InitialBackup<'_> {
         }
         Ok(())
     }
+}
+
+/// The jurisdictions of the file's regions, and of those that the members have only in their flags.
+fn known_jurisdictions(system: &System, config: &NodeConfig) -> BTreeMap<String, BTreeSet<String>> {
+    let members = config.members.iter().map(|member| Member { region: member.region.clone(), ..Member::new(&member.name, "", "") });
+    System { members: members.collect(), ..system.clone() }.jurisdictions_by_region()
 }
 
 fn refusal(what: &str, reason: String) -> NodeError {

@@ -44,6 +44,7 @@ impl Hosts {
         let (mut command, nodes) = (concur(), Vec::from_iter((0..self.size).map(|i| format!("n{i}={}", self.peers[i]))).join(","));
         command.args(["serve", "--nodes", &nodes, "--name", &format!("n{index}"), "--data-dir", &self.data_dir(index)]);
         command.args(["--listen-client-urls", &self.clients[index], "--log-segment-bytes", "4MiB"]).args(SHORT_TIMEOUTS);
+        command.args(["--region", &format!("zone-{}", index % 3)]);
         command.args(self.flags.split_whitespace()).current_dir(CERTIFICATES);
         command.envs(self.has_password.then(|| ("CONCUR_ROOT_PASSWORD_FILE", self.dir.file("password"))));
         command
@@ -171,7 +172,7 @@ fn nodes_bootstrap_together_and_rebuild_a_lost_disk() {
 #[test]
 fn unsafe_or_inconsistent_start_is_refused() {
     let mut hosts = Hosts::protected("list-refusals", 1);
-    hosts.serve_command(1).assert_fails_with(2, &["is not one of n0"]);
+    hosts.serve_command(1).assert_fails_with(64, &["is not one of n0"]);
     hosts.serve_command(0).args(["--quorums", "region"]).assert_fails_with(3, &["chooses its voters"]);
     fs::write(hosts.dir.file("password"), "\n").unwrap();
     hosts.serve_command(0).assert_fails_with(1, &["1 to 72 bytes"]);
@@ -215,7 +216,25 @@ fn rebuilt_node_is_unready_while_its_namespace_lacks_a_quorum() {
 
 #[test]
 #[ignore = "cargo xtask full nodes"]
-fn empty_majority_waits_for_the_survivor_and_its_recovery() {
+fn empty_majority_waits_for_an_online_recovery() {
+    lose_quorum(|hosts| {
+        for arguments in ["@directory --yes", "@directory --resume", "default --yes"] {
+            hosts.run(&format!("namespace recover {arguments}"));
+        }
+    });
+}
+
+#[test]
+#[ignore = "cargo xtask full nodes"]
+fn empty_majority_waits_for_an_offline_recovery() {
+    lose_quorum(|hosts| {
+        hosts.process(0).terminate();
+        concur().args(["recover", "--force-new-cluster", "--data-dir", &hosts.data_dir(0), "--yes"]).assert_success();
+        hosts.start(0..1);
+    });
+}
+
+fn lose_quorum(recover: fn(&mut Hosts)) {
     let mut hosts = Hosts::new("list-quorum", 3);
     hosts.start_until_ready(0..3);
     hosts.run("put key kept");
@@ -225,11 +244,11 @@ fn empty_majority_waits_for_the_survivor_and_its_recovery() {
     (1..3).for_each(|index| hosts.wait_for_probe(index, "no answer from n0"));
     hosts.start(0..1);
     hosts.wait_for_probe(1, "concur namespace recover");
-    hosts.process(0).terminate();
-    concur().args(["recover", "--force-new-cluster", "--data-dir", &hosts.data_dir(0), "--yes"]).assert_success();
-    hosts.start(0..1);
+    recover(&mut hosts);
     hosts.wait_until_ready(0..3);
     hosts.wait_for_count("member list", "voter", 3);
+    hosts.lose_disks(2..3);
+    hosts.start_until_ready(0..3);
     assert!(hosts.run("get key").contains("kept"));
 }
 

@@ -56,7 +56,7 @@ impl ServeArgs {
             }
         }
         let client = options.advertise_client.iter().find(|address| !is_unix_socket(address)).cloned().unwrap_or(client);
-        system.members.push(Member { region: options.region.clone().unwrap_or_default(), ..Member::new(&name, peer, client) });
+        system.members.push(Member::new(&name, peer, client));
         system.quorum_size = 1;
         let list = NodeList { nodes, root_password_file: root_password_file.clone(), backups: restore.clone() };
         list.check(system, options).map_err(|error| Failure::new(ExitStatus::InvalidInput, error.to_string()))?;

@@ -11,6 +11,8 @@ use std::collections::{BTreeSet, HashSet};
 /// Each letter is a node's name.
 type Names = &'static str;
 
+type Protocol = fn(&EmptyNode, &PollReplies) -> BootstrapStep;
+
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Process {
     list: Names,
@@ -80,7 +82,7 @@ impl World {
         polls
     }
 
-    fn successors(&self, lists: &[Names], faults_max: usize) -> Vec<Self> {
+    fn successors(&self, protocol: Protocol, lists: &[Names], faults_max: usize) -> Vec<Self> {
         let mut worlds = Vec::new();
         for (index, process) in self.processes.iter().enumerate() {
             let mut add = |next: Process, is_fault: bool| {
@@ -89,7 +91,7 @@ impl World {
                 worlds.push(world);
             };
             if process.cluster.is_none() {
-                let mut steps = Vec::from_iter(self.possible_polls(process).iter().map(|poll| process.node.next_step(poll)));
+                let mut steps = Vec::from_iter(self.possible_polls(process).iter().map(|poll| protocol(&process.node, poll)));
                 steps.retain(|step| !matches!(step, BootstrapStep::Wait(_)));
                 steps.dedup();
                 steps.into_iter().for_each(|step| add(process.after(step).unwrap(), false));
@@ -140,8 +142,12 @@ impl World {
     }
 }
 
-/// Visits every reachable state. The processes start with the lists in turn.
 fn search(names: Names, lists: &[Names], faults_max: usize) {
+    search_with(EmptyNode::next_step, names, lists, faults_max);
+}
+
+/// Visits every reachable state. The processes start with the lists in turn.
+fn search_with(protocol: Protocol, names: Names, lists: &[Names], faults_max: usize) {
     let (mut pending, mut visited, mut has_founded) = (vec![World::new(names, lists)], HashSet::new(), false);
     while let Some(world) = pending.pop() {
         world.check_disks();
@@ -149,18 +155,27 @@ fn search(names: Names, lists: &[Names], faults_max: usize) {
         has_founded |= !clusters.is_empty();
         // Nodes with different lists may have no host in common.
         assert!(lists.len() > 1 || clusters.len() <= 1, "two clusters: {world:#?}");
-        if lists == [names] {
-            world.clone().check_progress();
-        }
-        pending.extend(world.successors(lists, faults_max).into_iter().filter(|next| visited.insert(next.clone())));
+        pending.extend(world.successors(protocol, lists, faults_max).into_iter().filter(|next| visited.insert(next.clone())));
     }
     assert!(has_founded);
+    visited.iter().filter(|_| lists == [names]).cloned().for_each(World::check_progress);
     println!("{names} with {lists:?} and {faults_max} faults: {} states", visited.len());
 }
 
 #[test]
 fn lost_disk_never_leads_to_a_second_cluster() {
     search("abc", &["abc"], 1);
+}
+
+#[test]
+#[should_panic(expected = "two clusters")]
+fn search_catches_bootstrap_by_majority() {
+    let by_majority: Protocol = |node, poll| {
+        let mut answers = poll.clone();
+        answers.retain(|name, reply| reply.is_ok() || *name == node.applicant.node.name);
+        node.next_step(if 2 * answers.len() > poll.len() { &answers } else { poll })
+    };
+    search_with(by_majority, "abc", &["abc"], 1);
 }
 
 #[test]
