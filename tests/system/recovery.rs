@@ -224,7 +224,12 @@ async fn member_that_bootstraps_instead_of_joining_is_not_promoted() {
     let (peer, endpoint) = (cluster.peer_address(0).to_owned(), cluster.endpoints(&[2]));
     let add = concur().args(["member", "add", "n0", &peer, "--endpoints", &endpoint, "--wait-time", "1ms"]).output().unwrap();
     assert!(cluster.log(2).contains("n0 (joining)"), "{add:?}");
+    // With a member's answer, it would not bootstrap.
+    cluster.kill(2);
+    cluster.clear_log(0);
     cluster.start(0);
+    cluster.process(0).wait_for_log("opened the data directory");
+    cluster.start(2);
     assert_exits_as_removed(&mut cluster, 0);
     assert!(!cluster.log(2).contains("n2 (voter), n0 (voter)"), "{}", cluster.log_tails());
     write_keys(&cluster, 2, "still-alone", 1).await;
@@ -247,6 +252,16 @@ async fn check_empty_disks(strategy: &str) {
     }
     for i in [1, 2] {
         cluster.start(i);
+        cluster.process(i).wait_for_log("a listed member has data");
+        cluster.kill(i);
+    }
+    // They do bootstrap while the survivor is down.
+    for i in [1, 2] {
+        cluster.kill(0);
+        cluster.clear_log(i);
+        cluster.start(i);
+        cluster.process(i).wait_for_log("opened the data directory");
+        cluster.start(0);
         wait_until!(cluster, cluster.log(i).contains("this node's disk was rejected"));
     }
     let put = concur().args(["put", "split", "brain", "--endpoints", &cluster.endpoints(&[1, 2]), "--timeout", "3s"]).output().unwrap();

@@ -1,5 +1,7 @@
 //! Servers that start from `zoo.cfg`, and the commands that reach their tree natively.
 
+mod ensembles;
+
 use crate::zookeeper_client::{Client, four_letter_word};
 use crate::{concur, repository_path};
 use concur_client::tree::Identity;
@@ -23,7 +25,10 @@ struct Server {
 
 impl Server {
     fn start(id: usize, config: &str, native_address: String) -> Self {
-        let dir = TempDir::new(&format!("zoo-cfg-{id}"));
+        Self::start_in(TempDir::new(&format!("zoo-cfg-{id}")), id, config, native_address)
+    }
+
+    fn start_in(dir: TempDir, id: usize, config: &str, native_address: String) -> Self {
         let client_port = port_of(&free_address());
         let client_address = format!("127.0.0.1:{client_port}");
         let super_digest = format!("DigestAuthenticationProvider.superDigest={}", Identity::digest(SUPER).id);
@@ -139,8 +144,7 @@ fn administration_needs_the_super_user() {
 }
 
 fn files_contain(path: &Path, text: &str) -> bool {
-    let status = Command::new("grep").args(["-rqF", text]).arg(path).status().unwrap();
-    status.code() != Some(1)
+    Command::new("grep").args(["-rqsF", text]).arg(path).status().unwrap().success()
 }
 
 #[test]
@@ -148,7 +152,7 @@ fn erased_subtree_is_in_no_file_and_no_export() {
     let mut server = Server::start(1, &server_line((1, "participant")), free_address());
     server.process.wait_until_ready();
     server.run("tree create /u/secret-name/card secret-data --parents --acl auth::cdrwa --digest ann:pw");
-    server.run("tree create /u/other kept-data");
+    server.run("tree create /u/other kept-data --digest ann:pw");
     assert!(files_contain(&server.dir, "secret-"));
     let erase = |words: &str| server.command(&format!("erase {words} -n zookeeper --digest {SUPER}"));
     for (words, reason) in [("/u", "has children"), ("/ --prefix", "built-in"), ("/u /w", "no ranges")] {

@@ -5,11 +5,10 @@ use crate::directory::namespaces_table;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table, or_dash};
 use clap::Args;
-use concur::membership::Configuration;
 use concur_client::GroupStatus;
 use concur_client::admin::{ClusterStatus, ListedMember, MemberList, NodeStatus};
 use concur_client::directory::{NamespaceState, NamespaceView};
-use concur_core::{MemberState, Wire};
+use concur_core::MemberState;
 use concur_proto::concur::admin::v1::{NamespaceHealth, NamespaceStatus, NodeHealth, Problem, problem};
 use concur_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
@@ -194,6 +193,7 @@ fn namespaces_text(status: &ClusterStatus, is_wide: bool) -> String {
     let healths: BTreeMap<_, _> = status.health.namespaces.iter().map(|namespace| (&namespace.name, namespace.health())).collect();
     let state_of = |namespace: &NamespaceView| state_name(namespace.state, healths.get(&namespace.name).copied().unwrap_or_default());
     let mut text = status.directory.as_ref().map(|view| format!("\n{}", namespaces_table(view, is_wide, state_of))).unwrap_or_default();
+    text += &leaders_text(status);
     let mut warnings = String::new();
     for NamespaceStatus { name, problems, .. } in &status.health.namespaces {
         // A node that is down has a row, and may vote in hundreds of namespaces.
@@ -257,22 +257,26 @@ fn status_text(reports: &[NodeStatus], is_wide: bool) -> String {
     for (report, blocker) in reports.iter().filter_map(|report| Some((report, leader_transfer_blocker(report)?))) {
         text += &format!("{} remains the leader: {blocker}\n", report.name);
     }
-    text + &trees_text(reports) + &if is_wide { groups_text(reports) } else { String::new() }
+    text + &if is_wide { groups_text(reports) } else { String::new() }
 }
 
-/// Formats one row per tree, from its most advanced member. The nodes' rows describe only the primary namespace.
-fn trees_text(reports: &[NodeStatus]) -> String {
-    let is_tree = |group: &&GroupStatus| Configuration::from_bytes(&group.configuration).is_ok_and(|it| it.kind == concur_tree::KIND);
-    let mut replicas = Vec::from_iter(reports.iter().flat_map(NodeStatus::groups).filter(is_tree));
+/// Formats the leaders of the namespaces that the nodes' rows do not describe. A directory may list hundreds, so only its trees get a row.
+fn leaders_text(status: &ClusterStatus) -> String {
+    let primary = status.nodes.iter().find_map(NodeStatus::primary_group).map(|group| &group.namespace);
+    let is_shown = |group: &&GroupStatus| {
+        let kind = status.directory.as_ref().map(|view| view.namespace(&group.namespace).map_or("", |namespace| &namespace.kind));
+        Some(&group.namespace) != primary && kind.is_none_or(|kind| kind == concur_tree::KIND)
+    };
+    let mut replicas = Vec::from_iter(status.nodes.iter().flat_map(NodeStatus::groups).filter(is_shown));
     if replicas.is_empty() {
         return String::new();
     }
     replicas.sort_by_key(|group| (&group.namespace, std::cmp::Reverse((group.leader != 0, group.epoch, group.term, group.revision))));
     replicas.dedup_by(|first, second| first.namespace == second.namespace);
-    let mut table = Table::new(&["TREE", "LEADER", "STRATEGY", "ZXID"]);
+    let mut table = Table::new(&["NAMESPACE", "LEADER", "STRATEGY", "REVISION"]);
     for GroupStatus { namespace, leader, members, strategy, revision, .. } in replicas {
         let leader = members.iter().find(|member| member.node == *leader).map_or("-", |member| &member.name);
-        table.add_row([namespace.clone(), leader.into(), strategy.clone(), format!("{revision:#x}")]);
+        table.add_row([namespace.clone(), leader.into(), strategy.clone(), revision.to_string()]);
     }
     format!("\n{}", table.render())
 }

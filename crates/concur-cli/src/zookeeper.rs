@@ -47,7 +47,7 @@ pub(crate) struct ZookeeperArgs {
     /// Print what the configuration means, and start nothing
     #[arg(long, env = "CONCUR_CHECK")]
     check: bool,
-    /// Join a running ensemble after `reconfig` or `concur member add`; ignored if the server has data
+    /// Never bootstrap an ensemble, but wait until a running one admits this server; ignored if the server has data
     #[arg(long, env = "CONCUR_JOIN")]
     join: bool,
     /// Log format

@@ -18,7 +18,7 @@ use concur_core::{GroupId, Wire, wire_struct};
 use concur_peers::Configuration;
 use concur_store::dir::{read_checksummed, write_checksummed};
 #[cfg(feature = "serve")]
-pub(crate) use membership_query::{MembershipQuery, query_configurations};
+pub(crate) use membership_query::{MembershipQuery, query_configurations, query_own_groups};
 #[cfg(feature = "serve")]
 pub use quorum_probe::find_running_quorums;
 use std::path::Path;

@@ -24,6 +24,8 @@ mod engine;
 pub mod enrolment;
 #[cfg(feature = "serve")]
 mod enrolment_record;
+#[cfg(feature = "serve")]
+pub mod ensemble;
 mod error;
 pub mod etcd_guard;
 mod frontend;

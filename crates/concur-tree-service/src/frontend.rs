@@ -115,6 +115,10 @@ impl ZooKeeperFrontend {
         let (mut availability, mut connections, mut own_error) = (tree.availability(), JoinSet::new(), None);
         tree.port_state().hosting = Arc::downgrade(&hosting);
         let serve = async {
+            // An ensemble's rollout takes an open port, or `imok`, as its signal to replace the next server.
+            if !tree.options().ensemble.is_empty() {
+                hosting.directory.wait_for_promotions().await;
+            }
             while availability.wait_for(|availability| availability.accepts_connections()).await.is_ok() {
                 let listen = async {
                     let acceptors = self.bind_with_retry(&tree, &hosting.group, port, &mut own_error).await;

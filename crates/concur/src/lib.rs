@@ -43,6 +43,8 @@ mod finding;
 mod group_spec;
 mod launch;
 #[cfg(feature = "serve")]
+mod member_list;
+#[cfg(feature = "serve")]
 mod node_list;
 #[cfg(feature = "serve")]
 mod observers;

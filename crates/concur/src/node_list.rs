@@ -100,7 +100,7 @@ impl NodeList {
             Ok(result.transpose()?.map(|()| room))
         };
         // The preferred leaders cannot be validated, because the other nodes' regions are unknown.
-        System { lead: Vec::new(), ..system.clone() }.serve_until(name, options, stop.wait(), on_ready, Some(&enrol))?;
+        System { lead: Vec::new(), ..system.clone() }.serve_until(name, options, stop.wait(), on_ready, Some(&enrol), None)?;
         if stop.is_set() || !nodes.contains_key(name) {
             return Ok(());
         }

@@ -50,6 +50,8 @@ pub struct ServeOptions {
     pub node_list: Option<crate::NodeList>,
     /// Members without a vote, which this node adds to the system's namespaces unless they are or were members. They start with `joins`.
     pub observers: Vec<crate::Member>,
+    /// Whether this node adds or rebuilds the system's members when they start without data, as ZooKeeper does. Removed members stay removed.
+    pub admits_listed_members: bool,
     /// Whether the system's members and token apply only to the first start, like etcd's `--initial-cluster`. If the data directory
     /// disagrees, it takes precedence and the mismatch is logged.
     pub described_once: bool,
@@ -113,7 +115,7 @@ impl System {
     ) -> Result<(), RunError> {
         match &serve_options.node_list {
             Some(list) => list.serve(self, name, serve_options, Box::pin(stop), Box::new(on_ready)),
-            None => self.serve_until(name, serve_options, Box::pin(stop), Box::new(on_ready), None),
+            None => crate::member_list::serve(self, name, serve_options, Box::pin(stop), Box::new(on_ready)),
         }
     }
 
@@ -125,6 +127,7 @@ impl System {
         stop: Pin<Box<dyn Future<Output = ()> + Send>>,
         on_ready: Box<dyn FnOnce() + Send>,
         gate: Option<StartGate<'_>>,
+        ensemble_tasks: Option<concur_node::ensemble::EnsembleTasks>,
     ) -> Result<(), RunError> {
         self.validate()?;
         let mut options = self.node_options(name)?;
@@ -192,6 +195,7 @@ impl System {
         let transport = PeerTransport::Streams(peers, self.stream_protocol());
         let node = Node::open(config, kinds, transport).map_err(node_error)?.with_frontend(frontend).with_frontend(zookeeper);
         let node = node.with_frontend(crate::observers::ObserverRegistration(serve_options.observers.clone()));
+        let node = ensemble_tasks.into_iter().fold(node, Node::with_frontend);
         let node = node.with_advertised_clients(&serve_options.advertise_client).with_display_name(serve_options.display_name.as_deref());
         drop(waiting_room);
         node.run_until(on_ready, stop).map_err(node_error)

@@ -83,6 +83,7 @@ impl ServerSpec {
             listen_metrics: metrics_listeners(settings)?,
             joins: ensemble.servers.get(&id).is_some_and(|server| server.is_observer),
             described_once: true,
+            admits_listed_members: true,
             ..ServeOptions::default()
         };
         // To the operators of another machine, a loopback address would name their own server.

@@ -275,6 +275,18 @@ pub(crate) async fn query_configurations(
     }
 }
 
+/// Asks a member about itself. Returns its cluster's id on peer links, its groups and its lineage.
+pub(crate) async fn query_own_groups(
+    dialer: &Dialer,
+    name: &str,
+    address: &str,
+    token: &str,
+) -> Option<(u64, Vec<JoinedGroup>, Option<Lineage>)> {
+    let reply =
+        tokio::time::timeout(RESPONSE_TIMEOUT, query_peer(dialer, address, name, token, own_addresses(address))).await.ok()?.ok()?;
+    Some((reply.cluster, newest_groups(std::slice::from_ref(&reply))?, decode_lineage(&reply.lineage).ok()?))
+}
+
 pub(super) async fn query_peer(
     dialer: &Dialer,
     address: &str,
