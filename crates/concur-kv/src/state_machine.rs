@@ -230,7 +230,7 @@ mod tests {
         };
         assert_eq!(digest_after(1 << 20, "2", false), digest_after(1 << 30, "2", true));
         assert_ne!(digest_after(1 << 20, "2", false), digest_after(1 << 20, "3", false));
-        assert_eq!(digest_after(1 << 20, "2", false), 0x1234, "another value needs another digest version");
+        assert_eq!(digest_after(1 << 20, "2", false), 0x8df6_cc16_708a_50d9, "another value needs another digest version");
     }
 
     #[test]

@@ -134,9 +134,12 @@ impl World<'_> {
         settings.preferred_leaders = tuning.lead.iter().map(|&machine| machine_name(machine)).collect();
         settings.leader_hold_down = tuning.lead_calm;
         match &self.run.overload {
-            // Its limits count only the clients' traffic.
-            Some(overload) => (settings.batch_bytes_max, settings.digest_interval) = (overload.schedule.batch_bytes_max, None),
+            Some(overload) => settings.batch_bytes_max = overload.schedule.batch_bytes_max,
             None => self.schedule.vary_settings(&mut settings),
+        }
+        // The limits of these runs assume that only their clients propose.
+        if self.run.overload.is_some() || self.run.retention_samples.is_some() {
+            settings.digest_interval = None;
         }
         Some(settings)
     }

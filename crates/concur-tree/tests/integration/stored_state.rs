@@ -103,5 +103,5 @@ fn digest_is_stable_and_independent_of_flushes() {
     tree.changes();
     assert_eq!((tree.digest(), load(tree.image()).unwrap().digest()), (digest, digest));
     assert_ne!(digest, Tree::new().digest());
-    assert_eq!((tree.digest_version(), digest), (Some(1), 0x1234), "another value needs another digest version");
+    assert_eq!((tree.digest_version(), digest), (Some(1), 0xfcfa_ab55_4821_1383), "another value needs another digest version");
 }
