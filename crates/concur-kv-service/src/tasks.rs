@@ -27,6 +27,9 @@ use std::time::Instant;
 const WATCH_REQUESTS_PER_POLL_MAX: usize = 4096;
 /// How long the leader waits before it proposes the quota again.
 const QUOTA_RETRY_MS: u64 = 5000;
+/// The size from which a leader proposes its quota once, even if its own store has it. Every member's store starts with its own node's
+/// quota, and a follower with a lower one would reject writes that the others apply.
+const QUOTA_CONFIRMATION_BYTES: u64 = 256 << 10;
 
 /// Automatic compaction at shorter intervals than this needs more than one tick per second.
 const PRECISE_COMPACTION_MS: u64 = 10_000;
@@ -117,7 +120,9 @@ impl StoreTasks {
     fn maintain_quota(&mut self, local: &mut LocalReplica<Kv>, now_ms: u64) {
         let quota_bytes = local.settings().quota_bytes.unwrap_or(self.options.quota_bytes);
         let is_due = quota_bytes != self.proposed_quota_bytes || now_ms >= self.next_quota_proposal_at_ms;
-        if self.is_leader && is_due && local.replica().machine().config().quota_bytes != quota_bytes {
+        let kv = local.replica().machine();
+        let is_unconfirmed = self.proposed_quota_bytes != quota_bytes && kv.used_bytes() >= QUOTA_CONFIRMATION_BYTES.min(quota_bytes / 2);
+        if self.is_leader && is_due && (kv.config().quota_bytes != quota_bytes || is_unconfirmed) {
             (self.proposed_quota_bytes, self.next_quota_proposal_at_ms) = (quota_bytes, now_ms + QUOTA_RETRY_MS);
             local.propose(Command::SetQuota { quota_bytes }.by_node().to_bytes());
         }
