@@ -171,6 +171,9 @@ pub(crate) struct RecoverArgs {
     /// Recover even if a namespace has a quorum on other nodes; they will exit, and their latest writes are lost
     #[arg(long, env = "CONCUR_IGNORE_QUORUM")]
     ignore_quorum: bool,
+    /// Recover even if this node's state has diverged from the other members'
+    #[arg(long, env = "CONCUR_ACCEPT_DIVERGENCE")]
+    accept_divergence: bool,
     #[command(flatten)]
     password_args: RootPasswordArgs,
     #[command(flatten)]
@@ -315,6 +318,7 @@ impl RecoverArgs {
         }
         print_message(MessageKind::Note, DATA_LOSS_WARNING);
         let mut options = RecoveryOptions::default();
+        options.accept_divergence = self.accept_divergence;
         (options.ignore_quorum, options.root_password) = (self.ignore_quorum, self.password_args.read()?.map(RootPassword::new));
         let recovered = offline::recover(&self.data_dir, concur::find, &options).map_err(|error| offline_failure(error.into()))?;
         for warning in recovered.iter().filter_map(|recovered| summary::residency_warning(&self.data_dir, recovered)) {

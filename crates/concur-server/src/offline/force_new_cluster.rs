@@ -23,7 +23,9 @@ use concur_node::metadata_files::{
 use concur_node::random::random_id;
 use concur_node::{HostedGroups, HostedRecord, NodeError, PendingPlacements, directory_id, is_directory_id, record_forced_recovery};
 use concur_peers::{Configuration, Role};
-use concur_replica::{RecoveredState, Settings, configuration_of, machine_key, read_replica_entries, rebase_to_epoch, replay_log};
+use concur_replica::{
+    RecoveredState, Settings, configuration_of, is_diverged, machine_key, read_replica_entries, rebase_to_epoch, replay_log,
+};
 use concur_store::dir::{DataDir, Identity};
 use concur_store::engine::{Engine, EngineError, RedbEngine};
 use concur_store::log::Log;
@@ -64,7 +66,7 @@ pub struct RecoveredGroup {
 /// Returns [`OfflineError::Nothing`] if the directory has no applied state, and [`OfflineError::Node`] if it cannot be opened, its data
 /// is corrupt, or a `root` needs a [new password](RecoveryOptions::root_password).
 pub fn recover_as_sole_member(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    recover_groups(data_dir, find_strategy, Mode::Unconditional, None, None)
+    recover_groups(data_dir, find_strategy, Mode::Unconditional, false, None, None)
 }
 
 /// Options of [`recover`].
@@ -73,6 +75,8 @@ pub fn recover_as_sole_member(data_dir: &Path, find_strategy: fn(&str) -> Option
 pub struct RecoveryOptions {
     /// Whether to recover without contacting the other members.
     pub ignore_quorum: bool,
+    /// Whether to recover from a state that differed from the other members'.
+    pub accept_divergence: bool,
     /// Replaces references to the operator's password. They need it unless the node also has the protected primary namespace.
     pub root_password: Option<RootPassword>,
 }
@@ -120,6 +124,7 @@ fn recover_with_options(
         data_dir,
         find_strategy,
         if options.ignore_quorum { Mode::Unconditional } else { Mode::RequireQuorumLoss },
+        options.accept_divergence,
         root_hash,
         custom_replay,
     )
@@ -135,7 +140,7 @@ pub fn force_new_cluster(data_dir: &Path, find_strategy: fn(&str) -> Option<Stra
     if DataDir::peek_identity(data_dir)?.is_none() {
         Ok(Vec::new())
     } else {
-        recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter, None, None)
+        recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter, false, None, None)
     }
 }
 
@@ -150,6 +155,7 @@ fn recover_groups(
     data_dir: &Path,
     find_strategy: fn(&str) -> Option<Strategy>,
     mode: Mode,
+    accepts_divergence: bool,
     root_hash: Option<Bytes>,
     custom_replay: Option<&CustomReplay<'_>>,
 ) -> Result<Vec<RecoveredGroup>, OfflineError> {
@@ -172,6 +178,9 @@ fn recover_groups(
         drop(last_replayed.take());
         match node.replay_group(group, custom_replay)? {
             Some(replayed) => {
+                if !accepts_divergence && is_diverged(&replayed.entries).map_err(|error| node.corruption_error(group, error))? {
+                    return Err(divergence_error(&super::namespace_name(data_dir, group)).into());
+                }
                 kept_groups.insert(group, replayed.configuration.clone());
                 stored_configurations.insert(group, replayed.result.before.clone());
                 let mut root = RootState::default();
@@ -257,6 +266,14 @@ fn check_quorum_loss(
         quorums.join(", ")
     );
     Err(NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(reason) })
+}
+
+fn divergence_error(namespace: &str) -> NodeError {
+    let reason = format!(
+        "this node's state of {namespace} has diverged from the other members'. Recover another node, or restore a backup. To keep this \
+         state, run `concur recover` with --accept-divergence"
+    );
+    NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(reason) }
 }
 
 fn is_sole_voter(configuration: &Configuration, name: &str) -> bool {
