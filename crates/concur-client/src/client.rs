@@ -87,6 +87,8 @@ pub(crate) struct ClientInner {
     pub(crate) nearest: NearestMember,
     /// Whether the last read at the namespace's level was served below `strong`.
     is_default_level_weak: AtomicBool,
+    /// Whether members must not pass its requests to a custom state machine, which could mistake them for its own.
+    pub(crate) needs_built_in_kind: AtomicBool,
     sessions: SessionManager,
     pub(crate) token_tracker: TokenTracker,
     pub(crate) retry_budget: RetryBudget,
@@ -104,6 +106,9 @@ impl ClientInner {
 
     fn request<T>(&self, uses_token: bool, message: T) -> Request<T> {
         let mut request = Request::new(message);
+        if self.needs_built_in_kind.load(Ordering::Relaxed) {
+            request.metadata_mut().insert("concur-built-in-kind", MetadataValue::from_static("true"));
+        }
         if let Some(id) = self.required_namespace_id(uses_token) {
             request.metadata_mut().insert(concur_proto::metadata::NAMESPACE_ID, id.into());
         }
@@ -138,6 +143,7 @@ impl Client {
             auth,
             nearest: NearestMember::new(),
             is_default_level_weak: AtomicBool::new(false),
+            needs_built_in_kind: AtomicBool::new(false),
             sessions: SessionManager::new(),
             token_tracker: TokenTracker::default(),
             retry_budget: RetryBudget::new(options.retries_max),

@@ -12,6 +12,7 @@ use concur_core::{Confirmation, Freshness, Level, Wire};
 use concur_kv::{
     Answer, Command, DeleteRange, DeleteReply, KeyValue, LeaseId, Put, PutReply, Query, RangeAnswer, RangeQuery, Reply, Txn, TxnReply,
 };
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// A client of a key-value namespace.
@@ -51,20 +52,17 @@ impl Store {
 
     #[cfg(feature = "admin")]
     pub(crate) fn of(client: Client) -> Self {
+        client.inner.needs_built_in_kind.store(true, Relaxed);
         Self { client }
     }
 
     /// A client that shares only the auth token with this one.
     pub(crate) fn open_sibling(&self) -> Result<Self, ClientError> {
-        let options = self.client.inner.options.clone();
-        Ok(Self {
-            client: Client::open_in(
-                Scope::of(&options.namespace),
-                self.client.inner.members.check.clone(),
-                options,
-                self.client.inner.auth.clone(),
-            )?,
-        })
+        let inner = &self.client.inner;
+        let client =
+            Client::open_in(Scope::of(&inner.options.namespace), inner.members.check.clone(), inner.options.clone(), inner.auth.clone())?;
+        client.inner.needs_built_in_kind.store(inner.needs_built_in_kind.load(Relaxed), Relaxed);
+        Ok(Self { client })
     }
 
     /// Writes a key.

@@ -106,7 +106,7 @@ pub struct NamespaceView {
     pub state: NamespaceState,
     /// Whether it is the primary namespace, whose `root` user administers the cluster.
     pub is_primary: bool,
-    /// Its kind: empty for a store, or `tree`.
+    /// Its kind: empty for a store, `tree`, or `custom`.
     pub kind: String,
     /// The name of its strategy.
     pub strategy: String,

@@ -463,6 +463,10 @@ fn requested_level(metadata: &MetadataMap, level: Freshness) -> Option<Freshness
 /// Rejects a request whose metadata names another id, or another namespace than its message. Only the etcd API selects a namespace that way.
 #[allow(clippy::result_large_err)]
 fn check_namespace_header(metadata: &MetadataMap, group: &GroupEntry) -> Result<(), Status> {
+    if metadata.contains_key("concur-built-in-kind") && store_of(group).is_none() && tree_access::tree_of(group).is_none() {
+        let reason = format!("the namespace `{}` is a custom state machine, which only its own clients can read and write", group.name);
+        return Err(Status::invalid_argument(reason));
+    }
     if metadata.get_all("concur-namespace").iter().all(|name| name.is_empty() || name == group.name.as_str()) {
         return check_namespace_id(metadata.as_ref(), None, group);
     }

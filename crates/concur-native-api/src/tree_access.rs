@@ -58,7 +58,7 @@ impl NativeFrontend {
         request: &Bytes,
     ) -> Result<Bytes, Status> {
         let Some(operation @ (Operation::Write(_) | Operation::Multi(_))) = decode_request(request) else {
-            return Err(wrong_request_error());
+            return Err(wrong_request_error(group));
         };
         check_size(tree, request)?;
         Ok(Command::Native { identities: self.identify_in_tree(group, tree, credentials).await?, operation }.to_bytes())
@@ -71,7 +71,7 @@ impl NativeFrontend {
         credentials: &Credentials,
         request: &Bytes,
     ) -> Result<Bytes, Status> {
-        let Some(Operation::Read(read)) = decode_request(request) else { return Err(wrong_request_error()) };
+        let Some(Operation::Read(read)) = decode_request(request) else { return Err(wrong_request_error(group)) };
         Ok(Query { identities: self.identify_in_tree(group, tree, credentials).await?, read }.to_bytes())
     }
 
@@ -131,6 +131,9 @@ fn check_size(tree: &TreeHandle, request: &Bytes) -> Result<(), Status> {
     Ok(())
 }
 
-fn wrong_request_error() -> Status {
-    Status::invalid_argument("the namespace is a tree, and this is not a request of a tree's client; use `concur tree`")
+fn wrong_request_error(group: &GroupEntry) -> Status {
+    Status::invalid_argument(format!(
+        "the namespace `{}` is a tree, and this is not a request of a tree's client; use `concur tree`",
+        group.name
+    ))
 }

@@ -123,7 +123,10 @@ impl WatchSession {
             return Ok(());
         }
         let Some(store) = store_of(&group) else {
-            return Err(EndReason::Final(format!("the namespace `{}` does not support watches", group.name)));
+            return Err(EndReason::Final(format!(
+                "the namespace `{}` is a custom state machine, and does not support watches",
+                group.name
+            )));
         };
         let start_revision = i64::try_from(create.revision).map_err(|_| EndReason::Final("the start revision is out of range".into()))?;
         let account = self.frontend.shared.access.identify(&group, &self.credentials).await?;

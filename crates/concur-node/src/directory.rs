@@ -67,6 +67,8 @@ pub(crate) struct DirectoryContext {
     pub(crate) availability: watch::Sender<Availability>,
     /// The kinds that a new namespace may name.
     pub(crate) other_kinds: Vec<&'static str>,
+    /// The kind of the namespaces that name none, unless they are stores.
+    pub(crate) custom_default_kind: Option<&'static str>,
     pub(crate) backup_times: BackupTimes,
     /// Whether a peer runs a successor of this node's directory, as the agent last saw it.
     pub(crate) is_superseded: watch::Sender<bool>,

@@ -71,6 +71,7 @@ impl Node {
     pub fn open(config: NodeConfig, kinds: Kinds, transport: PeerTransport) -> Result<Self, NodeError> {
         let (directory_sender, local_copy) = watch::channel(None);
         let other_kinds = kinds.other_names();
+        let custom_default_kind = Some(kinds.name_of("")).filter(|name| *name != "store");
         let OpenedStorage { data_dir, log, engine, launcher, launches, stopped_groups, hosted, identity: public_identity } =
             open_storage(config, kinds.with(DIRECTORY_KIND, DirectoryKind(directory_sender.clone())), &transport)?;
         directory_sender.send_replace(crate::directory::load_previous_copy(&hosted, &launcher.stored_states).map(Arc::new));
@@ -90,6 +91,7 @@ impl Node {
             local_copy,
             availability,
             other_kinds,
+            custom_default_kind,
             is_superseded: watch::Sender::default(),
             next_directory: watch::Sender::default(),
             #[cfg(feature = "serve")]

@@ -323,7 +323,8 @@ fn is_same_namespace(existing: &NamespaceView, new: &NewNamespace) -> bool {
             .observers
             .iter()
             .all(|name| existing.learners.contains(name) || existing.spec.observers.iter().flatten().any(|listed| listed == name))
-        && (&existing.kind, &existing.strategy, existing.is_per_key) == (&new.kind, &new.strategy, new.is_per_key)
+        && (existing.kind == concur_tree::KIND) == (new.kind == concur_tree::KIND)
+        && (&existing.strategy, existing.is_per_key) == (&new.strategy, new.is_per_key)
         && (&existing.spec.regions, &existing.spec.settings) == (&new.regions, &new.settings)
 }
 

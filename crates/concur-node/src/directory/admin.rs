@@ -8,7 +8,9 @@ use crate::handle::{Level, Refused};
 use crate::ids::{is_directory_id, member_id};
 use bytes::Bytes;
 use concur_core::{Footprint, GroupId, Wire};
-use concur_directory::{AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment, Node, RestoreRequest};
+use concur_directory::{
+    AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment, NamespaceChange, Node, RestoreRequest,
+};
 use concur_peers::{Change, ChangeError, Configuration, Outcome};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -156,6 +158,11 @@ impl DirectoryHandle {
             reply.audit = reply.directory.audit.page(*index);
         }
         reply.diagnose(self.0.node.config.find_strategy);
+        if let Some(default_kind) = self.0.custom_default_kind {
+            // Clients take an empty kind for a store.
+            let kinds = reply.directory.namespaces.values_mut().map(|namespace| &mut namespace.configuration.kind);
+            kinds.filter(|kind| kind.is_empty()).for_each(|kind| *kind = default_kind.into());
+        }
         let present_id =
             |id: GroupId| reply.directory.live_namespaces().map(|(id, _)| id).find(|live| live.is_related_to(id)).unwrap_or(id);
         reply.configured_settings = self.0.node.config.groups.iter().map(|group| (present_id(group.id), group.settings.clone())).collect();
@@ -208,6 +215,9 @@ impl DirectoryHandle {
             if !super::is_created_by_directory(*id, name) || is_directory_id(*id) {
                 return Err(DirectoryError::Invalid("the id of a new namespace must be random".into()));
             }
+        }
+        if self.0.custom_default_kind.is_some() {
+            check_custom_settings(directory, &request)?;
         }
         directory.prepare(request, environment)
     }
@@ -323,4 +333,21 @@ impl DirectoryHandle {
 /// An empty name in the audit log means that the cluster acted by itself.
 fn operator_name(operator: &str) -> &str {
     if operator.is_empty() { "anonymous" } else { operator }
+}
+
+/// Rejects the settings that a custom state machine would ignore.
+fn check_custom_settings(directory: &Directory, request: &AdminRequest) -> Result<(), DirectoryError> {
+    let (name, kind, settings) = match request {
+        AdminRequest::CreateNamespace { name, kind, spec, .. } => (name, Some(kind), &spec.settings),
+        AdminRequest::UpdateNamespace { name, update }
+        | AdminRequest::ChangeNamespace { name, change: NamespaceChange::Update(update), .. } => {
+            (name, directory.namespace(name).map(|(_, namespace)| &namespace.configuration.kind), &update.settings)
+        }
+        _ => return Ok(()),
+    };
+    if kind.is_some_and(String::is_empty) && (settings.quota_bytes.is_some() || settings.own_port().is_some()) {
+        let reason = format!("the namespace `{name}` is a custom state machine, which has no quota and no port of its own");
+        return Err(DirectoryError::Invalid(reason));
+    }
+    Ok(())
 }
