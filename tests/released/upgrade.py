@@ -6,7 +6,7 @@ usage: upgrade.py OLD NEW [STRATEGY [grpc]]     (two `concur` binaries)
 Checks that every acknowledged write survives, a watcher receives every write in order, a renewed lease stays alive, an abandoned lease expires,
 and all members have the same hash. The ids must not change, no counter may decrease, and a member with an empty directory must be able to rejoin.
 If the old binary has a directory, a created store and a tree must keep their data, and the directory must accept changes while releases are mixed.
-The first member is downgraded once before the feature level is raised. Needs etcdctl.
+No comparison of digests may find a difference. The first member is downgraded once before the feature level is raised. Needs etcdctl.
 With `grpc`, all members run from a file that sets `network.protocol = "grpc"`, and the new binary must use only gRPC.
 """
 import base64
@@ -19,6 +19,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import urllib.request
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
@@ -168,6 +169,17 @@ def hashes():
     return {json.loads(text)[0]["HashKV"]["hash"] for text in outputs} if all(outputs) else set()
 
 
+def has_compared_digests(member, namespace):
+    with urllib.request.urlopen(f"http://{member.client}/metrics", timeout=60) as response:
+        series = f'concur_digest_comparisons_total{{namespace="{namespace}"'
+        return any(line.startswith(series) and not line.endswith(" 0") for line in response.read().decode().splitlines())
+
+
+def check_no_divergence():
+    warnings = [line for member in members.values() for line in Path(member.log).read_text().splitlines() if "divergence in namespace" in line]
+    expect("no member reports a divergence", not warnings, "; ".join(warnings[:3]))
+
+
 def wait_for_upgrade_advice(name):
     command = [new, "namespace", "create", "early", "--timeout", "1s", "--endpoints", members[name].client]
     wait_for(
@@ -285,6 +297,10 @@ try:
     wait_for("equal hashes", lambda: len(hashes()) == 1)
     expect("all members have the same hash", len(hashes()) == 1)
 
+    namespaces = ["default", "old-store", "old-tree", "mixed-store", "mixed-tree"] if old_level >= DIRECTORY_LEVEL else ["default"]
+    wait_for("a comparison of digests in each namespace", lambda: all(has_compared_digests(member, name) for member in members.values() for name in namespaces))
+    check_no_divergence()
+
     if uses_grpc_file:
         logs = [Path(member.log).read_text() for member in members.values()]
         expect("the new binary uses only gRPC", all('transport="grpc"' in log and 'transport="tcp"' not in log for log in logs))
@@ -316,6 +332,7 @@ try:
     start("n3", new)
     n3.wait_until_serving()
     wait_for("equal hashes after the downgrade attempt", lambda: len(hashes()) == 1)
+    check_no_divergence()
     print(f"{strategy}: feature level {old_level} to {new_level}, {sum(map(len, expected.values()))} writes acknowledged")
 finally:
     for process in clients:

@@ -16,6 +16,7 @@ mod demo;
 mod directory;
 #[cfg(target_os = "linux")]
 mod disk_full;
+mod divergence;
 #[cfg(target_os = "linux")]
 mod dsync;
 mod etcd_operations;
@@ -29,6 +30,7 @@ mod gallery;
 mod group_threads;
 mod identity;
 mod json_output;
+mod kinds;
 mod lab;
 mod large_requests;
 #[cfg(target_os = "linux")]

@@ -1,0 +1,148 @@
+//! A member whose state differs is named, stops serving, and is rebuilt with one command.
+
+use crate::{SHORT_TIMEOUTS, cluster, concur};
+use bytes::Bytes;
+use concur::{ApplyContext, Corrupt, Footprint, StateMachine, System};
+use concur_client::{Client, Options};
+use concur_core::Wire;
+use concur_store::engine::{Engine, RedbEngine};
+use concur_testkit::{Cluster, CommandExt, TIMEOUT, http, text};
+use std::path::Path;
+use std::process::Command;
+
+/// Counts its commands. `extra` makes the next one non-deterministic.
+#[derive(Default)]
+pub(crate) struct Counter {
+    count: u64,
+    extra: u64,
+}
+
+impl Counter {
+    /// Returns the new count.
+    pub(crate) async fn increment(endpoint: &str, namespace: &str) -> Result<u64, String> {
+        let client = Client::open(Options { namespace: namespace.into(), timeout: TIMEOUT, ..Options::new([endpoint]) }).unwrap();
+        let reply = client.execute("increment".into()).await.map_err(|error| error.to_string())?;
+        Ok(u64::from_bytes(&reply.value).unwrap())
+    }
+}
+
+impl StateMachine for Counter {
+    fn footprint(&self, _: &[u8]) -> Footprint {
+        Footprint::Everything
+    }
+
+    fn apply(&mut self, _: &Bytes, _: &ApplyContext) -> Bytes {
+        self.count += 1 + std::mem::take(&mut self.extra);
+        self.count.to_bytes()
+    }
+
+    fn query(&self, _: &[u8]) -> Bytes {
+        self.count.to_bytes()
+    }
+
+    fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
+        Box::new(std::iter::once(("count".into(), self.count.to_bytes())))
+    }
+
+    fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        self.count = entries.next().map_or(Ok(0), |(_, value)| u64::from_bytes(&value))?;
+        Ok(())
+    }
+
+    fn digest(&self) -> u64 {
+        self.count
+    }
+
+    fn digest_version(&self) -> Option<u32> {
+        Some(1)
+    }
+}
+
+/// A command whose first endpoint is n2, the member that diverges.
+fn command(cluster: &Cluster, line: &str) -> Command {
+    let mut command = concur();
+    command.args(line.split(' ')).current_dir(cluster.dir().join("")).env("CONCUR_ENDPOINTS", cluster.endpoints(&[2, 0, 1]));
+    command.env("CONCUR_TIMEOUT", "60s").env("CONCUR_WAIT_TIME", "170s");
+    command
+}
+
+fn wait_until_healthy(cluster: &Cluster) {
+    cluster.wait_for("a healthy cluster", || command(cluster, "status").output().unwrap().status.success().then_some(()));
+}
+
+/// Waits until n2 has the alarm, checks that `status` reports it, and returns the command that it advises.
+fn wait_for_alarm(cluster: &Cluster, namespace: &str) -> String {
+    let is_alarm = |line: &str| line.starts_with(&format!("concur_alarm{{namespace=\"{namespace}\"")) && line.ends_with("\"DIVERGED\"} 1");
+    cluster.wait_for("the alarm", || http::get(cluster.client_address(2), "/metrics").lines().any(is_alarm).then_some(()));
+    assert!(http::get(cluster.client_address(2), &format!("/readyz?namespace={namespace}")).contains(" 503 "));
+    let remedy = format!("member replace n2 --namespace {namespace}");
+    command(cluster, "status").assert_fails_with(5, &["the state of n2 differs", &remedy]);
+    remedy
+}
+
+/// Changes the stored values that end with `original`. The checksums stay valid, as after a fault in memory.
+fn alter_values(data_dir: &Path) {
+    let mut engine = RedbEngine::open(&data_dir.join("state.redb"), 1 << 20).unwrap();
+    for group in engine.reader().groups().unwrap() {
+        let mark = engine.reader().mark(group).unwrap().unwrap();
+        let entries: Vec<_> = engine.reader().view(group).unwrap().unwrap().entries().unwrap().map(Result::unwrap).collect();
+        let alter = |value: Bytes| value.strip_suffix(b"original").map_or(value.clone(), |head| [head, b"modified"].concat().into());
+        engine.begin_install(group).unwrap();
+        engine.install(group, &entries.into_iter().map(|(key, value)| (key, Some(alter(value)))).collect()).unwrap();
+        engine.finish_install(group, &mark).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn non_deterministic_member_is_named_and_rebuilt() {
+    let cluster = cluster("diverged-machine", 3).with_config("[timeouts]\nheartbeat = \"50 ms\"\nelection = \"500 ms\"\n");
+    let system = System::from_toml(&std::fs::read_to_string(cluster.dir().join("system.toml")).unwrap()).unwrap();
+    let (system, mut members) = (System { data_dir: cluster.dir().join("data"), ..system }, Vec::new());
+    for (name, extra) in [("n0", 0), ("n1", 0), ("n2", 100)] {
+        members.push(system.node_with(name, move |_| Counter { count: 0, extra }).await.unwrap());
+    }
+    wait_until_healthy(&cluster);
+    let increment_at = async |i: usize| members[i].handle("default").unwrap().execute(None, Bytes::new(), TIMEOUT).await.map(|it| it.body);
+    assert_eq!(increment_at(2).await, Ok(101u64.to_bytes()));
+    let remedy = wait_for_alarm(&cluster, "default");
+    assert_eq!((increment_at(2).await, increment_at(0).await), (Err(concur::Refused::Stopping), Ok(2u64.to_bytes())));
+    command(&cluster, &remedy).assert_success();
+    assert_eq!(increment_at(2).await, Ok(3u64.to_bytes()));
+    wait_until_healthy(&cluster);
+    for member in members {
+        member.stop().await.unwrap();
+    }
+}
+
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn matrix_of_built_in_kinds_is_named_and_rebuilt() {
+    let mut cluster = cluster("diverged-kinds", 3).with_args(&SHORT_TIMEOUTS).start_all();
+    let namespaces = [("default", "put", "get"), ("keys", "put", "get"), ("nodes", "tree create", "tree get")];
+    wait_until_healthy(&cluster);
+    command(&cluster, "namespace create keys --order per-key --strategy epaxos").assert_success();
+    command(&cluster, "namespace create nodes --kind tree").assert_success();
+    for (name, write, _) in namespaces {
+        command(&cluster, &format!("{write} /a original -n {name}")).assert_success();
+        // The probe's linearizable read waits until n2 has the write.
+        let probe = || http::get(cluster.client_address(2), &format!("/readyz?namespace={name}")).contains(" 200 ").then_some(());
+        cluster.wait_for("n2 to be ready", probe);
+    }
+    cluster.process(2).terminate();
+    alter_values(&cluster.data_dir(2));
+    cluster.start(2);
+    let remedies = namespaces.map(|(name, ..)| wait_for_alarm(&cluster, name));
+    cluster.process(2).terminate();
+    let mut recovery = command(&cluster, "recover --force-new-cluster --yes --ignore-quorum --data-dir");
+    recovery.arg(cluster.data_dir(2)).assert_fails_with(1, &["diverged", "--accept-divergence"]);
+    cluster.start(2);
+    for ((name, _, read), remedy) in namespaces.into_iter().zip(remedies) {
+        wait_for_alarm(&cluster, name);
+        assert!(command(&cluster, &format!("{read} /a -n {name}")).assert_success().contains("original"));
+        command(&cluster, &format!("snapshot save {name}.snapshot -n {name}")).assert_success();
+        assert!(text(&std::fs::read(cluster.dir().join(format!("{name}.snapshot"))).unwrap()).contains("original"));
+        command(&cluster, &remedy).assert_success();
+    }
+    wait_until_healthy(&cluster);
+    assert!(command(&cluster, "get /a --endpoints").arg(cluster.client_address(2)).assert_success().contains("original"));
+}
