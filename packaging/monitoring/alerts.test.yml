@@ -113,6 +113,7 @@ tests:
       - {series: 'concur_quota_used_ratio{job="concur", instance="a", namespace="tree"}', values: 0.9x20}
       - {series: 'concur_alarm{job="concur", instance="a", namespace="default", alarm="NOSPACE"}', values: 0x20}
       - {series: 'concur_alarm{job="concur", instance="a", namespace="id:5f3a", alarm="NOSPACE"}', values: 1x20}
+      - {series: 'concur_alarm{job="concur", instance="b", namespace="tree", alarm="DIVERGED"}', values: 1x20}
       - {series: 'concur_storage_error{job="concur", instance="a"}', values: 0x20}
       - {series: 'concur_storage_error{job="concur", instance="b"}', values: 1x20}
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="concur", instance="a", le="0.064"}', values: 0+60x20}
@@ -124,6 +125,7 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="ConcurQuotaLow", instance="a", namespace="tree"}', value: 1}
+          - {labels: '{alertname="ConcurDivergence", instance="b", namespace="tree"}', value: 1}
           - {labels: '{alertname="ConcurAlarm", namespace="id:5f3a"}', value: 1}
           - {labels: '{alertname="ConcurStorageError", instance="b"}', value: 1}
           - {labels: '{alertname="ConcurDiskSlow", instance="b"}', value: 1}

@@ -32,12 +32,20 @@ groups:
           description: The member cannot reach a quorum, and rejects writes and strong reads.
 
       - alert: ConcurAlarm
-        expr: max by (job, namespace, exported_namespace, alarm) (concur_alarm{job="concur"}) == 1
+        expr: max by (job, namespace, exported_namespace, alarm) (concur_alarm{job="concur", alarm!~"DIVERGED|INCONSISTENT"}) == 1
         labels:
           severity: critical
         annotations:
           summary: "Namespace {{ or $labels.exported_namespace $labels.namespace }} has the alarm {{ $labels.alarm }}"
           description: The namespace rejects writes until the alarm is disarmed. Other namespaces are not affected.
+
+      - alert: ConcurDivergence
+        expr: concur_alarm{job="concur", alarm=~"DIVERGED|INCONSISTENT"} == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The state of {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} differs from another member's"
+          description: A DIVERGED member serves no clients until it is rebuilt. INCONSISTENT members keep serving different data.
 
       - alert: ConcurStorageError
         expr: concur_storage_error{job="concur"} == 1
