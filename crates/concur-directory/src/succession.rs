@@ -178,6 +178,8 @@ impl Directory {
     pub(crate) fn advance_succession(&mut self, id: GroupId, step: SuccessionStep, author: &Author) -> Result<(), DirectoryError> {
         match (step, self.successions.pending.get_mut(&id)) {
             (SuccessionStep::Begin(succession), _) => self.begin_succession(id, *succession, author)?,
+            // A node repeats its steps until its own copy of the directory shows them.
+            (SuccessionStep::ConfirmSeal { .. }, None) => {}
             (_, None) => return Err(Conflict),
             (SuccessionStep::ConfirmSeal { node, position }, Some(succession)) => {
                 if succession.awaited.remove(&node) {

@@ -85,12 +85,7 @@ impl NativeFrontend {
         request: AdminRequest,
         dry_run: bool,
     ) -> Result<Result<AdminReply, DirectoryError>, Status> {
-        // Without a directory or a quorum, the caller could not be verified.
-        if matches!(request, AdminRequest::RecoverNamespace { .. })
-            && !self.shared.directory.exists().await
-            && self.shared.directory.lacks_primary_quorum().await
-        {
-            let reason = "the cluster has no directory, and its primary namespace has no quorum to found one; stop a survivor and run `concur recover`";
+        if let Some(reason) = self.find_recovery_obstacle(&request).await {
             return Ok(Err(DirectoryError::NotReady(reason.into())));
         }
         let scope = match () {
@@ -134,6 +129,19 @@ impl NativeFrontend {
             }
         }
         access.authorize_cluster(credentials, scope).await
+    }
+
+    /// Why a recovery needs the primary namespace's quorum, if that is lost. The check of the caller would only time out.
+    async fn find_recovery_obstacle(&self, request: &AdminRequest) -> Option<&'static str> {
+        let directory = Some(&self.shared.directory).filter(|_| matches!(request, AdminRequest::RecoverNamespace { .. }))?;
+        let reason = if !directory.exists().await {
+            "the cluster has no directory, and its primary namespace has no quorum to found one; stop a survivor and run `concur recover`"
+        } else if directory.local_copy().is_some_and(|copy| !copy.operators.primary.is_enabled && !copy.replaces_primary(request)) {
+            "the primary namespace has no quorum to confirm that the cluster is open; start its voters, or recover it first"
+        } else {
+            return None;
+        };
+        directory.lacks_primary_quorum().await.then_some(reason)
     }
 
     /// The namespace whose `root` has sent a request that a tenant may send.

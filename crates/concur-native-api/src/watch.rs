@@ -157,7 +157,8 @@ impl WatchSession {
         let directory = resumed_id.and_then(|_| self.frontend.shared.directory.local_copy());
         if resumed_id.zip(directory.as_ref()).is_some_and(|(id, directory)| directory.removed_ids.contains(&id)) {
             return Err(EndReason::Final(format!(
-                "the namespace `{name}` was removed during the watch; read the keys again, and start a new watch"
+                "the namespace `{name}` was removed during the watch, or replaced; \
+                 read the keys again, and start a new watch"
             )));
         }
         let group = self.frontend.find_group(name)?;

@@ -17,11 +17,11 @@ async fn lose_node(fleet: &mut Fleet, lost: usize, flags: &str) {
 async fn recovery_keeps_acknowledged_writes_and_seals_a_returning_member() {
     let mut fleet = Fleet::start("online-recovery", 3, [0, 1, 2]);
     fleet.run("namespace create orders --members n1,n2");
-    let token = fleet.json("put key old -n orders")["token"].as_str().unwrap().to_owned();
+    let token = fleet.json("put key old -n orders")["stamp"]["token"].as_str().unwrap().to_owned();
     fleet.run("put key new -n orders");
     fleet.command("namespace recover orders --yes").assert_fails_with(1, &["needs no recovery"]);
     lose_node(&mut fleet, 2, "").await;
-    fleet.command("namespace recover orders").assert_fails_with(2, &["survives on n1", "are lost", "--yes"]);
+    fleet.command("namespace recover orders").assert_fails_with(64, &["survives on n1", "are lost", "--yes"]);
     fleet.command("namespace recover orders --survivor n0 --yes").assert_fails_with(3, &["not a reachable node with a copy"]);
     assert_eq!(fleet.json("namespace recover orders --yes")["source_node"], "n1");
     assert_eq!(fleet.run("get key --value-only -n orders").trim(), "new");
@@ -31,8 +31,8 @@ async fn recovery_keeps_acknowledged_writes_and_seals_a_returning_member() {
     fleet.start_node(2);
     fleet.retry("namespace set orders --members n1,n2");
     assert_eq!(names(&fleet.json("namespace describe orders")["former_holders"]), ["n1", "n2"]);
-    fleet.command("erase key -n orders --yes").assert_fails_with(1, &["concur namespace release orders"]);
-    fleet.command("namespace release orders").assert_fails_with(2, &["n1, n2", "--yes"]);
+    fleet.command("erase key -n orders").assert_fails_with(1, &["concur namespace release orders"]);
+    fleet.command("namespace release orders").assert_fails_with(64, &["n1, n2", "--yes"]);
     fleet.run("namespace release orders --yes");
     wait_until!(fleet.cluster, fleet.run("audit list").contains("erasure_completed"));
 }
@@ -75,4 +75,23 @@ fn matrix_every_kind_is_recovered_under_every_strategy() {
         fleet.retry(&format!("{write} /other value -n {name}"));
         assert!(fleet.run(&format!("{read} /key -n {name}")).contains("value"), "{name}");
     }
+    assert!(fleet.json("get /key -n per-key")["kvs"][0]["mod_revision"].as_u64().unwrap() > 1_000_000);
+}
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_recovery_of_an_open_primary_namespace_survives_a_crash_of_every_node() {
+    let mut fleet = Fleet::start("online-recovery-crash", 3, [0, 1, 2]);
+    fleet.run("namespace create orders --members n0,n2");
+    fleet.run("namespace set default --members n0,n2");
+    fleet.run("put key value");
+    fleet.cluster.kill(2);
+    fleet.retry("namespace recover default --dry-run");
+    let error = || concur_testkit::text(&fleet.command("namespace recover orders --timeout 5s").output().unwrap().stderr);
+    fleet.cluster.wait_for("the advice", || error().contains("recover it first").then_some(()));
+    fleet.retry("namespace recover default --yes --wait false");
+    (0..2).for_each(|i| fleet.cluster.kill(i));
+    (0..2).for_each(|i| fleet.start_node(i));
+    assert_eq!(fleet.retry("get key --value-only").trim(), "value");
+    fleet.retry("namespace recover orders --yes");
 }

@@ -60,7 +60,8 @@ impl DirectoryHandle {
     /// Whether this node runs the primary namespace, and no quorum of it responds.
     pub async fn lacks_primary_quorum(&self) -> bool {
         let Some(primary) = self.primary_entry() else { return false };
-        primary.any_handle().probe_quorum(CATCH_UP_TIMEOUT).await.is_err()
+        self.primary_status().await.is_some_and(|status| status.leader == 0)
+            && primary.any_handle().probe_quorum(CATCH_UP_TIMEOUT * 2).await.is_err()
     }
 
     /// Briefly tries to bring this node's [copy](Self::local_copy) up to date.

@@ -234,14 +234,17 @@ fn recover_groups(
     }
     recovered_groups.reverse();
     if directory.is_some() || !node.directory_ids.is_empty() {
+        // The next directory would not know the former copies, so no erasure would reach them.
+        let is_former_copy = |id: &GroupId| kept_groups.keys().any(|kept| kept != id && kept.is_related_to(*id));
+        let former_copies: Vec<GroupId> = node.engine.reader().groups()?.into_iter().filter(is_former_copy).collect();
         // The next directory has the same group id, so it must find neither state nor votes.
-        for id in node.directory_ids.iter().copied().chain([directory_id()]) {
+        for id in node.directory_ids.iter().copied().chain([directory_id()]).chain(former_copies) {
             log.remove_group(id);
             log.write().and_then(|_| log.sync()).map_err(NodeError::from)?;
             install_state(&mut node.engine, id, Vec::new(), Vec::new())?;
             dropped_groups.push(id);
         }
-        node.hosted.seals.retain(|group, _| !kept_groups.contains_key(group));
+        node.hosted.seals.retain(|group, _| !kept_groups.contains_key(group) && !is_former_copy(group));
         without_directory(node.hosted, &dropped_groups).write(data_dir)?;
     }
     finish_recovery(&dir)?;
@@ -340,7 +343,7 @@ impl<'a> StoppedNode<'a> {
             }
         }
         groups.retain(|id| !is_directory_id(*id));
-        // Only the latest copy of a namespace is recovered. The earlier ones stay sealed, and an unfinished successor has no record.
+        // Only the latest copy of a namespace is recovered. An unfinished successor has no record.
         let history = |group: &GroupId| match self.hosted.groups.get(group) {
             Some(record) => Some(record.configuration.history),
             None => (super::group_id(&super::namespace_name(self.dir.root(), *group)) == *group).then_some(Epoch(0)),
