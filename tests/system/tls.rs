@@ -79,6 +79,8 @@ fn backup_is_saved_and_restored_over_tls() {
         .assert_success();
     let _node = start(&new_dir);
     assert!(run("get key --namespace orders").contains("value"));
+    run(&format!("namespace restore orders --from {backup} --as copy"));
+    assert!(run("get key --namespace copy").contains("value"));
 }
 
 /// `etcdctl endpoint health` treats "permission denied" as healthy and "user name is empty" as unhealthy.

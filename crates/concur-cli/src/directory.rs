@@ -15,6 +15,7 @@ mod node;
 mod recover;
 mod recover_directory;
 mod region;
+mod restore;
 
 pub(crate) use audit::AuditCommand;
 pub(crate) use audit_list::AuditListArgs;

@@ -41,6 +41,10 @@ pub(crate) struct Failure {
 pub(crate) type CliResult<T = ()> = Result<T, Failure>;
 
 impl Failure {
+    pub(crate) fn with_message(self, message: String) -> Self {
+        Self { message, ..self }
+    }
+
     pub(crate) fn new(status: ExitStatus, message: impl Into<String>) -> Self {
         Self { code: status as u8, message: message.into() }
     }

@@ -11,6 +11,7 @@
 
 mod advise;
 mod auth;
+mod backup_files;
 mod bench;
 mod check;
 mod cluster;

@@ -10,6 +10,7 @@ mod summary;
 
 pub(crate) use backup::BackupCommand;
 
+use crate::backup_files::parse_renaming;
 use crate::connection::{block_on, parse_endpoint};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
@@ -147,11 +148,6 @@ impl RuleOverrideArgs {
         overrides.root_password = self.password_args.read()?.map(RootPassword::new);
         Ok(overrides)
     }
-}
-
-fn parse_renaming(text: &str) -> Result<(String, String), String> {
-    let names = text.split_once('=').filter(|(old, new)| !old.is_empty() && !new.is_empty());
-    names.map(|(old, new)| (old.to_owned(), new.to_owned())).ok_or_else(|| "expected OLD=NEW, two names of regions".into())
 }
 
 /// Turn one node into a new cluster; the last resort after a permanent loss of quorum

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | members, leaders, strategies and quorums | [`reconfigure`](Admin::reconfigure), [`members`](Admin::members) |
 //! | nodes, regions and namespaces | [`send`](Admin::send), [`add_node`](Admin::add_node), [`wait_for`](Admin::wait_for) |
-//! | backups | [`save_backup`](Admin::save_backup), [`save_snapshot`](Admin::save_snapshot) |
+//! | backups | [`save_backup`](Admin::save_backup), [`save_snapshot`](Admin::save_snapshot), [`restore`](Admin::restore) |
 //! | erasure and audits | [`erase`](Admin::erase), [`audit_entries`](Admin::audit_entries) |
 //! | health and advice | [`status`](Admin::status), [`measure`](Admin::measure) |
 //! | operators | [`add_operator`](Admin::add_operator), [`operators`](Admin::operators), [`set_root_password`](Admin::set_root_password) |
@@ -27,6 +27,7 @@ mod member_list;
 mod nodes;
 mod operators;
 mod reconfiguration;
+mod restore;
 mod routing;
 mod search;
 mod snapshot;
@@ -35,7 +36,7 @@ mod tenant;
 
 pub use backup::{BackupOptions, IncompleteBackup};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};
-pub use concur::offline::{Manifest, SnapshotInfo};
+pub use concur::offline::{Manifest, SavedBackup, SnapshotInfo};
 pub use concur_core::MemberState;
 pub use concur_directory::Goal;
 pub use concur_measure::ClusterMeasurements;
@@ -47,6 +48,7 @@ pub use handle::Admin;
 pub use member_list::{ListedMember, MemberList};
 pub use operators::{Credential, Operator, OperatorList, OperatorRole};
 pub use reconfiguration::{ChangeResult, QuorumSetting, Reconfiguration, ReconfigureOptions};
+pub use restore::{RestoreOptions, RestoreReport};
 pub use snapshot::{SavedSnapshot, SnapshotFormat, SnapshotOptions};
 pub use status::{ClusterStatus, NodeStatus};
 

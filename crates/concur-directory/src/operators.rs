@@ -98,6 +98,11 @@ impl RootHash {
 }
 
 impl Operators {
+    /// Whether this is a present or former password hash of the operator `root`.
+    pub fn has_had_root_hash(&self, hash: RootHash) -> bool {
+        self.root_digests.contains(&hash.digest)
+    }
+
     /// The operator of this name, if the cluster is protected.
     pub fn active(&self, name: &str) -> Option<&Operator> {
         self.by_name.get(name).filter(|_| self.primary.is_enabled)

@@ -125,6 +125,10 @@ impl AccessControl {
     }
 
     async fn log_in_user(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Status> {
+        if !self.namespaces.is_primary(group.id) && self.is_restored_admin(login).await? {
+            tracing::warn!(namespace = group.name, operator = login.name, "an operator logs in as `root` before the audit log exists");
+            return Login { name: ROOT, ..login }.issue_token(&self.authenticator, store, self.token_scope(group), None, true).await;
+        }
         let referenced_hash = if login.name == ROOT { self.referenced_hash().await? } else { None };
         let grant = login.issue_store_token(&self.authenticator, store, self.token_scope(group), referenced_hash).await?;
         if grant.token.is_empty() && !self.namespaces.is_primary(group.id) {
@@ -132,6 +136,21 @@ impl AccessControl {
         } else {
             Ok(grant)
         }
+    }
+
+    /// Whether the login is an `admin`'s in a restored cluster whose directory has no operators yet, because not all members have started.
+    async fn is_restored_admin(&self, login: Login<'_>) -> Result<bool, Status> {
+        let Some(primary) = self.primary_ahead_of(Default::default()).filter(|_| self.mirrored_version() == Default::default()) else {
+            return Ok(false);
+        };
+        let operators = self.namespaces.directory.restored_operators().filter(|_| primary.serving_state().auth().is_enabled());
+        let Some(mut operators) = operators else { return Ok(false) };
+        let hash = match operators.0.remove(login.name) {
+            Some((OperatorRole::Admin, credential)) => Some(credential.password_hash.0),
+            _ => self.administrator_hash(&primary, login.name).await?,
+        };
+        let Some(hash) = hash else { return Ok(false) };
+        login.matches(self.authenticator.password_hasher(), hash).await
     }
 
     async fn log_in_to_open_store(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Status> {
@@ -187,6 +206,17 @@ impl Login<'_> {
         scope: TokenScope,
         referenced_hash: Option<Bytes>,
     ) -> Result<Grant, Status> {
+        self.issue_token(authenticator, store, scope, referenced_hash, false).await
+    }
+
+    async fn issue_token(
+        self,
+        authenticator: &Authenticator,
+        store: &StoreHandle,
+        scope: TokenScope,
+        referenced_hash: Option<Bytes>,
+        is_verified: bool,
+    ) -> Result<Grant, Status> {
         loop {
             let name = self.name.to_owned();
             let read_password = move |kv: &Kv| (kv.auth().password_of(&name), kv.revision());
@@ -196,10 +226,10 @@ impl Login<'_> {
                 Err(KvError::AuthNotEnabled) => return Ok(Grant::default()),
                 password => password.map_err(kv_error_status)?,
             };
-            if self.name == ROOT && hash == ROOT_REFERENCE {
+            if !is_verified && self.name == ROOT && hash == ROOT_REFERENCE {
                 hash = referenced_hash.clone().ok_or_else(unresolved_reference_status)?;
             }
-            if !self.matches(authenticator.hasher_for(scope), hash).await? {
+            if !is_verified && !self.matches(authenticator.hasher_for(scope), hash).await? {
                 return Err(kv_error_status(KvError::AuthFailed));
             }
             let IssuedToken { token, token_digest } =

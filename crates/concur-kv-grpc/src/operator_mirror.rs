@@ -34,7 +34,7 @@ impl AccessControl {
         if self.namespaces.directory.subscribe().wait_for(Option::is_some).await.is_err() {
             return;
         }
-        let mut checked_inputs = None;
+        let (mut checked_inputs, mut has_adopted) = (None, false);
         loop {
             let inputs = self.namespaces.primary().and_then(|primary| {
                 let store: &StoreHandle = primary.service()?;
@@ -48,6 +48,7 @@ impl AccessControl {
             {
                 checked_inputs = inputs;
             }
+            has_adopted = has_adopted || self.namespaces.directory.adopt_restored_operators().await;
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }

@@ -5,6 +5,7 @@ use crate::handle::StoreHandle;
 use crate::loader::background_loader;
 use crate::tasks::{StoreTasks, StoreTasksOptions};
 use crate::watch::{WatchHub, WatchLimits};
+use bytes::Bytes;
 use concur_core::{Corrupt, Ordering};
 use concur_kv::{Kv, Retention};
 use concur_node::handle::Handle;
@@ -58,6 +59,10 @@ impl Kind for StoreKind {
             return Err(Corrupt::new("the copy precedes `auth enable`, and would be open to all; to accept that, name it with --survivor"));
         }
         Ok(())
+    }
+
+    fn check_state(&self, group: &GroupOptions, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        Kv::check_state_entries(self.create_machine(group).config().ordering, entries)
     }
 
     fn attach(&self, context: &GroupContext, handle: &Handle<Kv>, local: &mut LocalReplica<Kv>) -> Option<Attachment<Kv>> {

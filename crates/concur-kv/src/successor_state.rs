@@ -39,10 +39,8 @@ pub fn write_successor_state(
         Ok(summary.is_none())
     })?;
     let summary = summary.ok_or_else(|| Corrupt::new("the state is not that of a key-value store"))?;
-    let mut bump = (summary.ordering == Ordering::Total).then(|| RevisionBump::new(raise(summary.revision)));
-    if let Some(bump) = &mut bump {
-        scan(&mut |key, value| bump.observe(&key, &value).map(|()| true))?;
-    }
+    let observe = |bump: &mut RevisionBump| scan(&mut |key, value| bump.observe(&key, &value).map(|()| true));
+    let bump = (summary.ordering == Ordering::Total).then(|| RevisionBump::plan(raise(summary.revision), observe)).transpose()?;
     let mut raised_auth_key = None;
     if auth_revision < auth_revision_min {
         let (key, value) = PortableAuth::raised_summary(is_auth_enabled, AuthRevision(auth_revision_min));

@@ -8,6 +8,8 @@ mod cluster;
 mod erasure;
 mod members;
 mod operation;
+mod restore;
+mod restored_users;
 mod tree_erasure;
 
 use crate::NativeFrontend;
@@ -213,6 +215,26 @@ impl Admin for NativeFrontend {
 
     async fn confirm_backup(&self, request: Request<pb::ConfirmBackupRequest>) -> CallResult<pb::ConfirmBackupResponse> {
         self.handle_confirm_backup(request).await
+    }
+
+    async fn plan_restore(&self, request: Request<pb::RestoreTarget>) -> CallResult<pb::PlanRestoreResponse> {
+        self.handle_plan_restore(request).await
+    }
+
+    async fn restore_namespace(&self, request: Request<tonic::Streaming<pb::RestoreNamespaceRequest>>) -> CallResult<pb::RestoreProgress> {
+        self.handle_restore_namespace(request).await
+    }
+
+    async fn get_restore(&self, request: Request<pb::GetRestoreRequest>) -> CallResult<pb::RestoreProgress> {
+        self.handle_get_restore(request).await
+    }
+
+    async fn export_operators(&self, request: Request<pb::ListOperatorsRequest>) -> CallResult<pb::SavedOperators> {
+        self.handle_export_operators(request).await
+    }
+
+    async fn import_operators(&self, request: Request<pb::SavedOperators>) -> CallResult<pb::SavedOperators> {
+        self.handle_import_operators(request).await
     }
 
     async fn login(&self, request: Request<pb::LoginRequest>) -> CallResult<pb::LoginResponse> {

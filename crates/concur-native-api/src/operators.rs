@@ -7,6 +7,7 @@ use bytes::Bytes;
 use concur_directory::{AdminRequest, Command, Credential, DirectoryError, OperatorChange, OperatorRole, PRIMARY_ALIAS};
 use concur_kv_grpc::{AdminScope, Caller, Grant, Login, auth_status, directory_error_status, new_credential};
 use concur_kv_service::auth::AuthError;
+use concur_node::RestoredOperators;
 use concur_proto::concur::admin::v1 as pb;
 use std::sync::Arc;
 use std::time::Instant;
@@ -79,6 +80,33 @@ impl NativeFrontend {
             .await?
             .map_err(directory_error_status)?;
         Ok(Response::new(pb::RemoveOperatorResponse {}))
+    }
+
+    pub(crate) async fn handle_export_operators(&self, request: Request<pb::ListOperatorsRequest>) -> Reply<pb::SavedOperators> {
+        self.authorize_directory(&credentials_of(&request), AdminScope::Backup).await?;
+        let directory = self.shared.directory.newest_copy().await.unwrap_or_default();
+        let added = directory.operators.by_name.iter().filter(|(_, operator)| !operator.is_mirrored);
+        let operators = added.map(|(name, operator)| pb::SavedOperator {
+            name: name.clone(),
+            role: role_to_proto(operator.role),
+            password_hash: String::from_utf8_lossy(&operator.credential.password_hash.0).into(),
+        });
+        Ok(Response::new(pb::SavedOperators { operators: operators.collect() }))
+    }
+
+    pub(crate) async fn handle_import_operators(&self, request: Request<pb::SavedOperators>) -> Reply<pb::SavedOperators> {
+        let caller = self.authorize_directory(&credentials_of(&request), AdminScope::Cluster).await?;
+        let (mut saved, mut operators) = (request.into_inner(), RestoredOperators::default());
+        for pb::SavedOperator { name, role, password_hash } in saved.operators.clone() {
+            if ![0, concur_kv_service::PASSWORD_HASH_BYTES].contains(&password_hash.len()) {
+                return Err(invalid("`password_hash` must be a bcrypt hash, or empty"));
+            }
+            operators.0.insert(name, (role_from_proto(role)?, new_credential(password_hash.into())?));
+        }
+        let added = split_rejection(self.shared.directory.import_operators(operators, caller.audit_name()).await)?
+            .map_err(directory_error_status)?;
+        saved.operators.retain(|operator| added.contains(&operator.name));
+        Ok(Response::new(saved))
     }
 
     pub(crate) async fn handle_convert_root_password(

@@ -66,8 +66,9 @@ impl NativeService {
             *response.status_mut() = http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
             return Box::pin(std::future::ready(Ok(mark_rejection(response))));
         }
-        // A watch stream sends requests indefinitely, so it is exempt from the budget.
-        let is_streaming = request.uri().path().strip_prefix(PATH_PREFIX) == Some("Watch");
+        // A watch and an upload send any number of bounded messages, so they are exempt from the budget.
+        let is_streaming = request.uri().path().strip_prefix(PATH_PREFIX) == Some("Watch")
+            || request.uri().path().strip_prefix(ADMIN_PATH_PREFIX) == Some("RestoreNamespace");
         let request = request.map(|body| if is_streaming { body } else { Body::new(self.request_budget.wrap_body(body)) });
         let response = match request.uri().path() {
             path if path.starts_with(ADMIN_PATH_PREFIX) => {

@@ -19,6 +19,8 @@ mod operators;
 #[cfg(feature = "serve")]
 mod recovery;
 mod restore_planner;
+mod restored_operators;
+mod upload;
 
 pub use crate::ids::directory_id;
 pub(crate) use crate::ids::{DIRECTORY_KIND, is_created_by_directory};
@@ -29,6 +31,8 @@ pub(crate) use backup_times::BackupTimes;
 pub use hosted_groups::{HostedGroups, HostedRecord};
 pub(crate) use kind::{DirectoryKind, load_previous_copy};
 pub use restore_planner::{RestorePlanner, SavedPlacement};
+pub use restored_operators::RestoredOperators;
+pub use upload::Upload;
 
 use crate::control::NodeControl;
 use crate::group_table::Groups;
@@ -70,6 +74,8 @@ pub(crate) struct DirectoryContext {
     /// The kind of the namespaces that name none, unless they are stores.
     pub(crate) custom_default_kind: Option<&'static str>,
     pub(crate) backup_times: BackupTimes,
+    /// Held while the node receives a snapshot for a restore.
+    pub(crate) upload_lock: Arc<tokio::sync::Mutex<()>>,
     /// Whether a peer runs a successor of this node's directory, as the agent last saw it.
     pub(crate) is_superseded: watch::Sender<bool>,
     /// The successor to which the agent must switch, and whether this node joins it.

@@ -48,6 +48,15 @@ pub trait Kind: Send + Sync + 'static {
         scan(emit)
     }
 
+    /// Checks that a state machine can load these entries, before they replace a namespace. It is called on any thread.
+    ///
+    /// # Errors
+    ///
+    /// As for [`StateMachine::load`].
+    fn check_state(&self, group: &GroupOptions, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        self.create_machine(group).load(entries)
+    }
+
     /// Creates the background tasks of a group whose state is loaded, before its first request.
     fn attach(
         &self,
@@ -157,6 +166,8 @@ pub(crate) struct SealedCopy {
 
 /// A [`Kind`] without the type of its state machine.
 pub(crate) trait AnyKind: Send + Sync {
+    fn check_entries(&self, group: &GroupOptions, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt>;
+
     fn start_group(&self, group: UnstartedGroup) -> Result<StartedGroup, NodeError>;
     /// Applies a group's whole log in memory; `None` if it has no state.
     fn replay_group(&self, group: UnstartedGroup) -> Result<Option<SealedCopy>, NodeError>;
@@ -164,6 +175,10 @@ pub(crate) trait AnyKind: Send + Sync {
 }
 
 impl<K: Kind> AnyKind for K {
+    fn check_entries(&self, group: &GroupOptions, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
+        self.check_state(group, entries)
+    }
+
     fn start_group(&self, group: UnstartedGroup) -> Result<StartedGroup, NodeError> {
         let UnstartedGroup { options, is_hidden, settings, recovered_state, stored_state, context } = group;
         let (clock, machine, rng) = (context.clock, self.create_machine(&options), Rng::new(random()));

@@ -62,11 +62,12 @@ mod surveyor;
 mod sync_observer;
 
 pub use concur_directory::NamespaceSettings;
-pub use concur_directory::{RegionRule, RootHash, Seed};
+pub use concur_directory::{OperatorRole, RegionRule, RootHash, Seed};
 pub use config::{GroupOptions, NodeConfig, NodeListing, NodeMember};
 pub use control::{GroupError, NodeControl};
 pub use directory::{
-    AdminError, DirectoryHandle, HostedGroups, HostedRecord, PendingPlacements, RestorePlanner, SavedPlacement, directory_id,
+    AdminError, DirectoryHandle, HostedGroups, HostedRecord, PendingPlacements, RestorePlanner, RestoredOperators, SavedPlacement, Upload,
+    directory_id,
 };
 pub use driver::{GroupTasks, LocalReplica, Urgency};
 #[cfg(feature = "serve")]

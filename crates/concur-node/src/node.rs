@@ -97,6 +97,7 @@ impl Node {
             #[cfg(feature = "serve")]
             recovery_lock: Default::default(),
             seeder: crate::seeding::Seeder { launcher: launcher.clone(), control: control.0.clone() },
+            upload_lock: Default::default(),
             backup_times: crate::directory::BackupTimes::load(&context.config.data_dir),
         };
         Ok(Self {

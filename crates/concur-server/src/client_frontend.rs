@@ -101,10 +101,11 @@ impl Frontend for ClientFrontend {
             configured_superusers,
             access_log: Default::default(),
         });
+        let cleanup = directory.clone().remove_abandoned_uploads();
         let (mirror_access, mut mirror_close_signal) = (access.clone(), close_signal.clone());
         tasks.spawn(async move {
             tokio::select! {
-                () = mirror_access.maintain_operator_mirror() => {}
+                _ = async { tokio::join!(mirror_access.maintain_operator_mirror(), cleanup) } => {}
                 _ = mirror_close_signal.wait_for(|is_closing| *is_closing) => {}
             }
         });

@@ -21,3 +21,4 @@ mod reserve;
 pub mod snapshot;
 
 pub use files::{create_private_directory, create_private_file, is_out_of_space};
+pub use reserve::free_bytes_in;

@@ -41,6 +41,11 @@ impl DataDir {
     }
 }
 
+/// The free disk space at a path, if its file system reports any size.
+pub fn free_bytes_in(path: &Path) -> Option<u64> {
+    rustix::fs::statvfs(path).ok().filter(|stat| stat.f_blocks > 0).map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize))
+}
+
 /// Releases the whole reserve before a directory is opened, if there is too little free space for startup.
 pub(crate) fn free_space_for_startup(root: &Path) -> Result<(), DirError> {
     let stat = rustix::fs::statvfs(root).map_err(|error| io_error("measure the free space of", root)(error.into()))?;

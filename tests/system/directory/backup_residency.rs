@@ -7,11 +7,11 @@ use concur_testkit::{CommandExt, grpc, text};
 use serde_json::{Value, json};
 use std::path::Path;
 
-const MARK: &str = "residency-mark-7c41";
+pub(super) const MARK: &str = "residency-mark-7c41";
 const ORDERS_IN_EU: &str = "[[namespace]]\nname = \"orders\"\njurisdiction = \"eu\"\nmembers = [\"n0\"]\n";
 
 /// Whether a file, or any file below a directory, contains the mark.
-fn has_mark(path: impl AsRef<Path>) -> bool {
+pub(super) fn has_mark(path: impl AsRef<Path>) -> bool {
     match std::fs::read_dir(&path) {
         Ok(entries) => entries.flatten().any(|entry| has_mark(entry.path())),
         Err(_) => std::fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(MARK)),

@@ -64,7 +64,7 @@ fn only_a_stored_backup_counts_and_every_kind_returns() {
         old.command(&format!("backup {command} {archive} --spool-limit 1KiB")).assert_fails_with(3, &["1024 bytes", "TMPDIR"]);
     }
     let report = old.json(&format!("backup verify {archive}"));
-    assert!(report["namespaces"][0]["stale"] == false && report["warnings"].to_string().contains("operator nightly"), "{report}");
+    assert!(report["namespaces"][0]["stale"] == false && report["warnings"] == json!([]), "{report}");
     for arguments in ["backup restore -".into(), format!("snapshot restore {}", files.join(" "))] {
         let mut new = single_node();
         restore(&new, 0, &arguments).stdin(File::open(&archive).unwrap()).assert_success();
@@ -220,6 +220,9 @@ async fn custom_state_machine_is_saved_restored_and_recovered() {
             .assert_success();
         assert_eq!(run(&name, &[]).await, "xx");
     }
+    let online = ["namespace restore default --from backup --as copy", "namespace restore default --from backup --yes"];
+    assert_eq!(run("from-backup", &online).await, "xxx");
+    assert_eq!(run("from-backup", &[]).await, "xx");
     let data_dir = system("old").data_dir_of("n1");
     cli("recover --force-new-cluster --yes --data-dir").arg(&data_dir).assert_fails_with(1, &["recover_with"]);
     let recover = move || concur::offline::recover_with(&data_dir, concur::find, &Default::default(), |_| Journal::default());

@@ -19,6 +19,7 @@ mod log_privacy;
 mod machines;
 mod node_list;
 mod online_recovery;
+mod online_restore;
 mod pending_orders;
 mod permissions;
 mod protection;

@@ -30,6 +30,8 @@ async fn reference_is_resolved_or_replaced_by_a_new_password() {
         new.start(0);
         assert!(fleet.retry(&format!("get key {login} --endpoints {}", new.client_address(0))).contains("value"));
     }
+    let flags = format!("--root-password new --data-dir {backup}.unused");
+    assert!(fleet.json(&format!("backup restore {backup} {flags}"))["warnings"].to_string().contains("`root` of default keeps"));
     let other = cluster("root-other", 1).with_config("[etcd]\nnamespace = \"other\"\n[[namespace]]\nname = \"other\"\n");
     std::fs::copy(other.dir().join("system.toml"), &config).unwrap();
     let restore = format!("backup restore {backup} --config {config} --data-dir {}", other.data_dir(0).display());

@@ -18,7 +18,7 @@ struct Part {
 }
 
 #[rustfmt::skip]
-const PARTS: [Part; 26] = [
+const PARTS: [Part; 27] = [
     Part { name: "api", minutes: Some((1, 1)), count: None, run: check_api },
     Part { name: "targets", minutes: Some((1, 1)), count: None, run: |_| targets::check() },
     Part { name: "matrix", minutes: Some((10, 10)), count: None, run: |_| command_line("cargo test --locked -q --workspace --tests --no-fail-fast -- --ignored matrix").run() },
@@ -31,6 +31,7 @@ const PARTS: [Part; 26] = [
     Part { name: "residency", minutes: Some((4, 1)), count: Some(("strategies", 7, 1)), run: run_auditor_search },
     Part { name: "drill", minutes: Some((3, 3)), count: None, run: run_drill },
     Part { name: "scrub", minutes: Some((3, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
+    Part { name: "backups", minutes: Some((4, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_backups },
     Part { name: "locks", minutes: Some((4, 1)), count: Some(("real rounds, and ten times as many simulated", 100, 12)), run: run_lock_tests },
     Part { name: "recipes", minutes: Some((4, 1)), count: Some(("rounds of faults, cycling through the strategies", 14, 2)), run: run_recipe_tests },
     Part { name: "partition", minutes: Some((3, 1)), count: Some(("faults per strategy", 20, 3)), run: run_partition_tests },
@@ -228,6 +229,18 @@ fn measure_scrub(options: &Options) -> Result<()> {
         test.env("CONCUR_SCRUB_BINARY", target_path("release/concur"));
     }
     test.env("CONCUR_SCRUB_KEYS", options.count.to_string()).run()
+}
+
+/// `--quick` measures the debug build.
+fn measure_backups(options: &Options) -> Result<()> {
+    tools::require(&["etcdctl", "python3"])?;
+    let binary = if options.is_quick {
+        tools::build_concur()?
+    } else {
+        command_line("cargo build --locked -q --release").run()?;
+        target_path("release/concur")
+    };
+    script("tests/compat/backup_cost.py").arg(binary).arg(options.count.to_string()).arg(tools::current_etcd()?).run()
 }
 
 fn run_lock_tests(options: &Options) -> Result<()> {

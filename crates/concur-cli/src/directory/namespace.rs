@@ -38,6 +38,10 @@ pub(crate) enum NamespaceCommand {
     Set(SetArgs),
     /// Move a namespace to other regions, and wait until the former holders outside have scrubbed their files
     Move(MoveArgs),
+    /// Bring one namespace, or all, back from backups into the running cluster
+    ///
+    /// Each snapshot goes only to nodes inside its namespace's residency rule. An interrupted restore leaves the old data or the new.
+    Restore(super::restore::NamespaceRestoreArgs),
     /// Withdraw a pending `move`, `set`, `recover` or `restore`
     Cancel(CancelArgs),
     /// Remove a namespace, and scrub its data from its holders' files
@@ -196,6 +200,7 @@ impl NamespaceCommand {
             Self::List { only, args } => block_on(list(only.namespace.as_deref(), args)),
             Self::Describe(args) => block_on(args.run()),
             Self::Set(args) => block_on(args.run()),
+            Self::Restore(args) => args.run(),
             Self::Move(args) => block_on(args.run()),
             Self::Cancel(args) => block_on(args.run()),
             Self::Recover(args) => block_on(args.run()),

@@ -1,9 +1,9 @@
 //! `concur backup`: saves all namespaces, verifies backups, and restores a member from them.
 
-mod cleanup;
 mod save;
 
 use super::{BumpRevisionArgs, NewMemberArgs, RESTORE_NEXT_STEPS, RuleOverrideArgs};
+use crate::backup_files::{SpoolArgs, input_failure, is_standard_stream, remove_temporary_files_on_signal};
 use crate::connection::block_on;
 use crate::directory::evidence::{date, join, timestamp};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
@@ -12,8 +12,7 @@ use clap::{Args, Subcommand};
 use concur::offline::{Manifest, ManifestEntry, MergedBackup, SavedBackup};
 use save::BackupSaveArgs;
 use serde_json::json;
-use std::io::{self, IsTerminal};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 const ENTRY_HEADERS: [&str; 6] = ["NAMESPACE", "STRATEGY", "ORDER", "REVISION", "BYTES", "STATE"];
 
@@ -51,14 +50,6 @@ struct BackupInputArgs {
 }
 
 #[derive(Debug, Args)]
-struct SpoolArgs {
-    /// Space that a tar stream or file may take in TMPDIR [default: half of the free space]
-    #[arg(long, env = "CONCUR_SPOOL_LIMIT", value_name = "SIZE")]
-    #[arg(value_parser = |text: &str| concur::parse_size(text).ok_or("expected a number of bytes, or a size such as 8GiB"))]
-    spool_limit: Option<u64>,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct BackupVerifyArgs {
     #[command(flatten)]
     input: BackupInputArgs,
@@ -85,33 +76,13 @@ pub(crate) struct BackupRestoreArgs {
 
 impl BackupCommand {
     pub(crate) fn run(self) -> CliResult {
-        cleanup::remove_temporary_files_on_signal();
+        remove_temporary_files_on_signal();
         match self {
             Self::Save(save) => block_on(save.run()),
             Self::List(list) => block_on(list.list_backups()),
             Self::Verify(verify) => verify.run(),
             Self::Restore(restore) => restore.run(),
         }
-    }
-}
-
-impl SpoolArgs {
-    fn open(&self, paths: &[PathBuf], is_stdin_taken: bool) -> CliResult<Vec<SavedBackup>> {
-        let streams_max = usize::from(!is_stdin_taken && !io::stdin().is_terminal());
-        if paths.iter().filter(|path| is_standard_stream(path)).count() > streams_max {
-            let message = "`-` needs a file or a pipe on standard input, and cannot share it with another `-` or --root-password-stdin";
-            return Err(Failure::new(ExitStatus::UsageError, message));
-        }
-        let open = |path: &PathBuf| match is_standard_stream(path) {
-            true => SavedBackup::from_archive("standard input", io::stdin().lock(), self.spool_limit),
-            false if !path.is_dir() && path.exists() => {
-                let name = path.display().to_string();
-                let file = std::fs::File::open(path).map_err(|error| io::Error::other(format!("cannot read {name}: {error}")))?;
-                SavedBackup::from_archive(&name, file, self.spool_limit)
-            }
-            false => SavedBackup::open(path),
-        };
-        paths.iter().map(open).collect::<Result<_, _>>().map_err(input_failure)
     }
 }
 
@@ -206,12 +177,4 @@ fn describe_state(manifest: &Manifest) -> String {
         (false, _) => format!("incomplete: it lacks {names}"),
     };
     if manifest.is_stale() { format!("possibly stale, and {state}") } else { state }
-}
-
-fn is_standard_stream(path: &Path) -> bool {
-    path.as_os_str() == "-"
-}
-
-fn input_failure(error: io::Error) -> Failure {
-    Failure::new(ExitStatus::InvalidInput, error.to_string())
 }

@@ -230,6 +230,10 @@ impl BackupWriter<'_> {
         manifest.protected = list.protected;
         let added = list.operators.into_iter().filter(|operator| !operator.mirrored);
         manifest.operators = added.map(|operator| (operator.name.clone(), operator.role().as_str_name().to_lowercase())).collect();
+        let export = session.directory.call(false, |mut admin| async move { admin.export_operators(ListOperatorsRequest {}).await }).await;
+        let export = export.inspect_err(|error| self.connector.warn(&format!("the backup lacks the operators' credentials: {error}")));
+        let saved = export.ok().flatten().unwrap_or_default().operators;
+        manifest.password_hashes = saved.into_iter().map(|operator| (operator.name, operator.password_hash)).collect();
     }
 
     /// Writes one snapshot, and returns its entry in the manifest.

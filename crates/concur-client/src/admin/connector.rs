@@ -31,7 +31,7 @@ pub enum Notice<'a> {
     Note(&'a str),
     /// The operation continues, but its result needs attention.
     Warning(&'a str),
-    /// This many bytes of a snapshot have arrived in this time. It is reported at most five times a second.
+    /// This many bytes of a snapshot have been transferred in this time. It is reported at most five times a second.
     Transfer(u64, Duration),
     /// A transfer that has been reported is over.
     TransferEnd,

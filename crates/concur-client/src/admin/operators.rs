@@ -47,7 +47,7 @@ impl Admin {
         Ok(complete_list.inspect_err(|error| self.connector.warn(&format!("{warning}: {error}"))).unwrap_or(list))
     }
 
-    async fn operators_known_to_node(&self) -> Result<OperatorList> {
+    pub(super) async fn operators_known_to_node(&self) -> Result<OperatorList> {
         self.call(false, pb::ListOperatorsRequest {}, |mut admin, request| async move { admin.list_operators(request).await }).await
     }
 

@@ -1653,6 +1653,71 @@ pub struct RecoverDirectoryResponse {
 pub struct ResumeDirectoryRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResumeDirectoryResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreTarget {
+    /// Its kind and order must be the snapshot's. An existing namespace keeps its strategy, placement, rule and settings. For
+    /// `RestoreNamespace`, its id comes from the plan.
+    #[prost(message, optional, tag = "1")]
+    pub creation: ::core::option::Option<CreateNamespaceRequest>,
+    /// The id of the namespace whose data is replaced. It is required if the name exists.
+    #[prost(uint64, optional, tag = "2")]
+    pub replaces: ::core::option::Option<u64>,
+    /// The size of the snapshot.
+    #[prost(uint64, tag = "3")]
+    pub size_bytes: u64,
+    /// Whether a new store without auth stays open in a protected cluster.
+    #[prost(bool, tag = "4")]
+    pub keep_open: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlanRestoreResponse {
+    /// The id that the namespace will have.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the responding node is one of them.
+    #[prost(bool, tag = "3")]
+    pub is_receiver: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreNamespaceRequest {
+    /// Only in the first message.
+    #[prost(message, optional, tag = "1")]
+    pub target: ::core::option::Option<RestoreTarget>,
+    /// The next part of a snapshot in Concur's format: at most 60 KiB.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub chunk: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetRestoreRequest {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreProgress {
+    /// Whether the namespace serves the restored data. Its other voters may still be joining.
+    #[prost(bool, tag = "1")]
+    pub done: bool,
+    /// What it waits for until then.
+    #[prost(string, tag = "2")]
+    pub waiting: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SavedOperator {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "OperatorRole", tag = "2")]
+    pub role: i32,
+    /// A bcrypt hash; empty if only a certificate identifies it.
+    #[prost(string, tag = "3")]
+    pub password_hash: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SavedOperators {
+    #[prost(message, repeated, tag = "1")]
+    pub operators: ::prost::alloc::vec::Vec<SavedOperator>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListOperatorsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2774,6 +2839,126 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("concur.admin.v1.Admin", "ConfirmBackup"));
             self.inner.unary(req, path, codec).await
         }
+        /// Validates a restore, and names the nodes that may receive its snapshot. The cluster needs a directory.
+        pub async fn plan_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreTarget>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlanRestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/PlanRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "PlanRestore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Uploads a snapshot to one of those nodes. Once that has verified all of it, the cluster restores it in the background.
+        pub async fn restore_namespace(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::RestoreNamespaceRequest,
+            >,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreProgress>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/RestoreNamespace",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RestoreNamespace"));
+            self.inner.client_streaming(req, path, codec).await
+        }
+        pub async fn get_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreProgress>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/GetRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "GetRestore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// The added operators with their password hashes, for a backup.
+        pub async fn export_operators(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListOperatorsRequest>,
+        ) -> std::result::Result<tonic::Response<super::SavedOperators>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/ExportOperators",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ExportOperators"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds the operators whose names the cluster has never had, and returns them.
+        pub async fn import_operators(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SavedOperators>,
+        ) -> std::result::Result<tonic::Response<super::SavedOperators>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/ImportOperators",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ImportOperators"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Recovers the directory from the newest reachable copy, unless it has a quorum, and makes the reachable nodes follow it. It may take a
         /// minute. Repeating the call is harmless.
         pub async fn recover_directory(
@@ -3267,6 +3452,49 @@ pub mod admin_server {
             tonic::Response<super::ConfirmBackupResponse>,
             tonic::Status,
         > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Validates a restore, and names the nodes that may receive its snapshot. The cluster needs a directory.
+        async fn plan_restore(
+            &self,
+            request: tonic::Request<super::RestoreTarget>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlanRestoreResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Uploads a snapshot to one of those nodes. Once that has verified all of it, the cluster restores it in the background.
+        async fn restore_namespace(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::RestoreNamespaceRequest>>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreProgress>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        async fn get_restore(
+            &self,
+            request: tonic::Request<super::GetRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreProgress>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// The added operators with their password hashes, for a backup.
+        async fn export_operators(
+            &self,
+            request: tonic::Request<super::ListOperatorsRequest>,
+        ) -> std::result::Result<tonic::Response<super::SavedOperators>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Adds the operators whose names the cluster has never had, and returns them.
+        async fn import_operators(
+            &self,
+            request: tonic::Request<super::SavedOperators>,
+        ) -> std::result::Result<tonic::Response<super::SavedOperators>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Recovers the directory from the newest reachable copy, unless it has a quorum, and makes the reachable nodes follow it. It may take a
@@ -4988,6 +5216,228 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ConfirmBackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/PlanRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlanRestoreSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::RestoreTarget>
+                    for PlanRestoreSvc<T> {
+                        type Response = super::PlanRestoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreTarget>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::plan_restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlanRestoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/RestoreNamespace" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreNamespaceSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::ClientStreamingService<
+                        super::RestoreNamespaceRequest,
+                    > for RestoreNamespaceSvc<T> {
+                        type Response = super::RestoreProgress;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::RestoreNamespaceRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::restore_namespace(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreNamespaceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.client_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/GetRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetRestoreSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::GetRestoreRequest>
+                    for GetRestoreSvc<T> {
+                        type Response = super::RestoreProgress;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetRestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::get_restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetRestoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/ExportOperators" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportOperatorsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ListOperatorsRequest>
+                    for ExportOperatorsSvc<T> {
+                        type Response = super::SavedOperators;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListOperatorsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::export_operators(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportOperatorsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/ImportOperators" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportOperatorsSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::SavedOperators>
+                    for ImportOperatorsSvc<T> {
+                        type Response = super::SavedOperators;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SavedOperators>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::import_operators(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportOperatorsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

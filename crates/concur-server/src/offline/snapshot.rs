@@ -23,8 +23,8 @@ use concur_kv::{Revision, RevisionBump};
 use concur_node::ids::{member_id, restored_cluster_id};
 use concur_node::random::random;
 use concur_node::{
-    GroupOptions, HostedGroups, HostedRecord, NamespaceSettings, NodeConfig, NodeError, PendingPlacements, RegionRule, RestorePlanner,
-    SavedPlacement, group_id, metadata_files,
+    GroupOptions, HostedGroups, HostedRecord, NamespaceSettings, NodeConfig, NodeError, OperatorRole, PendingPlacements, RegionRule,
+    RestorePlanner, RestoredOperators, SavedPlacement, group_id, metadata_files,
 };
 use concur_peers::{Configuration, FEATURE_LEVEL};
 use concur_replica::{configuration_of, is_replica_key, logged_ms_of, machine_key, rebase_to_epoch};
@@ -227,6 +227,32 @@ pub struct Backup {
     pub is_protected: bool,
     /// A hash of the backups that it combines; 0 for a single one. Members form one cluster only if theirs are equal.
     pub sources_hash: u64,
+    /// The added operators, each with its role and its password's hash.
+    pub operators: BTreeMap<String, (OperatorRole, String)>,
+}
+
+impl Backup {
+    /// The regions under their new names.
+    pub fn renamed_regions(&self) -> BTreeMap<String, BTreeSet<String>> {
+        self.rule_overrides.rename(&self.regions)
+    }
+
+    /// The residency rule with which a namespace is restored, according to its outline.
+    pub fn rule_of(&self, saved: &NamespaceBackup) -> RegionRule {
+        let listed_rule = saved.placement.as_ref().map(|placement| placement.regions.clone()).unwrap_or_default();
+        let saved_regions = saved.outline.as_ref().and_then(|outline| outline.allowed_regions.as_ref());
+        self.rule_overrides.rule(&saved.namespace, saved_regions, &listed_rule, &self.renamed_regions())
+    }
+
+    /// Its operators with new signing keys; `None` if its cluster had no directory.
+    fn restored_operators(&self) -> Result<Option<RestoredOperators>, NodeError> {
+        let mut operators = RestoredOperators::default();
+        for (name, (role, hash)) in self.operators.clone() {
+            let credential = concur_kv_grpc::new_credential(hash.into()).map_err(std::io::Error::other);
+            operators.0.insert(name, (role, credential.map_err(concur_node::io("cannot restore the operators"))?));
+        }
+        Ok(self.namespaces.iter().any(|namespace| namespace.placement.is_some()).then_some(operators))
+    }
 }
 
 /// The facts about a snapshot that a member needs even if it will not hold the namespace. They include no data of the namespace.
@@ -495,7 +521,7 @@ pub fn restore_backup_as(mut config: NodeConfig, backup: &Backup, file_options: 
     check_available(&config.data_dir)?;
     let (mut files, mut hosted) = (Vec::new(), HostedGroups::default());
     let (overrides, mut omissions) = (&backup.rule_overrides, Vec::new());
-    let regions = overrides.rename(&backup.regions);
+    let regions = backup.renamed_regions();
     let mut planner = RestorePlanner::new(&config, &regions);
     for saved @ NamespaceBackup { namespace, file, settings, placement, .. } in &backup.namespaces {
         let (id, (summary, missing_file_error)) = (group_id(namespace), saved.inspect(file_options)?);
@@ -532,7 +558,7 @@ pub fn restore_backup_as(mut config: NodeConfig, backup: &Backup, file_options: 
     let (placements, mut warnings) = planner.finish();
     warnings.append(&mut omissions);
     let is_protected = backup.is_protected || files.iter().any(|file| file.info.is_protected());
-    let origin = ClusterOrigin { is_protected, choices_hash: backup.sources_hash };
+    let origin = ClusterOrigin { is_protected, choices_hash: backup.sources_hash, operators: backup.restored_operators()? };
     let namespaces = restore_files(&config, files, file_options, hosted, &placements, origin, overrides.root_password.as_ref())?;
     Ok(RestoredBackup { namespaces, warnings })
 }
@@ -616,12 +642,13 @@ fn add_file<'a>(files: &mut Vec<InspectedFile<'a>>, config: &NodeConfig, file: I
 }
 
 /// The inputs of a restore that its snapshots do not show.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct ClusterOrigin {
     /// Whether the new cluster must require credentials.
     is_protected: bool,
     /// A hash of the choices on which the members must agree, or 0.
     choices_hash: u64,
+    operators: Option<RestoredOperators>,
 }
 
 fn restore_files(
@@ -663,6 +690,7 @@ fn restore_files(
         hosted.write(staging.path())?;
     }
     placements.write(staging.path())?;
+    origin.operators.map_or(Ok(()), |operators| operators.write(staging.path()))?;
     staging.finish()?;
     Ok(restored_namespaces)
 }

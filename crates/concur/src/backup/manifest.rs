@@ -1,6 +1,7 @@
 //! The manifest lists the namespaces and regions of a backup. It is written last, so a directory without one is not a backup.
 
-use concur_directory::{ClusterIdentity, ClusterView, NamespaceSettings, NamespaceView, Placement, RegionRule, Survival};
+use concur_core::GroupId;
+use concur_directory::{ClusterIdentity, ClusterView, NamespaceSettings, NamespaceView, OperatorRole, Placement, RegionRule, Survival};
 use concur_server::offline::{Backup, NamespaceBackup, SavedPlacement, SnapshotOutline, Summary};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -39,9 +40,12 @@ pub struct Manifest {
     /// Whether the cluster's operators needed credentials.
     #[serde(default)]
     pub protected: bool,
-    /// The operators that were added to the directory, each with its role. A backup lacks their credentials.
+    /// The operators that were added to the directory, each with its role.
     #[serde(default)]
     pub operators: BTreeMap<String, String>,
+    /// The hashes of their passwords; empty for one that only a certificate identifies.
+    #[serde(default)]
+    pub password_hashes: BTreeMap<String, String>,
     /// The number of entries in its audit log; 0 if that is unknown.
     #[serde(default)]
     pub audit_entries: u64,
@@ -124,6 +128,7 @@ impl Manifest {
             unreachable_nodes: Vec::new(),
             protected: false,
             audit_start_ms: 0,
+            password_hashes: BTreeMap::new(),
             identity: None,
             is_altered: false,
         }
@@ -156,6 +161,12 @@ impl Manifest {
         let has_same_identity = self.identity.as_ref().zip(other.identity.as_ref()).is_some_and(|(own, other)| own.is_same_cluster(other));
         has_same_identity && self.audit_start_ms != 0 && self.audit_start_ms == other.audit_start_ms
             || self.namespaces.iter().any(is_shared)
+    }
+
+    /// The operators that a restore brings back. A manifest that was changed gives nobody access.
+    pub(super) fn restorable_operators(&self) -> BTreeMap<String, (OperatorRole, String)> {
+        let operators = self.operators.iter().filter(|_| !self.is_altered);
+        operators.filter_map(|(name, role)| Some((name.clone(), (role.parse().ok()?, self.password_hashes.get(name)?.clone())))).collect()
     }
 
     /// Whether any part of it was read without a quorum.
@@ -254,7 +265,7 @@ impl ManifestEntry {
     }
 
     /// Whether it agrees with a snapshot on everything that a member without the file relies on.
-    pub(super) fn describes(&self, summary: &Summary) -> bool {
+    pub fn describes(&self, summary: &Summary) -> bool {
         [&self.hash, &self.cluster].map(|hex| u64::from_str_radix(hex, 16).ok()) == [Some(summary.hash), Some(summary.cluster)]
             && (self.revision, self.kind.as_str()) == (summary.revision, summary.kind())
             && (&self.strategy, &self.allowed_regions) == (&summary.configuration.strategy, &summary.configuration.allowed_regions)
@@ -271,6 +282,11 @@ impl ManifestEntry {
 
     pub(super) fn is_restricted(&self) -> bool {
         self.placement.is_some() && !self.allows(None) || self.allowed_regions.is_some()
+    }
+
+    /// Whether its namespace has or had this id. One that is restored or recovered online gets a related id.
+    pub fn is_related_to(&self, id: GroupId) -> bool {
+        u64::from_str_radix(&self.id, 16).is_ok_and(|own| id.is_related_to(GroupId(own)))
     }
 
     pub(super) fn shares_disk(&self, other: &Self) -> bool {

@@ -21,6 +21,7 @@ pub struct MergedBackup<'a> {
     /// The namespaces that are left out, because a later backup shows that they were removed.
     removed: BTreeSet<&'a str>,
     missing: BTreeMap<&'a str, &'a str>,
+    audit_entries: Vec<AuditEntry>,
 }
 
 /// One backup's snapshot of a namespace.
@@ -82,13 +83,14 @@ impl<'a> MergedBackup<'a> {
                 }
             }
         }
-        Ok(Self { backups, chosen, removed, missing })
+        Ok(Self { backups, chosen, removed, missing, audit_entries: Vec::new() })
     }
 
     /// The input of [`System::restore_backup`](crate::System::restore_backup). It refers to the backups' files, so keep them open.
     pub fn to_backup(&self) -> Backup {
         let mut merged = Backup::default();
         merged.is_protected = self.backups.iter().any(|backup| backup.manifest.protected);
+        merged.operators = self.backups.last().map(|newest| newest.manifest.restorable_operators()).unwrap_or_default();
         if self.backups.len() > 1 {
             merged.sources_hash =
                 concur_core::internal::fnv1a(self.backups.iter().flat_map(|backup| backup.manifest.to_string().into_bytes()));
@@ -106,6 +108,18 @@ impl<'a> MergedBackup<'a> {
             Some(namespace)
         }));
         merged
+    }
+
+    /// Leaves out the namespaces whose names do not satisfy `predicate`.
+    pub fn retain(&mut self, predicate: impl Fn(&str) -> bool) {
+        self.chosen.retain(|name, _| predicate(name));
+        self.removed.retain(|name| predicate(name));
+        self.missing.retain(|name, _| predicate(name));
+    }
+
+    /// Adds entries in which [`warnings`](Self::warnings) looks for erasures, such as those of a running cluster.
+    pub fn add_audit_entries(&mut self, entries: Vec<AuditEntry>) {
+        self.audit_entries.extend(entries.into_iter().filter(|entry| matches!(entry.event, AuditEvent::KeysErased { .. })));
     }
 
     /// The chosen snapshots, each with its backup.
@@ -152,7 +166,8 @@ impl<'a> MergedBackup<'a> {
                 warnings.push(format!("{name} comes from {}, but {newest_name} does not list it: it may have been removed", backup.name));
             }
         }
-        for (name, role) in &newest.operators {
+        let restorable = newest.restorable_operators();
+        for (name, role) in newest.operators.iter().filter(|(name, _)| !restorable.contains_key(*name)) {
             warnings.push(format!("the operator {name} is not restored: add it again with `concur operator add {name} --role {role}`"));
         }
         warnings.extend(self.erasure_warnings(audit_file)?);
@@ -177,6 +192,7 @@ impl<'a> MergedBackup<'a> {
             let error = backup.read_audit_log(&mut visit).err().filter(|error| error.kind() != std::io::ErrorKind::NotFound);
             warnings.extend(error.map(|error| format!("cannot look for later erasures in {error}")));
         }
+        self.audit_entries.iter().cloned().for_each(&mut visit);
         if let Some(path) = audit_file {
             read_audit_file(path, visit).map_err(with_context(path.display()))?;
         }
@@ -215,7 +231,7 @@ impl Candidate<'_> {
         } else {
             entry.stale == Some(true) || self.backup.manifest.time_ms <= time_ms
         };
-        is_earlier && (entry.id.is_empty() || u64::from_str_radix(&entry.id, 16) == Ok(namespace_id))
+        is_earlier && (entry.id.is_empty() || entry.is_related_to(concur_core::GroupId(namespace_id)))
     }
 }
 

@@ -217,8 +217,8 @@ impl Read for TeeReader {
     }
 }
 
-/// Counts the received bytes, and reports them to the listener.
-struct Progress<'a> {
+/// Counts the transferred bytes, and reports them to the listener.
+pub(crate) struct Progress<'a> {
     connector: &'a Connector,
     started_at: Instant,
     reported_at: Option<Instant>,
@@ -226,11 +226,11 @@ struct Progress<'a> {
 }
 
 impl<'a> Progress<'a> {
-    fn start(connector: &'a Connector) -> Self {
+    pub(crate) fn start(connector: &'a Connector) -> Self {
         Self { connector, started_at: Instant::now(), reported_at: None, received_bytes: 0 }
     }
 
-    fn add(&mut self, bytes: usize) {
+    pub(crate) fn add(&mut self, bytes: usize) {
         self.received_bytes += bytes as u64;
         if self.reported_at.unwrap_or(self.started_at).elapsed() >= PROGRESS_INTERVAL {
             (self.connector.listener)(Notice::Transfer(self.received_bytes, self.started_at.elapsed()));

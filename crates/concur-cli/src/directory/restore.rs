@@ -1,0 +1,84 @@
+//! `concur namespace restore`: brings namespaces back from backups into a running cluster.
+
+use crate::backup_files::{SpoolArgs, parse_renaming, remove_temporary_files_on_signal};
+use crate::connection::{ConnectArgs, block_on, parse_timeout};
+use crate::exit::{CliResult, Failure};
+use crate::output::OutputArgs;
+use clap::Args;
+use concur_client::admin::{RestoreOptions, RestoreReport, SavedBackup};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::time::Duration;
+
+#[derive(Debug, Args)]
+pub(crate) struct NamespaceRestoreArgs {
+    /// Name of the namespace in the backup
+    #[arg(required_unless_present = "all")]
+    name: Option<String>,
+    /// Restore every namespace, and the regions and operators
+    #[arg(long, env = "CONCUR_RESTORE_ALL", conflicts_with_all = ["name", "new_name"])]
+    all: bool,
+    /// Directory or tar file that `concur backup save` wrote, or `-` for standard input; repeat it for several backups
+    #[arg(long, env = "CONCUR_RESTORE_FROM", required = true, value_name = "BACKUP")]
+    from: Vec<PathBuf>,
+    /// Restore it under this name
+    #[arg(long = "as", env = "CONCUR_RESTORE_AS", value_name = "NAME")]
+    new_name: Option<String>,
+    /// Replace the data of existing namespaces
+    #[arg(long, env = "CONCUR_YES")]
+    yes: bool,
+    /// Leave existing namespaces alone
+    #[arg(long, env = "CONCUR_SKIP_EXISTING")]
+    skip_existing: bool,
+    /// Replace a region's name in the saved residency rules
+    #[arg(long, env = "CONCUR_RENAME_REGION", value_delimiter = ',', value_parser = parse_renaming, value_name = "OLD=NEW,…")]
+    rename_region: Vec<(String, String)>,
+    /// Ignore the saved residency rule of these namespaces
+    #[arg(long, env = "CONCUR_LIFT_RESIDENCY_RULE", value_delimiter = ',', value_name = "NAMESPACE,…")]
+    lift_residency_rule: Vec<String>,
+    /// Another cluster's audit log, in which to look for erasures that the restore undoes
+    #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
+    audit_log: Option<PathBuf>,
+    /// Maximum time to wait for each namespace after its upload, in seconds or with a unit
+    #[arg(long, env = "CONCUR_WAIT_TIME", value_parser = parse_timeout, default_value = "10min", value_name = "DURATION")]
+    wait_time: Duration,
+    #[command(flatten)]
+    spool: SpoolArgs,
+    #[command(flatten)]
+    connect_args: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl NamespaceRestoreArgs {
+    pub(super) fn run(self) -> CliResult {
+        remove_temporary_files_on_signal();
+        let backups = self.spool.open(&self.from, false)?;
+        block_on(self.restore(backups))
+    }
+
+    async fn restore(self, backups: Vec<SavedBackup>) -> CliResult {
+        let options = RestoreOptions {
+            namespace: self.name.filter(|_| !self.all),
+            new_name: self.new_name,
+            replace: self.yes,
+            skip_existing: self.skip_existing,
+            renamed_regions: self.rename_region.into_iter().collect(),
+            lifted_namespaces: self.lift_residency_rule.into_iter().collect(),
+            audit_log: self.audit_log,
+            wait_time: Some(self.wait_time),
+        };
+        let RestoreReport { restored, failed, operators, warnings, .. } = self.connect_args.admin()?.restore(&backups, &options).await?;
+        let namespaces: Value = restored
+            .iter()
+            .map(|namespace| json!({ "name": namespace.name, "voters": namespace.voters, "epoch": namespace.epoch }))
+            .collect();
+        let errors: Value = failed.iter().map(|(name, error)| (name.clone(), error.to_string())).collect();
+        self.output.print(&json!({ "restored": namespaces, "failed": errors, "operators": operators, "warnings": warnings }), |_| {
+            let lines = restored.iter().map(|namespace| format!("restored {} on {}\n", namespace.name, namespace.voters.join(", ")));
+            lines.chain(operators.iter().map(|name| format!("restored the operator {name}\n"))).collect()
+        })?;
+        let message = Vec::from_iter(failed.iter().map(|(name, error)| format!("{name} is not restored: {error}"))).join("\n");
+        failed.into_values().next().map_or(Ok(()), |first| Err(Failure::from(first).with_message(message)))
+    }
+}

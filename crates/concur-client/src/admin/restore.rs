@@ -1,0 +1,207 @@
+//! Restoring namespaces into a running cluster. `plan` decides what each becomes, and `upload` sends it to one of its future voters.
+
+mod plan;
+mod upload;
+
+use super::error::{Error, ErrorKind, Result};
+use super::handle::Admin;
+use crate::directory::{ClusterView, DirectoryRequest, NamespaceSettings, NamespaceUpdate, NamespaceView};
+use concur::offline::{Backup, MergedBackup, SavedBackup};
+use concur_proto::concur::admin::v1::{OperatorRole, SavedOperator, SavedOperators};
+use plan::RestorePlan;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Options of [`Admin::restore`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RestoreOptions {
+    /// The namespace to restore. `None` restores all, and the regions and operators too.
+    pub namespace: Option<String>,
+    /// The name under which that namespace returns, in place of its own.
+    pub new_name: Option<String>,
+    /// Whether the data of existing namespaces may be replaced.
+    pub replace: bool,
+    /// Whether existing namespaces are left alone.
+    pub skip_existing: bool,
+    /// The new names of regions in the saved rules, by their old names.
+    pub renamed_regions: BTreeMap<String, String>,
+    /// The saved namespaces whose saved rules do not apply.
+    pub lifted_namespaces: BTreeSet<String>,
+    /// An exported audit log in which to look for later erasures, beside the cluster's and the backups'.
+    pub audit_log: Option<PathBuf>,
+    /// How long to wait for each namespace after its upload; `None` for no limit.
+    pub wait_time: Option<Duration>,
+}
+
+/// The result of [`Admin::restore`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct RestoreReport {
+    /// The namespaces that serve their restored data.
+    pub restored: Vec<NamespaceView>,
+    /// The namespaces whose restore failed, or has not finished.
+    pub failed: BTreeMap<String, Error>,
+    /// The operators that were added.
+    pub operators: Vec<String>,
+    /// The warnings that the listener has received, such as those about later erasures.
+    pub warnings: Vec<String>,
+}
+
+impl Admin {
+    /// Restores namespaces into the running cluster, each from its newest snapshot in the backups. Each has its old data or the new at every
+    /// moment. One that fails does not stop the others, so check [`RestoreReport::failed`]. Reading the files blocks the calling thread.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::MissingInput`] if a namespace exists and may not be replaced. Also fails if the backups lack the namespace, or come from
+    /// a protected cluster while this one is open. Nothing is changed then.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(admin: concur_client::admin::Admin) -> Result<(), Box<dyn std::error::Error>> {
+    /// use concur_client::admin::{RestoreOptions, SavedBackup};
+    ///
+    /// let options = RestoreOptions { namespace: Some("orders".into()), replace: true, ..Default::default() };
+    /// let report = admin.restore(&[SavedBackup::open("backups/monday".as_ref())?], &options).await?;
+    /// assert!(report.failed.is_empty());
+    /// # Ok(()) }
+    /// ```
+    pub async fn restore(&self, backups: &[SavedBackup], options: &RestoreOptions) -> Result<RestoreReport> {
+        let (connector, identity) = self.connector.pinned().await?;
+        let (admin, mut report) = (Self::new(connector), RestoreReport::default());
+        let merged = admin.select_snapshots(backups, options, &mut report).await?;
+        let mut backup = merged.to_backup();
+        backup.rule_overrides.renamed_regions.clone_from(&options.renamed_regions);
+        backup.rule_overrides.lifted_namespaces.clone_from(&options.lifted_namespaces);
+        if backup.is_protected && !admin.operators_known_to_node().await?.protected {
+            return Err(Error::failed(
+                "nothing was changed: the backup's cluster was protected, but this one is open; run `concur auth enable` first",
+            ));
+        }
+        let mut view = admin.send(DirectoryRequest::list()).await?;
+        if !view.has_directory {
+            view = admin.send(DirectoryRequest::bootstrap()).await?;
+        }
+        if options.namespace.is_none() {
+            view = admin.restore_regions(&backup, view).await?;
+            admin.restore_operators(&backup, &mut report).await?;
+        }
+        let mut plans = Vec::from_iter(merged.snapshots().zip(&backup.namespaces).map(|((source, entry), saved)| {
+            let name = options.new_name.as_ref().unwrap_or(&entry.name);
+            let is_own_backup =
+                source.manifest.identity.as_ref().zip(identity.as_ref()).is_some_and(|(saved, own)| saved.is_same_cluster(own));
+            let (replaced, rule) = (view.namespace(name).filter(|_| options.replace), backup.rule_of(saved));
+            let is_rollback = is_own_backup && replaced.is_some_and(|namespace| entry.is_related_to(namespace.id));
+            RestorePlan { name, entry, saved, rule, replaced, is_rollback, keeps_open: source.manifest.protected, cluster: &view }
+        }));
+        // Existing namespaces come first, so that `skip_existing` can continue an interrupted run.
+        plans.sort_by_key(|plan| plan.replaced.is_none());
+        for plan in plans {
+            match Box::pin(admin.restore_namespace(&plan, options, &mut report)).await {
+                Ok(namespace) => report.restored.push(namespace),
+                Err(error) => drop(report.failed.insert(plan.name.into(), error)),
+            }
+        }
+        Ok(report)
+    }
+
+    /// Chooses the snapshots, and gives the warnings that the operator should see before confirming.
+    async fn select_snapshots<'a>(
+        &self,
+        backups: &'a [SavedBackup],
+        options: &RestoreOptions,
+        report: &mut RestoreReport,
+    ) -> Result<MergedBackup<'a>> {
+        let input_error = |error: std::io::Error| Error::invalid(error.to_string());
+        let mut merged = MergedBackup::new(backups).map_err(input_error)?;
+        if let Some(name) = &options.namespace {
+            merged.retain(|saved| saved == name);
+            if merged.snapshots().next().is_none() {
+                let reason = merged.missing().into_values().next().unwrap_or("`concur backup verify` lists the namespaces");
+                return Err(Error::invalid(format!("the backup lacks the namespace {name}: {reason}")));
+            }
+        } else if options.new_name.is_some() {
+            return Err(Error::invalid("--as needs one namespace to restore"));
+        }
+        let (entries, view) = self.audit_entries().await?;
+        let existing = |saved: &str| view.namespace(options.new_name.as_deref().unwrap_or(saved)).map(|namespace| namespace.name.as_str());
+        let existing_names = Vec::from_iter(merged.snapshots().filter_map(|(_, entry)| existing(&entry.name))).join(", ");
+        merged.retain(|saved| !options.skip_existing || existing(saved).is_none());
+        merged.add_audit_entries(entries);
+        merged.warnings(options.audit_log.as_deref()).map_err(input_error)?.into_iter().for_each(|warning| report.warn(self, &warning));
+        if options.skip_existing && !existing_names.is_empty() {
+            self.connector.note(&format!("these namespaces exist, and are skipped: {existing_names}"));
+        } else if !options.replace && !existing_names.is_empty() {
+            let consequence = format!("the restore replaces the data and the users of {existing_names}, and loses every later write");
+            return Err(Error::new(ErrorKind::MissingInput, format!("nothing was changed, because --yes is missing: {consequence}")));
+        }
+        Ok(merged)
+    }
+
+    /// Adds the saved regions. Jurisdictions that the cluster knows take precedence.
+    async fn restore_regions(&self, backup: &Backup, mut view: ClusterView) -> Result<ClusterView> {
+        for (name, jurisdictions) in backup.renamed_regions() {
+            let known = view.regions.iter().find(|region| region.name == name);
+            if !name.is_empty() && known.is_none_or(|region| region.jurisdictions.is_empty() && !jurisdictions.is_empty()) {
+                view = self.send(DirectoryRequest::add_region(name, jurisdictions.into_iter().collect())).await?;
+            }
+        }
+        Ok(view)
+    }
+
+    async fn restore_operators(&self, backup: &Backup, report: &mut RestoreReport) -> Result {
+        for (name, (role, password_hash)) in backup.operators.clone() {
+            let role = OperatorRole::from_str_name(&role.as_str().to_uppercase()).unwrap_or_default().into();
+            let request = SavedOperators { operators: vec![SavedOperator { name: name.clone(), role, password_hash }] };
+            let added = self.call(true, request, |mut admin, request| async move { admin.import_operators(request).await }).await?;
+            if added.operators.is_empty() {
+                self.connector.note(&format!("the operator {name} is skipped: the cluster has or had one of that name"));
+            } else {
+                report.operators.push(name);
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore_namespace(
+        &self,
+        plan: &RestorePlan<'_>,
+        options: &RestoreOptions,
+        report: &mut RestoreReport,
+    ) -> Result<NamespaceView> {
+        plan.check_rule()?;
+        let (name, size_bytes) = (plan.name, plan.verify_file()?);
+        let mut target = plan.target(plan.saved_namespace(), size_bytes)?;
+        let receivers = match self.find_receivers(&target).await {
+            Err(error) if error.is(ErrorKind::InvalidInput) && plan.replaced.is_none() => {
+                let namespace = plan.fallback_namespace();
+                let warning = format!("{name} gets {} in place of its saved placement: {error}", namespace.placement);
+                target = plan.target(namespace, size_bytes)?;
+                self.find_receivers(&target).await.inspect(|_| report.warn(self, &warning))?
+            }
+            result => result?,
+        };
+        let id = self.upload(plan, target, &receivers).await?;
+        let namespace = self.await_restore(name, id, options.wait_time).await?;
+        if options.namespace.is_none() && plan.replaced.is_some() && !plan.is_rollback && plan.settings() != NamespaceSettings::default() {
+            let mut update = NamespaceUpdate::default();
+            update.settings = namespace.spec.settings.or(&plan.settings());
+            if let Err(error) = self.send(DirectoryRequest::update_namespace(name, update)).await {
+                report.warn(self, &format!("{name} lacks its saved settings: {error}"));
+            }
+        }
+        if plan.replaced.is_some() {
+            self.connector.note(&format!("the replaced data of {name} stays on its disks until `concur namespace release {name} --yes`"));
+        }
+        Ok(namespace)
+    }
+}
+
+impl RestoreReport {
+    fn warn(&mut self, admin: &Admin, warning: &str) {
+        admin.connector.warn(&warning.replace(char::is_control, " "));
+        self.warnings.push(warning.into());
+    }
+}

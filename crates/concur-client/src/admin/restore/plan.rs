@@ -1,0 +1,110 @@
+//! `RestorePlan` fits one saved namespace into a running cluster.
+
+use crate::admin::error::{Error, Result};
+use crate::directory::{
+    ClusterView, DirectoryRequest, NamespaceSettings, NamespaceView, NewNamespace, NodeView, Placement, RegionRule, Survival,
+};
+use concur::offline::{self, FileOptions, ManifestEntry, NamespaceBackup, SnapshotInfo};
+use concur_directory::proto::creation_to_proto;
+use concur_proto::concur::admin::v1::RestoreTarget;
+
+pub(super) struct RestorePlan<'a> {
+    /// The name under which it returns.
+    pub(super) name: &'a str,
+    pub(super) entry: &'a ManifestEntry,
+    pub(super) saved: &'a NamespaceBackup,
+    /// Its saved rule, with the operator's changes.
+    pub(super) rule: RegionRule,
+    pub(super) replaced: Option<&'a NamespaceView>,
+    /// Whether it replaces the namespace that it was saved from, whose present rule supersedes the saved one.
+    pub(super) is_rollback: bool,
+    /// Whether it comes from a protected cluster, so that it is open only by choice.
+    pub(super) keeps_open: bool,
+    pub(super) cluster: &'a ClusterView,
+}
+
+impl RestorePlan<'_> {
+    /// Checks that the saved rule can be kept.
+    pub(super) fn check_rule(&self) -> Result {
+        let (name, rule) = (self.name, &self.rule);
+        let is_within_rule = |own: &RegionRule| {
+            *own != RegionRule::Anywhere
+                && self.cluster.regions.iter().all(|region| !self.allows(own, &region.name) || self.allows(rule, &region.name))
+        };
+        let obstacle = match self.replaced {
+            _ if self.is_rollback || *rule == RegionRule::Anywhere => return Ok(()),
+            Some(namespace) if !is_within_rule(&namespace.spec.regions) => {
+                format!("{name} may be elsewhere. Restrict it with `concur namespace move`")
+            }
+            None if self.allowed_nodes().next().is_none() => "no reachable node is there. Add one".into(),
+            _ => return Ok(()),
+        };
+        let flags = format!("--rename-region OLD=NEW or --lift-residency-rule {}", self.entry.name);
+        Err(Error::failed(format!("the data must stay in {rule}, but {obstacle}, or pass {flags}")))
+    }
+
+    /// Checks the snapshot against the manifest, on which the rule rests, and returns its size.
+    pub(super) fn verify_file(&self) -> Result<u64> {
+        let file = &self.saved.file;
+        match (offline::inspect_file(file, FileOptions::default()).map_err(|error| Error::invalid(error.to_string()))?, file.metadata()) {
+            (SnapshotInfo::Concur(summary), Ok(metadata)) if self.entry.describes(&summary) => Ok(metadata.len()),
+            _ => Err(Error::invalid(format!("{} is not the file that the backup lists", file.display()))),
+        }
+    }
+
+    /// The namespace as it was saved.
+    pub(super) fn saved_namespace(&self) -> NewNamespace {
+        let mut namespace = self.fallback_namespace();
+        match self.saved.placement.clone() {
+            Some(saved) if saved.placement == Placement::Pinned => namespace.members = saved.voters,
+            Some(saved) => namespace.placement = saved.placement,
+            None => {}
+        }
+        namespace
+    }
+
+    /// The namespace with as many of its replicas as the cluster has room for.
+    pub(super) fn fallback_namespace(&self) -> NewNamespace {
+        let (mut namespace, outline) = (NewNamespace::new(self.name), self.saved.outline.clone().unwrap_or_default());
+        let replicas = self.saved.placement.as_ref().map_or(3, |saved| saved.voters.len()).min(self.allowed_nodes().count()).max(1);
+        namespace.placement = Placement::Planned { replicas: replicas as u32, survive: Survival::Node };
+        // An application's own machine is its cluster's default kind.
+        namespace.kind = if outline.kind == "custom" { String::new() } else { outline.kind };
+        (namespace.strategy, namespace.is_per_key, namespace.settings) = (outline.strategy, outline.is_per_key, self.settings());
+        namespace.regions = if self.replaced.is_some() { RegionRule::Anywhere } else { self.rule.clone() };
+        if let RegionRule::Regions(regions) = &mut namespace.regions {
+            regions.retain(|region| self.allows(&RegionRule::Anywhere, region));
+        }
+        namespace
+    }
+
+    /// The saved settings, without unknown leaders. A copy leaves the ports to the original.
+    pub(super) fn settings(&self) -> NamespaceSettings {
+        let mut settings = self.saved.settings.clone();
+        if let Some(leaders) = &mut settings.lead {
+            leaders.retain(|leader| self.cluster.node(leader).is_some() || self.allows(&self.rule, leader));
+        }
+        if self.name != self.entry.name {
+            (settings.etcd_port, settings.zookeeper_port) = (None, None);
+        }
+        settings
+    }
+
+    pub(super) fn target(&self, namespace: NewNamespace, size_bytes: u64) -> Result<RestoreTarget> {
+        let creation = creation_to_proto(&DirectoryRequest::create_namespace(namespace).into_parts(0).0);
+        let creation = Some(creation.ok_or_else(|| Error::invalid("its entry in the manifest is invalid"))?);
+        Ok(RestoreTarget { creation, replaces: self.replaced.map(|namespace| namespace.id.0), size_bytes, keep_open: self.keeps_open })
+    }
+
+    fn allowed_nodes(&self) -> impl Iterator<Item = &NodeView> {
+        self.cluster
+            .nodes
+            .iter()
+            .filter(|node| node.is_reachable && (self.rule == RegionRule::Anywhere || self.allows(&self.rule, &node.region)))
+    }
+
+    /// Whether the cluster has this region, and the rule allows it.
+    fn allows(&self, rule: &RegionRule, name: &str) -> bool {
+        self.cluster.regions.iter().any(|region| region.name == name && rule.allows(name, &region.jurisdictions))
+    }
+}

@@ -1,0 +1,120 @@
+//! Sends a snapshot to one of its namespace's future voters, and waits until the cluster has restored it.
+
+use super::plan::RestorePlan;
+use crate::admin::connection::{Connection, RequestKind, client};
+use crate::admin::error::{Error, Result};
+use crate::admin::handle::Admin;
+use crate::admin::snapshot::files::io_failure;
+use crate::admin::snapshot::transfer;
+use crate::directory::{DirectoryRequest, NamespaceView};
+use concur_proto::concur::admin::v1::admin_client::AdminClient;
+use concur_proto::concur::admin::v1::{GetRestoreRequest, RestoreNamespaceRequest, RestoreTarget};
+use std::fs::File;
+use std::io::Read;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+const CHUNK_BYTES: usize = 60 << 10;
+const BUFFERED_CHUNKS_MAX: usize = 8;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long nodes may refuse to report progress, as they do while the primary namespace is being replaced.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Admin {
+    pub(super) async fn find_receivers(&self, target: &RestoreTarget) -> Result<Vec<String>> {
+        Ok(self.call(false, target.clone(), |mut admin, target| async move { admin.plan_restore(target).await }).await?.nodes)
+    }
+
+    /// Returns the namespace's new id. An address does not identify a node, so each confirms over its connection that it is a receiver.
+    pub(super) async fn upload(&self, plan: &RestorePlan<'_>, mut target: RestoreTarget, receivers: &[String]) -> Result<u64> {
+        let nodes = receivers.iter().filter_map(|name| plan.cluster.node(name)).filter(|node| node.is_reachable);
+        let mut first_failure = None;
+        for endpoint in self.connector.preferring(nodes.map(|node| concur_tls::address(&node.client))).endpoints() {
+            let attempt = async {
+                let connection = self.connector.connect_to(&endpoint).await?;
+                let response = connection.call(RequestKind::Read, client!(AdminClient, connection).plan_restore(target.clone())).await?;
+                Ok::<_, Error>((connection, response))
+            };
+            match attempt.await {
+                Ok((connection, response)) if response.is_receiver => {
+                    target.creation.get_or_insert_default().id = response.id;
+                    self.connector.note(&format!("{}: sending {} bytes to {endpoint}", plan.name, target.size_bytes));
+                    return self.send_file(&connection, target, &plan.saved.file).await.map(|()| response.id);
+                }
+                result => first_failure = first_failure.or(result.err()),
+            }
+        }
+        let failure = first_failure.unwrap_or_else(|| Error::unreachable("add one to --endpoints"));
+        Err(failure.with_context(&format!("none of {} can receive the snapshot", receivers.join(", "))))
+    }
+
+    /// The call has no timeout, because a snapshot may have any size. The connection's pings detect a lost node.
+    async fn send_file(&self, connection: &Connection, target: RestoreTarget, path: &Path) -> Result {
+        let (sender, messages) = mpsc::channel(BUFFERED_CHUNKS_MAX);
+        let read = async move {
+            let (file, mut progress) = (File::open(path)?, transfer::Progress::start(&self.connector));
+            let mut message = RestoreNamespaceRequest { target: Some(target), ..Default::default() };
+            while sender.send(message).await.is_ok() {
+                let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+                match (&file).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)? {
+                    0 => break,
+                    count => progress.add(count),
+                }
+                message = RestoreNamespaceRequest { target: None, chunk: chunk.into() };
+            }
+            std::io::Result::Ok(())
+        };
+        let mut client = client!(AdminClient, connection);
+        let result = tokio::select! {
+            Err(error) = read => return Err(io_failure("read", path, &error)),
+            result = client.restore_namespace(ReceiverStream::new(messages)) => result,
+        };
+        match result {
+            Ok(_) => Ok(()),
+            Err(status) => Err(connection.diagnose_operation(RequestKind::Write, &status).await),
+        }
+    }
+
+    /// Waits until the namespace serves, and its reachable voters have joined.
+    pub(super) async fn await_restore(&self, name: &str, id: u64, wait_time: Option<Duration>) -> Result<NamespaceView> {
+        let (started_at, mut reported_at, mut last_message) = (Instant::now(), Instant::now(), String::new());
+        loop {
+            let result = self.restore_progress(name, id).await.inspect(|_| reported_at = Instant::now());
+            let message = match result {
+                Ok(ControlFlow::Break(namespace)) => return Ok(namespace),
+                Ok(ControlFlow::Continue(message)) => message,
+                Err(error) if error.is_not_found() => return Err(error.not_found_as_failure()),
+                Err(error) if error.is_transient() || reported_at.elapsed() < REFUSAL_TIMEOUT => error.to_string(),
+                Err(error) => return Err(error.with_context("the restore continues, but its progress cannot be read")),
+            };
+            if wait_time.is_some_and(|wait_time| started_at.elapsed() >= wait_time) {
+                let withdrawal = format!("until its data is installed, `concur namespace cancel {name}` withdraws it");
+                return Err(Error::unreachable(format!("--wait-time has passed: {message}. The restore continues; {withdrawal}")));
+            }
+            if message != last_message {
+                self.connector.note(&format!("{name}: {message}"));
+                last_message = message;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn restore_progress(&self, name: &str, id: u64) -> Result<ControlFlow<NamespaceView, String>> {
+        let progress =
+            self.call(false, GetRestoreRequest { id }, |mut admin, request| async move { admin.get_restore(request).await }).await?;
+        if !progress.done {
+            return Ok(ControlFlow::Continue(progress.waiting));
+        }
+        let view = self.send(DirectoryRequest::list()).await?;
+        let namespace = view.namespace(name).filter(|namespace| namespace.id.0 == id);
+        let namespace = namespace.ok_or_else(|| Error::unreachable("the directory does not list it yet"))?;
+        let is_joining = |node: &&String| !namespace.voters.contains(node) && view.node(node).is_some_and(|node| node.is_reachable);
+        Ok(match namespace.target.iter().find(is_joining) {
+            Some(node) => ControlFlow::Continue(format!("it serves the restored data, and is copying it to {node}")),
+            None => ControlFlow::Break(namespace.clone()),
+        })
+    }
+}

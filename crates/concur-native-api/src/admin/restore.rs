@@ -1,0 +1,144 @@
+//! The calls that restore a namespace from an uploaded snapshot. Nothing changes until this node has stored and loaded all of it.
+
+use super::restored_users::{UserPolicy, users_end_key};
+use super::{CallResult, Reason, pb};
+use crate::NativeFrontend;
+use crate::access::credentials_of;
+use crate::directory::split_rejection;
+use bytes::{Buf, Bytes};
+use concur_core::GroupId;
+use concur_directory::{AdminRequest, RestoreRequest};
+use concur_kv_grpc::{AdminScope, Caller, directory_error_status, rejection};
+use concur_node::random::random_id;
+use concur_node::{AdminError, Upload};
+use concur_peers::Configuration;
+use concur_replica::{configuration_of, stored_key};
+use concur_store::snapshot::SnapshotReader;
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::io::{self, Read};
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::sync::mpsc;
+use tonic::{Request, Response, Status, Streaming};
+
+/// How long a client may send nothing.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const BUFFERED_CHUNKS_MAX: usize = 16;
+
+impl NativeFrontend {
+    pub(super) async fn handle_plan_restore(&self, request: Request<pb::RestoreTarget>) -> CallResult<pb::PlanRestoreResponse> {
+        self.authorize_directory(&credentials_of(&request), self.restore_scope(request.get_ref())).await?;
+        let mut restore = self.restore_request(request.get_ref())?;
+        restore.id = restore.replaces.map_or(GroupId(random_id()), |replaced| replaced.successor(random_id()));
+        let nodes = to_status(self.shared.directory.restore_nodes(&restore).await)?;
+        let is_receiver = nodes.contains(&self.shared.name);
+        Ok(Response::new(pb::PlanRestoreResponse { id: restore.id.0, nodes: nodes.into_iter().collect(), is_receiver }))
+    }
+
+    pub(super) async fn handle_restore_namespace(
+        &self,
+        request: Request<Streaming<pb::RestoreNamespaceRequest>>,
+    ) -> CallResult<pb::RestoreProgress> {
+        let (credentials, mut messages, directory) = (credentials_of(&request), request.into_inner(), &self.shared.directory);
+        let pb::RestoreNamespaceRequest { target, chunk } = next_message(&mut messages).await?.unwrap_or_default();
+        let target = target.unwrap_or_default();
+        let caller = self.authorize_directory(&credentials, self.restore_scope(&target)).await?;
+        let restore = self.restore_request(&target)?;
+        let mut upload = to_status(directory.begin_upload(restore.clone(), target.size_bytes).await)?;
+        let policy = UserPolicy {
+            directory: directory.newest_copy().await.unwrap_or_default(),
+            replaces: restore.replaces,
+            is_cluster_protected: caller != Caller::Anonymous,
+            keeps_open: target.keep_open,
+        };
+        let (sender, chunks) = mpsc::channel(BUFFERED_CHUNKS_MAX);
+        let stream = ChunkReader { chunk, chunks }.take(target.size_bytes);
+        let writer = tokio::task::spawn_blocking(move || store_snapshot(&mut upload, stream, &policy).map(|()| upload));
+        while let Some(message) = next_message(&mut messages).await? {
+            if sender.send(message.chunk).await.is_err() {
+                break;
+            }
+        }
+        drop(sender);
+        let upload = writer.await.unwrap_or_else(|error| Err(error.into()));
+        let upload = upload.map_err(|error| rejection(Reason::Invalid, format!("nothing was changed: {error}")))?;
+        // The cluster may have been protected during a long upload.
+        if caller == Caller::Anonymous && self.authorize_directory(&credentials, self.restore_scope(&target)).await? != caller {
+            return Err(rejection(Reason::Conflict, "auth was enabled during the upload; repeat the restore"));
+        }
+        to_status(upload.commit(caller.audit_name()).await)?;
+        Ok(Response::new(pb::RestoreProgress { done: false, waiting: "the snapshot is uploaded".into() }))
+    }
+
+    pub(super) async fn handle_get_restore(&self, request: Request<pb::GetRestoreRequest>) -> CallResult<pb::RestoreProgress> {
+        self.authorize_directory(&credentials_of(&request), AdminScope::View).await?;
+        let waiting = to_status(self.shared.directory.restore_wait(GroupId(request.get_ref().id)).await)?;
+        Ok(Response::new(pb::RestoreProgress { done: waiting.is_none(), waiting: waiting.unwrap_or_default() }))
+    }
+
+    fn restore_scope(&self, target: &pb::RestoreTarget) -> AdminScope {
+        let directory = &self.shared.directory;
+        if directory.local_copy().is_some() && target.replaces == Some(directory.primary_group().0) {
+            AdminScope::PrimaryRecovery
+        } else {
+            AdminScope::Cluster
+        }
+    }
+
+    fn restore_request(&self, target: &pb::RestoreTarget) -> Result<RestoreRequest, Status> {
+        let creation = target.creation.clone().map(AdminRequest::try_from).transpose().map_err(directory_error_status)?;
+        let Some(AdminRequest::CreateNamespace { id, name, kind, strategy, is_per_key, spec, members }) = creation else {
+            return Err(rejection(Reason::Invalid, "the target of the restore needs `creation`"));
+        };
+        Ok(RestoreRequest {
+            id,
+            name,
+            replaces: target.replaces.map(GroupId),
+            node: self.shared.name.clone(),
+            configuration: Configuration { kind, strategy: self.strategy_name(&strategy), ..Configuration::default() },
+            is_per_key,
+            spec,
+            members,
+            wall_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
+            ..RestoreRequest::default()
+        })
+    }
+}
+
+/// A snapshot begins with the replica's entries and a store's users. Only those are held in memory.
+fn store_snapshot(upload: &mut Upload, stream: impl Read, policy: &UserPolicy) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let (mut entries, is_store) = (SnapshotReader::new(stream)?.peekable(), upload.kind() == "store");
+    let end_key = if is_store { users_end_key() } else { stored_key(&[]) };
+    let head = std::iter::from_fn(|| entries.next_if(|entry| !entry.as_ref().is_ok_and(|(key, _)| *key >= end_key)));
+    let head = head.collect::<Result<Vec<_>, _>>()?;
+    let configuration = configuration_of(&head)?.ok_or("the snapshot has no membership")?;
+    let mut head = BTreeMap::from_iter(head);
+    if is_store {
+        policy.apply(&mut head)?;
+    }
+    upload.write(configuration, head.into_iter().map(Ok).chain(entries))
+}
+
+async fn next_message(messages: &mut Streaming<pb::RestoreNamespaceRequest>) -> Result<Option<pb::RestoreNamespaceRequest>, Status> {
+    let result = tokio::time::timeout(IDLE_TIMEOUT, messages.message()).await;
+    result.map_err(|_| Status::unavailable(format!("the upload sent nothing for {IDLE_TIMEOUT:?}")))?
+}
+
+fn to_status<T>(result: Result<T, AdminError>) -> Result<T, Status> {
+    split_rejection(result)?.map_err(directory_error_status)
+}
+
+struct ChunkReader {
+    chunk: Bytes,
+    chunks: mpsc::Receiver<Bytes>,
+}
+
+impl Read for ChunkReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.is_empty() {
+            let Some(chunk) = self.chunks.blocking_recv() else { return Ok(0) };
+            self.chunk = chunk;
+        }
+        (&mut self.chunk).reader().read(buffer)
+    }
+}

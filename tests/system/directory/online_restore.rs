@@ -1,0 +1,141 @@
+//! `concur namespace restore` brings namespaces back into a running cluster.
+
+use super::backup_residency::{MARK, has_mark};
+use super::protection::{ROOT, enable_auth};
+use super::{Fleet, names};
+use concur_proto::concur::admin::v1::{self as pb, admin_client::AdminClient};
+use concur_testkit::{CommandExt, grpc};
+use std::process::Stdio;
+
+fn start(regions: &[&str]) -> Fleet {
+    let mut fleet = Fleet { founders: [0; 3], ..Fleet::in_regions("online-restore", regions, "") };
+    (0..regions.len()).for_each(|i| fleet.cluster.start_with(i, &["--bcrypt-cost", "4"]));
+    fleet.retry("put key initial");
+    fleet
+}
+
+#[track_caller]
+fn value(fleet: &Fleet, arguments: &str) -> String {
+    fleet.retry(&format!("get {arguments} --value-only")).trim().into()
+}
+
+fn has_upload(fleet: &Fleet, i: usize) -> bool {
+    std::fs::read_dir(fleet.cluster.data_dir(i)).unwrap().any(|file| file.unwrap().file_name().to_string_lossy().starts_with("seed-"))
+}
+
+#[tokio::test]
+async fn namespace_returns_whole_confirmed_and_inside_its_rule() {
+    let fleet = start(&["virginia", "frankfurt", "paris"]);
+    let backup = fleet.cluster.dir().file("backup");
+    fleet.retry("namespace create orders --replicas 2 --jurisdiction eu");
+    fleet.run(&format!("put key {MARK} -n orders"));
+    fleet.run(&format!("backup save {backup} --region paris"));
+    fleet.run("erase key -n orders");
+    fleet.run("put later write -n orders");
+    let restore = format!("namespace restore orders --from {backup}");
+    fleet.command(&restore).assert_fails_with(64, &["--yes", "later erasure"]);
+    fleet.command(&format!("{restore} --as default --yes")).assert_fails_with(1, &["must stay in jurisdiction eu"]);
+
+    let snapshot = std::fs::read(format!("{backup}/0001-orders.snapshot")).unwrap();
+    for (i, missing_bytes, reason) in [(0, 0, "may not receive"), (1, 1, "nothing was changed")] {
+        let mut admin = AdminClient::new(grpc::channel(fleet.cluster.client_address(i)));
+        let replaces = Some(admin.locate(pb::LocateRequest { namespace: "orders".into() }).await.unwrap().into_inner().namespace_id);
+        let creation = Some(pb::CreateNamespaceRequest { name: "orders".into(), ..Default::default() });
+        let mut target = pb::RestoreTarget { creation, replaces, size_bytes: snapshot.len() as u64, keep_open: false };
+        target.creation.as_mut().unwrap().id = admin.plan_restore(target.clone()).await.unwrap().into_inner().id;
+        let message =
+            pb::RestoreNamespaceRequest { target: Some(target), chunk: snapshot[..snapshot.len() - missing_bytes].to_vec().into() };
+        let status = admin.restore_namespace(tokio_stream::once(message)).await.unwrap_err();
+        assert!(status.message().contains(reason) && !has_upload(&fleet, i), "{status}");
+    }
+    fleet.run(&format!("{restore} --as copy"));
+    assert_eq!([value(&fleet, "key -n copy"), value(&fleet, "later -n orders")], [MARK, "write"]);
+    assert_eq!(fleet.json("namespace describe copy")["jurisdiction"], "eu");
+
+    assert_eq!(names(&fleet.json(&format!("{restore} --yes"))["restored"][0]["voters"]), ["n1", "n2"]);
+    assert_eq!([value(&fleet, "a z -n orders"), value(&fleet, "key")], [MARK, "initial"]);
+    fleet.command("get key --rev 4 -n orders").assert_fails_with(3, &["compacted"]);
+    assert_eq!([0, 1].map(|i| has_mark(fleet.cluster.data_dir(i))), [false, true]);
+}
+
+#[test]
+fn empty_cluster_is_restored_from_released_backups_of_two_jurisdictions() {
+    let fleet = start(&["virginia", "frankfurt"]);
+    let (fixture, dir) =
+        (crate::repository_path("tests/released/data/87b69355/directory/jurisdictions.txz"), fleet.cluster.dir().join("copy"));
+    crate::released_data::unpack(fixture.to_str().unwrap(), &dir);
+    fleet.assert_success(fleet.command("namespace restore --all --from in-eu --from in-us --yes").current_dir(&dir));
+    assert_eq!(["a", "customer -n shop-eu", "customer -n shop-us"].map(|key| value(&fleet, key)), ["newer", "eu", "us"]);
+    assert_eq!([fleet.voters("shop-us"), fleet.voters("shop-eu")], [["n0"], ["n1"]]);
+    assert_eq!(
+        fleet.command("namespace restore --all --from in-us --skip-existing").current_dir(&dir).json_output()["restored"],
+        serde_json::json!([])
+    );
+}
+
+#[tokio::test]
+async fn protected_cluster_returns_with_every_kind_and_its_operators() {
+    let old = start(&["paris"]);
+    let [open, backup] = ["open", "backup"].map(|name| old.cluster.dir().file(name));
+    old.run(&format!("backup save {open}"));
+    enable_auth(&old).await;
+    for line in [
+        "operator add nightly:pw --role backup",
+        "namespace create sessions --replicas 1 --strategy epaxos --order per-key --root-password tenant",
+        "namespace create forest --replicas 1 --kind tree",
+        "put key kept",
+        "put key kept -n sessions",
+        "tree create /key kept -n forest",
+    ] {
+        old.run(&format!("{line} {ROOT}"));
+    }
+    old.run(&format!("backup save {backup} --user nightly:pw"));
+    drop(old.json(&format!("namespace restore default --from {open} --as copy {ROOT}")));
+    assert!(!old.command("get key -n copy").output().unwrap().status.success() && value(&old, &format!("key -n copy {ROOT}")) == "initial");
+
+    let (new, restore) = (start(&["paris"]), format!("namespace restore --all --from {backup} --yes"));
+    new.command(&restore).assert_fails_with(1, &["auth enable"]);
+    enable_auth(&new).await;
+    new.run(&format!("user passwd root:present {ROOT}"));
+    new.run(&format!("{restore} --user root:present"));
+    for read in ["get key --user root:present", "get key -n sessions --user root:tenant", "tree get /key -n forest"] {
+        assert!(new.retry(read).contains("kept"), "{read}");
+    }
+    assert!(!new.command(&format!("get key {ROOT}")).output().unwrap().status.success());
+    new.run("operator list --user nightly:pw");
+
+    // Offline, the directory begins only with the last member.
+    let mut offline = Fleet::in_regions("offline-restore", &["paris"; 3], "");
+    for i in 0..3 {
+        let (config, data_dir) = (offline.cluster.dir().file("system.toml"), offline.cluster.data_dir(i));
+        offline.run(&format!("backup restore {backup} --name n{i} --config {config} --data-dir {}", data_dir.display()));
+    }
+    (0..2).for_each(|i| offline.cluster.start(i));
+    assert_eq!(value(&offline, &format!("key -n sessions {ROOT}")), "kept");
+    assert!(!offline.command("get key -n sessions --user nightly:pw").output().unwrap().status.success());
+    offline.cluster.start(2);
+    offline.retry("operator list --user nightly:pw");
+}
+
+#[test]
+#[ignore = "part of `cargo xtask full matrix`"]
+fn matrix_crash_leaves_the_old_data_or_the_new_under_every_strategy() {
+    for strategy in concur::strategies() {
+        let mut fleet = Fleet::start("restore-crash", 3, [0, 1, 2]);
+        let backup = fleet.cluster.dir().file("backup");
+        fleet.retry(&format!("namespace create orders --strategy {}", strategy.traits.name));
+        for line in ["put a saved -n orders", &format!("backup save {backup}"), "del a -n orders", "put b later -n orders"] {
+            fleet.run(line);
+        }
+        let restore = format!("namespace restore orders --from {backup} --yes");
+        let mut client = fleet.command(&restore).stderr(Stdio::null()).spawn().unwrap();
+        fleet.cluster.wait_for("the upload", || (has_upload(&fleet, 0) || client.try_wait().unwrap().is_some()).then_some(()));
+        (0..3).for_each(|i| fleet.cluster.kill(i));
+        client.kill().and_then(|()| client.wait()).unwrap();
+        (0..3).for_each(|i| fleet.cluster.start(i));
+        assert!(["saved", "later"].contains(&value(&fleet, "a z -n orders").as_str()));
+        fleet.cluster.wait_for("the upload's removal", || (!has_upload(&fleet, 0)).then_some(()));
+        fleet.retry(&restore);
+        assert_eq!((value(&fleet, "a z -n orders"), fleet.voters("orders").len()), ("saved".into(), 3));
+    }
+}
