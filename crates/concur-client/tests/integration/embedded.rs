@@ -68,7 +68,7 @@ fn page_quotes_the_whole_example() {
 
 #[test]
 fn typed_machine_passes_the_check() {
-    let check = MachineCheck { sequences: 4, simulations: 0, ..MachineCheck::default() };
+    let check = MachineCheck { sequences: 4, simulations: 1, ..MachineCheck::default() };
     let generate = |rng: &mut concur_core::Rng| [Command::Increment, Command::Reset][rng.below(2) as usize](rng.below(3) as u8);
     check.run(Typed::<Counter<2>>::for_tests, generate, encode_command::<Counter<2>>).unwrap();
 }

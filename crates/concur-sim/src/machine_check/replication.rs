@@ -22,7 +22,7 @@ const MESSAGE_BYTES_MIN: usize = 4096;
 /// The simulator's key, the index of the application's command, and the client, operation and attempt.
 type Ticket = (u8, u64, (u64, u64, u64));
 
-/// Returns the first failure's description, and the commands of its shrunk run.
+/// Returns the first failure's description, and the commands and faults of its shrunk run.
 pub(super) fn check<M: StateMachine>(
     new_machine: &(impl Fn() -> M + Sync),
     steps: &[Step],
@@ -39,18 +39,21 @@ pub(super) fn check<M: StateMachine>(
             let mut schedule =
                 simulator.generate(&Options { replicas: Some(3), ordering: Some(ordering), ..Options::new(*strategy) }, seed);
             schedule.tuning.message_bytes_max = schedule.tuning.message_bytes_max.max(MESSAGE_BYTES_MIN);
-            let reason = match simulator.run(&schedule).verdict {
-                Verdict::Valid => continue,
-                Verdict::Violated(violation) => violation.to_string(),
-                Verdict::Unknown(reason) => reason,
-            };
-            let schedule = simulator.shrink(&schedule, shrink_time).map_or(schedule, |result| result.schedule);
+            let Verdict::Violated(mut violation) = simulator.run(&schedule).verdict else { continue };
+            if let Some(result) = simulator.shrink(&schedule, shrink_time)
+                && let Verdict::Violated(smaller) = result.outcome.verdict
+            {
+                (schedule, violation) = (result.schedule, smaller);
+            }
             let mut commands = Vec::new();
             for (number, client) in schedule.clients.iter().enumerate() {
                 let describe = |operation: &Operation| format!("client {number}: {}", texts[usize::from(operation.padding) % texts.len()]);
                 commands.extend(client.operations.iter().map(describe));
             }
-            return Err((format!("under {}, at seed {seed}: {reason}", strategy.traits.name), commands));
+            commands.push(format!("each of the {} clients, last: {}", schedule.clients.len(), texts[0]));
+            commands.extend(schedule.episodes.iter().map(|episode| format!("(meanwhile {episode})")));
+            commands.extend(schedule.wishes.iter().map(|change| format!("(meanwhile {change})")));
+            return Err((format!("under {}, at seed {seed}: {violation}", strategy.traits.name), commands));
         }
     }
     Ok(())

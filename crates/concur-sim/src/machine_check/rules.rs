@@ -106,7 +106,9 @@ impl<M: StateMachine> Rules<'_, M> {
                 store_changes(&mut machine, &mut stored)?;
             }
             if matches!(step.action, Action::Restart | Action::InstallSnapshot) {
-                let earlier_steps = matches!(step.action, Action::InstallSnapshot).then(|| &steps[..index.div_ceil(2)]);
+                // The lagging member has missed the last command.
+                let last_command = steps[..index].iter().rposition(|step| step.command().is_some()).unwrap_or(0);
+                let earlier_steps = matches!(step.action, Action::InstallSnapshot).then(|| &steps[..last_command]);
                 let result = self.load(&stored, earlier_steps);
                 machine = result.map_err(|error| Violation::new("restart", format!("it rejects its own image: {}", error.what)))?;
             }

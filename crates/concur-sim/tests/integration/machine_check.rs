@@ -131,6 +131,19 @@ fn each_defect_is_reported_with_its_rule_and_a_short_sequence() {
 
 #[test]
 #[ignore = "cargo xtask full matrix"]
+fn matrix_store_passes() {
+    use concur_kv::{Command, Config, DeleteRange, Kv, Ordering, Put};
+    let generate = |rng: &mut Rng| match (key(rng.below(4) as u8), rng.below(3)) {
+        (key, 0) => Command::DeleteRange(DeleteRange { key, ..DeleteRange::default() }),
+        (key, value) => Command::Put(Put { key, value: value.to_bytes(), ..Put::default() }),
+    };
+    for ordering in [Ordering::Total, Ordering::PerKey] {
+        concur_sim::check_state_machine(|| Kv::new(Config { ordering, ..Config::default() }), generate, Command::to_bytes).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "cargo xtask full matrix"]
 fn matrix() {
     assert_eq!(check(Defect::ReadsClockInSeconds, MachineCheck::default()).unwrap_err().rule, "determinism");
     let failure = check(Defect::LoadsOnlySmallBalances, MachineCheck { sequence_length: 4, ..MachineCheck::default() }).unwrap_err();
