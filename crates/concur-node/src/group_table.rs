@@ -1,6 +1,6 @@
 //! The table of a node's running groups, in which frontends look up handles.
 
-use crate::group_observer::GroupObserver;
+use crate::group_view::GroupView;
 use crate::handle::{AnyHandle, Handle};
 #[cfg(feature = "serve")]
 use crate::recorders::RequestRecorder;
@@ -81,7 +81,7 @@ pub struct GroupEntry {
     service: Option<Box<dyn Any + Send + Sync>>,
     settings: RwLock<NamespaceSettings>,
     ports: RwLock<BTreeMap<u16, Result<(), String>>>,
-    observer: Option<GroupObserver>,
+    views: Option<watch::Receiver<GroupView>>,
     is_hidden: AtomicBool,
     is_planned: AtomicBool,
     #[cfg(feature = "serve")]
@@ -99,7 +99,7 @@ impl GroupEntry {
             service,
             settings,
             ports,
-            observer: None,
+            views: None,
             is_hidden,
             is_planned,
             #[cfg(feature = "serve")]
@@ -113,13 +113,13 @@ impl GroupEntry {
         &self.requests
     }
 
-    /// A new observer of the group. Only an entry that a test has created has none.
-    pub fn observer(&self) -> Option<GroupObserver> {
-        self.observer.clone()
+    /// The group's latest view, in a channel that closes when the group stops. Only an entry that a test has created has none.
+    pub fn views(&self) -> Option<watch::Receiver<GroupView>> {
+        self.views.clone()
     }
 
-    pub(crate) fn with_observer(self, observer: GroupObserver) -> Self {
-        Self { observer: Some(observer), ..self }
+    pub(crate) fn with_views(self, views: watch::Receiver<GroupView>) -> Self {
+        Self { views: Some(views), ..self }
     }
 
     pub(crate) fn with_settings(self, settings: NamespaceSettings, is_hidden: bool) -> Self {

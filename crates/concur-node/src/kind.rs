@@ -4,7 +4,6 @@ use crate::config::{GroupOptions, NodeConfig};
 use crate::driver::{Clock, GroupTasks, LocalReplica, ReplicaGroup, StartedGroup, full_state_batch};
 use crate::engine::catch_state_read_error;
 use crate::error::{NodeError, io};
-use crate::group_observer::GroupObserver;
 use crate::group_table::GroupEntry;
 use crate::handle::{Handle, InFlightBudget};
 use crate::lineage::LineageStore;
@@ -208,7 +207,7 @@ impl<K: Kind> AnyKind for K {
         let requests_max = context.config.pending_commands_max.max(REQUEST_QUEUE_MIN);
         let (handle, requests) = Handle::with_budget(requests_max, context.budget.clone());
         let (tasks, service) = self.attach(&context, &handle, &mut local).map(|attachment| (attachment.tasks, attachment.service)).unzip();
-        let entry = GroupEntry::new(options.id, options.name, handle, service).with_observer(GroupObserver::new(local.views.subscribe()));
+        let entry = GroupEntry::new(options.id, options.name, handle, service).with_views(local.views.subscribe());
         let entry = Arc::new(entry.with_settings(options.settings, is_hidden));
         let registration = local.registration(entry, recovered_bytes, options.checkpoint_bytes);
         Ok(StartedGroup { group: Box::new(ReplicaGroup::new(local, tasks, output, requests)), registration })

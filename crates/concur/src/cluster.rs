@@ -1,12 +1,13 @@
 //! In-process members. Each runs on its own thread with its own runtime.
 
+use crate::group_observer::GroupObserver;
 use crate::{RunError, System};
 use concur_core::{Freshness, StateMachine};
 #[cfg(feature = "serve")]
 use concur_http::Listeners;
 use concur_kv_service::StoreHandle;
 use concur_node::handle::Handle;
-use concur_node::{DirectoryHandle, GroupObserver, GroupOptions, Groups, Kinds, Node, NodeConfig, PeerTransport};
+use concur_node::{DirectoryHandle, GroupOptions, Groups, Kinds, Node, NodeConfig, PeerTransport};
 
 use concur_server::NodeOptions;
 #[cfg(feature = "serve")]
@@ -238,7 +239,7 @@ impl<M> RunningMember<M> {
 
     /// Observes this member's role, leader and members in a namespace, if it hosts the namespace.
     pub fn observe(&self, namespace: &str) -> Option<GroupObserver> {
-        self.node.groups.get(namespace)?.observer()
+        self.node.groups.get(namespace).map(|_| GroupObserver::new(self.node.groups.clone(), namespace, self.node.readiness.clone()))
     }
 
     /// Returns the endpoint for `concur_client::Options::in_process`. It serves the same API as a client address, with the same

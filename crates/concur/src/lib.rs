@@ -40,6 +40,7 @@ mod cluster;
 pub mod directory;
 mod explanations;
 mod finding;
+mod group_observer;
 mod group_spec;
 mod launch;
 #[cfg(feature = "serve")]
@@ -86,7 +87,7 @@ pub use concur_node::handle::{
     Answer, ClientId, GroupStatus, Handle, Level as ReadLevel, MemberState, MemberStatus, ReadOptions, ReconfigureError, Refused, Reply,
     Session, SnapshotSource, Stamp, TokenRefused,
 };
-pub use concur_node::{GroupObserver, GroupView, NodeError};
+pub use concur_node::{GroupView, NodeError};
 pub use concur_server::NodeOptions;
 
 #[cfg(feature = "serve")]
@@ -94,6 +95,7 @@ pub use concur_tls::InProcessEndpoint;
 pub use concur_tls::{TlsError, TlsOptions, TlsPolicy, Version};
 pub use explanations::{Explanation, explain, explanations};
 pub use finding::{Finding, Location, Severity, ValidationError};
+pub use group_observer::GroupObserver;
 pub use launch::RunError;
 #[cfg(feature = "serve")]
 pub use node_list::NodeList;

@@ -28,17 +28,23 @@ async fn namespace_is_created_moved_and_removed() {
 
     let mut orders = NewNamespace::new("orders");
     orders.members = vec![first.name().into()];
-    directory.send(DirectoryRequest::create_namespace(orders)).await.unwrap();
+    directory.send(DirectoryRequest::create_namespace(orders.clone())).await.unwrap();
     wait_for(async || first.store("orders")).await.put("key", "value").await.unwrap();
+    let mut observer = first.observe("orders").unwrap();
+    wait_for(async || observer.next().await.filter(|view| view.is_leader)).await;
 
     let mut update = NamespaceUpdate::default();
     update.members = Some(vec![last.name().into()]);
     directory.send(DirectoryRequest::update_namespace("orders", update)).await.unwrap();
     wait_for(async || first.store("orders").is_none().then_some(())).await;
+    assert_eq!(observer.next().await, Some(concur::GroupView::default()));
     assert_eq!(wait_for(async || last.store("orders")).await.get("key").await.unwrap().as_deref(), Some(&b"value"[..]));
 
     directory.send(DirectoryRequest::remove_namespace("orders", false)).await.unwrap();
     wait_for(async || directory.send(DirectoryRequest::list()).await.ok().filter(|view| view.namespace("orders").is_none())).await;
     assert!(last.store("orders").is_none());
+
+    directory.send(DirectoryRequest::create_namespace(orders)).await.unwrap();
+    wait_for(async || observer.next().await.filter(|view| view.is_leader)).await;
     cluster.stop().await.unwrap();
 }

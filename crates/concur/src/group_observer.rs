@@ -1,0 +1,44 @@
+//! `GroupObserver` reports the changes of a member's role, leader and members in one namespace.
+
+use concur_node::{GroupView, Groups};
+use tokio::sync::watch;
+
+/// A stream of [`GroupView`]s. A slow reader skips to the latest view, so it never delays the member.
+///
+/// It follows the namespace's name through recoveries, restores and moves. While the member runs no copy of the namespace, the view is the
+/// default: without a leader or members.
+#[derive(Debug, Clone)]
+pub struct GroupObserver {
+    groups: Groups,
+    namespace: String,
+    /// Closes when the member stops.
+    readiness: watch::Receiver<bool>,
+    last_view: Option<GroupView>,
+}
+
+impl GroupObserver {
+    pub(crate) fn new(groups: Groups, namespace: &str, readiness: watch::Receiver<bool>) -> Self {
+        Self { groups, namespace: namespace.into(), readiness, last_view: None }
+    }
+
+    /// Returns the current view at the first call, and then waits for a change. Returns `None` once the member has stopped. Cancelling a
+    /// call loses no view.
+    pub async fn next(&mut self) -> Option<GroupView> {
+        let mut group_changes = self.groups.subscribe();
+        loop {
+            self.readiness.has_changed().ok()?;
+            // The last view of a stopped group could still say that this member leads.
+            let mut views = self.groups.get(&self.namespace).and_then(|group| group.views()).filter(|views| views.has_changed().is_ok());
+            let view = Some(views.as_mut().map(|views| views.borrow_and_update().clone()).unwrap_or_default());
+            if view != self.last_view {
+                self.last_view.clone_from(&view);
+                return view;
+            }
+            tokio::select! {
+                Some(_) = async { Some(views.as_mut()?.changed().await) } => {}
+                _ = group_changes.changed() => {}
+                _ = self.readiness.changed() => {}
+            }
+        }
+    }
+}
