@@ -56,6 +56,9 @@ pub(crate) struct CheckArgs {
     /// Run a tree with ZooKeeper clients, and check ZooKeeper's guarantees for order, watches and sessions
     #[arg(long, env = "CONCUR_TREE", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "latency"])]
     tree: bool,
+    /// Lose quorums and regions, recover and restore namespaces, and check that no other namespace is harmed
+    #[arg(long, env = "CONCUR_DISASTERS", conflicts_with_all = ["replicas", "groups", "overload", "namespaces", "tree", "latency"])]
+    disasters: bool,
     /// Number of threads [default: one per core]
     #[arg(long, env = "CONCUR_THREADS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
@@ -107,7 +110,7 @@ impl CheckArgs {
     }
 
     fn mode(&self) -> CheckMode {
-        let modes = [(self.overload, CheckMode::Overload), (self.namespaces, CheckMode::Namespaces), (self.tree, CheckMode::Tree)];
+        let modes = [(self.overload, CheckMode::Overload), (self.namespaces, CheckMode::Namespaces), (self.tree, CheckMode::Tree), (self.disasters, CheckMode::Disasters)];
         modes.into_iter().find_map(|(is_selected, mode)| is_selected.then_some(mode)).unwrap_or(CheckMode::Ordinary)
     }
 

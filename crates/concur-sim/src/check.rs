@@ -4,6 +4,7 @@
 
 use crate::fault::Fault;
 use crate::kind::{Kind, StoreKind};
+use crate::namespaces::disasters;
 use crate::observation::{Observation, RecordedRun};
 use crate::recording::{record, record_world};
 use crate::report::Report;
@@ -16,11 +17,12 @@ use std::io::Write;
 use std::process::ExitCode;
 
 const USAGE: &str = "check [--strategy NAME] [--replicas N] [--groups N] [--order total|per-key] [--faults LIST] [--threads N] \
-                     [--overload | --namespaces | --tree] ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
+                     [--overload | --namespaces | --disasters | --tree] \
+                     ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
 
 const VALUE_FLAGS: [&str; 10] =
     ["--strategy", "--replicas", "--groups", "--order", "--faults", "--threads", "--seed", "--seeds", "--first", "--failures"];
-const SWITCHES: [&str; 4] = ["--overload", "--namespaces", "--tree", "--first-violation"];
+const SWITCHES: [&str; 5] = ["--overload", "--namespaces", "--disasters", "--tree", "--first-violation"];
 /// The long flags that `cargo test` and `cargo bench` may pass on.
 const HARNESS_FLAGS: &str = "--bench --color --exact --format --ignored --include-ignored --list --logfile --no-capture --nocapture \
                              --quiet --report-time --show-output --shuffle --shuffle-seed --skip --test --test-threads";
@@ -37,6 +39,8 @@ pub enum CheckMode {
     Namespaces,
     /// See [`tree`].
     Tree,
+    /// See [`disasters`].
+    Disasters,
 }
 
 impl CheckMode {
@@ -47,6 +51,7 @@ impl CheckMode {
             Self::Overload => overload::report(config, progress),
             Self::Namespaces => namespaces::report(config, progress),
             Self::Tree => tree::report(config, progress),
+            Self::Disasters => disasters::SUITE.report(config, progress),
         }
     }
 
@@ -57,6 +62,7 @@ impl CheckMode {
             Self::Overload => overload::report_seed(options, seed),
             Self::Namespaces => namespaces::report_seed(options, seed),
             Self::Tree => tree::report_seed(options, seed),
+            Self::Disasters => disasters::SUITE.report_seed(options, seed),
         }
     }
 
@@ -73,6 +79,7 @@ impl CheckMode {
             }
             Self::Namespaces => namespaces::SUITE.record(options, seed, observe),
             Self::Tree => tree::SUITE.record(options, seed, observe),
+            Self::Disasters => disasters::SUITE.record(options, seed, observe),
         }
     }
 }
@@ -130,6 +137,7 @@ fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) ->
             CheckMode::Overload => overload::report(&config, |_| {}).sweep,
             CheckMode::Namespaces => namespaces::SUITE.sweep(&config, |_| {}),
             CheckMode::Tree => tree::SUITE.sweep(&config, |_| {}),
+            CheckMode::Disasters => disasters::SUITE.sweep(&config, |_| {}),
         }));
     }
     config.failures_max = number("--failures")?.map_or(config.failures_max, |failures| failures as usize);
@@ -154,7 +162,10 @@ fn parse_flags(args: &[String]) -> Result<BTreeMap<&str, &str>, String> {
 
 fn select_mode(flags: &BTreeMap<&str, &str>, simulator: Simulator<'_>, options: &Options) -> Result<CheckMode, &'static str> {
     let is_one_store = simulator.kind.name() == StoreKind.name() && options.groups == 1;
+    let has_disasters = flags.contains_key("--disasters");
     match ["--overload", "--namespaces", "--tree"].map(|flag| flags.contains_key(flag)) {
+        [false, false, false] if has_disasters && is_one_store && options.replicas.is_none() => Ok(CheckMode::Disasters),
+        _ if has_disasters => Err("--disasters chooses its own groups, replicas and state machine, and excludes the other modes"),
         [false, false, false] => Ok(CheckMode::Ordinary),
         [true, false, false] if is_one_store => Ok(CheckMode::Overload),
         [false, true, false] if is_one_store && options.replicas.is_none() => Ok(CheckMode::Namespaces),

@@ -37,7 +37,7 @@ use crate::cluster::recorder::Recorder;
 use crate::cluster::trace::Trace;
 use crate::fault::Episode;
 use crate::schedule::Schedule;
-use concur_core::{Epoch, Health, ReplicaId, Rng, Strategy, Time};
+use concur_core::{Epoch, GroupId, Health, ReplicaId, Rng, Strategy, Time};
 use concur_replica::{OutgoingMessage, Output, Settings};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -118,6 +118,11 @@ pub(crate) trait Mode<'a>: Sized {
 
     /// Says where a violation occurred.
     fn locate(world: &Cluster<'a, Self>, group: usize, node: usize, violation: Violation) -> Violation;
+
+    /// A group's id in the log and in messages.
+    fn group_id(&self, group: usize) -> GroupId {
+        local_group::group_id(group)
+    }
 
     /// Ends an episode, unless all faults are healed by then.
     fn end_fault(world: &mut Cluster<'a, Self>, _index: usize, active: &ActiveEpisode) -> Result<(), Violation> {

@@ -13,24 +13,28 @@
 //!
 //! The machines, links and disks are those of every run, and the namespaces are real stores and trees. `ledger` checks safety at every
 //! step, `residency` checks where the data goes and what the audit log says about it, and `convergence` checks liveness after the faults
-//! have ended. Clients only write; the other modes check reads. Of the handshake between nodes, only the region and the disk that a node
-//! declares are simulated.
+//! have ended. Clients only write; the other modes check reads. Of the handshake between nodes, only the region, the disk and the
+//! lineage that a node declares are simulated. [`disasters`] runs the same cluster through recoveries and restores.
 
 mod agent;
 mod capacity;
 mod clients;
 mod convergence;
+mod directories;
+pub mod disasters;
 mod driver;
 mod faults;
 mod host;
 mod ledger;
 mod machine;
 mod network;
+mod node_list;
 mod operator;
 mod process;
 mod report;
 mod residency;
 mod run;
+mod succession;
 mod world;
 
 pub use capacity::write_capacity;

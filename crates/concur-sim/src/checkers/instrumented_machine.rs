@@ -191,7 +191,7 @@ impl StateMachine for InstrumentedMachine {
     }
 }
 
-fn is_chain_key(key: &[u8]) -> bool {
+pub(crate) fn is_chain_key(key: &[u8]) -> bool {
     matches!(key, [CHAIN_KEY_PREFIX, _])
 }
 

@@ -4,7 +4,7 @@
 use crate::checkers::ledger::Violation;
 use crate::cluster::engine_state::EngineState;
 use crate::cluster::events::MachineEvent;
-use crate::cluster::local_group::{EngineJob, ReplicaDriver, StateEntries, group_id};
+use crate::cluster::local_group::{EngineJob, ReplicaDriver, StateEntries};
 use crate::cluster::node::{CrashPoint, LOW_TRAFFIC_CHECKPOINT_FACTOR, Node, Process, SilentWriteFault};
 use crate::cluster::{Cluster, Mode};
 use concur_core::{StoredState, Ticket};
@@ -308,7 +308,7 @@ impl Process {
         let records = driver.replica.checkpoint();
         let bytes = records.iter().map(|record| record.len() as u64 + 64).sum();
         driver.checkpoint_bytes_max = driver.checkpoint_bytes_max.max(bytes);
-        self.log.checkpoint(group_id(group), records);
+        self.log.checkpoint(driver.replica.settings().config.group, records);
     }
 
     /// Whether the last job in the engine's queue has not begun.

@@ -203,13 +203,15 @@ impl EngineJob {
     }
 }
 
-/// A group's id in the log and in messages.
+/// The id of a group that replaces no other.
 pub(crate) fn group_id(group: usize) -> GroupId {
     GroupId(group as u64)
 }
 
+/// A successor has its index in the bits that it does not inherit.
 pub(crate) fn group_index(id: GroupId) -> usize {
-    id.0 as usize
+    let successor_index = id.0 / GroupId(0).successor(1).0;
+    (if successor_index > 0 { successor_index } else { id.0 }) as usize
 }
 
 /// The id under which a node runs in a configuration, which may have removed it.

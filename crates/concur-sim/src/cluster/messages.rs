@@ -23,7 +23,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         }
         let durable_log_end = self.nodes[from].synced_end;
         let disk_report = self.nodes[from].disk_report();
-        if self.links.is_cut(from, to) || self.rejects_peer(to, from) || (M::HAS_CONNECTIONS && self.nodes[to].process.is_none()) {
+        if self.links.is_cut(from, to) || self.rejects_peer(to, from) || (M::HAS_CONNECTIONS && !self.are_connected(from, to)) {
             self.record_send(group, (from, to), &outgoing.bytes, None);
             return;
         }
@@ -100,7 +100,12 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
 
     /// Whether `to` runs, and the link to it is not cut.
     pub(crate) fn are_connected(&self, from: usize, to: usize) -> bool {
-        self.nodes[to].process.is_some() && !self.links.is_cut(from, to)
+        self.nodes[to].process.is_some() && !self.links.is_cut(from, to) && self.nodes[from].is_cut_off == self.nodes[to].is_cut_off
+    }
+
+    pub(crate) fn set_cut_off(&mut self, node: usize, is_cut_off: bool) {
+        self.nodes[node].is_cut_off = is_cut_off;
+        self.announce_connections();
     }
 
     /// Lets every node notice, a little later, that a process has started or ended, or that a partition has.

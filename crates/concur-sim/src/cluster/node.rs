@@ -53,6 +53,8 @@ pub(crate) struct Node {
     /// A silent write fault that has happened or is pending.
     pub(crate) silent_fault: Option<SilentWriteFault>,
     pub(crate) is_paused: bool,
+    /// Whether it is behind a partition that outlasts the healing of faults.
+    pub(crate) is_cut_off: bool,
     pub(crate) clock: Clock,
     pub(crate) wall_offset_ms: i64,
     /// The slowdown factors of syncs and of the engine.

@@ -4,7 +4,7 @@
 use crate::checkers::ledger::Violation;
 use crate::cluster::engine_state::EngineState;
 use crate::cluster::events::MachineEvent;
-use crate::cluster::local_group::{ReplicaDriver, group_id, member_id};
+use crate::cluster::local_group::{ReplicaDriver, member_id};
 use crate::cluster::node::{Process, node_name};
 use crate::cluster::{Cluster, Mode};
 use crate::fault::Fault;
@@ -71,7 +71,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
             });
         }
         if !recovered.is_new {
-            let has_no_records = |group: usize| recovered.groups.get(&group_id(group)).is_none_or(Vec::is_empty);
+            let has_no_records = |group: usize| recovered.groups.get(&self.run.group_id(group)).is_none_or(Vec::is_empty);
             let coverage_name = |group| if has_no_records(group) { "restarted without records" } else { "restarted from records" };
             self.coverage.extend(
                 (0..self.nodes[node_index].groups.len()).filter(|&group| self.nodes[node_index].groups[group].may_start).map(coverage_name),
@@ -117,7 +117,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     /// Starts a group's replica in a process that already runs other groups.
     pub(crate) fn start_additional_replica(&mut self, group: usize, node_index: usize) -> Result<(), Violation> {
         let Some(process) = &mut self.nodes[node_index].process else { return Ok(()) };
-        let mut records = BTreeMap::from_iter(process.idle_records.remove_entry(&group_id(group)));
+        let mut records = BTreeMap::from_iter(process.idle_records.remove_entry(&self.run.group_id(group)));
         let (log_end, mut out) = (process.log.written_position().0, Output::default());
         let driver = match self.recover_replica(group, node_index, &mut records, log_end, &mut out) {
             Ok(driver) => driver.expect("the machine is in the group"),
@@ -140,7 +140,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         out: &mut Output,
     ) -> Result<Option<Box<ReplicaDriver>>, Corrupt> {
         let Some((settings, machine)) = M::prepare_replica(self, group, node_index) else { return Ok(None) };
-        let records = records.remove(&group_id(group)).unwrap_or_default();
+        let records = records.remove(&self.run.group_id(group)).unwrap_or_default();
         let records_bytes = records.iter().map(|record| record.len() as u64 + 64).sum();
         let node = &self.nodes[node_index];
         let entries = &node.groups[group].stored_state;
@@ -167,7 +167,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         let initial_config = node.groups[group].initial_config.clone();
         let strategy = M::strategy_of(self, group, initial_config.epoch);
         let config = Config {
-            group: group_id(group),
+            group: self.run.group_id(group),
             epoch: initial_config.epoch,
             me: id,
             quorums: initial_config.quorums(&strategy),
@@ -207,7 +207,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     pub(crate) fn stop_replica(&mut self, group: usize, node: usize) {
         self.record_stop(group, node);
         let Some(process) = &mut self.nodes[node].process else { return };
-        process.idle_records.extend(process.drivers[group].take().map(|driver| (group_id(group), driver.replica.checkpoint())));
+        process.idle_records.extend(process.drivers[group].take().map(|driver| (self.run.group_id(group), driver.replica.checkpoint())));
         process.engine_queue.retain(|job| job.group != group);
     }
 

@@ -2,7 +2,6 @@
 
 use crate::checkers::ledger::Violation;
 use crate::cluster::events::MachineEvent;
-use crate::cluster::local_group::group_id;
 use crate::cluster::node::{Node, Process};
 use crate::cluster::{Cluster, Mode};
 use concur_replica::{Event as ReplicaEvent, Output};
@@ -98,7 +97,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         out.snapshot_chunks.drain(..).for_each(|chunk| driver.snapshot_chunks.add(chunk));
         for record in out.records.drain(..) {
             driver.logged_bytes += record.len() as u64;
-            log.append(group_id(group), &record);
+            log.append(self.run.group_id(group), &record);
         }
         if let Some((min_ms, max_ms)) = M::FLUSH_DELAY_MS {
             if out.has_state_changed && driver.flush_at.is_none() {

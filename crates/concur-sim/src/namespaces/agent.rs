@@ -12,7 +12,9 @@ use crate::namespaces::residency::{REGIONS, Trace};
 use crate::namespaces::world::{Event, REQUEST_TIMEOUT, World, directory_of};
 use bytes::Bytes;
 use concur_core::{Footprint, GroupId, Health, Phase, ReplicaId, ReplicaSet, Wire};
-use concur_directory::{Agent, Command, Directory, HostedRecord, HostingState, Job, JobId, LocalNode, Operation, RunningGroup};
+use concur_directory::{
+    Agent, Command, Directory, HostedRecord, HostingState, Job, JobId, LocalNode, Operation, RunningGroup, SuccessionStep,
+};
 use concur_execution::Consistency;
 use concur_peers::{Change, Member, Outcome};
 use concur_replica::{MemberState, Replica, Request, Settings};
@@ -24,6 +26,7 @@ const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The rates of faults between two operations.
 const PAUSES_PER_MILLION: u32 = 80_000;
 const CRASHES_PER_MILLION: u32 = 40_000;
+const SUCCESSION_CRASHES_PER_MILLION: u32 = 150_000;
 /// The rate of crashes during a scrub.
 const SCRUB_CRASHES_PER_MILLION: u32 = 300_000;
 
@@ -46,9 +49,15 @@ impl World<'_> {
             return Ok(());
         }
         self.schedule_pass(node, Agent::PASS_INTERVAL_MAX);
+        self.follow_unasked(node)?;
+        if self.nodes[node].process.is_none() {
+            return Ok(());
+        }
         let local_node = self.view(node);
-        let Host { hosting: Some(hosting), replicas, agent, .. } = &mut self.run.hosts[node] else { return Ok(()) };
-        let agent = agent.get_or_insert_with(|| Agent::new(DIRECTORY_ID, self.run.absence_timeout));
+        let Host { hosting: Some(hosting), replicas, agent, is_unlisted, .. } = &mut self.run.hosts[node] else { return Ok(()) };
+        let agent = agent.get_or_insert_with(|| {
+            Agent::new(DIRECTORY_ID, self.run.absence_timeout).with_listing(self.run.has_node_list.then_some(!*is_unlisted))
+        });
         let (hosting, jobs) = match directory_of(&self.nodes[node]) {
             Some(directory) => {
                 self.coverage.extend(rare_situations(directory, &local_node, &self.run.ledger));
@@ -56,7 +65,7 @@ impl World<'_> {
                 for (group, configuration) in &pass.newer_configurations {
                     replicas.get_mut(group).into_iter().for_each(|local| local.learn_members(configuration));
                 }
-                for (&group, local) in replicas.iter_mut().filter(|(group, _)| **group != DIRECTORY_ID) {
+                for (&group, local) in replicas.iter_mut().filter(|(group, _)| !self.run.ledger.is_directory(**group)) {
                     local.is_hidden &= !pass.hosting.may_reveal(group);
                     if !local.is_hidden && self.run.ledger.groups[&group].awaits_initial_command() {
                         return Err(self.locate(node, group, Violation::new("not empty", "it serves clients before its initial command")));
@@ -65,7 +74,10 @@ impl World<'_> {
                 (pass.hosting, pass.jobs)
             }
             None => match agent.plan_directory(&local_node, None, hosting) {
-                Some(hosting) => (hosting, vec![(JobId::Host(DIRECTORY_ID), Job::Perform(vec![Operation::Start(DIRECTORY_ID)]))]),
+                Some(mut hosting) => {
+let level = &mut hosting.groups.get_mut(&DIRECTORY_ID).expect("the node founds the directory").configuration.level;
+*level = self.run.founding_level_min().max(*level);
+(hosting, vec![(JobId::Host(DIRECTORY_ID), Job::Perform(vec![Operation::Start(DIRECTORY_ID)]))]) }
                 None => return Ok(()),
             },
         };
@@ -89,15 +101,23 @@ impl World<'_> {
 
     /// Makes a pass's state durable. From then on, a group that it no longer lists does not survive a crash.
     pub(super) fn store_hosting(&mut self, node: usize, hosting: HostingState) -> Result<(), Violation> {
+        self.check_seals(node, &hosting)?;
         let (previous, disk) = (self.run.hosts[node].hosting.take().unwrap_or_default(), self.incarnation(node));
         let added = hosting.groups.iter().filter(|(group, _)| !previous.groups.contains_key(group));
         let added = Vec::from_iter(added.map(|(&group, record)| (group, record.clone())));
         for &group in previous.groups.keys().filter(|group| !hosting.groups.contains_key(group)) {
+            self.nodes[node].groups[group_index(group)].may_start = false;
+            // A node keeps the data of a directory that it leaves.
+            if self.run.ledger.is_directory(group) {
+                continue;
+            }
+            if directory_of(&self.nodes[node]).is_some_and(Directory::is_paused) {
+                return Err(self.locate(node, group, Violation::new("erased", "the operator has not resumed the recovered directory")));
+            }
             let (strategy, is_running) = (self.strategy_of(group), self.replica(node, group).is_some());
             let history = self.run.ledger.group_mut(group);
             self.coverage.extend((is_running && history.awaits_initial_command()).then_some("removed during creation"));
             history.record_erasure(disk, &strategy).map_err(|violation| self.locate(node, group, violation))?;
-            self.nodes[node].groups[group_index(group)].may_start = false;
         }
         self.run.hosts[node].hosting = Some(hosting);
         for (group, HostedRecord { name, configuration, has_joined, .. }) in added {
@@ -111,17 +131,23 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Checks that no node has a copy of an earlier namespace with this group's name, unless that was removed by force.
+    /// Checks that no node has a copy of an earlier namespace with this group's name, unless that was removed by force or replaced.
     fn check_name_is_free(&mut self, group: GroupId) -> Result<(), Violation> {
         let Some(namespace) = self.run.ledger.directory.namespaces.get(&group).filter(|namespace| namespace.is_live()) else {
             return Ok(());
         };
+        // A recovered directory may not know the earlier one.
+        if self.run.ledger.has_recovered_directory() {
+            return Ok(());
+        }
         for (&other, history) in self.run.ledger.groups.iter().filter(|(other, history)| **other != group && history.name == namespace.name)
         {
             self.coverage.insert("name used again");
             let has_copy = |host: &&Host| !host.is_retired && host.hosting.iter().any(|hosting| hosting.groups.contains_key(&other));
             match self.run.hosts.iter().find(has_copy) {
-                Some(_) if history.is_removal_forced => drop(self.coverage.insert("name used again while a node has the old copy")),
+                Some(_) if history.is_removal_forced || history.is_replaced => {
+                    self.coverage.insert("name used again while a node has the old copy");
+                }
                 Some(holder) => {
                     return Err(Violation::new("name", format!("{} still hosts {}", holder.identity.name, self.describe(other))));
                 }
@@ -131,7 +157,8 @@ impl World<'_> {
         Ok(())
     }
 
-    pub(super) fn start_job(&mut self, node: usize, key: JobKey, job: RunningJob) {
+    pub(super) fn start_job(&mut self, node: usize, key: JobKey, mut job: RunningJob) {
+        job.directory_id.get_or_insert(self.run.hosts[node].directory_id());
         self.run.hosts[node].jobs.insert(key, job);
         let delay =
             if self.strikes(node, Fault::Pause, PAUSES_PER_MILLION) { self.random_millis(100, 3000) } else { self.random_millis(0, 2) };
@@ -139,13 +166,16 @@ impl World<'_> {
     }
 
     pub(super) fn advance_job(&mut self, node: usize, key: JobKey) -> Result<(), Violation> {
-        if self.strikes(node, Fault::Chase, CRASHES_PER_MILLION) {
+        let step = self.next_succession_step(node, key);
+        if self.strikes(node, Fault::Chase, if step.is_some() { SUCCESSION_CRASHES_PER_MILLION } else { CRASHES_PER_MILLION }) {
+            self.coverage.extend(step);
             self.crash(node, 20, 1000);
             return Ok(());
         }
         let (boot, job) = (self.nodes[node].boot_count, self.run.hosts[node].jobs.get_mut(&key).expect("the job is running"));
+        let directory_id = job.directory_id.expect("the job has started");
         if job.reader.is_some() {
-            self.submit(node, DIRECTORY_ID, Waiter::Job(key), strong_read(Footprint::Everything));
+            self.submit_to_directory(node, directory_id, key, strong_read(Footprint::Everything));
             return Ok(());
         }
         job.duties.retain(|duty| !duty.is_empty());
@@ -159,12 +189,14 @@ impl World<'_> {
         self.note(node, |world| world.describe_operation(&operation));
         let command = |body| Request::Command { session: None, body, timeout };
         let (group, request) = match operation {
-            Operation::Execute(directory_command) => (DIRECTORY_ID, command(directory_command.encode(fingerprint))),
-            Operation::ReportPosition { .. } | Operation::Seed(..) => unreachable!("the operator orders no succession"),
+            Operation::Execute(directory_command) => (directory_id, command(directory_command.encode(fingerprint))),
+            Operation::ReportPosition { successor, group } => {
+                (directory_id, command(self.report_position(node, successor, group)?.encode(None)))
+            }
             Operation::Write(group, body) => (group, command(body)),
             Operation::ProbeQuorum(group) => (group, strong_read(Footprint::read(Bytes::from_static(b"health")))),
             Operation::Change(group, epoch, change) => (group, Request::ChangeInEpoch { epoch, change, timeout }),
-            Operation::Start(_) | Operation::Stop(_) | Operation::Erase(_) | Operation::Scrub => {
+            Operation::Start(_) | Operation::Stop(_) | Operation::Erase(_) | Operation::Seed(..) | Operation::Scrub => {
                 let body = self.perform_on_node(node, key, &operation)?.then(Bytes::new);
                 let is_scrub = matches!(operation, Operation::Scrub);
                 let duration = self.random_millis(1, if is_scrub { 1000 } else { 30 });
@@ -176,12 +208,48 @@ impl World<'_> {
                 return Ok(());
             }
         };
-        if group == DIRECTORY_ID || self.run.hosts[node].replicas.get(&group).map(|local| local.run) == replica_run {
+        if group == directory_id {
+            self.submit_to_directory(node, group, key, request);
+        } else if self.run.hosts[node].replicas.get(&group).map(|local| local.run) == replica_run {
             self.submit(node, group, waiter, request);
         } else {
             self.schedule_after(Duration::ZERO, Event::Reply { node, boot, waiter, body: None });
         }
         Ok(())
+    }
+
+    fn submit_to_directory(&mut self, node: usize, directory_id: GroupId, key: JobKey, request: Request) {
+        if self.is_superseded(node) {
+            return self.schedule_reply(Duration::ZERO, node, Waiter::Job(key), None);
+        }
+        self.submit(node, directory_id, Waiter::Job(key), request);
+    }
+
+    /// The coverage of a crash before a job's next operation, if that belongs to a recovery or a restore.
+    fn next_succession_step(&self, node: usize, key: JobKey) -> Option<&'static str> {
+        let host = &self.run.hosts[node];
+        match host.jobs[&key].duties.iter().flatten().next()? {
+            Operation::Stop(group) if host.hosting.as_ref()?.is_sealed(*group) => Some("crash before sealing"),
+            Operation::ReportPosition { .. } => Some("crash before reporting a position"),
+            Operation::Seed(..) => Some("crash before seeding"),
+            Operation::Execute(command) if matches!(**command, Command::Succession(..)) => Some("crash before a succession's command"),
+            _ => None,
+        }
+    }
+
+    pub(super) fn start_group(&mut self, node: usize, group: GroupId) -> Result<(), Violation> {
+        self.start_additional_replica(group_index(group), node)?;
+        for peer in Vec::from_iter((0..self.nodes.len()).filter(|&peer| self.nodes[node].reaches(peer))) {
+            self.report_connection(node, group, peer, Health::Up);
+        }
+        Ok(())
+    }
+
+    pub(super) fn stop_group(&mut self, node: usize, group: GroupId) {
+        for waiter in self.run.hosts[node].replicas.remove(&group).into_iter().flat_map(|local| local.waiters.into_values()) {
+            self.schedule_reply(Duration::ZERO, node, waiter, None);
+        }
+        self.stop_replica(group_index(group), node);
     }
 
     /// Begins an operation that needs no other node. Returns whether it succeeds.
@@ -190,20 +258,22 @@ impl World<'_> {
         let Host { hosting: Some(hosting), replicas, jobs, .. } = &mut self.run.hosts[node] else { return Ok(false) };
         match *operation {
             Operation::Start(group) => {
-                if !hosting.groups.get(&group).is_some_and(|record| replicas.values().all(|local| local.name != record.name)) {
+                if hosting.is_sealed(group)
+                    || !hosting.groups.get(&group).is_some_and(|record| replicas.values().all(|local| local.name != record.name))
+                {
                     return Ok(false);
                 }
-                self.start_additional_replica(group_index(group), node)?;
-                for peer in Vec::from_iter((0..self.nodes.len()).filter(|&peer| self.nodes[node].reaches(peer))) {
-                    self.report_connection(node, group, peer, Health::Up);
-                }
+                self.start_group(node, group)?;
             }
             Operation::Stop(group) => {
-                for waiter in replicas.remove(&group).into_iter().flat_map(|local| local.waiters.into_values()) {
-                    self.schedule_reply(Duration::ZERO, node, waiter, None);
+                // A sealed copy's records are read again, so they must be durable.
+                if let Some(process) = self.nodes[node].process.as_ref().filter(|_| hosting.is_sealed(group)) {
+                    let log_end = process.log.written_position().0 + u64::from(process.log.pending_bytes() > 0);
+                    jobs.entry(key).and_modify(|job| job.awaited_log_end = log_end);
                 }
-                self.stop_replica(group_index(group), node);
+                self.stop_group(node, group);
             }
+            Operation::Seed(group, ref seed) => return self.install_seed(node, group, seed),
             Operation::Erase(group) => {
                 let process = self.nodes[node].process.as_mut().expect("the process is running");
                 process.idle_records.remove(&group);
@@ -238,6 +308,7 @@ impl World<'_> {
                 self.prepare_request(node, request, &mut job);
                 true
             }
+            (Some(_), Some(DirectoryReader::Announcement(newcomer)), _) => self.prepare_admission(node, newcomer, &mut job).is_some(),
             (Some(body), None, operation) => operation.is_some_and(|operation| self.complete(node, &operation, &body)),
         };
         if !has_succeeded {
@@ -257,12 +328,15 @@ impl World<'_> {
                     Command::Remove { .. } => Some("namespace removed"),
                     Command::CancelRemoval { .. } => Some("removal withdrawn"),
                     Command::Place { .. } => Some("move planned"),
+                    Command::RemoveRetired { .. } => Some("retired node removed"),
+                    Command::Succession(_, SuccessionStep::Withdraw) => Some("succession withdrawn"),
+                    Command::ReleaseFormerCopies { .. } => Some("former copies released"),
                     _ => None,
                 },
             ),
             Operation::Change(group, _, change) => (
                 matches!(Outcome::from_bytes(reply), Ok(Outcome::Done(_))),
-                match (*group == DIRECTORY_ID, change) {
+                match (self.run.ledger.is_directory(*group), change) {
                     (_, Change::Rebuild { .. }) => Some("voter rebuilt"),
                     (true, Change::Promote { .. } | Change::Demote { .. }) => Some("directory's voters changed"),
                     (false, Change::AllowRegions { .. }) => Some("rule changed"),
@@ -318,6 +392,14 @@ impl World<'_> {
                 Command::Update { id, spec, target } | Command::ChangePlacement { id, spec, target } => {
                     format!("sets {} to {} in {}, with the target {target:?}", self.describe(*id), spec.placement, spec.regions)
                 }
+                Command::Succession(id, SuccessionStep::Begin(order)) => {
+                    format!(
+                        "orders {}#{} from {:?} on {:?}, once {:?} have sealed",
+                        order.name, id.0, order.source, order.voters, order.awaited
+                    )
+                }
+                Command::Succession(id, SuccessionStep::OrderSeed(_)) => format!("chooses the source of {}", self.describe(*id)),
+                Command::Adopt { group, .. } => format!("offers {} for adoption", self.describe(group.id)),
                 command => format!("executes {command:?}"),
             },
         }

@@ -58,7 +58,7 @@ impl World<'_> {
     }
 
     /// Repeats a request until the directory shows its effect.
-    fn carry_out(&mut self, request: &AdminRequest, is_done: impl Fn(&Directory) -> bool) -> Result<(), Violation> {
+    pub(super) fn carry_out(&mut self, request: &AdminRequest, is_done: impl Fn(&Directory) -> bool) -> Result<(), Violation> {
         self.run_until(CONVERGENCE_TIMEOUT, |world| {
             if is_done(&world.run.ledger.directory) {
                 return Ok(());

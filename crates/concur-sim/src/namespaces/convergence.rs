@@ -1,9 +1,8 @@
 //! The liveness checker: once the faults have ended, the cluster must reach the state that the directory describes.
 
 use crate::cluster::event_loop::Pending;
-use crate::cluster::local_group::{group_id, group_index};
+use crate::cluster::local_group::group_index;
 use crate::cluster::node::node_index;
-use crate::namespaces::host::DIRECTORY_ID;
 use crate::namespaces::machine::WriteId;
 use crate::namespaces::residency::is_inside;
 use crate::namespaces::world::World;
@@ -19,13 +18,16 @@ pub(super) const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 impl World<'_> {
     /// Checks that all targets are reached, all members have caught up, and all leavers have erased their copies.
     pub(super) fn check_converged(&self) -> Result<(), Pending> {
-        let directory = &self.run.ledger.directory;
+        let (directory, directory_id) = (&self.run.ledger.directory, self.run.ledger.directory_id());
         let configuration =
-            self.run.ledger.groups.get(&DIRECTORY_ID).and_then(|history| history.latest()).filter(|_| directory.version > 0);
+            self.run.ledger.groups.get(&directory_id).and_then(|history| history.latest()).filter(|_| directory.version > 0);
         let configuration = configuration.ok_or("the directory has not started")?;
-        self.check_members(DIRECTORY_ID, configuration)?;
+        self.check_members(directory_id, configuration)?;
         for (&group, namespace) in &directory.namespaces {
             self.check_namespace(group, namespace)?;
+        }
+        if self.run.has_node_list {
+            self.check_node_list()?;
         }
         for (name, listed) in &directory.nodes {
             let (node, host) = (&self.nodes[node_index(name)], &self.run.hosts[node_index(name)]);
@@ -42,10 +44,11 @@ impl World<'_> {
                 return Err(format!("{name} has not left the cluster"));
             }
             let is_holder = |group: &GroupId| directory.namespaces.get(group).is_some_and(|namespace| namespace.holders.contains_key(name));
-            let stored = (0..node.groups.len()).filter(|&index| !node.groups[index].stored_state.is_empty()).map(group_id);
+            let stored =
+                (0..node.groups.len()).filter(|&index| !node.groups[index].stored_state.is_empty()).map(|index| self.run.id_of(index));
             let logged = process.idle_records.iter().filter(|(_, records)| !records.is_empty()).map(|(group, _)| group);
             let mut copies = hosting.groups.keys().chain(host.replicas.keys()).chain(logged).copied().chain(stored);
-            if let Some(group) = copies.find(|group| *group != DIRECTORY_ID && !is_holder(group)) {
+            if let Some(group) = copies.find(|group| !self.run.ledger.is_directory(*group) && !is_holder(group)) {
                 return Err(format!("{name} has a copy of {}, which the directory does not list", self.describe(group)));
             }
         }
@@ -64,7 +67,8 @@ impl World<'_> {
         let is_member = |(name, holder): (&String, &Holder)| {
             matches!(holder, Holder::Founder | Holder::Member) && configuration.member_by_name(name).is_some()
         };
-        let pinned_members = history.pinned_members.as_ref().filter(|_| history.intruders.is_empty());
+        let pinned_members =
+            history.pinned_members.as_ref().filter(|_| history.intruders.is_empty() && !self.run.ledger.has_recovered_directory());
         let pending = match () {
             () if *lifecycle != Lifecycle::Ready => format!("is {lifecycle:?}, with the holders {holders:?}"),
             () if history.latest().is_none_or(|latest| **latest != *configuration) => "has not reported its epoch".into(),
@@ -93,15 +97,18 @@ impl World<'_> {
             let pending = |what: &str| format!("{} on {} {what}", self.describe(group), member.name);
             let replica = self.nodes[node_index(&member.name)].check_role(group_index(group), member, configuration.epoch);
             let machine = replica.map_err(|what| pending(&what))?.machine();
-            let has_write = |write| machine.image().any(|(_, value)| WriteId::find_all(&value).any(|stored| stored == write));
+            let has_writes = || {
+                let stored = BTreeSet::from_iter(machine.image().flat_map(|(_, value)| Vec::from_iter(WriteId::find_all(&value))));
+                history.seeded_writes.iter().flatten().chain(&history.last_applied).all(|write| stored.contains(write))
+            };
             let is_current = match machine.inner().downcast_ref::<Directory>() {
                 Some(directory) => *directory == self.run.ledger.directory,
-                None => history.chains.is_caught_up(machine.chains()) && history.last_applied.is_none_or(has_write),
+                None => history.chains.is_caught_up(machine.chains()) && has_writes(),
             };
             if !is_current {
                 return Err(pending("lacks a part of the history"));
             }
-            if group != DIRECTORY_ID && *digest.get_or_insert(machine.digest()) != machine.digest() {
+            if !self.run.ledger.is_directory(group) && *digest.get_or_insert(machine.digest()) != machine.digest() {
                 return Err(pending("differs from the first member"));
             }
         }

@@ -3,16 +3,16 @@
 use crate::checkers::instrumented_machine::InstrumentedMachine;
 use crate::checkers::ledger::Violation;
 use crate::cluster::events::InflightMessage;
-use crate::cluster::local_group::{group_id, group_index};
+use crate::cluster::local_group::group_index;
 use crate::cluster::node::{Node, node_name};
 use crate::cluster::trace::describe_epoch;
 use crate::cluster::{ActiveEpisode, Mode};
 use crate::kind::OpId;
-use crate::namespaces::host::{DIRECTORY_ID, Host, HostedReplica, Waiter};
+use crate::namespaces::host::{Host, HostedReplica, Waiter};
 use crate::namespaces::machine::new_machine;
 use crate::namespaces::world::{Event, NamespaceRun, World};
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, Health, Ordering, ReplicaId, Strategy};
+use concur_core::{BootCount, Epoch, GroupId, Health, Ordering, ReplicaId, Strategy};
 use concur_directory::Directory;
 use concur_peers::{Configuration, Member, Role};
 use concur_replica::{Event as ReplicaEvent, Output, Request, RequestId, Settings};
@@ -41,19 +41,18 @@ impl<'a> Mode<'a> for NamespaceRun {
     }
 
     fn prepare_replica(world: &mut World, index: usize, node: usize) -> Option<(Settings, InstrumentedMachine)> {
-        let (group, run, disk) = (group_id(index), world.next_id(), world.incarnation(node));
-        let Host { identity, hosting: Some(hosting), replicas, .. } = &mut world.run.hosts[node] else { return None };
-        let (record, is_hidden) = (hosting.groups.get(&group)?, group == DIRECTORY_ID || hosting.hidden.contains(&group));
+        let (group, run, disk) = (world.run.group_id(index), world.next_id(), world.incarnation(node));
+        let Host { hosting: Some(hosting), replicas, .. } = &mut world.run.hosts[node] else { return None };
+        let record = hosting.groups.get(&group).filter(|_| !hosting.is_sealed(group))?;
+        let is_hidden = world.run.ledger.is_directory(group) || hosting.hidden.contains(&group);
         let local = HostedReplica { run, name: record.name.clone(), is_hidden, ..HostedReplica::default() };
         replicas.entry(group).or_insert(local).learn_members(&record.configuration);
         world.run.ledger.group_mut(group).record_start(disk, record);
-        let (region, machine) = (identity.region.clone(), new_machine(record));
-        let order = if record.is_per_key { Ordering::Partial } else { Ordering::Total };
-        Some((Settings { region, order, ..world.settings_by_name(index, node) }, machine))
+        world.replica_parts(node, group)
     }
 
     fn check_step(world: &mut World, index: usize, node: usize, out: &mut Output) -> Result<(), Violation> {
-        let (group, version) = (group_id(index), world.run.ledger.directory.version);
+        let (group, version) = (world.run.group_id(index), world.run.ledger.directory.version);
         let replica = world.nodes[node].replica(index).expect("only a running replica steps");
         let local = world.run.hosts[node].replicas.get_mut(&group).expect("the node hosts it");
         let is_start = !std::mem::replace(&mut local.has_stepped, true);
@@ -65,19 +64,20 @@ impl<'a> Mode<'a> for NamespaceRun {
         if let Some((cost, process)) = world.run.cost.as_ref().zip(world.nodes[node].process.as_mut()) {
             process.step_cost += Duration::from_nanos(std::mem::take(&mut local.input).step_cost_ns(cost, applied_count, out));
         }
-        if has_new_leader || configuration.is_some() || (group == DIRECTORY_ID && out.has_state_changed) {
+        if has_new_leader || configuration.is_some() || (world.run.ledger.is_directory(group) && out.has_state_changed) {
             world.request_pass(node);
         }
         configuration.iter().try_for_each(|configuration| world.check_configuration(node, group, configuration))?;
-        if group != DIRECTORY_ID {
+        if !world.run.ledger.is_directory(group) {
             world.check_payloads(node, group, out)?;
         }
         if world.run.ledger.directory.version == version { Ok(()) } else { world.follow_directory() }
     }
 
     fn take_replies(world: &mut World, index: usize, node: usize, out: &mut Output) -> Result<(), Violation> {
+        let group = world.run.group_id(index);
         for (request_id, result) in out.replies.drain(..) {
-            let waiter = world.run.hosts[node].replicas.get_mut(&group_id(index)).and_then(|local| local.waiters.remove(&request_id));
+            let waiter = world.run.hosts[node].replicas.get_mut(&group).and_then(|local| local.waiters.remove(&request_id));
             world.record_reply(node, (index, 0, request_id.0), result.as_ref().map(|_| None));
             world.schedule_reply(Duration::ZERO, node, waiter.expect("a request gets one reply"), result.ok().map(|reply| reply.body));
         }
@@ -85,11 +85,14 @@ impl<'a> Mode<'a> for NamespaceRun {
     }
 
     fn receive(world: &mut World, index: usize, node: usize, mut message: InflightMessage) -> Result<(), Violation> {
-        let drop_reason = world.identify_sender(node, group_id(index), &mut message).err();
+        let drop_reason = world.identify_sender(node, world.run.group_id(index), &mut message).err();
         world.deliver(index, node, message, drop_reason)
     }
 
     fn report_peer(world: &mut World, node: usize, peer: usize, health: Health) -> Result<(), Violation> {
+        if health == Health::Up {
+            world.admit_peer(node, peer)?;
+        }
         for group in Vec::from_iter(world.run.hosts[node].replicas.keys().copied()) {
             world.report_connection(node, group, peer, health);
         }
@@ -101,11 +104,12 @@ impl<'a> Mode<'a> for NamespaceRun {
         world.begin_fault(active)
     }
 
-    /// A run loses at most one disk, which the directory knows, and without which every group has a quorum.
+    /// Faults take at most one disk, before any disaster. The directory knows it, and every group has a quorum without it.
     fn can_damage(world: &World, node: usize) -> bool {
         let disk = world.incarnation(node);
         let is_registered = world.run.ledger.directory.nodes.get(&node_name(node)).is_some_and(|listed| listed.incarnation == disk);
-        world.run.lost_disk.is_none() && !world.nodes.iter().any(Node::has_lost_state) && is_registered && world.can_survive_without(disk)
+        let is_first_loss = world.run.lost_disk.is_none() && !world.run.has_had_disaster;
+        is_first_loss && !world.nodes.iter().any(Node::has_lost_state) && is_registered && world.can_survive_without(disk)
     }
 
     fn handle_lost_disk(world: &mut World, node: usize) {
@@ -120,15 +124,19 @@ impl<'a> Mode<'a> for NamespaceRun {
     }
 
     fn machine_of(&self, index: usize, node: usize, id: ReplicaId) -> Option<usize> {
-        self.hosts[node].replicas.get(&group_id(index))?.nodes_by_id.get(&id).copied()
+        self.hosts[node].replicas.get(&self.group_id(index))?.nodes_by_id.get(&id).copied()
+    }
+
+    fn group_id(&self, index: usize) -> GroupId {
+        self.id_of(index)
     }
 
     fn strategy_of(world: &World, index: usize, _epoch: Epoch) -> Strategy {
-        world.strategy_of(group_id(index))
+        world.strategy_of(world.run.group_id(index))
     }
 
     fn locate(world: &World, index: usize, node: usize, violation: Violation) -> Violation {
-        world.locate(node, group_id(index), violation)
+        world.locate(node, world.run.group_id(index), violation)
     }
 
     /// When capacity is measured, a node's only thread syncs after its step.
@@ -140,6 +148,18 @@ impl<'a> Mode<'a> for NamespaceRun {
 }
 
 impl World<'_> {
+    /// The settings and the empty state machine of a group that the node hosts.
+    pub(super) fn replica_parts(&mut self, node: usize, group: GroupId) -> Option<(Settings, InstrumentedMachine)> {
+        let host = &self.run.hosts[node];
+        let record = host.hosting.as_ref()?.groups.get(&group)?;
+        let (region, machine) = (host.identity.region.clone(), new_machine(record));
+        let order = if record.is_per_key { Ordering::Partial } else { Ordering::Total };
+        let settings = self.settings_by_name(group_index(group), node);
+        // One process may run a state twice, after a seal or as a successor, and must not repeat the ids of its batches.
+        let boot_count = if self.run.has_disasters { BootCount(self.next_id()) } else { settings.boot_count };
+        Some((Settings { region, order, boot_count, ..settings }, machine))
+    }
+
     /// Offers a request to a replica. It fails if the replica does not run.
     pub(super) fn submit(&mut self, node: usize, group: GroupId, waiter: Waiter, request: Request) {
         let (request_id, index) = (RequestId(self.next_id()), group_index(group));
@@ -164,13 +184,16 @@ impl World<'_> {
             return Ok(());
         }
         self.note(node, |world| format!("{} enters {}", world.describe(group), describe_epoch(next)));
-        if group == DIRECTORY_ID {
+        if self.run.ledger.is_directory(group) {
             let Directory { nodes, version, .. } = &self.run.ledger.directory;
             let is_forgotten = |member: &Member| *version > 0 && member.role == Role::Observer && !nodes.contains_key(&member.name);
             self.coverage.extend(next.members.iter().any(is_forgotten).then_some("forgotten node still a member"));
             return Ok(());
         }
-        self.run.ledger.groups[&group].check_move(next)?;
+        // With a list of nodes, the primary namespace has no targets.
+        if !self.run.has_node_list || next.directory_founders.is_empty() {
+            self.run.ledger.groups[&group].check_move(next)?;
+        }
         self.check_newcomers(group, next)
     }
 

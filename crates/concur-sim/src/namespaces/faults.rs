@@ -5,7 +5,6 @@ use crate::cluster::local_group::group_index;
 use crate::cluster::node::node_name;
 use crate::cluster::{ActiveEpisode, Mode};
 use crate::fault::{Episode, Fault};
-use crate::namespaces::host::DIRECTORY_ID;
 use crate::namespaces::operator::update;
 use crate::namespaces::world::{Event, PRIMARY_ID, World};
 use concur_core::GroupId;
@@ -31,7 +30,7 @@ impl World<'_> {
             Fault::SlowEngine if strength.is_multiple_of(2) => {
                 // Its copy of the directory goes back by this much at the crash.
                 self.note(node, |_| format!("does not store the directory for {:.3?}", 2 * lasts));
-                self.nodes[node].groups[group_index(DIRECTORY_ID)].unflushed_until = self.now + 2 * lasts;
+                self.nodes[node].groups[group_index(self.run.hosts[node].directory_id())].unflushed_until = self.now + 2 * lasts;
                 self.schedule_after(2 * lasts, Event::Crash { node, boot: self.nodes[node].boot_count });
             }
             Fault::LostDisk if Mode::can_damage(self, node) => {
@@ -76,6 +75,6 @@ impl World<'_> {
     pub(super) fn can_survive_without(&self, lost_disk: u64) -> bool {
         let can_survive =
             |group: GroupId| self.run.ledger.groups[&group].can_survive_with(&self.strategy_of(group), |disk| disk != lost_disk);
-        self.run.ledger.directory.live_namespaces().map(|(group, _)| group).chain([DIRECTORY_ID]).all(can_survive)
+        self.run.ledger.directory.live_namespaces().map(|(group, _)| group).chain([self.run.ledger.directory_id()]).all(can_survive)
     }
 }

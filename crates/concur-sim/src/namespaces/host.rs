@@ -1,14 +1,18 @@
 //! `Host` is what a node has beyond the cluster's machine: its identity, its record of hosted groups, and its agent.
 
+use crate::cluster::local_group::StateEntries;
 use crate::cluster::node::{node_index, node_name};
 use crate::load::PendingInput;
 use crate::namespaces::machine::WriteId;
 use concur_core::{GroupId, ReplicaId, Time};
-use concur_directory::{AdminRequest, Agent, HostingState, JobId, LeaderView, Operation};
-use concur_peers::{Configuration, Newcomer};
+use concur_directory::{AdminRequest, Agent, Directory, HostingState, JobId, LeaderView, Lineage, NamespaceSpec, Operation};
+use concur_peers::{Configuration, DiskReport, Newcomer};
 use concur_replica::RequestId;
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
 
+/// The directory until its first recovery.
 pub(super) const DIRECTORY_ID: GroupId = GroupId(1);
 
 #[derive(Default)]
@@ -16,6 +20,15 @@ pub(super) struct Host {
     pub(super) identity: Newcomer,
     /// Durable. `None` until the node has joined, and after its disk is lost.
     pub(super) hosting: Option<HostingState>,
+    pub(super) lineage: Lineage,
+    /// Its copy of the directory that it has left for a successor.
+    pub(super) previous_directory: Option<Directory>,
+    /// The backups that it has received, by disk and successor.
+    pub(super) uploads: BTreeMap<(u64, GroupId), Rc<Backup>>,
+    /// Whether a disaster has taken it out of the operator's reach.
+    pub(super) is_away: bool,
+    /// Whether it is missing from its own list of nodes.
+    pub(super) is_unlisted: bool,
     /// Whether the directory has listed it.
     pub(super) was_listed: bool,
     /// Whether it has been permanently removed from the cluster.
@@ -25,6 +38,22 @@ pub(super) struct Host {
     pub(super) agent: Option<Agent>,
     pub(super) jobs: BTreeMap<JobKey, RunningJob>,
     pub(super) pass_at: Option<Time>,
+}
+
+/// A saved namespace.
+pub(super) struct Backup {
+    pub(super) configuration: Arc<Configuration>,
+    pub(super) spec: NamespaceSpec,
+    pub(super) is_per_key: bool,
+    pub(super) state: StateEntries,
+}
+
+/// The handshake of a copy of a node's disk, or of its disk in an earlier cluster.
+pub(super) struct ForeignDisk {
+    pub(super) node: usize,
+    pub(super) report: DiskReport,
+    pub(super) lineage: Lineage,
+    pub(super) is_other_cluster: bool,
 }
 
 /// A node's state for a running replica.
@@ -61,6 +90,8 @@ pub(super) enum JobKey {
 
 #[derive(Default)]
 pub(super) struct RunningJob {
+    /// The directory that its node ran when it began.
+    pub(super) directory_id: Option<GroupId>,
     /// What the job decides once it has read the directory.
     pub(super) reader: Option<DirectoryReader>,
     /// The remaining operations of each duty.
@@ -78,12 +109,18 @@ pub(super) struct RunningJob {
 pub(super) enum DirectoryReader {
     Leader(LeaderView),
     Operator(AdminRequest),
+    /// The announcement of this empty node.
+    Announcement(usize),
 }
 
 impl Host {
     pub(super) fn new(index: usize, region: &str) -> Self {
         let name = node_name(index);
         Self { identity: Newcomer { peer: format!("{name}:2380"), name, region: region.into(), ..Newcomer::default() }, ..Self::default() }
+    }
+
+    pub(super) fn directory_id(&self) -> GroupId {
+        self.hosting.as_ref().and_then(HostingState::directory_id).unwrap_or(DIRECTORY_ID)
     }
 
     /// The group that clients reach under this name.

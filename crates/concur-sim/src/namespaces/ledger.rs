@@ -10,7 +10,7 @@ use crate::namespaces::machine::WriteId;
 use crate::namespaces::residency::Copies;
 use bytes::Bytes;
 use concur_core::{ApplyContext, Epoch, GroupId, ReplicaId, ReplicaSet, StateMachine, Strategy, Value, Wire};
-use concur_directory::{Command, Directory, HostedRecord, Placement};
+use concur_directory::{Command, Directory, HostedRecord, Placement, SeedSource, SuccessionStep};
 use concur_network::Envelope;
 use concur_peers::{Configuration, Member, Role};
 use concur_replica::{Decision, MemberState, Output, Settings};
@@ -21,6 +21,12 @@ use std::sync::Arc;
 pub(super) struct Ledger {
     /// The latest directory that any replica has.
     pub(super) directory: Directory,
+    /// Its group, after a recovery.
+    selected_directory: Option<GroupId>,
+    /// The directories that a recovery has left behind. They may continue behind a partition.
+    pub(super) other_directories: BTreeMap<GroupId, Directory>,
+    /// The names that the operator has asked to recover or restore.
+    pub(super) succession_names: BTreeSet<String>,
     pub(super) coverage: BTreeSet<&'static str>,
     pub(super) groups: BTreeMap<GroupId, GroupHistory>,
     pub(super) copies: Copies,
@@ -49,7 +55,17 @@ pub(super) struct GroupHistory {
     pub(super) pinned_members: Option<BTreeSet<String>>,
     /// The nodes that an operator has tried to add by hand, although they are outside its rule.
     pub(super) intruders: BTreeSet<String>,
-    is_removed: bool,
+    /// For a successor, the writes that each survivor had durably applied, and those of its first state.
+    pub(super) offered_writes: BTreeMap<String, BTreeSet<WriteId>>,
+    pub(super) seeded_writes: Option<BTreeSet<WriteId>>,
+    /// Whether some directory has removed it, or given its name to a successor.
+    pub(super) is_removed: bool,
+    pub(super) is_replaced: bool,
+    /// Whether the operator has given up its former copies.
+    is_released: bool,
+    /// For a successor, the nodes that were ordered to seal its predecessor. Once it has the name, they are the predecessor's `fenced_nodes`.
+    sealing_nodes: BTreeSet<String>,
+    fenced_nodes: BTreeSet<String>,
     has_initial_command: bool,
     /// For each disk, the lowest epoch in which it may still vote.
     promises: BTreeMap<u64, Epoch>,
@@ -71,6 +87,30 @@ impl Ledger {
         self.groups.entry(id).or_default()
     }
 
+    pub(super) fn directory_id(&self) -> GroupId {
+        self.selected_directory.unwrap_or(DIRECTORY_ID)
+    }
+
+    pub(super) fn is_directory(&self, id: GroupId) -> bool {
+        id == self.directory_id() || self.other_directories.contains_key(&id)
+    }
+
+    pub(super) fn has_recovered_directory(&self) -> bool {
+        !self.other_directories.is_empty()
+    }
+
+    pub(super) fn select_directory(&mut self, id: GroupId) {
+        let Some(directory) = self.other_directories.remove(&id) else { return };
+        let previous = std::mem::replace(&mut self.directory, directory);
+        self.other_directories.insert(self.directory_id(), previous);
+        self.selected_directory = Some(id);
+    }
+
+    /// Begins another cluster, which uses the same ids.
+    pub(super) fn forget_groups(&mut self) {
+        (self.directory, self.groups, self.copies) = Default::default();
+    }
+
     /// The id of the next write.
     pub(super) fn next_write(&self) -> WriteId {
         WriteId(self.writes.len() as u32)
@@ -90,6 +130,9 @@ impl Ledger {
     pub(super) fn record_acknowledgement(&mut self, write: WriteId) -> Result<(), Violation> {
         let Write { group, is_applied, .. } = self.writes[write.0 as usize];
         self.acknowledged_count += 1;
+        let (history, pending) = (&self.groups[&group], &self.directory.successions.pending);
+        self.coverage.extend(history.is_replaced.then_some("replaced namespace written"));
+        self.coverage.extend(pending.values().any(|order| order.name != history.name).then_some("bystander written during a succession"));
         self.group_mut(group).last_acknowledged = Some(write);
         is_applied
             .then_some(())
@@ -99,12 +142,12 @@ impl Ledger {
     /// Checks a replica's votes, decisions and state after its start or a step. Returns the number of commands that it has applied.
     pub(super) fn record_step(&mut self, id: GroupId, node: &Node, out: &Output, is_start: bool) -> Result<u64, Violation> {
         let (replica, local) = (node.replica(group_index(id)).expect("only a running replica steps"), &node.groups[group_index(id)]);
-        let (Settings { config, incarnation, .. }, mut records) = (replica.settings(), MachineRecords::default());
+        let (Settings { config, configuration, incarnation, .. }, mut records) = (replica.settings(), MachineRecords::default());
         out.decisions.iter().try_for_each(|decision| self.record_decision(id, config.me, decision))?;
         replica.machine().take_records(&mut records);
         for record in &records.applied_commands {
             if self.group_mut(id).chains.record(record).map_err(Violation::divergence)? {
-                if id == DIRECTORY_ID { self.record_directory_command(record)? } else { self.record_write(id, record)? }
+                if self.is_directory(id) { self.record_directory_command(id, record)? } else { self.record_write(id, record)? }
             }
         }
         self.coverage.extend(out.installed_snapshot.is_some().then_some("snapshot installed"));
@@ -117,6 +160,9 @@ impl Ledger {
         }
         if replica.role() == MemberState::Voter {
             history.record_vote(*incarnation, config.epoch)?;
+            if configuration.member(config.me).is_some_and(|own| history.fenced_nodes.contains(&own.name)) {
+                return Err(Violation::new("seal", "it votes, although it has confirmed its seal and a successor has the name"));
+            }
         }
         Ok(records.applied_commands.len() as u64)
     }
@@ -139,30 +185,60 @@ impl Ledger {
     }
 
     /// Applies a command of the directory that no replica has applied before.
-    fn record_directory_command(&mut self, ApplyRecord { body: command, reply, time_ms, .. }: &ApplyRecord) -> Result<(), Violation> {
-        let version = self.directory.version;
-        if self.directory.apply(command, &ApplyContext { time_ms: *time_ms }) != reply {
+    fn record_directory_command(
+        &mut self,
+        id: GroupId,
+        ApplyRecord { body: command, reply, time_ms, .. }: &ApplyRecord,
+    ) -> Result<(), Violation> {
+        self.coverage.extend((id != self.directory_id()).then_some("former directory continued"));
+        let is_recovered = self.has_recovered_directory();
+        let directory = self.other_directories.get_mut(&id).unwrap_or(&mut self.directory);
+        let (version, pending) = (directory.version, directory.successions.pending.clone());
+        if directory.apply(command, &ApplyContext { time_ms: *time_ms }) != reply {
             return Err(Violation::new("agreement", format!("a reply at version {version} does not follow from the directory's history")));
         }
-        if self.directory.version == version {
+        if directory.version == version {
             return Ok(());
         }
-        if let (_, _, Command::Update { id, target, .. } | Command::ChangePlacement { id, target, .. }) =
-            <(Option<u64>, String, Command)>::from_bytes(command).expect("it was applied")
-        {
-            self.group_mut(id).pinned_members = target;
+        let mut released_name = None;
+        match <(Option<u64>, String, Command)>::from_bytes(command).expect("it was applied").2 {
+            Command::Update { id, target, .. } | Command::ChangePlacement { id, target, .. } => {
+                self.groups.entry(id).or_default().pinned_members = target;
+            }
+            Command::Remove { id, .. } => released_name = self.groups.get(&id).map(|history| history.name.clone()),
+            Command::ReleaseFormerCopies { name } => released_name = Some(name),
+            Command::Succession(id, SuccessionStep::Begin(order)) => {
+                let history = self.groups.entry(id).or_default();
+                (history.name, history.sealing_nodes) = (order.name, order.awaited);
+            }
+            Command::Succession(id, SuccessionStep::Complete) => {
+                let (order, sealing_nodes) = (&pending[&id], self.groups[&id].sealing_nodes.clone());
+                self.coverage.insert(match (&order.source, order.predecessor) {
+                    (SeedSource::Copy { .. }, _) => "namespace recovered",
+                    (SeedSource::Upload { .. }, Some(_)) => "namespace restored",
+                    (SeedSource::Upload { .. }, None) => "namespace restored under a free name",
+                });
+                if let Some(history) = order.predecessor.and_then(|predecessor| self.groups.get_mut(&predecessor)) {
+                    (history.is_replaced, history.fenced_nodes) = (true, sealing_nodes);
+                }
+            }
+            _ => {}
         }
-        for (&id, namespace) in &self.directory.namespaces {
+        for (id, history) in &mut self.groups {
+            history.is_released |= released_name.as_ref() == Some(&history.name) && directory.removed_ids.contains(id);
+        }
+        for (&id, namespace) in &directory.namespaces {
             let history = self.groups.entry(id).or_default();
             history.pinned_members.take_if(|_| namespace.spec.placement != Placement::Pinned);
             if let Some(first) = namespace.first_configuration.as_ref().filter(|_| history.configurations.is_empty()) {
                 history.configurations.insert(first.epoch, Arc::new(first.clone()));
             }
-            if history.is_removed && namespace.is_live() {
+            if history.is_removed && namespace.is_live() && !is_recovered {
                 return Err(Violation::new("revived", format!("{} was removed, and exists again with its old id", namespace.name)));
             }
             history.name.clone_from(&namespace.name);
-            (history.is_removed, history.has_initial_command) = (!namespace.is_live(), namespace.first_configuration.is_some());
+            history.is_removed |= !namespace.is_live();
+            history.has_initial_command = namespace.first_configuration.is_some() && history.seeded_writes.is_none();
             let targets = history.targets.entry(namespace.configuration.epoch).or_default();
             targets.extend(namespace.target.clone());
             self.coverage.extend((targets.len() > 1).then_some("target replaced during a move"));
@@ -268,7 +344,8 @@ impl GroupHistory {
         self.has_initial_command && self.kind.is_empty() && self.last_applied.is_none()
     }
 
-    /// Records that a disk gives up its copy. Unless the namespace is removed, a quorum must have stored an epoch after its last as a voter.
+    /// Records that a disk gives up its copy. Unless the operator has removed or released the group, a quorum must have stored an
+    /// epoch after its last as a voter.
     pub(super) fn record_erasure(&mut self, disk: u64, strategy: &Strategy) -> Result<(), Violation> {
         let votes_in = |configuration: &&Arc<Configuration>| {
             configuration.members.iter().any(|member| member.role.votes() && member.incarnation == disk)
@@ -276,7 +353,7 @@ impl GroupHistory {
         let Some(last_epoch) = self.configurations.values().rfind(votes_in).map(|configuration| configuration.epoch) else { return Ok(()) };
         let next_epoch = Epoch(last_epoch.0 + 1);
         self.erased_epochs.insert(disk, last_epoch);
-        if self.is_removed || self.configurations.range(next_epoch..).any(|(_, later)| self.has_started(later, strategy, |_| true)) {
+        if self.is_released || self.configurations.range(next_epoch..).any(|(_, later)| self.has_started(later, strategy, |_| true)) {
             return Ok(());
         }
         Err(Violation::new("erased", format!("it erases its votes of epoch {}, and no quorum has stored a later epoch", last_epoch.0)))

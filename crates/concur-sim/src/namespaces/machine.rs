@@ -15,7 +15,7 @@ const KEY_COUNT: u8 = 4;
 const PAYLOAD_MARKER: &[u8] = b"\xfepayload";
 
 /// Identifies a write among all namespaces of a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WriteId(pub(super) u32);
 
 impl WriteId {
@@ -37,11 +37,12 @@ impl WriteId {
 
     /// The writes whose payloads occur in these bytes.
     pub(super) fn find_all(bytes: &[u8]) -> impl Iterator<Item = Self> {
-        bytes.windows(PAYLOAD_MARKER.len() + size_of::<u32>()).filter_map(Self::of_payload)
+        let starts = (0..bytes.len()).filter(|&start| bytes[start] == PAYLOAD_MARKER[0]);
+        starts.filter_map(|start| Self::of_payload(&bytes[start..]))
     }
 
     fn of_payload(payload: &[u8]) -> Option<Self> {
-        Some(Self(u32::from_be_bytes(payload.strip_prefix(PAYLOAD_MARKER)?.try_into().ok()?)))
+        Some(Self(u32::from_be_bytes(*payload.strip_prefix(PAYLOAD_MARKER)?.first_chunk()?)))
     }
 }
 

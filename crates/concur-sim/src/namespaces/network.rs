@@ -1,10 +1,10 @@
 //! What a node knows about its peers: their member ids, and the handshakes of its connections.
 
+use crate::checkers::ledger::Violation;
 use crate::cluster::events::InflightMessage;
 use crate::cluster::local_group::group_index;
 use crate::cluster::node::node_name;
 use crate::fault::Fault;
-use crate::namespaces::host::DIRECTORY_ID;
 use crate::namespaces::world::World;
 use concur_core::{GroupId, Health};
 use concur_replica::{Event as ReplicaEvent, PeerIdentity};
@@ -12,7 +12,7 @@ use concur_replica::{Event as ReplicaEvent, PeerIdentity};
 impl World<'_> {
     /// Gives a message the member id under which its receiver knows the sender, or says why it is dropped.
     pub(super) fn identify_sender(&mut self, node: usize, group: GroupId, message: &mut InflightMessage) -> Result<(), &'static str> {
-        if group == DIRECTORY_ID && self.is_affected(node, Fault::Delay) {
+        if self.run.ledger.is_directory(group) && self.is_affected(node, Fault::Delay) {
             return Err("the directory's messages are withheld");
         }
         let local = self.run.hosts[node].replicas.get_mut(&group).ok_or("the receiver does not run the group")?;
@@ -36,6 +36,14 @@ impl World<'_> {
                 self.run.hosts[node].replicas.entry(group).and_modify(|local| local.learn_members(&configuration));
             }
         }
+    }
+
+    /// Records a peer's disk and lineage. Nodes of one cluster must admit each other, whatever was recovered or restored.
+    pub(super) fn admit_peer(&mut self, node: usize, peer: usize) -> Result<(), Violation> {
+        let (report, lineage) = (self.nodes[peer].disk_report(), self.run.hosts[peer].lineage.clone());
+        self.nodes[node].record_peer_disk(peer, &report, 0);
+        let is_admitted = self.run.hosts[node].lineage.follow(node as u64, &lineage);
+        is_admitted.then_some(()).ok_or_else(|| Violation::new("history", format!("n{node} refuses n{peer}, which has its history")))
     }
 
     /// Tells a replica the health of a connection, and what the peer has declared in its handshake.

@@ -3,13 +3,13 @@
 
 use crate::cluster::local_group::group_id;
 use crate::cluster::node::node_index;
-use crate::namespaces::host::{DIRECTORY_ID, DirectoryReader, JobKey, RunningJob};
+use crate::namespaces::host::{DirectoryReader, JobKey, RunningJob};
 use crate::namespaces::machine::WriteId;
 use crate::namespaces::residency::{REGIONS, is_inside};
 use crate::namespaces::world::{Event, PRIMARY_ID, World, directory_of};
 use concur_core::GroupId;
 use concur_directory::{
-    AdminRequest, Availability, Environment, NamespaceSpec, NamespaceUpdate, NodeState, Operation, Placement, RegionRule, Survival,
+    AdminRequest, Availability, Command, Environment, NamespaceSpec, NamespaceUpdate, NodeState, Operation, Placement, RegionRule, Survival,
 };
 use concur_peers::{Change, Newcomer};
 
@@ -19,33 +19,78 @@ pub(super) const NAMES: [&str; 2] = ["a", "b"];
 const ACTIVE_NODES_MIN: usize = 3;
 
 impl World<'_> {
+    /// Sends a request. With a list of nodes, an empty node announces itself instead, unless the operator has removed it.
     pub(super) fn send_request(&mut self, request: AdminRequest) {
-        let Some(node) = self.choose_node(|world, node| directory_of(&world.nodes[node]).is_some()) else { return };
+        let Some(node) = self.choose_entry_node() else { return };
         let key = JobKey::Operator(self.next_id());
-        self.start_job(node, key, RunningJob { reader: Some(DirectoryReader::Operator(request)), ..RunningJob::default() });
+        let reader = match &request {
+            AdminRequest::AddNode(Newcomer { name, .. }) | AdminRequest::RebuildNode(name)
+                if self.run.has_node_list && self.run.hosts[node_index(name)].hosting.is_none() && !self.is_leaving(name) =>
+            {
+                DirectoryReader::Announcement(node_index(name))
+            }
+            _ => DirectoryReader::Operator(request),
+        };
+        self.start_job(node, key, RunningJob { reader: Some(reader), ..RunningJob::default() });
+    }
+
+    pub(super) fn is_leaving(&self, name: &str) -> bool {
+        self.run.ledger.directory.nodes.get(name).is_some_and(|listed| listed.state == NodeState::Leaving)
+    }
+
+    /// A random node that can take a request.
+    pub(super) fn choose_entry_node(&mut self) -> Option<usize> {
+        self.choose_node(|world, node| !world.run.hosts[node].is_away && directory_of(&world.nodes[node]).is_some())
+    }
+
+    /// Executes a command in a node's directory, without a condition.
+    pub(super) fn execute(&mut self, node: usize, command: Command) {
+        if self.nodes[node].process.is_none() {
+            return;
+        }
+        let (key, duties) = (JobKey::Operator(self.next_id()), [[Operation::Execute(Box::new(command))].into()].into());
+        self.start_job(node, key, RunningJob { duties, ..RunningJob::default() });
+    }
+
+    pub(super) fn environment(&self, node: usize) -> Environment {
+        Environment {
+            find_strategy: self.schedule.strategies,
+            availability: Availability { unreachable: self.view(node).unreachable, ..Availability::default() },
+            cluster_id: 0,
+            feature_level: concur_peers::FEATURE_LEVEL,
+            primary_group: directory_of(&self.nodes[node])
+                .and_then(|directory| directory.primary_namespace())
+                .map_or(PRIMARY_ID, |(id, _)| id),
+            initial_commands: vec![WriteId::INITIAL.command("")],
+        }
     }
 
     /// Validates a request against the directory that a node has just read, and gives the job its command.
     pub(super) fn prepare_request(&mut self, node: usize, request: AdminRequest, job: &mut RunningJob) {
         let Some(directory) = directory_of(&self.nodes[node]) else { return };
-        let environment = Environment {
-            find_strategy: self.schedule.strategies,
-            availability: Availability { unreachable: self.view(node).unreachable, ..Availability::default() },
-            cluster_id: 0,
-            feature_level: concur_peers::FEATURE_LEVEL,
-            primary_group: PRIMARY_ID,
-            initial_commands: vec![WriteId::INITIAL.command("")],
-        };
+        let mut environment = self.environment(node);
+        match &request {
+            AdminRequest::RecoverNamespace { name, .. } => _ = self.run.ledger.succession_names.insert(name.clone()),
+            AdminRequest::RestoreNamespace(restore) => {
+                self.run.ledger.succession_names.insert(restore.name.clone());
+                environment.initial_commands.clear();
+            }
+            _ => {}
+        }
         if let AdminRequest::RemoveNamespace { name, force: true } = &request
             && let Some((group, _)) = directory.namespace(name)
         {
             self.run.ledger.group_mut(group).is_removal_forced = true;
         }
-        if let Ok(Some(command)) = directory.prepare(request.clone(), &environment) {
-            job.duties = [[Operation::Execute(Box::new(command))].into()].into();
-            job.fingerprint = Some(directory.fingerprint());
-            self.coverage.extend(matches!(request, AdminRequest::CancelNamespaceChange(_)).then_some("placement withdrawn"));
-            self.maybe_withdraw(request);
+        match directory.prepare(request.clone(), &environment) {
+            Ok(None) => {}
+            Err(error) => self.note(node, |_| format!("refuses a request: {error}")),
+            Ok(Some(command)) => {
+                job.duties = [[Operation::Execute(Box::new(command))].into()].into();
+                job.fingerprint = Some(directory.fingerprint());
+                self.coverage.extend(matches!(request, AdminRequest::CancelNamespaceChange(_)).then_some("placement withdrawn"));
+                self.maybe_withdraw(request);
+            }
         }
     }
 
@@ -131,10 +176,10 @@ impl World<'_> {
 
     /// Sometimes adds a node that has just left: by a request, or by a change of the directory's members that an earlier leader began.
     pub(super) fn maybe_add_again(&mut self, leaver: usize) -> Option<()> {
-        let (newcomer, node) = (self.run.hosts[leaver].identity.clone(), self.choose_node(|world, _| !world.is_healed)?);
+        let (newcomer, node) = (self.run.hosts[leaver].identity.clone(), self.choose_node(|world, _| !world.is_healed && !world.run.has_disasters)?);
         match self.rng.below(4) {
             0 => self.send_request(AdminRequest::AddNode(newcomer)),
-            1 => self.request_change(node, DIRECTORY_ID, Change::Add { newcomer, votes: false })?,
+            1 => self.request_change(node, self.run.hosts[node].directory_id(), Change::Add { newcomer, votes: false })?,
             _ => {}
         }
         Some(())
@@ -184,7 +229,7 @@ impl World<'_> {
     }
 
     /// A rule, and a number of replicas for which it allows enough of these nodes.
-    fn random_rule(&mut self, nodes: &[String]) -> (RegionRule, u32) {
+    pub(super) fn random_rule(&mut self, nodes: &[String]) -> (RegionRule, u32) {
         let jurisdiction = |name: &str| RegionRule::Jurisdiction(name.into());
         let rules = [RegionRule::Anywhere, jurisdiction("eu"), jurisdiction("us"), RegionRule::Regions(vec!["fra".into(), "nyc".into()])];
         let rule = self.choose(&rules).filter(|_| self.has_regions()).unwrap_or_default();
@@ -197,7 +242,7 @@ impl World<'_> {
         self.restricted_creation(name, replicas, RegionRule::Anywhere)
     }
 
-    fn restricted_creation(&mut self, name: &str, replicas: u32, rule: RegionRule) -> AdminRequest {
+    pub(super) fn restricted_creation(&mut self, name: &str, replicas: u32, rule: RegionRule) -> AdminRequest {
         let mut spec = NamespaceSpec::default();
         spec.regions = rule;
         spec.placement = Placement::Planned { replicas, survive: Survival::Node };

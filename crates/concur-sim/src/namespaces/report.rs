@@ -18,6 +18,10 @@ pub(crate) const SUITE: Suite = Suite {
     situations: &[
         "node joined",
         "node removed",
+        "new node announced",
+        "lost disk announced",
+        "retired node removed",
+        "retiring node listed again",
         "directory's voters changed",
         "namespace created",
         "store written",

@@ -4,7 +4,7 @@
 
 use crate::checkers::ledger::Violation;
 use crate::cluster::local_group::group_index;
-use crate::namespaces::host::{DIRECTORY_ID, Host};
+use crate::namespaces::host::Host;
 use crate::namespaces::machine::WriteId;
 use crate::namespaces::world::{PRIMARY_ID, World};
 use concur_core::{Epoch, GroupId};
@@ -37,6 +37,12 @@ pub(super) enum Trace {
 }
 
 impl Copies {
+    /// Records a successor's first copy. Its node had the data before, or was checked when it received the backup.
+    pub(super) fn record_seed(&mut self, group: GroupId, disk: u64, node: usize) {
+        self.admitted.insert((group, disk));
+        self.stored.insert((group, disk), (node, Trace::Live));
+    }
+
     /// Moves a disk's copies of one group, or of all, from one state to the next.
     pub(super) fn advance(&mut self, disk: u64, only_group: Option<GroupId>, from: Trace, to: Trace) {
         for ((group, owner), (_, trace)) in &mut self.stored {
@@ -120,8 +126,12 @@ impl World<'_> {
 
     /// Checks that the audit log lists every copy in its true region, and calls none scrubbed that a disk still has.
     pub(super) fn check_audit_log(&self) -> Result<(), Violation> {
+        // The log of a recovered directory declares a gap.
+        if self.run.ledger.has_recovered_directory() {
+            return Ok(());
+        }
         let history = History::replay(self.run.ledger.directory.audit.entries_from(0));
-        for (&(group, disk), &(node, trace)) in self.run.ledger.copies.stored.iter().filter(|((group, _), _)| *group != DIRECTORY_ID) {
+        for (&(group, disk), &(node, trace)) in &self.run.ledger.copies.stored {
             let (identity, namespace) = (&self.run.hosts[node].identity, history.namespaces.get(&group.0));
             // The primary namespace precedes the log.
             if group == PRIMARY_ID && namespace.is_none() {

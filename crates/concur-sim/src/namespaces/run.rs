@@ -2,7 +2,6 @@
 
 use crate::checkers::ledger::Violation;
 use crate::cluster::Cluster;
-use crate::cluster::local_group::group_id;
 use crate::fault::Fault;
 use crate::kind::Ordering;
 use crate::namespaces::convergence::CONVERGENCE_TIMEOUT;
@@ -22,8 +21,8 @@ use std::time::Duration;
 /// How long the operator and the faults are active.
 const ACTIVE_TIME: Duration = Duration::from_secs(14);
 /// The actors of a script.
-const OPERATOR: usize = 0;
-const CLIENT: usize = 1;
+pub(super) const OPERATOR: usize = 0;
+pub(super) const CLIENT: usize = 1;
 /// A timeout that no run reaches.
 pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 /// A run with this transition is checked only for safety.
@@ -57,21 +56,39 @@ pub(super) fn generate(options: &Options, seed: u64) -> Script {
 }
 
 pub(super) fn run_script(script: &Script, is_recorded: bool) -> ScriptOutcome {
+    run_world(script, is_recorded, 600_000, |world| world.run_phases(Turns::of(script)))
+}
+
+/// Runs phases on a script's machines, which have regions with this probability.
+pub(super) fn run_world(
+    script: &Script,
+    is_recorded: bool,
+    regions_per_million: u32,
+    phases: impl FnOnce(&mut World) -> Result<(), Violation>,
+) -> ScriptOutcome {
     let rng = &mut Rng::new(script.schedule.seed ^ 0x5eed_d12e_0000);
-    let (absence_timeout, has_regions) = (short_or_long_timeout(2, rng), rng.chance(600_000));
+    let (absence_timeout, has_regions) = (short_or_long_timeout(2, rng), rng.chance(regions_per_million));
     // Half of the machines are in each jurisdiction.
     let host = |node| Host::new(node, if has_regions { REGIONS[rng.below(4).min(2) as usize].0 } else { "" });
-    let run = NamespaceRun { hosts: (0..script.schedule.replicas).map(host).collect(), absence_timeout, ..NamespaceRun::default() };
+    let has_node_list = script.schedule.seed % 4 == 3;
+    // A retired node is removed after a tenth of the timeout.
+    let absence_timeout = if has_node_list { absence_timeout.min(CONVERGENCE_TIMEOUT / 2) } else { absence_timeout };
+    let run = NamespaceRun {
+        has_node_list,
+        hosts: (0..script.schedule.replicas).map(host).collect(),
+        absence_timeout,
+        ..NamespaceRun::default()
+    };
     let mut world = Cluster::with_mode(run, &script.schedule);
     world.recorder = is_recorded.then(Box::default);
-    let verdict = catch_panic(|| world.run_phases(Turns::of(script))).flatten().map_or_else(Verdict::Violated, |()| Verdict::Valid);
+    let verdict = catch_panic(|| phases(&mut world)).flatten().map_or_else(Verdict::Violated, |()| Verdict::Valid);
     world.coverage.append(&mut world.run.ledger.coverage);
     let title = |group| if world.run.ledger.groups.contains_key(&group) { world.describe(group) } else { String::new() };
-    let group_titles = (0..world.nodes[0].groups.len()).map(group_id).map(title).collect();
+    let group_titles = (0..world.nodes[0].groups.len()).map(|index| world.run.id_of(index)).map(title).collect();
     ScriptOutcome { outcome: world.take_outcome(verdict, world.run.ledger.acknowledged_count), recorder: world.recorder, group_titles }
 }
 
-fn short_or_long_timeout(seconds_min: u64, rng: &mut Rng) -> Duration {
+pub(super) fn short_or_long_timeout(seconds_min: u64, rng: &mut Rng) -> Duration {
     if rng.chance(500_000) { Duration::from_secs(rng.between(seconds_min, seconds_min + 2)) } else { LONG_TIMEOUT }
 }
 
@@ -93,6 +110,10 @@ impl World<'_> {
                 if self.rng.chance(100_000) {
                     self.change_members_by_hand();
                 }
+                if self.run.has_node_list && self.rng.chance(50_000) {
+                    self.edit_node_list();
+                }
+                self.switch_off_retired_nodes();
             }
             if turns.take(CLIENT, self.now.since(start), &mut self.rng) {
                 let name = self.choose(&[PRIMARY_NAME, NAMES[0], NAMES[1]]).unwrap_or(PRIMARY_NAME);
@@ -116,6 +137,7 @@ impl World<'_> {
                 world.coverage.insert(QUORUM_LOST);
                 return Ok(());
             }
+            world.switch_off_retired_nodes();
             world.check_converged()?;
             let is_silent = |group| world.run.ledger.groups[&group].last_acknowledged.is_none_or(|write| write.0 < first_write.0);
             let silent_namespaces = world.run.ledger.directory.live_namespaces().filter(|(group, _)| is_silent(*group));

@@ -8,13 +8,15 @@ use crate::cluster::local_group::{group_id, group_index};
 use crate::cluster::node::Node;
 use crate::kind::Ordering;
 use crate::load::Cost;
-use crate::namespaces::host::{DIRECTORY_ID, Host, JobKey, Waiter};
+use crate::namespaces::host::{Backup, ForeignDisk, Host, JobKey, Waiter};
 use crate::namespaces::ledger::Ledger;
 use bytes::Bytes;
-use concur_core::{GroupId, Strategy};
+use concur_core::{GroupId, Strategy, Time};
 use concur_directory::{AdminRequest, Directory};
 use concur_peers::Configuration;
 use concur_replica::Replica;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,9 +37,23 @@ pub(super) struct NamespaceRun {
     pub(super) absence_timeout: Duration,
     /// The cost of steps, in a run that measures capacity. Such a run has only stores, and closed-loop clients.
     pub(super) cost: Option<Cost>,
+    /// Whether the nodes are started with a list of each other.
+    pub(super) has_node_list: bool,
     pub(super) lost_disk: Option<u64>,
     /// The operator's requests to create a namespace, which may be repeated at any time.
     pub(super) creations: Vec<AdminRequest>,
+    /// The remaining fields are for runs with disasters.
+    pub(super) has_disasters: bool,
+    pub(super) has_had_disaster: bool,
+    /// The ids of the groups that replace others, by index.
+    pub(super) successor_ids: BTreeMap<usize, GroupId>,
+    pub(super) foreign_disks: Vec<ForeignDisk>,
+    /// The latest backup of each name.
+    pub(super) backups: BTreeMap<String, Rc<Backup>>,
+    /// The namespaces that a new cluster has yet to restore.
+    pub(super) unrestored_names: BTreeSet<String>,
+    /// When the operator first saw each succession.
+    pub(super) pending_since: BTreeMap<GroupId, Time>,
 }
 
 /// A scheduled event. One with a `boot` is ignored if that process has ended.
@@ -62,6 +78,17 @@ pub(super) enum Event {
 
 impl ModeEvent for Event {}
 
+impl NamespaceRun {
+    /// The feature level at which the primary namespace and the directory begin, at least. Nodes do not report theirs, so it never rises.
+    pub(super) fn founding_level_min(&self) -> u32 {
+        if self.has_disasters || self.has_node_list { concur_peers::FEATURE_LEVEL } else { 0 }
+    }
+
+    pub(super) fn id_of(&self, index: usize) -> GroupId {
+        self.successor_ids.get(&index).copied().unwrap_or(group_id(index))
+    }
+}
+
 impl World<'_> {
     pub(super) fn replica(&self, node: usize, group: GroupId) -> Option<&Replica<InstrumentedMachine>> {
         self.nodes[node].replica(group_index(group))
@@ -70,7 +97,7 @@ impl World<'_> {
     /// The groups that a node runs, each with its replica's configuration.
     pub(super) fn configurations(&self, node: usize) -> impl Iterator<Item = (GroupId, &Arc<Configuration>)> {
         let drivers = self.nodes[node].process.iter().flat_map(|process| process.running_drivers());
-        drivers.map(|(group, driver)| (group_id(group), &driver.replica.settings().configuration))
+        drivers.map(|(group, driver)| (self.run.id_of(group), &driver.replica.settings().configuration))
     }
 
     pub(super) fn incarnation(&self, node: usize) -> u64 {
@@ -87,7 +114,11 @@ impl World<'_> {
     }
 
     pub(super) fn strategy_of(&self, group: GroupId) -> Strategy {
-        if group == DIRECTORY_ID { self.schedule.strategy_named(concur_peers::FIRST_STRATEGIES[0]) } else { self.schedule.strategy }
+        if self.run.ledger.is_directory(group) {
+            self.schedule.strategy_named(concur_peers::FIRST_STRATEGIES[0])
+        } else {
+            self.schedule.strategy
+        }
     }
 
     /// A group's name and id, for messages.
@@ -103,5 +134,6 @@ impl World<'_> {
 
 /// A node's copy of the directory, if it has one.
 pub(super) fn directory_of(node: &Node) -> Option<&Directory> {
-    node.replica(group_index(DIRECTORY_ID)).filter(|replica| replica.has_state())?.machine().inner().downcast_ref()
+    let replicas = node.process.as_ref()?.running_drivers().map(|(_, driver)| &driver.replica);
+    replicas.filter(|replica| replica.has_state()).find_map(|replica| replica.machine().inner().downcast_ref())
 }

@@ -22,6 +22,7 @@ macro_rules! sample_and_matrix {
 
 mod conformance;
 mod counters;
+mod disasters;
 mod groups;
 mod latency;
 mod load;

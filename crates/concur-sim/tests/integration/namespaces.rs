@@ -33,6 +33,12 @@ fn namespace_that_is_removed_during_its_creation_stays_hidden() {
 }
 
 #[test]
+fn listed_nodes_announce_themselves_and_retire() {
+    let run_with_list = |options: &Options, number| namespaces::run(options, 4 * number + 3);
+    assert_valid_and_covers(run_with_list, &options("raft"), 0, &["new node announced", "lost disk announced", "retired node removed"]);
+}
+
+#[test]
 fn orders_are_withdrawn_under_faults() {
     assert_valid_and_covers(namespaces::run, &options("raft"), 2, &["placement withdrawn", "removal withdrawn"]);
 }

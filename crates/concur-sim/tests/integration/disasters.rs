@@ -1,0 +1,15 @@
+//! Clusters that lose quorums, regions or everything, and are recovered and restored.
+
+use crate::seed_search::assert_valid_and_covers;
+use concur_core::Strategy;
+use concur_sim::Options;
+use concur_sim::namespaces::disasters;
+
+fn every_disaster_has_a_way_back(strategies: impl Iterator<Item = Strategy>) {
+    let situations = ["namespace recovered", "namespace restored", "directory recovered", "stale node returned", "other history refused"];
+    for strategy in strategies {
+        assert_valid_and_covers(disasters::run, &Options::new(strategy), 0, &situations);
+    }
+}
+
+sample_and_matrix!(every_disaster_has_a_way_back, concur_decision::registry().iter().copied());
