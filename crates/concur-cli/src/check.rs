@@ -110,7 +110,12 @@ impl CheckArgs {
     }
 
     fn mode(&self) -> CheckMode {
-        let modes = [(self.overload, CheckMode::Overload), (self.namespaces, CheckMode::Namespaces), (self.tree, CheckMode::Tree), (self.disasters, CheckMode::Disasters)];
+        let modes = [
+            (self.overload, CheckMode::Overload),
+            (self.namespaces, CheckMode::Namespaces),
+            (self.tree, CheckMode::Tree),
+            (self.disasters, CheckMode::Disasters),
+        ];
         modes.into_iter().find_map(|(is_selected, mode)| is_selected.then_some(mode)).unwrap_or(CheckMode::Ordinary)
     }
 

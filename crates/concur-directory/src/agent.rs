@@ -6,7 +6,10 @@
 use crate::commands::FINAL_EPOCH;
 use crate::leader::LeaderView;
 use crate::operation::{Operation, RunningGroup};
-use crate::{Availability, Command, DIRECTORY_NAME, Directory, HostedRecord, HostingAction, HostingState, Lifecycle, LocalCopy, Namespace};
+use crate::{
+    Availability, Command, DIRECTORY_NAME, Directory, GroupReport, HostedRecord, HostingAction, HostingState, Lifecycle, LocalCopy,
+    Namespace,
+};
 use concur_core::{GroupId, Time};
 use concur_peers::{Configuration, Newcomer, Role};
 use std::collections::{BTreeMap, BTreeSet};
@@ -165,7 +168,14 @@ impl Agent {
             pass.jobs.extend(action.map(|action| (JobId::Host(id), Job::Perform(hosting_operations(id, node, &action)))));
         }
         for (&id, succession) in directory.successions.pending.iter().filter(|_| is_registered) {
-            pass.jobs.extend(succession.operations(id, node, &pass.hosting).map(|operations| (JobId::Host(id), Job::Perform(operations))));
+            let Some(operations) = succession.operations(id, node, &pass.hosting) else { continue };
+            pass.hosting.hidden.extend(matches!(operations[..], [Operation::Seed(..), ..]).then_some(id));
+            pass.jobs.push((JobId::Host(id), Job::Perform(operations)));
+        }
+        // A recovered directory may not know a successor that was seeded here and never started.
+        let seeds = hosting.hidden.iter().filter(|id| !hosting.groups.contains_key(id) && !node.groups.contains_key(id));
+        for &id in seeds.clone().filter(|id| directory.may_have_missed(**id) && is_idle(JobId::Host(**id))) {
+            pass.jobs.push((JobId::Host(id), Job::Perform(hosting_operations(id, node, &HostingAction::ReportOrphan(FINAL_EPOCH)))));
         }
         // An orphan of a removed namespace needs no order, because an id is never used again.
         let is_holder = |id| {
@@ -173,7 +183,7 @@ impl Agent {
                 namespace.holders.contains_key(&node.identity.name) || directory.successions.replaced_ids.contains(id)
             })
         };
-        let copies = node.groups.keys().chain(hosting.seals.keys().filter(|id| !node.groups.contains_key(id)));
+        let copies = node.groups.keys().chain(hosting.seals.keys().filter(|id| !node.groups.contains_key(id))).chain(seeds);
         let new_jobs: BTreeSet<JobId> = pass.jobs.iter().map(|(job, _)| *job).collect();
         let is_idle = |job| is_idle(job) && !new_jobs.contains(&job);
         for &id in copies
@@ -206,7 +216,13 @@ impl Agent {
         let LocalNode { identity, incarnation, regions, .. } = node;
         let namespaces = node.groups.iter().filter(|(id, group)| **id != self.directory_id && !group.is_removed);
         let unlisted_groups = namespaces.filter(|(id, _)| !directory.namespaces.contains_key(id));
-        let groups: Vec<_> = unlisted_groups.map(|(&id, group)| group.report(id)).filter(|group| directory.is_unknown(group)).collect();
+        let sealed_groups = hosting.groups.iter().filter(|(id, _)| hosting.is_sealed(**id) && directory.may_have_missed(**id));
+        let sealed_groups = sealed_groups.map(|(&id, record)| {
+            let HostedRecord { name, is_per_key, configuration, .. } = record.clone();
+            GroupReport { id, name, is_per_key, configuration }
+        });
+        let groups: Vec<_> =
+            unlisted_groups.map(|(&id, group)| group.report(id)).chain(sealed_groups).filter(|group| directory.is_unknown(group)).collect();
         let is_outdated = directory.nodes.get(&identity.name).is_some_and(|known| {
             let differs = |(known, own): (&String, &String)| known != own && !own.is_empty();
             let has_changed = [(&known.client, &identity.client), (&known.region, &identity.region)].into_iter().any(differs);

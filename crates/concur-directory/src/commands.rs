@@ -206,6 +206,7 @@ impl Directory {
             Command::Report(report) => self.record_report(report, author),
             Command::ConfirmErase { id, node, epoch } => self.confirm_erase(id, &node, epoch, author),
             Command::ReportOrphan { id, node, .. } if self.successions.replaced_ids.contains(&id) => self.add_former_holder(id, node)?,
+            Command::ReportOrphan { id, epoch: FINAL_EPOCH, .. } if self.may_have_missed(id) => _ = self.removed_ids.insert(id),
             Command::ReportOrphan { id, node, epoch } => self.order_orphan_erased(id, node, epoch)?,
             Command::Adopt { group, settings } => self.adopt_with_settings(group, settings),
             Command::AdoptPlacement { id, placement, rule, regions } => self.adopt_placement(id, placement, rule, regions),

@@ -224,6 +224,11 @@ impl Directory {
         self.recovery.awaited_nodes.contains(name)
     }
 
+    /// Whether it was recovered, and does not know this group.
+    pub(crate) fn may_have_missed(&self, id: GroupId) -> bool {
+        self.recovery.history.0 > 0 && !self.is_id_used(id)
+    }
+
     /// The group that has this one's name, if the two differ by a recovery or restore that this directory has missed.
     pub(crate) fn rival_of(&self, group: &GroupReport) -> Option<GroupId> {
         let (id, listed) = self.namespace(&group.name).filter(|_| self.recovery.history.0 > 0 && self.succession(&group.name).is_none())?;

@@ -75,9 +75,10 @@ impl World<'_> {
             }
             None => match agent.plan_directory(&local_node, None, hosting) {
                 Some(mut hosting) => {
-let level = &mut hosting.groups.get_mut(&DIRECTORY_ID).expect("the node founds the directory").configuration.level;
-*level = self.run.founding_level_min().max(*level);
-(hosting, vec![(JobId::Host(DIRECTORY_ID), Job::Perform(vec![Operation::Start(DIRECTORY_ID)]))]) }
+                    let level = &mut hosting.groups.get_mut(&DIRECTORY_ID).expect("the node founds the directory").configuration.level;
+                    *level = self.run.founding_level_min().max(*level);
+                    (hosting, vec![(JobId::Host(DIRECTORY_ID), Job::Perform(vec![Operation::Start(DIRECTORY_ID)]))])
+                }
                 None => return Ok(()),
             },
         };

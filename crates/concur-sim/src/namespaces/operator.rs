@@ -176,7 +176,8 @@ impl World<'_> {
 
     /// Sometimes adds a node that has just left: by a request, or by a change of the directory's members that an earlier leader began.
     pub(super) fn maybe_add_again(&mut self, leaver: usize) -> Option<()> {
-        let (newcomer, node) = (self.run.hosts[leaver].identity.clone(), self.choose_node(|world, _| !world.is_healed && !world.run.has_disasters)?);
+        let (newcomer, node) =
+            (self.run.hosts[leaver].identity.clone(), self.choose_node(|world, _| !world.is_healed && !world.run.has_disasters)?);
         match self.rng.below(4) {
             0 => self.send_request(AdminRequest::AddNode(newcomer)),
             1 => self.request_change(node, self.run.hosts[node].directory_id(), Change::Add { newcomer, votes: false })?,

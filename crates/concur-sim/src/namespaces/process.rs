@@ -29,7 +29,7 @@ impl World<'_> {
         let founders: Vec<Member> = (0..FOUNDER_COUNT).map(founder).collect();
         let mut configuration = Configuration::initial(self.schedule.strategy.traits.name, founders.clone());
         configuration.directory_founders = founders;
-configuration.level = configuration.level.max(self.run.founding_level_min());
+        configuration.level = configuration.level.max(self.run.founding_level_min());
         let record = HostedRecord { name: PRIMARY_NAME.into(), is_per_key: self.is_per_key(), configuration, has_joined: false };
         for node in 0..FOUNDER_COUNT {
             let disk = DiskId { incarnation: self.incarnation(node), nonce: Some(self.incarnation(node)) };

@@ -68,7 +68,9 @@ impl World<'_> {
             for (group, record) in self.run.hosts.iter().flat_map(|host| &host.hosting).flat_map(|hosting| &hosting.groups) {
                 let is_unknown = !directory.namespaces.contains_key(group) && !directory.removed_ids.contains(group);
                 let is_name_taken = directory.namespace(&record.name).is_some_and(|(listed, _)| !listed.is_related_to(*group));
-                requests.extend((is_unknown && is_name_taken).then(|| AdminRequest::RemoveNamespace { name: record.name.clone(), force: true }));
+                requests.extend(
+                    (is_unknown && is_name_taken).then(|| AdminRequest::RemoveNamespace { name: record.name.clone(), force: true }),
+                );
             }
         }
         let is_restored = |name: &String| {
@@ -104,7 +106,8 @@ impl World<'_> {
         let ledger = &self.run.ledger;
         let hostings = self.run.hosts.iter().filter(|host| !host.is_away).flat_map(|host| &host.hosting);
         let mut orders = hostings.filter_map(|hosting| hosting.seals.get(&group)).flatten();
-        ledger.has_recovered_directory() && (ledger.groups[&group].is_removed || orders.any(|order| !ledger.directory.removed_ids.contains(order)))
+        ledger.has_recovered_directory()
+            && (ledger.groups[&group].is_removed || orders.any(|order| !ledger.directory.removed_ids.contains(order)))
     }
 
     /// Runs `concur namespace recover @directory` at a random node. Until the faults have ended, it may miss any follower.
