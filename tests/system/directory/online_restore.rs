@@ -54,7 +54,7 @@ async fn namespace_returns_whole_confirmed_and_inside_its_rule() {
 
     assert_eq!(names(&fleet.json(&format!("{restore} --yes"))["restored"][0]["voters"]), ["n1", "n2"]);
     assert_eq!([value(&fleet, "a z -n orders"), value(&fleet, "key")], [MARK, "initial"]);
-    fleet.command("get key --rev 4 -n orders").assert_fails_with(3, &["compacted"]);
+    fleet.command("get key --revision 4 -n orders").assert_fails_with(3, &["compacted"]);
     assert_eq!([0, 1].map(|i| has_mark(fleet.cluster.data_dir(i))), [false, true]);
 }
 

@@ -36,15 +36,16 @@ impl DirectoryHandle {
     ///
     /// As for [`request`](Self::request). Also fails if the node will not be a voter, lacks the space, or is receiving another snapshot.
     pub async fn begin_upload(&self, request: RestoreRequest, size_bytes: u64) -> Result<Upload, AdminError> {
-        let (node, lock) = (self.node_name(), tokio::time::timeout(self.0.timeout(), self.0.upload_lock.clone().lock_owned()).await);
+        let node = self.node_name();
+        if !self.restore_nodes(&request).await?.contains(node) {
+            return Err(Invalid(format!("{node} will not be a voter of `{}`, so it may not receive its snapshot", request.name)).into());
+        }
+        let lock = tokio::time::timeout(self.0.timeout(), self.0.upload_lock.clone().lock_owned()).await;
         let lock = lock.map_err(|_| NotReady(format!("{node} is receiving another snapshot; retry later")))?;
         let is_planned_id =
             request.replaces.map_or(super::is_created_by_directory(request.id, &request.name), |id| id.is_related_to(request.id));
         if !is_planned_id || self.seed_path(request.id).exists() {
             return Err(Invalid("the id of a restore must come from a new plan".into()).into());
-        }
-        if !self.restore_nodes(&request).await?.contains(node) {
-            return Err(Invalid(format!("{node} will not be a voter of `{}`, so it may not receive its snapshot", request.name)).into());
         }
         let free_bytes = concur_store::free_bytes_in(&self.0.node.config.data_dir).unwrap_or(u64::MAX);
         if free_bytes / SPACE_FACTOR < size_bytes {
