@@ -105,7 +105,7 @@ changes! {
     "3.6.0" "11715" Maintenance "Downgrade performs a downgrade" => not_applicable("rejected, because no Concur format depends on etcd's version; use a snapshot to move to an older etcd");
     "3.5.0" "13084" Maintenance "an alarm without a type cannot be raised" => local(members::alarm_without_a_type_is_ignored);
     "3.5.2" "13476" Maintenance "excluding an alarm from the health check excludes it for all members that raised it" => local(members::health_exclusion_covers_every_members_alarm);
-    "3.5.5" "14272" Maintenance "a corruption alarm names the corrupt member" => not_applicable("members with different data are rejected when they join or catch up; only a client raises that alarm");
+    "3.5.5" "14272" Maintenance "a corruption alarm names the corrupt member" => not_applicable("a member with different data gets the alarm DIVERGED, which `concur status` reports; only a client raises CORRUPT");
     "3.5.5" "14419" Maintenance "listing alarms writes nothing that would keep a member from restarting" => not_applicable("listing alarms is a read");
     "3.6.5" "20650" Maintenance "a defragmentation does not run during a snapshot" => external("tests/system/etcd_snapshots.rs" requests_succeed_during_defragmentation_and_snapshot);
     "3.6.0" "14039" Maintenance "members compare their hashes at compacted revisions" => not_applicable("not visible to clients; use HashKV to compare members");
