@@ -73,6 +73,7 @@ fn wait_until_healthy(cluster: &Cluster) {
 /// Waits until n2 has the alarm, checks that `status` reports it, and returns the command that it advises.
 fn wait_for_alarm(cluster: &Cluster, namespace: &str) -> String {
     let is_alarm = |line: &str| line.starts_with(&format!("concur_alarm{{namespace=\"{namespace}\"")) && line.ends_with("\"DIVERGED\"} 1");
+    cluster.wait_for("n2 to listen", || std::net::TcpStream::connect(cluster.client_address(2)).ok());
     cluster.wait_for("the alarm", || http::get(cluster.client_address(2), "/metrics").lines().any(is_alarm).then_some(()));
     assert!(http::get(cluster.client_address(2), &format!("/readyz?namespace={namespace}")).contains(" 503 "));
     let remedy = format!("member replace n2 --namespace {namespace}");
