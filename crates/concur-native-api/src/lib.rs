@@ -434,12 +434,14 @@ fn group_to_proto(group: GroupStatus, unrestricted_namespaces: &BTreeSet<String>
 fn member_to_proto(status: MemberStatus) -> pb::MemberStatus {
     let name = status.name().to_owned();
     let member = status.member;
+    // A member may have been added with only its peer address.
+    let advertised = status.client_urls.first().filter(|_| member.client.is_empty()).map(|url| concur_tls::address(url));
     pb::MemberStatus {
         node: status.node,
         role: member.role.name().into(),
         name,
         peer: member.peer,
-        client: member.client,
+        client: advertised.unwrap_or(member.client),
         region: member.region,
         weight: member.weight,
         heard: status.heard,
