@@ -1,5 +1,6 @@
 //! `concur serve`: runs one node, configured by a list of nodes, a configuration file or etcd-style flags.
 
+mod addresses;
 mod consensus;
 mod frontend;
 mod local_cluster;
@@ -11,6 +12,7 @@ mod trees;
 
 use crate::config;
 use crate::exit::{CliResult, ExitStatus, Failure};
+use addresses::parse_address;
 use clap::{Args, ValueEnum};
 use concur::{AuthOptions, DecisionMaking, Document, Member, NodeError, Retention, RunError, ServeOptions, System, parse_duration};
 use concur_core::parse_go_duration;
@@ -21,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
+pub(crate) use addresses::{is_unix_socket, parse_addresses};
 pub(crate) use transport::TransportArg;
 
 /// Run a cluster node
@@ -416,40 +419,8 @@ fn parse_byte_size(text: &str) -> Result<u64, String> {
     concur::parse_size(text).ok_or_else(|| "expected a number of bytes, or a size such as 2GiB".into())
 }
 
-pub(crate) fn parse_addresses(flag: &str, urls: &[String]) -> CliResult<Vec<String>> {
-    urls.iter().filter(|url| !url.is_empty()).map(|url| parse_address(flag, url)).collect()
-}
-
 /// The maximum emulated round trip.
 const EMULATED_RTT_MAX: Duration = Duration::from_secs(1);
-
-/// Whether an address is a Unix socket.
-pub(crate) fn is_unix_socket(address: &str) -> bool {
-    concur_tls::unix_path(address).is_some()
-}
-
-/// Converts a URL to an address: `host:port`, or `unix:PATH` for `unix://PATH` and `unixs://PATH`. TLS addresses are prefixed with
-/// `https://`.
-fn parse_address(flag: &str, url: &str) -> CliResult<String> {
-    let address = concur_tls::address(url);
-    match url.split_once("://") {
-        Some(("unix" | "unixs", "")) => {
-            return Err(Failure::new(ExitStatus::UsageError, format!("{flag}: no socket path in `{url}`: expected unix:///PATH")));
-        }
-        Some(("unix" | "unixs", _)) => return Ok(address),
-        _ => {}
-    }
-    match concur_tls::host_port(url).rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok() => {
-            // With TLS, keep the host name, because it must match the certificate.
-            Ok(if concur_tls::is_tls(url) { address } else { address.replace("localhost:", "127.0.0.1:") })
-        }
-        _ => Err(Failure::new(
-            ExitStatus::UsageError,
-            format!("{flag}: invalid URL `{url}`: expected http://HOST:PORT or https://HOST:PORT"),
-        )),
-    }
-}
 
 fn require_loopback_or_tls<'a>(addresses: impl Iterator<Item = &'a String>) -> CliResult {
     for address in addresses.filter(|address| !concur_tls::is_tls(address)) {

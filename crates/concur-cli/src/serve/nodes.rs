@@ -1,6 +1,7 @@
 //! `concur serve --nodes`: derives a node's name and addresses from a list that is the same on every machine.
 
-use super::{ServeArgs, is_unix_socket, parse_address, parse_addresses, parse_strategy, system_with_overrides};
+use super::addresses::{is_unix_socket, parse_address, parse_addresses};
+use super::{ServeArgs, parse_strategy, system_with_overrides};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::Args;
 use concur::{Member, NodeList, ServeOptions, System, TlsOptions};

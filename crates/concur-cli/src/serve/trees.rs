@@ -1,6 +1,6 @@
 //! The flags for the trees of a node, and their ZooKeeper clients.
 
-use super::parse_address;
+use super::addresses::{is_unix_socket, parse_address};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::Args;
 use concur::ServeOptions;
@@ -44,8 +44,7 @@ impl TreeArgs {
             let invalid =
                 || Failure::new(ExitStatus::UsageError, format!("--listen-zookeeper: expected NAMESPACE=HOST:PORT, found `{entry}`"));
             let (namespace, url) = entry.split_once('=').filter(|(namespace, _)| !namespace.is_empty()).ok_or_else(invalid)?;
-            let address =
-                Some(parse_address("--listen-zookeeper", url)?).filter(|address| !super::is_unix_socket(address)).ok_or_else(invalid)?;
+            let address = Some(parse_address("--listen-zookeeper", url)?).filter(|address| !is_unix_socket(address)).ok_or_else(invalid)?;
             options.trees.entry(namespace.into()).or_insert_with(|| options.other_trees.clone()).listen.push(address);
         }
         Ok(())
