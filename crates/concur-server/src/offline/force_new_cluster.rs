@@ -426,9 +426,10 @@ impl<'a> StoppedNode<'a> {
 
     fn custom_machine_error(&self, group: GroupId, cause: &Corrupt) -> OfflineError {
         let reason = format!(
-            "{} cannot be read as a store ({cause}). If it is an application's own state machine, only that can apply its log: call \
+            "{} cannot be read as a store ({}). If it is an application's own state machine, only that can apply its log: call \
              `concur::offline::recover_with` from that program",
-            super::namespace_name(self.dir.root(), group)
+            super::namespace_name(self.dir.root(), group),
+            cause.what
         );
         NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(reason) }.into()
     }
