@@ -32,6 +32,8 @@ pub struct Agent {
     idle_since: BTreeMap<GroupId, Time>,
     /// Each local group's voters, and when they last changed.
     voters: BTreeMap<GroupId, (Vec<String>, Option<Time>)>,
+    /// The orphans that this process has begun to erase.
+    erased_orphans: BTreeSet<GroupId>,
 }
 
 /// A node, as its agent sees it at the start of a pass.
@@ -104,8 +106,8 @@ impl Agent {
 
     /// The agent of a process that has just started. A node that it cannot reach for `absence_timeout` is replaced.
     pub fn new(directory_id: GroupId, absence_timeout: Duration) -> Self {
-        let (unreachable_since, out_of_space_at, idle_since, voters) = Default::default();
-        Self { directory_id, absence_timeout, is_listed: None, unreachable_since, out_of_space_at, idle_since, voters }
+        let (unreachable_since, out_of_space_at, idle_since, voters, erased_orphans) = Default::default();
+        Self { directory_id, absence_timeout, is_listed: None, unreachable_since, out_of_space_at, idle_since, voters, erased_orphans }
     }
 
     /// Sets whether the node is in its own list of nodes, if it has one. A retired node is removed after a tenth of the absence timeout.
@@ -190,7 +192,12 @@ impl Agent {
             .filter(|id| !directory.is_paused() && directory.removed_ids.contains(id) && !is_holder(*id) && is_idle(JobId::Host(**id)))
         {
             pass.hosting.begin_erase(id, FINAL_EPOCH);
-            pass.jobs.push((JobId::Host(id), Job::Perform(vec![Operation::Stop(id), Operation::Erase(id)])));
+            // No order outlasts a crash, so the orphan stays in `hidden` until the pass after its job.
+            if !self.erased_orphans.remove(&id) || node.groups.contains_key(&id) {
+                self.erased_orphans.insert(id);
+                pass.hosting.hidden.insert(id);
+                pass.jobs.push((JobId::Host(id), Job::Perform(vec![Operation::Stop(id), Operation::Erase(id)])));
+            }
         }
         let scrub = directory.scrub_operations(node).filter(|_| is_idle(JobId::Scrub));
         pass.jobs.extend(scrub.map(|operations| (JobId::Scrub, Job::Perform(operations))));

@@ -22,7 +22,8 @@ pub struct HostingState {
     /// The settings of the groups, each with the generation of its specification. Generation 0 marks the settings that a restore or a
     /// forced recovery has kept for the next directory.
     pub settings: BTreeMap<GroupId, (u64, NamespaceSettings)>,
-    /// The groups that are still being created, and are hidden from clients. A successor is listed before its state is installed.
+    /// The groups that are still being created, and are hidden from clients. It also lists data that has no record: a successor
+    /// before its start, and an orphan until it is erased.
     pub hidden: BTreeSet<GroupId>,
     /// For each sealed group, the successors for which it was sealed, and its own id once it is replaced. With an empty set, the group is
     /// about to run again. The encoding omits this field, because earlier releases decode it.

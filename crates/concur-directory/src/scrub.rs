@@ -146,6 +146,13 @@ impl Directory {
                 copies.insert(erasure.group, erasure.namespace.clone());
             }
         }
+        // An unfinished successor has no holders yet, and cannot start without this disk.
+        let seeded = self.successions.pending.iter().filter(|(_, succession)| succession.seed_node().is_some_and(|node| node == name));
+        for (id, namespace_name) in Vec::from_iter(seeded.map(|(&id, succession)| (id, succession.name.clone()))) {
+            self.record(author, id, &namespace_name, self.holder_added(name, HolderCause::Placed));
+            self.record(author, id, &namespace_name, AuditEvent::NamespaceRemoved);
+            copies.insert(id, namespace_name);
+        }
         for (id, namespace_name) in copies {
             self.record(author, id, &namespace_name, AuditEvent::CopyLost { node: name.to_owned() });
             let is_member = |namespace: &&crate::Namespace| namespace.holders.get(name).is_some_and(|holder| holder.is_member());

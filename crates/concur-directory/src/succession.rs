@@ -84,6 +84,9 @@ pub enum SeedSource {
 pub struct CopyPosition {
     /// Whether it is not known to differ from the majority of its group.
     pub is_sound: bool,
+    /// The epoch and the number of the entries that it knew to be committed; zero if only a leader proposes. Otherwise a member that is
+    /// cut off still adds entries, so the end of its log says little.
+    pub committed: (Epoch, u64),
     /// Its epoch.
     pub epoch: Epoch,
     /// The logged time of its last batch; 0 in a partial order. It ranks a deposed leader's long log below that of a later leader.
@@ -133,7 +136,7 @@ pub enum SuccessionStep {
 
 impl Succession {
     /// The node that has, or is about to have, the successor's data.
-    fn seed_node(&self) -> Option<&String> {
+    pub(crate) fn seed_node(&self) -> Option<&String> {
         match &self.source {
             SeedSource::Upload { node } => Some(node),
             SeedSource::Copy { .. } => Some(&self.seed.as_ref()?.configuration.members.first()?.name),
@@ -315,7 +318,7 @@ wire_struct!(Succession {
     operator
 });
 wire_enum!(SeedSource { 0 => Copy { group, node }, 1 => Upload { node } });
-wire_struct!(CopyPosition { is_sound, epoch, logged_ms, applied, term });
+wire_struct!(CopyPosition { is_sound, committed, epoch, logged_ms, applied, term });
 wire_struct!(Seed { name, is_per_key, copy, configuration, revision_min, auth_revision_min, requires_auth });
 wire_enum!(SuccessionStep {
     0 => Begin(succession),

@@ -221,6 +221,7 @@ impl<K: Kind> AnyKind for K {
         let frontier = log.replica.mark().frontier;
         let position = CopyPosition {
             is_sound: !log.replica.is_diverged(),
+            committed: log.committed(),
             epoch: frontier.epoch,
             logged_ms: log.logged_ms(),
             applied: frontier.count(),

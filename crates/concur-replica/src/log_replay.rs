@@ -5,7 +5,7 @@
 
 use crate::{Event, Output, RecoveredState, Replica, Settings, WriteBatch, configuration_of, logged_ms_of};
 use bytes::Bytes;
-use concur_core::{Config, Corrupt, Ordering, Rng, StateMachine, StoredState, Time};
+use concur_core::{Config, Corrupt, Epoch, Frontier, Ordering, Rng, StateMachine, StoredState, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,7 @@ pub struct ReplayedLog<M: StateMachine> {
     pub changes: BTreeMap<Bytes, Option<Bytes>>,
     /// Whether `changes` replace the whole stored state.
     pub is_full_state: bool,
+    stored_frontier: Frontier,
 }
 
 /// Applies the whole log. The arguments are those of [`Replica::start_from`].
@@ -38,7 +39,7 @@ pub fn replay_log<M: StateMachine>(
     let (settings, wall_ms) = (replay_settings(settings, &recovered_state)?, logged_ms_of(&recovered_state.state_entries)?);
     let (mut output, has_stored_nothing) = (Output::default(), recovered_state.state_entries.is_empty());
     let replica = Replica::start_from(settings, recovered_state, stored_state, machine, Time(0), wall_ms, Rng::new(1), &mut output)?;
-    let mut log = ReplayedLog { replica, changes: BTreeMap::new(), is_full_state: false };
+    let mut log = ReplayedLog { stored_frontier: replica.mark().frontier, replica, changes: BTreeMap::new(), is_full_state: false };
     let (mut now, mut was_applying) = (Time(0), false);
     // The step that completes a long batch leaves the remaining decisions to the next.
     while now.since(Time(0)) < REPLAY_DURATION || was_applying || log.replica.is_applying() {
@@ -62,6 +63,17 @@ pub fn replay_log<M: StateMachine>(
 }
 
 impl<M: StateMachine> ReplayedLog<M> {
+    /// The epoch and the number of the entries that were applied before the replay. It is zero where the end of the log ranks copies better:
+    /// in a partial order, and if only a leader proposes.
+    pub fn committed(&self) -> (Epoch, u64) {
+        let traits = &self.replica.settings().strategy.traits;
+        if traits.order == Ordering::Total && !traits.has_leader {
+            (self.stored_frontier.epoch, self.stored_frontier.count())
+        } else {
+            (Epoch(0), 0)
+        }
+    }
+
     /// The logged time of the last applied batch; 0 in a partial order, where it does not show how much was applied.
     pub fn logged_ms(&self) -> u64 {
         if self.replica.settings().strategy.traits.order == Ordering::Total { self.replica.logged_ms() } else { 0 }

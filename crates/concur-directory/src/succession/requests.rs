@@ -102,6 +102,9 @@ impl Directory {
         // A successor may be lost before it has a second member.
         let mut groups = Vec::from_iter(self.former_groups(name).chain([(predecessor, namespace)]));
         groups.retain(|(_, group)| self.survivors(group, availability).any(|found| node.as_ref().is_none_or(|node| node == found)));
+        // A recovered directory may have missed the move to the named survivor.
+        let unlisted = node.clone().filter(|node| groups.is_empty() && self.recovery.history.0 > 0 && self.is_running(node, availability));
+        groups.extend(unlisted.is_some().then_some((predecessor, namespace)));
         let Some((group, copied)) = groups.into_iter().max_by_key(|(_, group)| group.configuration.history) else {
             return Err(Impossible(match node {
                 Some(node) => format!("`{}` is not a reachable node with a copy of `{name}`", node.escape_debug()),
@@ -109,7 +112,7 @@ impl Directory {
             }));
         };
         let mut succession = self.plan_replacement(predecessor, SeedSource::Copy { group, node }, wall_ms, environment)?;
-        succession.awaited.extend(self.survivors(copied, availability).cloned());
+        succession.awaited.extend(self.survivors(copied, availability).cloned().chain(unlisted));
         Ok(Some(Command::Succession(id, SuccessionStep::Begin(Box::new(succession)))))
     }
 

@@ -146,7 +146,7 @@ impl World<'_> {
             self.coverage.insert("name used again");
             let has_copy = |host: &&Host| !host.is_retired && host.hosting.iter().any(|hosting| hosting.groups.contains_key(&other));
             match self.run.hosts.iter().find(has_copy) {
-                Some(_) if history.is_removal_forced || history.is_replaced => {
+                Some(_) if history.is_removal_forced || !history.successors.is_empty() => {
                     self.coverage.insert("name used again while a node has the old copy");
                 }
                 Some(holder) => {

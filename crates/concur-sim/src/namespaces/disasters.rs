@@ -110,7 +110,7 @@ impl World<'_> {
             self.run_for(TURN_DURATION)?;
         }
         self.heal_machines();
-        self.repair_until(|_| Ok(()), Self::has_survivor)?;
+        self.repair_until(|_| Ok(()), |world, group| !world.survivors(group).is_empty())?;
         (0..self.nodes.len()).try_for_each(|node| self.return_node(node))?;
         self.repair_until(Self::check_nothing_missing, |_, _| true)?;
         self.check_audit_log()?;

@@ -60,12 +60,11 @@ pub(super) struct GroupHistory {
     pub(super) seeded_writes: Option<BTreeSet<WriteId>>,
     /// Whether some directory has removed it, or given its name to a successor.
     pub(super) is_removed: bool,
-    pub(super) is_replaced: bool,
+    pub(super) successors: BTreeSet<GroupId>,
     /// Whether the operator has given up its former copies.
     is_released: bool,
-    /// For a successor, the nodes that were ordered to seal its predecessor. Once it has the name, they are the predecessor's `fenced_nodes`.
+    /// For a successor, the nodes that were ordered to seal its predecessor.
     sealing_nodes: BTreeSet<String>,
-    fenced_nodes: BTreeSet<String>,
     has_initial_command: bool,
     /// For each disk, the lowest epoch in which it may still vote.
     promises: BTreeMap<u64, Epoch>,
@@ -131,7 +130,7 @@ impl Ledger {
         let Write { group, is_applied, .. } = self.writes[write.0 as usize];
         self.acknowledged_count += 1;
         let (history, pending) = (&self.groups[&group], &self.directory.successions.pending);
-        self.coverage.extend(history.is_replaced.then_some("replaced namespace written"));
+        self.coverage.extend((!history.successors.is_empty()).then_some("replaced namespace written"));
         self.coverage.extend(pending.values().any(|order| order.name != history.name).then_some("bystander written during a succession"));
         self.group_mut(group).last_acknowledged = Some(write);
         is_applied
@@ -160,7 +159,10 @@ impl Ledger {
         }
         if replica.role() == MemberState::Voter {
             history.record_vote(*incarnation, config.epoch)?;
-            if configuration.member(config.me).is_some_and(|own| history.fenced_nodes.contains(&own.name)) {
+            // A recovered directory gives up a successor that has never started.
+            let successors = self.groups[&id].successors.iter().map(|successor| &self.groups[successor]);
+            let mut successors = successors.filter(|successor| !self.has_recovered_directory() || !successor.stored_epochs.is_empty());
+            if successors.any(|successor| configuration.member(config.me).is_some_and(|own| successor.sealing_nodes.contains(&own.name))) {
                 return Err(Violation::new("seal", "it votes, although it has confirmed its seal and a successor has the name"));
             }
         }
@@ -212,14 +214,14 @@ impl Ledger {
                 (history.name, history.sealing_nodes) = (order.name, order.awaited);
             }
             Command::Succession(id, SuccessionStep::Complete) => {
-                let (order, sealing_nodes) = (&pending[&id], self.groups[&id].sealing_nodes.clone());
+                let order = &pending[&id];
                 self.coverage.insert(match (&order.source, order.predecessor) {
                     (SeedSource::Copy { .. }, _) => "namespace recovered",
                     (SeedSource::Upload { .. }, Some(_)) => "namespace restored",
                     (SeedSource::Upload { .. }, None) => "namespace restored under a free name",
                 });
                 if let Some(history) = order.predecessor.and_then(|predecessor| self.groups.get_mut(&predecessor)) {
-                    (history.is_replaced, history.fenced_nodes) = (true, sealing_nodes);
+                    history.successors.insert(id);
                 }
             }
             _ => {}

@@ -78,6 +78,7 @@ impl World<'_> {
         let frontier = log.replica.mark().frontier;
         let position = CopyPosition {
             is_sound: !log.replica.is_diverged(),
+            committed: log.committed(),
             epoch: frontier.epoch,
             logged_ms: log.logged_ms(),
             applied: frontier.count(),

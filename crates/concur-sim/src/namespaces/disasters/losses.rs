@@ -157,11 +157,12 @@ impl World<'_> {
         !self.run.ledger.groups[&group].can_survive_with(&self.strategy_of(group), has_disk)
     }
 
-    /// Whether a voter of a namespace still has its copy, and is not away.
-    pub(super) fn has_survivor(&self, group: GroupId) -> bool {
-        self.voter_nodes(group).into_iter().any(|node| {
+    /// The voters of a namespace that still have their copies, and are not away.
+    pub(super) fn survivors(&self, group: GroupId) -> Vec<usize> {
+        let has_copy = |&node: &usize| {
             let (host, local) = (&self.run.hosts[node], &self.nodes[node].groups[group_index(group)]);
             !host.is_away && local.may_start && !(local.joined_existing && local.stored_state.is_empty())
-        })
+        };
+        self.voter_nodes(group).into_iter().filter(has_copy).collect()
     }
 }

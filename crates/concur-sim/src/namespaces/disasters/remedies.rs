@@ -26,7 +26,7 @@ impl World<'_> {
             0..20 if is_pending => self.send_request(AdminRequest::CancelNamespaceChange(name.into())),
             0 => self.restore(name, COPY_NAME)?,
             1 => self.restore(name, name)?,
-            2..4 => self.recover(name, false),
+            2..4 => self.recover(name, None, false),
             4..8 => _ = self.back_up(name),
             8..12 => self.send_request(AdminRequest::ReleaseFormerCopies(name.into())),
             12..15 => {
@@ -86,9 +86,16 @@ impl World<'_> {
         requests.into_iter().for_each(|request| self.send_request(request));
         // Concurrent orders would conflict.
         match self.choose(&lost) {
-            Some((name, Some(group))) if self.has_survivor(group) || self.rng.chance(300_000) => {
+            Some((name, Some(group))) if !self.survivors(group).is_empty() || self.rng.chance(300_000) => {
                 let ignores_quorum = self.is_healed && self.rng.chance(300_000);
-                self.recover(&name, ignores_quorum);
+                // If the directory has missed a move, the operator must name the survivor.
+                let (listed, survivors) = (
+                    &self.run.ledger.directory.namespaces[&group].configuration,
+                    Vec::from_iter(self.survivors(group).into_iter().map(node_name)),
+                );
+                let is_unlisted =
+                    self.run.ledger.has_recovered_directory() && survivors.iter().all(|node| listed.member_by_name(node).is_none());
+                self.recover(&name, survivors.first().filter(|_| is_unlisted).cloned(), ignores_quorum);
             }
             Some((name, Some(group)))
                 if self.run.backups.get(&name).is_none_or(|it| it.configuration.kind != self.run.ledger.groups[&group].kind) =>
@@ -145,9 +152,9 @@ impl World<'_> {
         Ok(())
     }
 
-    fn recover(&mut self, name: &str, ignores_quorum: bool) {
+    fn recover(&mut self, name: &str, source: Option<String>, ignores_quorum: bool) {
         let (id, wall_ms) = (self.new_id(name), self.wall_ms(0));
-        self.send_request(AdminRequest::RecoverNamespace { id, name: name.into(), source: None, ignores_quorum, wall_ms });
+        self.send_request(AdminRequest::RecoverNamespace { id, name: name.into(), source, ignores_quorum, wall_ms });
     }
 
     /// The id of a group that will take this name.
