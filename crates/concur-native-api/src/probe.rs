@@ -6,6 +6,7 @@ use concur_core::Wire;
 use concur_directory::ClusterIdentity;
 use concur_node::handle::MemberState;
 use concur_proto::concur::v1 as pb;
+use std::time::Duration;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Response, Status};
 
@@ -15,6 +16,8 @@ const PROBE_HEADER: &str = "concur-probe";
 const REGION_HEADER: &str = "concur-probe-bin";
 /// The most decisions that a member may know of without having applied them.
 const LAG_MAX: u64 = 1024;
+/// How long a probe waits for a replica that is about to serve.
+const START_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn is_probe(metadata: &MetadataMap) -> bool {
     metadata.contains_key(PROBE_HEADER)
@@ -29,8 +32,24 @@ impl NativeFrontend {
         Some(response)
     }
 
+    /// The directory reports a created or restored namespace as ready a moment before its voters serve it.
+    async fn await_new_replica(&self, name: &str) {
+        let groups = &self.shared.access.namespaces.groups;
+        let mut changes = groups.subscribe();
+        let is_voter = || {
+            let directory = self.shared.directory.local_copy()?;
+            let (_, namespace) = directory.namespace(name).filter(|(_, namespace)| namespace.is_live())?;
+            Some(namespace.configuration.member_by_name(&self.shared.name)?.role.votes())
+        };
+        if groups.get(name).is_none() && is_voter() == Some(true) {
+            let start = async { while changes.changed().await.is_ok() && groups.get(name).is_none() {} };
+            let _ = tokio::time::timeout(START_TIMEOUT, start).await;
+        }
+    }
+
     /// Responds with this member's region, and with the members if the cluster has a directory.
     pub(crate) async fn respond_to_probe(&self, namespace: &str) -> Result<Response<pb::LocateReply>, Status> {
+        self.await_new_replica(namespace).await;
         let status = self.find_group(namespace)?.any_handle().status().await.map_err(crate::rejection_status)?;
         let is_member = matches!(status.state, MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch);
         if !is_member || status.leader == 0 || status.behind > LAG_MAX {
