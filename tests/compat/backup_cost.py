@@ -95,6 +95,7 @@ restore_offline("concur backup restore", concur, "backup restore backup", serve,
 restore_offline("concur backup restore --bump-revision", concur, f"backup restore backup {bump}", serve, BUMP_MIB_MAX)
 empty = start(testkit.Member("empty", "empty"), serve)
 measure("concur namespace restore", concur, f"namespace restore --all --from backup --yes --endpoints {empty.client}", STREAMING_MIB_MAX)
+empty.wait_until_serving()
 check_and_stop(empty, "its server")
 if tools:
     etcd = [str(tools / "etcd")]

@@ -3,9 +3,11 @@
 mod plan;
 mod upload;
 
+use super::connector::Purpose;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use crate::directory::{ClusterView, DirectoryRequest, NamespaceSettings, NamespaceUpdate, NamespaceView};
+use crate::scope::Scope;
 use concur::offline::{Backup, MergedBackup, SavedBackup};
 use concur_proto::concur::admin::v1::{OperatorRole, SavedOperator, SavedOperators};
 use plan::RestorePlan;
@@ -185,6 +187,8 @@ impl Admin {
         };
         let id = self.upload(plan, target, &receivers).await?;
         let namespace = self.await_restore(name, id, options.wait_time).await?;
+        // A member's probe returns once it serves. The restore has succeeded even if this client reaches none.
+        let _ = self.connector.within(Scope::of(name), Purpose::Data).anonymous().connect().await;
         if options.namespace.is_none() && plan.replaced.is_some() && !plan.is_rollback && plan.settings() != NamespaceSettings::default() {
             let mut update = NamespaceUpdate::default();
             update.settings = namespace.spec.settings.or(&plan.settings());
