@@ -45,7 +45,7 @@ impl Directory for NativeFrontend {
         let request =
             AdminRequest::from_bytes(&request).map_err(|_| Status::invalid_argument("cannot decode the request; upgrade this node"))?;
         if matches!(request, AdminRequest::RestoreNamespace(_)) {
-            return Err(Status::invalid_argument("a restore needs its snapshot; use the administration service"));
+            return Err(Status::permission_denied("permission denied: a restore needs its snapshot; use the administration service"));
         }
         let audit_index = audit_index_of(&request);
         let mut reply = match self.send_to_directory(&sender, request, dry_run).await? {
