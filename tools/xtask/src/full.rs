@@ -29,7 +29,7 @@ const PARTS: [Part; 27] = [
     Part { name: "namespaces", minutes: Some((10, 2)), count: Some(("namespaces", 50, 10)), run: run_namespace_tests },
     Part { name: "nodes", minutes: Some((8, 5)), count: Some(("strategies", 7, 1)), run: run_node_list_tests },
     Part { name: "residency", minutes: Some((4, 1)), count: Some(("strategies", 7, 1)), run: run_auditor_search },
-    Part { name: "drill", minutes: Some((3, 3)), count: None, run: run_drill },
+    Part { name: "drill", minutes: Some((5, 5)), count: None, run: run_drill },
     Part { name: "scrub", minutes: Some((3, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
     Part { name: "backups", minutes: Some((4, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_backups },
     Part { name: "locks", minutes: Some((4, 1)), count: Some(("real rounds, and ten times as many simulated", 100, 12)), run: run_lock_tests },
