@@ -18,7 +18,7 @@ struct Part {
 }
 
 #[rustfmt::skip]
-const PARTS: [Part; 27] = [
+const PARTS: &[Part] = &[
     Part { name: "api", minutes: Some((1, 1)), count: None, run: check_api },
     Part { name: "targets", minutes: Some((1, 1)), count: None, run: |_| targets::check() },
     Part { name: "matrix", minutes: Some((10, 10)), count: None, run: |_| command_line("cargo test --locked -q --workspace --tests --no-fail-fast -- --ignored matrix").run() },
@@ -46,6 +46,7 @@ const PARTS: [Part; 27] = [
     Part { name: "defects", minutes: None, count: Some(("seeds per defect at most", 10_000, 10_000)), run: run_seeded_defects },
     Part { name: "bench", minutes: Some((3, 2)), count: Some(("paired rounds", 3, 1)), run: run_benchmarks },
     Part { name: "packages", minutes: Some((1, 1)), count: None, run: check_packages },
+    Part { name: "kubernetes", minutes: Some((10, 10)), count: None, run: check_deployments },
 ];
 
 #[derive(Debug, Default, Clone, PartialEq)]
@@ -332,7 +333,7 @@ fn run_etcd_compatibility_tests(options: &Options) -> Result<()> {
     suites[2].arg(&concur).arg("raft").args(["etcdctl-3.5.0", "etcdctl"].map(|name| current_etcd.join(name)));
     suites[3].arg(&concur).arg("raft");
     suites[4].arg(&concur);
-    suites[5].arg(&concur).arg(tools::kube_apiserver()?);
+    suites[5].arg(&concur).arg(tools::kubernetes()?.join("kube-apiserver"));
     run_parallel(2, suites.into())?;
 
     // The tests of etcd's changes and limits must hold for etcd itself.
@@ -416,6 +417,14 @@ fn check_packages(options: &Options) -> Result<()> {
     binaries.iter().try_for_each(|binary| command(binary).args(["demo", "--once"]).run())
 }
 
+fn check_deployments(_: &Options) -> Result<()> {
+    ensure!(tools::is_root()?, "this part needs root, to create network namespaces");
+    tools::require(&["ip", "nsenter", "openssl", "python3", "unshare"])?;
+    let arguments = [tools::build_concur()?, tools::kubernetes()?];
+    script("tests/deployment/machines.py").args(&arguments).run()?;
+    script("tests/deployment/chart.py").args(&arguments).run()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -449,7 +458,7 @@ mod tests {
     #[test]
     fn contributing_page_lists_every_part() {
         let page = crate::shell::read_file(&crate::shell::repository_root().join("CONTRIBUTING.md")).unwrap();
-        for part in &PARTS {
+        for part in PARTS {
             assert!(page.contains(&format!("\n| `{}` |", part.name)), "{}", part.name);
         }
     }

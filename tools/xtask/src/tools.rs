@@ -134,15 +134,15 @@ pub(crate) fn current_etcd() -> Result<PathBuf> {
     Ok(target_path("etcd"))
 }
 
-/// Installs `kube-apiserver` from conda-forge, unless it is in the target directory already, and returns its path.
-pub(crate) fn kube_apiserver() -> Result<PathBuf> {
+/// Installs Kubernetes' servers, `kubectl`, Helm and Compose from conda-forge, unless they are there already, and returns their directory.
+pub(crate) fn kubernetes() -> Result<PathBuf> {
     let dir = target_path("tools/kubernetes");
-    let program = dir.join("bin/kube-apiserver");
-    if !program.exists() {
-        let install_result = command_line("micromamba create -y -q -c conda-forge kubernetes-server -p").arg(&dir).run();
-        install_result.with_context(|| format!("cannot install kube-apiserver; install micromamba, or put it at {}", program.display()))?;
+    if !dir.join("bin/helm").exists() {
+        let packages = "kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4.2 docker-compose";
+        let install_result = command_line(&format!("micromamba create -y -q -c conda-forge {packages} -p")).arg(&dir).run();
+        install_result.with_context(|| format!("cannot install {packages}; install micromamba, or put them in {}/bin", dir.display()))?;
     }
-    Ok(program)
+    Ok(dir.join("bin"))
 }
 
 /// Builds the workspace's binaries in the profile of the tests, and returns the path of `concur`.

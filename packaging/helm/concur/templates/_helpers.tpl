@@ -1,0 +1,77 @@
+{{- define "concur.name" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
+{{/* The DNS domain of the nodes. */}}
+{{- define "concur.domain" -}}
+{{ include "concur.name" . }}-nodes.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* The host names of the nodes that are not retiring. */}}
+{{- define "concur.hosts" -}}
+{{ range $i := until (int .Values.size) }}{{ if $i }},{{ end }}{{ include "concur.name" $ }}-{{ $i }}.{{ include "concur.domain" $ }}{{ end }}
+{{- end }}
+
+{{- define "concur.scheme" -}}
+{{ eq .Values.tls.mode "none" | ternary "http" "https" }}
+{{- end }}
+
+{{- define "concur.endpoints" -}}
+{{ range $i, $host := include "concur.hosts" . | splitList "," }}{{ if $i }},{{ end }}{{ include "concur.scheme" $ }}://{{ $host }}:2379{{ end }}
+{{- end }}
+
+{{/* The Secret of a port: (list $ "peer") or (list $ "server"). */}}
+{{- define "concur.tlsSecret" -}}
+{{- $root := first . }}
+{{- if eq $root.Values.tls.mode "secrets" }}{{ get $root.Values.tls (print (last .) "Secret") | quote }}
+{{- else }}{{ include "concur.name" $root }}-{{ last . }}{{ end }}
+{{- end }}
+
+{{- define "concur.labels" -}}
+app.kubernetes.io/name: concur
+app.kubernetes.io/instance: {{ include "concur.name" . | quote }}
+{{- end }}
+
+{{- define "concur.nodeLabels" -}}
+{{ include "concur.labels" . }}
+app.kubernetes.io/component: node
+{{- end }}
+
+{{/* An object's metadata, from (list $ SUFFIX). It ends with the labels, so more can follow. */}}
+{{- define "concur.metadata" -}}
+metadata:
+  name: {{ print (include "concur.name" (first .)) (last .) | quote }}
+  namespace: {{ (first .).Release.Namespace | quote }}
+  labels:
+    {{- include "concur.labels" (first .) | nindent 4 }}
+{{- end }}
+
+{{/* The settings that the Pods of nodes and backups share. */}}
+{{- define "concur.podSettings" -}}
+automountServiceAccountToken: false
+{{- /* A Service named concur would define CONCUR_ variables, which set flags. */}}
+enableServiceLinks: false
+securityContext: {{ toJson .Values.podSecurityContext }}
+{{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- if $value }}
+{{ $key }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "concur.containerSettings" -}}
+image: {{ quote .Values.image }}
+command: [concur]
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{- define "concur.clientPorts" -}}
+- {name: client, port: 2379}
+{{- range $name, $port := .Values.extraPorts }}
+- {name: {{ quote $name }}, port: {{ $port }}}
+{{- end }}
+{{- end }}

@@ -1,0 +1,48 @@
+{{- if eq .Values.tls.mode "certManager" }}
+{{- $name := include "concur.name" . -}}
+apiVersion: cert-manager.io/v1
+kind: Issuer
+{{ include "concur.metadata" (list . "-self-signed") }}
+spec:
+  selfSigned: {}
+{{- /* Any certificate from the peer CA can join the cluster, so that CA is never shared. */}}
+{{- range $port, $issuer := dict "peer" dict "server" .Values.tls.issuerRef }}
+{{- $ca := printf "%s-%s-ca" $name $port }}
+{{- if not $issuer }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+{{ include "concur.metadata" (list $ (printf "-%s-ca" $port)) }}
+spec:
+  isCA: true
+  commonName: {{ $ca }}
+  secretName: {{ $ca }}
+  duration: 87600h
+  # With the same key, certificates from before and after a renewal verify each other.
+  privateKey: {algorithm: ECDSA, rotationPolicy: Never}
+  issuerRef: {name: {{ $name }}-self-signed}
+---
+apiVersion: cert-manager.io/v1
+kind: Issuer
+{{ include "concur.metadata" (list $ (printf "-%s-ca" $port)) }}
+spec:
+  ca: {secretName: {{ $ca }}}
+{{- end }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+{{ include "concur.metadata" (list $ (print "-" $port)) }}
+spec:
+  secretName: {{ include "concur.tlsSecret" (list $ $port) }}
+  issuerRef: {{ $issuer | default (dict "name" $ca) | toJson }}
+  privateKey: {algorithm: ECDSA}
+  usages: [digital signature, server auth{{ if eq $port "peer" }}, client auth{{ end }}]
+  dnsNames:
+    - "*.{{ include "concur.domain" $ }}"
+    {{- if eq $port "server" }}
+    {{- range concat (list $name (printf "%s.%s.svc" $name $.Release.Namespace) (include "concur.domain" $)) $.Values.tls.dnsNames }}
+    - {{ quote . }}
+    {{- end }}
+    {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,51 @@
+{{- /* Refuses values that cannot work, and upgrades that could cost the quorum. This file renders no object. */}}
+{{- $name := include "concur.name" . }}
+{{- $size := int .Values.size }}
+{{- $pods := add $size .Values.retiring }}
+{{- $_ := required "set image: none is published, and docs/kubernetes.md shows how to build one" .Values.image }}
+{{- $_ = required "set tls.mode to certManager, secrets or none" .Values.tls.mode }}
+{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,43}[a-z0-9])?$" $name) }}
+{{- fail (printf "the name %q must be a DNS label of at most 45 characters; set fullnameOverride" $name) }}
+{{- end }}
+{{- if and (eq .Values.tls.mode "secrets") (not (and .Values.tls.peerSecret .Values.tls.serverSecret)) }}
+{{- fail "tls.mode=secrets needs tls.peerSecret and tls.serverSecret" }}
+{{- end }}
+{{- if and (eq .Values.tls.mode "none") (or .Values.tls.clientCertAuth .Values.backup.certificateSecret) }}
+{{- fail "client certificates need TLS; change tls.mode" }}
+{{- end }}
+{{- if and .Values.backup.claim .Values.tls.clientCertAuth (not .Values.backup.certificateSecret) }}
+{{- fail "with tls.clientCertAuth, backups need backup.certificateSecret" }}
+{{- end }}
+{{- if and .Values.backup.claim .Values.rootPasswordSecret (not (or .Values.backup.userSecret .Values.tls.clientCertAuth)) }}
+{{- fail "with authentication, backups need backup.userSecret" }}
+{{- end }}
+{{- if ne (empty .Values.restore.claim) (empty .Values.restore.path) }}
+{{- fail "set both restore.claim and restore.path" }}
+{{- end }}
+{{- if and .Values.monitoring.prometheusRule (not .Values.monitoring.serviceMonitor) }}
+{{- fail "monitoring.prometheusRule needs monitoring.serviceMonitor, whose job the alerts select" }}
+{{- end }}
+{{- if and .Values.retiring (lt $size 3) }}
+{{- fail "nodes retire only if at least three stay; set size to 3 or more" }}
+{{- end }}
+
+{{- with and (not .Values.force) (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- $oldSize := int (get .metadata.annotations "concur/size") }}
+{{- $oldPods := int .spec.replicas }}
+{{- if lt $pods $oldSize }}
+{{- fail (printf "this would stop nodes that have not retired; first upgrade with size=%d,retiring=%d" $size (sub $oldSize $size)) }}
+{{- end }}
+{{- if and $.Values.retiring (gt $pods $oldPods) }}
+{{- fail (printf "size + retiring is %d, but only %d Pods exist; lower retiring" $pods $oldPods) }}
+{{- end }}
+{{- if ne (get .metadata.annotations "concur/scheme") (include "concur.scheme" $) }}
+{{- fail "tls.mode cannot change from or to none; restore a backup into a new release" }}
+{{- end }}
+{{- $ready := int .status.readyReplicas }}
+{{- if lt $ready $oldPods }}
+{{- fail (printf "only %d of %d Pods are ready, and an upgrade could stop another; wait, or set force=true if this upgrade is the repair" $ready $oldPods) }}
+{{- end }}
+{{- if or (lt (int .status.updatedReplicas) $oldPods) (lt (int .status.observedGeneration) (int .metadata.generation)) }}
+{{- fail "the previous upgrade is still rolling out; wait, or set force=true" }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,167 @@
+{{- $name := include "concur.name" . }}
+{{- $hasTls := ne .Values.tls.mode "none" -}}
+apiVersion: apps/v1
+kind: StatefulSet
+{{ include "concur.metadata" (list . "") }}
+  annotations:
+    concur/size: {{ quote .Values.size }}
+    concur/scheme: {{ include "concur.scheme" . }}
+spec:
+  replicas: {{ add .Values.size .Values.retiring }}
+  serviceName: {{ $name }}-nodes
+  # No Pod is ready before the others run, so ordered startup would deadlock.
+  podManagementPolicy: Parallel
+  # Without an explicit strategy, `helm upgrade --wait` may return before the last Pod is replaced.
+  updateStrategy: {type: RollingUpdate}
+  selector:
+    matchLabels:
+      {{- include "concur.nodeLabels" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "concur.nodeLabels" . | nindent 8 }}
+      annotations: {{ merge (dict "concur/config-checksum" (sha256sum .Values.config)) .Values.podAnnotations | toJson }}
+    spec:
+      {{- include "concur.podSettings" . | nindent 6 }}
+      terminationGracePeriodSeconds: 60
+      {{- if .Values.spread.machines }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  {{- include "concur.nodeLabels" . | nindent 18 }}
+      {{- end }}
+      {{- if .Values.spread.zones }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels:
+              {{- include "concur.nodeLabels" . | nindent 14 }}
+      {{- end }}
+      containers:
+        - name: concur
+          {{- include "concur.containerSettings" . | nindent 10 }}
+          args:
+            - serve
+            - --nodes={{ include "concur.hosts" . }}
+            - --name=$(POD_NAME)
+            - --region=$(POD_REGION)
+            - --data-dir=/var/lib/concur/data
+            - --config=/etc/concur/config/concur.toml
+            - --initial-cluster-token={{ .Release.Namespace }}/{{ $name }}
+            - --initial-cluster-state={{ ternary "new" "existing" .Values.bootstrap }}
+            - --listen-metrics-urls=http://0.0.0.0:2381
+            - {{ print "--auto-compaction-retention=" .Values.compactionRetention | quote }}
+            {{- if $hasTls }}
+            - --cert-file=/etc/concur/server/tls.crt
+            - --key-file=/etc/concur/server/tls.key
+            - --peer-cert-file=/etc/concur/peer/tls.crt
+            - --peer-key-file=/etc/concur/peer/tls.key
+            - --peer-trusted-ca-file=/etc/concur/peer/ca.crt
+            - --peer-client-cert-auth
+            {{- else }}
+            - --insecure
+            {{- end }}
+            {{- if .Values.tls.clientCertAuth }}
+            - --trusted-ca-file=/etc/concur/server/ca.crt
+            - --client-cert-auth
+            {{- end }}
+            {{- if .Values.rootPasswordSecret }}
+            - --root-password-file=/etc/concur/root/password
+            {{- end }}
+            {{- with .Values.restore.path }}
+            - {{ print "--restore=/backups/" . | quote }}
+            {{- end }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_REGION
+              {{- if or .Values.region (not .Values.regionLabel) }}
+              value: {{ quote .Values.region }}
+              {{- else }}
+              valueFrom: {fieldRef: {fieldPath: {{ printf "metadata.labels['%s']" .Values.regionLabel | quote }}}}
+              {{- end }}
+            # For `kubectl exec`.
+            - {name: CONCUR_ENDPOINTS, value: {{ include "concur.endpoints" . | quote }}}
+            {{- if $hasTls }}
+            - {name: CONCUR_CACERT, value: /etc/concur/server/ca.crt}
+            {{- end }}
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz/node, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 10
+          lifecycle:
+            # The Service stops sending connections meanwhile.
+            preStop: {sleep: {seconds: 5}}
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/concur}
+            - {name: tmp, mountPath: /tmp}
+            - {name: config, mountPath: /etc/concur/config, readOnly: true}
+            {{- if $hasTls }}
+            - {name: peer, mountPath: /etc/concur/peer, readOnly: true}
+            - {name: server, mountPath: /etc/concur/server, readOnly: true}
+            {{- end }}
+            {{- if .Values.rootPasswordSecret }}
+            - {name: root, mountPath: /etc/concur/root, readOnly: true}
+            {{- end }}
+            {{- if .Values.restore.claim }}
+            - {name: backups, mountPath: /backups, readOnly: true}
+            {{- end }}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        - {name: config, configMap: {name: {{ $name }}-config}}
+        {{- if $hasTls }}
+        - {name: peer, secret: {secretName: {{ include "concur.tlsSecret" (list . "peer") }}}}
+        - {name: server, secret: {secretName: {{ include "concur.tlsSecret" (list . "server") }}}}
+        {{- end }}
+        {{- with .Values.rootPasswordSecret }}
+        - {name: root, secret: {secretName: {{ quote . }}}}
+        {{- end }}
+        {{- with .Values.restore.claim }}
+        - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}, readOnly: true}}
+        {{- end }}
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: {{ quote .Values.storage.size }}}}
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+---
+apiVersion: v1
+kind: ConfigMap
+{{ include "concur.metadata" (list . "-config") }}
+data:
+  concur.toml: {{ quote .Values.config }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+{{ include "concur.metadata" (list . "") }}
+spec:
+  # An unready Pod may still vote, so it keeps the default eviction policy.
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- include "concur.nodeLabels" . | nindent 6 }}

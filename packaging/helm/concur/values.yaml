@@ -1,0 +1,105 @@
+# docs/kubernetes.md explains how to install, scale, back up and restore.
+
+# Required. No image is published, so build your own.
+image: ""
+imagePullSecrets: []
+# The name of the StatefulSet and of the client Service. Default: the release's name. It cannot change.
+fullnameOverride: ""
+
+# The number of nodes.
+size: 3
+# Further Pods that hand their data over to the others before you remove them.
+retiring: 0
+# Whether nodes may form a new cluster if all their volumes are empty. Turn it off after the installation.
+bootstrap: true
+# Skips the checks that refuse an upgrade which could cost the quorum.
+force: false
+
+tls:
+  # Required: certManager, secrets or none. It cannot change from or to none.
+  mode: ""
+  # With `secrets`: the Secrets for the peer port and the client ports, each with tls.crt, tls.key and ca.crt.
+  peerSecret: ""
+  serverSecret: ""
+  # With `certManager`: the issuer of the client ports' certificate, which must provide ca.crt. Default: a CA of this release.
+  issuerRef: {}
+  # With `certManager`: further names under which clients reach the Service.
+  dnsNames: []
+  # Requires each client to present a certificate from the CA of the client ports.
+  clientCertAuth: false
+
+# A Secret whose key `password` becomes root's password in a new cluster. Without it, authentication is off.
+rootPasswordSecret: ""
+
+# A node's region is `region` if that is set, and otherwise this label of its Pod.
+regionLabel: topology.kubernetes.io/zone
+region: ""
+
+# How long stores keep old versions of their keys.
+compactionRetention: 1h
+# A configuration file without members, for timeouts, limits and the first strategy.
+config: ""
+# Further flags of `concur serve`.
+extraArgs: []
+# Further client ports by name, such as `kafka: 2181`, for trees and for namespaces with an etcd port.
+extraPorts: {}
+
+# Each node's volume. Kubernetes does not allow these to change.
+storage:
+  size: 10Gi
+  className: ""
+
+resources:
+  requests:
+    cpu: 500m
+    memory: 512Mi
+# One Pod per machine, and equally many per zone. Turn both off for a trial on one machine.
+spread:
+  machines: true
+  zones: true
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 2379
+  runAsGroup: 2379
+  fsGroup: 2379
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+
+# Admits only this release's nodes to the peer port. The other ports stay open.
+networkPolicy: true
+
+backup:
+  # The claim that receives the backups. Setting it enables the CronJob.
+  claim: ""
+  schedule: "0 2 * * *"
+  keep: 7
+  # The region of that volume. The Job fails if a namespace may not be stored there.
+  region: ""
+  # A Secret whose key `user` is an operator's NAME:PASSWORD.
+  userSecret: ""
+  # A Secret with a client certificate: tls.crt and tls.key.
+  certificateSecret: ""
+  deadlineSeconds: 21600
+  resources:
+    requests:
+      cpu: 100m
+      memory: 256Mi
+
+# A backup from which a new cluster starts. Nodes ignore it while any of them has data.
+restore:
+  # A claim that all Pods can mount at once.
+  claim: ""
+  # The backup's directory in that volume.
+  path: ""
+
+# Objects for the Prometheus operator.
+monitoring:
+  serviceMonitor: false
+  prometheusRule: false
+  # The labels by which your Prometheus selects them.
+  labels: {}

@@ -1,0 +1,83 @@
+#!/usr/bin/env python3
+"""Runs the manual's first cluster and its protected cluster as written, then the systemd unit's settings and the Compose file's commands.
+
+usage: machines.py CONCUR TOOLS     (TOOLS is a directory with docker-compose)
+"""
+
+import json
+import re
+import shlex
+import subprocess
+import sys
+
+import sandbox
+import testkit
+from sandbox import REPOSITORY, Host, attempt, run, volume
+
+
+def wait_until_succeeds(script):
+    testkit.wait_for(script, lambda: attempt(script).returncode == 0)
+
+
+def stop(processes):
+    for process in processes:
+        process.terminate()
+    assert [process.wait(testkit.TIMEOUT_SECONDS) for process in processes] == [0] * len(processes)
+
+
+def check_first_cluster():
+    blocks = sandbox.manual_blocks("getting-started.md")
+    [start] = (block for block in blocks if "--nodes" in block)
+    shell = subprocess.Popen(["bash", "-c", f"exec > logs/first-cluster 2>&1; trap 'kill $(jobs -p); wait; exit 0' TERM\n{start}wait"])
+    wait_until_succeeds("concur status")
+    for command in re.findall(r"(?m)^concur .*", "".join(blocks[blocks.index(start) + 1 :])):
+        run(command)
+    stop([shell])
+
+
+def check_protected_cluster():
+    certificates, serve, client = sandbox.manual_blocks("operations.md")[:3]
+    names = ["db1", "db2", "db3"]
+    run(certificates)
+    for name in names:
+        run(f"cp {shlex.quote(str(REPOSITORY))}/packaging/debian/tls.toml {name}; chown -R 2379 {name}")
+    hosts = [Host(name, {"/etc/concur": name, "/var/lib/concur": volume(name)}) for name in names]
+    sandbox.set_names((host.address, f"{host.name}.internal") for host in hosts)
+    processes = [host.spawn(shlex.split(serve), {}) for host in hosts]
+    wait_until_succeeds(client)
+    anonymous = attempt("concur put hello anonymous --endpoints db1.internal:2379 --cacert ca.pem")
+    assert anonymous.returncode != 0 and "user" in anonymous.stderr, anonymous
+    stop(processes)
+
+    # The unit's settings must open the same data, and rebuild a lost disk.
+    run("rm -r volumes/db3/*")
+    environment = dict(re.findall(r"(?m)^#(CONCUR_\w+)=(.*)", (REPOSITORY / "packaging/debian/environment").read_text()))
+    [command] = re.findall(r"ExecStart=/usr/bin/(.*)", (REPOSITORY / "packaging/debian/concur.service").read_text())
+    processes = [host.spawn(command.split(), environment) for host in hosts]
+    wait_until_succeeds('concur get hello --endpoints db3.internal:2379 --cacert ca.pem --user "root:$(cat root-password)" | grep world')
+    wait_until_succeeds(client)
+    stop(processes)
+
+
+def check_compose_file():
+    project = json.loads(run("docker-compose -f - config --format json", (REPOSITORY / "packaging/container/compose.yaml").read_text()))
+    hosts, processes = {}, []
+    for name, service in project["services"].items():
+        hosts[name] = Host(service["hostname"], {mount["target"]: volume(mount["source"]) for mount in service["volumes"]})
+        processes.append(hosts[name].spawn(["concur", *service["command"]], {}))
+    sandbox.set_names((host.address, name) for name, host in hosts.items())
+    wait_until_succeeds(hosts["n1"].script(["concur", "status"], {}))
+    run("concur put hello world --endpoints n1:2379; concur get hello --endpoints n3:2379 | grep world")
+    stop(processes)
+
+
+if len(sys.argv) != 3:
+    sys.exit(__doc__)
+sandbox.enter(*sys.argv[1:])
+try:
+    for check in (check_first_cluster, check_protected_cluster, check_compose_file):
+        check()
+        print("passed:", check.__name__)
+except BaseException:
+    sandbox.print_logs()
+    raise
