@@ -6,6 +6,7 @@
 //! The copy may lack any number of commands, and the lost voters may even continue behind a partition. So the successor drops pending
 //! moves, takes each namespace's rule from its reports, and moves and erases nothing until the operator resumes it.
 
+use crate::state::RecoveryState;
 use crate::{
     AuditEvent, Author, DIRECTORY_NAME, Directory, DirectoryError, GroupReport, HostedRecord, HostingState, NODES_MAX, RegionRule,
 };
@@ -55,21 +56,6 @@ pub struct DirectoryRecoveryPlan {
     pub followers: Vec<String>,
     /// The members that have not reported.
     pub unreachable: Vec<String>,
-}
-
-/// The replicated state that only a successor has.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct RecoveryState {
-    pub(crate) history: Epoch,
-    /// The last version that it includes of each earlier history.
-    ancestors: BTreeMap<Epoch, u64>,
-    pub(crate) is_paused: bool,
-    /// The nodes that have not registered since the recovery, and so may not obey this directory.
-    pub(crate) awaited_nodes: BTreeSet<String>,
-    /// The namespaces of the recovered copy.
-    inherited_ids: BTreeSet<GroupId>,
-    /// The namespaces that were ordered to change their rules since the recovery.
-    ordered_rules: BTreeSet<GroupId>,
 }
 
 /// Decides from the reports of the reachable nodes whether the newest directory needs a successor.
@@ -289,4 +275,3 @@ impl HostingState {
 
 wire_struct!(DirectoryReport { node, incarnation, configuration, copy, has_quorum, is_sound, ancestors });
 wire_struct!(DirectoryRecoveryPlan { source, version, is_quorum_lost, followers, unreachable });
-wire_struct!(RecoveryState { history, ancestors, is_paused, awaited_nodes, inherited_ids, ordered_rules });

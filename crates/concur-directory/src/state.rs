@@ -13,7 +13,7 @@ pub struct Directory {
     /// The number of commands that have changed it.
     pub version: u64,
     /// What it knows of its own recoveries. The directory's encoding omits it, because earlier releases decode that.
-    pub(crate) recovery: crate::directory_recovery::RecoveryState,
+    pub(crate) recovery: RecoveryState,
     /// The regions, by name.
     pub regions: BTreeMap<String, Region>,
     /// The nodes, by name.
@@ -35,6 +35,21 @@ pub struct Directory {
     pub operators: Operators,
     /// The audit log. The directory's encoding omits it, because it is stored in blocks and read in pages.
     pub audit: AuditLog,
+}
+
+/// The replicated state that only a successor has.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct RecoveryState {
+    pub(crate) history: Epoch,
+    /// The last version that it includes of each earlier history.
+    pub(crate) ancestors: BTreeMap<Epoch, u64>,
+    pub(crate) is_paused: bool,
+    /// The nodes that have not registered since the recovery, and so may not obey this directory.
+    pub(crate) awaited_nodes: BTreeSet<String>,
+    /// The namespaces of the recovered copy.
+    pub(crate) inherited_ids: BTreeSet<GroupId>,
+    /// The namespaces that were ordered to change their rules since the recovery.
+    pub(crate) ordered_rules: BTreeSet<GroupId>,
 }
 
 /// A region.
@@ -375,3 +390,4 @@ wire_enum!(Lifecycle { 0 => Creating(commands), 1 => Ready, 2 => Erasing, 3 => A
 wire_enum!(Holder { 0 => Founder, 1 => Member, 2 => Leaver(epoch), 3 => Diverged });
 wire_struct!(UnscrubbedCopy { namespace, version });
 wire_struct!(Erasure { group, namespace, epoch, awaited });
+wire_struct!(RecoveryState { history, ancestors, is_paused, awaited_nodes, inherited_ids, ordered_rules });

@@ -1,45 +1,19 @@
 //! Validates the orders to recover or restore a namespace, and to release its former copies.
 
-use super::{SeedSource, Succession, SuccessionStep};
+use super::{RestoreRequest, SeedSource, Succession, SuccessionStep};
 use crate::planner::choose_voters;
 use crate::{
     AdminRequest, Availability, Command, Directory, DirectoryError, Environment, Holder, Lifecycle, Namespace, NamespaceSpec, NodeState,
     Placement, Survival,
 };
 use DirectoryError::{AlreadyExists, Conflict, Impossible, Invalid, NotReady};
-use concur_core::{GroupId, wire_struct};
-use concur_peers::Configuration;
+use concur_core::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The directory's feature level from which it has successions.
 const SUCCESSION_LEVEL: u32 = 5;
 /// The limit of a snapshot's epoch and term. The higher bits of an encoded term are flags.
 const COUNTER_MAX: u64 = 1 << 56;
-
-/// An order to restore a namespace from a snapshot file that a node has received.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RestoreRequest {
-    /// The id of the new group.
-    pub id: GroupId,
-    /// The name of the namespace.
-    pub name: String,
-    /// The group that has this name, and whose data the operator has agreed to replace.
-    pub replaces: Option<GroupId>,
-    /// The node that has the file.
-    pub node: String,
-    /// The snapshot's configuration.
-    pub configuration: Configuration,
-    /// Whether the snapshot is ordered per key.
-    pub is_per_key: bool,
-    /// The specification, if the name is new.
-    pub spec: NamespaceSpec,
-    /// The voters, if the name is new and the placement is pinned.
-    pub members: Vec<String>,
-    /// The highest revision that clients are known to have seen.
-    pub revision_min: u64,
-    /// The time of the order.
-    pub wall_ms: u64,
-}
 
 impl Directory {
     /// Validates a restore before its upload, and returns the nodes that may receive the file.
@@ -251,5 +225,3 @@ impl Succession {
         }
     }
 }
-
-wire_struct!(RestoreRequest { id, name, replaces, node, configuration, is_per_key, spec, members, revision_min, wall_ms });
