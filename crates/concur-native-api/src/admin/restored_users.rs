@@ -37,14 +37,16 @@ impl UserPolicy {
                 _ => {}
             }
         }
+        let replaced = self.replaces.and_then(|id| self.directory.namespaces.get(&id));
         if !self.is_cluster_protected {
             return if is_enabled {
                 Err("the snapshot has auth enabled, but this cluster is open; run `concur auth enable` first".into())
+            } else if replaced.is_some_and(|namespace| namespace.is_protected) {
+                Err("the snapshot would open a protected namespace, because this cluster is open; run `concur auth enable` first".into())
             } else {
                 Ok(())
             };
         }
-        let replaced = self.replaces.and_then(|id| self.directory.namespaces.get(&id));
         let needs_protection = !is_enabled && replaced.map_or(!self.keeps_open, |namespace| namespace.is_protected);
         let password = if self.directory.primary_namespace().is_some_and(|(id, _)| Some(id) == self.replaces) {
             let root = self.directory.operators.active(ROOT).ok_or("the directory does not list the operator `root` yet; retry")?;
