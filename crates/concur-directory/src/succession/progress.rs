@@ -78,6 +78,10 @@ impl Directory {
             SeedSource::Copy { .. } => warnings.push("acknowledged writes that the chosen copy lacks are lost".into()),
             SeedSource::Upload { .. } => {}
         }
+        let is_protected = self.namespaces.get(predecessor).is_some_and(|namespace| namespace.is_protected);
+        if is_protected && matches!(succession.source, SeedSource::Copy { node: Some(_), .. }) {
+            warnings.push(format!("if the named survivor's copy precedes `auth enable`, {name} will be open to all"));
+        }
         let unreachable = Vec::from_iter(voters().map(|voter| voter.name.as_str()).filter(|node| availability.unreachable.contains(*node)));
         if !unreachable.is_empty() {
             let nodes = unreachable.join(", ");
