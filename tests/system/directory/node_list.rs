@@ -388,3 +388,15 @@ fn no_client_or_node_gets_in_without_credentials() {
     hosts.flags = PEER_TLS.into();
     hosts.start_until_ready(3..4);
 }
+
+#[test]
+fn root_password_protects_the_stores_of_the_file() {
+    let mut hosts = Hosts::protected("list-file-stores", 1);
+    let file = hosts.dir.file("stores.toml");
+    fs::write(&file, "[[namespace]]\nname = \"other\"\n").unwrap();
+    hosts.flags = format!("{PEER_TLS} --config {file}");
+    hosts.start_until_ready(0..1);
+    hosts.run("put key value -n other");
+    hosts.has_password = false;
+    hosts.command("put key value -n other").assert_fails_with(3, &["user name is empty"]);
+}

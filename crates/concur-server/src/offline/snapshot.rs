@@ -735,6 +735,11 @@ fn build_directory(
                 && !files.iter().any(|file| matches!(&file.info, SnapshotInfo::Concur(summary) if summary.kind() == CUSTOM_KIND));
             let after = match root_hash.filter(|_| group.id == config.primary_group && is_store) {
                 Some(hash) => install_protected_store(&mut engine, group, initial_configuration, epoch_min, hash)?,
+                // Like a store that is created in a protected cluster.
+                None if is_store && root_hash.is_some() && config.listing.is_some() => {
+                    let reference = Bytes::from(concur_kv_service::ROOT_REFERENCE);
+                    install_protected_store(&mut engine, group, initial_configuration, epoch_min, &reference)?
+                }
                 None => initial_configuration,
             };
             restored_namespaces.push(RestoredNamespace { namespace: group.name.clone(), from: None, after });
