@@ -96,13 +96,13 @@ impl EnrolmentRecord {
         record.map_or(Ok(()), |record| Self { stage: EnrolmentStage::Member, ..record }.write(data_dir))
     }
 
-    /// Turns the directory into a new disk. Subdirectories that the node did not create stay.
+    /// Turns the directory into a new disk. Files and subdirectories that the node did not create stay.
     pub(crate) fn erase_data(&mut self, data_dir: &Path) -> Result<(), NodeError> {
         self.stage = EnrolmentStage::Erasing;
         self.write(data_dir)?;
         let erase = || {
             for path in create_and_list(data_dir)? {
-                if !path.is_dir() {
+                if !path.is_dir() && is_node_file(&path) {
                     fs::remove_file(path)?;
                 } else if path.ends_with("log") || path.ends_with(RESTORE_STAGING_DIR) {
                     fs::remove_dir_all(path)?;
@@ -125,6 +125,13 @@ impl EnrolmentRecord {
         let applicant = Applicant { node, incarnation: wall_ms.max(last_incarnation.saturating_add(1)), disk_id: random_id() };
         Self { applicant, promise: None, stage: EnrolmentStage::Empty }
     }
+}
+
+/// Whether a node may have written this file. Only its state, reserve, seeds and temporary files have an extension.
+fn is_node_file(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    path.extension().is_none_or(|extension| extension == "tmp")
+        || ["state.", "reserve.", "seed-"].iter().any(|start| name.starts_with(start))
 }
 
 /// Creates a data directory durably if it is missing, and lists the entries that count as data.
