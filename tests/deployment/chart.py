@@ -126,6 +126,7 @@ def check_values():
 
 def install():
     manual("generic db-root", "install db ")
+    expect_refusal(UPGRADE + "size=5", "bootstrap=false")
     run(UPGRADE + "extraPorts.kafka=2181")
     concur("namespace create orders")
     concur("put order book -n orders")

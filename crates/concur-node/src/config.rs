@@ -71,6 +71,8 @@ impl GroupOptions {
 pub struct NodeListing {
     /// Whether the node is in its own list. Otherwise it retires.
     pub(crate) is_listed: bool,
+    /// The peer addresses in that list.
+    pub addresses: Vec<String>,
     /// The incarnation of its disk.
     pub incarnation: u64,
     /// The record of its cluster, if the disk is a founder.

@@ -233,7 +233,8 @@ impl<'a> Enrolment<'a> {
                 group.quorums = (group.strategy.quorums)(ReplicaSet::first(founders.len()));
             }
         }
-        config.listing = Some(NodeListing { is_listed, incarnation: applicant.incarnation, bootstrap: promise, joined });
+        let addresses = self.list.values().cloned().collect();
+        config.listing = Some(NodeListing { is_listed, addresses, incarnation: applicant.incarnation, bootstrap: promise, joined });
     }
 
     fn is_listed(&self) -> bool {

@@ -356,8 +356,11 @@ fn protected_cluster_grows_shrinks_and_reuses_retired_disks() {
     hosts.kill(3..5);
     hosts.wait_for_count("node list", "\nn", 3);
     hosts.serve_command(4).assert_fails_with(1, &["it has retired"]);
+    let operators_file = hosts.dir.join("n4/backup.tar");
+    fs::write(&operators_file, "kept").unwrap();
     hosts.grow(5);
     hosts.process(4).wait_for_log("erasing its data");
+    assert!(operators_file.exists());
     hosts.wait_for_count("member list", "voter", 5);
     [workload, tenant_workload].into_iter().for_each(Workload::finish);
 }
@@ -399,4 +402,19 @@ fn root_password_protects_the_stores_of_the_file() {
     hosts.run("put key value -n other");
     hosts.has_password = false;
     hosts.command("put key value -n other").assert_fails_with(3, &["user name is empty"]);
+}
+
+#[test]
+#[ignore = "cargo xtask full nodes"]
+fn node_that_bootstrapped_from_an_outdated_list_is_not_ready() {
+    let mut hosts = Hosts::new("list-outdated", 3);
+    hosts.start_until_ready(0..3);
+    hosts.lose_disks(0..1);
+    hosts.size = 1;
+    hosts.start_until_ready(0..1);
+    hosts.size = 3;
+    hosts.start(0..1);
+    hosts.wait_for_probe(0, "belong to another cluster");
+    hosts.lose_disks(0..1);
+    hosts.start_until_ready(0..1);
 }

@@ -6,6 +6,7 @@
 use super::Monitor;
 use super::probes::Probe;
 use crate::directory::DirectoryHandle;
+use crate::enrolment::{Presence, query_presence};
 use crate::enrolment_record::{EnrolmentRecord, EnrolmentStage};
 use crate::group_table::GroupEntry;
 use concur_core::GroupId;
@@ -14,6 +15,11 @@ use concur_http::probe::{CheckResult, HealthQuery};
 use concur_peers::Role;
 use futures_util::future::join_all;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// An unreachable host must not use up the time of the probe.
+const PRESENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The label of a check, and why it failed.
 type FailedCheck = (String, String);
@@ -33,6 +39,7 @@ impl Monitor {
         }
         if !self.has_settled.load(Relaxed) {
             self.check_settled(handle).await?;
+            check_listed_hosts(handle).await?;
             self.has_settled.store(true, Relaxed);
         }
         Ok(())
@@ -128,6 +135,21 @@ impl Monitor {
         }
         Err((self.label(group.id, &group.name), "this node is not a voter yet".into()))
     }
+}
+
+/// An empty node with an outdated list may have bootstrapped a second cluster, which must not share a load balancer with the first.
+async fn check_listed_hosts(handle: &DirectoryHandle) -> Result<(), FailedCheck> {
+    let node = &handle.0.node;
+    let Some(listing) = &node.config.listing else { return Ok(()) };
+    let polls =
+        Vec::from_iter(listing.addresses.iter().map(|address| timeout(PRESENCE_TIMEOUT, query_presence(&node.config.dialer, address))));
+    let replies = join_all(polls).await;
+    let own_cluster = node.local_identity.link_cluster_id;
+    let foreign = replies.iter().filter(|reply| matches!(reply, Ok(Ok(Presence::Member { cluster, .. })) if *cluster != own_cluster));
+    if 2 * foreign.count() > replies.len() {
+        return fail("most listed nodes belong to another cluster; to join it, stop this node and move its data directory away");
+    }
+    Ok(())
 }
 
 fn fail<T>(reason: impl Into<String>) -> Result<T, FailedCheck> {

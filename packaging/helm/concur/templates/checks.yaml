@@ -38,6 +38,9 @@
 {{- if and $.Values.retiring (gt $pods $oldPods) }}
 {{- fail (printf "size + retiring is %d, but only %d Pods exist; lower retiring" $pods $oldPods) }}
 {{- end }}
+{{- if and (gt $size $oldSize) (has "--initial-cluster-state=new" (first .spec.template.spec.containers).args) }}
+{{- fail "before you add nodes, upgrade with bootstrap=false alone: Pods with the old list could otherwise form a second cluster" }}
+{{- end }}
 {{- if ne (get .metadata.annotations "concur/scheme") (include "concur.scheme" $) }}
 {{- fail "tls.mode cannot change from or to none; restore a backup into a new release" }}
 {{- end }}
