@@ -2,17 +2,11 @@
 //!
 //! A node runs this assessment for `Admin.Status`. A client repeats it if it has reports that the node lacked.
 
+use crate::alarms::{DIVERGED_ALARM, DIVERGENCE_PREFIX};
 use crate::{ClusterView, DIRECTORY_NAME, NamespaceState, NamespaceView};
 use concur_proto::concur::admin::v1::problem::Kind;
 use concur_proto::concur::admin::v1::{NamespaceHealth, NamespaceStatus, NodeHealth, NodeStatus, Problem, ReplicaStatus, StatusResponse};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The alarm of a member whose state differs from the majority's.
-pub const DIVERGED_ALARM: &str = "DIVERGED";
-/// The alarm of members whose states differ while no majority agrees.
-pub const INCONSISTENT_ALARM: &str = "INCONSISTENT";
-/// The start of a member's warning about either alarm.
-pub const DIVERGENCE_PREFIX: &str = "divergence in namespace ";
 
 const QUOTA_WARNING_PERCENT: u64 = 80;
 /// A tree raises no alarm and never exceeds its quota, so it counts as full with less free space than this.

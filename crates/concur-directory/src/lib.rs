@@ -34,6 +34,7 @@
 
 mod admin;
 mod agent;
+pub mod alarms;
 mod audit;
 mod bootstrap;
 mod cluster_identity;

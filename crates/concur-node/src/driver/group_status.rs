@@ -6,7 +6,7 @@ use super::reports::GroupCondition;
 use crate::group_view::GroupView;
 use crate::handle::{GroupStatus, MemberStatus};
 use concur_core::{ReplicaId, StateMachine};
-use concur_directory::health::{DIVERGED_ALARM, DIVERGENCE_PREFIX, INCONSISTENT_ALARM};
+use concur_directory::alarms::{DIVERGED_ALARM, DIVERGENCE_PREFIX, INCONSISTENT_ALARM};
 use concur_peers::{Role, describe_exclusion};
 use concur_replica::{Divergence, MemberState, RegionFault};
 use std::collections::BTreeMap;

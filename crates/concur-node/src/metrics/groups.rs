@@ -3,7 +3,7 @@
 use super::EpochTotals;
 use crate::handle::GroupStatus;
 use concur_core::GroupId;
-use concur_directory::health::{DIVERGED_ALARM, INCONSISTENT_ALARM};
+use concur_directory::alarms::{DIVERGED_ALARM, INCONSISTENT_ALARM};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;

@@ -10,7 +10,7 @@
 use super::Monitor;
 use crate::group_table::GroupEntry;
 use crate::handle::{GroupStatus, MemberState};
-use concur_directory::health::DIVERGED_ALARM;
+use concur_directory::alarms::DIVERGED_ALARM;
 use concur_directory::{Availability, DIRECTORY_NAME, Holder, Lifecycle};
 use concur_http::probe::{self, CheckResult, HealthQuery, PLAIN_TEXT};
 use concur_http::text_response;

@@ -44,7 +44,7 @@ impl GroupView {
 
     /// Whether the member is a voter that serves clients, and so can authorise a change.
     pub(super) fn is_serving_voter(&self) -> bool {
-        self.is_voter() && self.group.alarms.iter().all(|alarm| alarm != concur_directory::health::DIVERGED_ALARM)
+        self.is_voter() && self.group.alarms.iter().all(|alarm| alarm != concur_directory::alarms::DIVERGED_ALARM)
     }
 
     pub(super) fn is_changing_epoch(&self) -> bool {
