@@ -3,10 +3,10 @@
 use crate::model::{Model, names};
 use concur_core::{Epoch, GroupId, Time, Wire};
 use concur_directory::{
-    Agent, Command, Directory, DirectoryError, DirectoryRequest, Holder, HostingAction, HostingState, LocalCopy, LocalNode,
-    NamespaceUpdate, NewNamespace, NodeState, Placement, RegionRule, Survival, hosting_action, next_change,
+    Agent, Command, DIRECTORY_NAME, Directory, DirectoryError, DirectoryRequest, Holder, HostingAction, HostingState, LocalCopy, LocalNode,
+    NamespaceUpdate, NewNamespace, NodeState, Placement, RegionRule, RunningGroup, Survival, hosting_action, next_change,
 };
-use concur_peers::{Change, Newcomer};
+use concur_peers::{Change, Configuration, Newcomer};
 use std::time::Duration;
 
 fn move_to(model: &mut Model, id: GroupId, members: &[&str]) {
@@ -65,7 +65,9 @@ fn new_disk_joins_only_after_its_registration() {
     let orders = model.namespace("orders");
     let rebuild = next_change(&model.directory, orders, &Default::default()).unwrap();
     model.report(id, orders.configuration.next(&rebuild, concur_decision::find).unwrap());
-    let node = LocalNode { identity: Newcomer { name: "n0".into(), ..Newcomer::default() }, incarnation: 3, ..LocalNode::default() };
+    let mut node = LocalNode { identity: Newcomer { name: "n0".into(), ..Newcomer::default() }, incarnation: 3, ..LocalNode::default() };
+    let (name, configuration) = (DIRECTORY_NAME.into(), Configuration::initial("raft", Vec::new()).into());
+    node.groups.insert(GroupId(99), RunningGroup { name, configuration, is_per_key: false, is_leader: false, is_removed: false });
     let joins = |directory: &Directory| {
         let pass = Agent::new(GroupId(99), Duration::MAX).plan_pass(directory, &node, &HostingState::default(), Time(0));
         pass.hosting.groups.contains_key(&id)
