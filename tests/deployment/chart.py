@@ -197,6 +197,7 @@ def check_backup(workload):
 
     for zone in set(control_plane.MACHINE_ZONES.values()):
         concur(f"region add {zone} --jurisdiction eu")
+    concur("region add us-east-1")
     concur("namespace create restricted --jurisdiction eu")
     run(UPGRADE + "backup.region=us-east-1; kubectl create job skipping --from=cronjob/db-backup")
     run("kubectl wait job/skipping --for condition=Failed --timeout 3m; grep restricted logs/skipping-*")

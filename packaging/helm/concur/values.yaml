@@ -78,7 +78,7 @@ backup:
   claim: ""
   schedule: "0 2 * * *"
   keep: 7
-  # The region of that volume. The Job fails if a namespace may not be stored there.
+  # The region of that volume, from `concur region list`. The Job fails if a namespace may not be stored there.
   region: ""
   # A Secret whose key `user` is an operator's NAME:PASSWORD.
   userSecret: ""
