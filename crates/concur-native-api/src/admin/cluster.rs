@@ -190,9 +190,10 @@ impl DirectoryCall<'_> {
     }
 
     pub(super) async fn release_former_copies(&self, name: String) -> CallResult<pb::NamespaceResponse> {
-        let id = self.find_namespace(&self.list().await?, &name)?.id;
+        let id = self.find_namespace(&self.list().await?, &name).map(|namespace| namespace.id);
+        // The request checks the caller's right, whose refusal takes precedence.
         let view = self.send(AdminRequest::ReleaseFormerCopies(name.clone())).await?;
-        Ok(self.describe_namespace(name, id, NamespaceGoal::Release, view))
+        Ok(self.describe_namespace(name, id?, NamespaceGoal::Release, view))
     }
 
     pub(super) async fn list_audit_entries(&self, offset: u64, limit: u32) -> CallResult<pb::ListAuditEntriesResponse> {
