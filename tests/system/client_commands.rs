@@ -164,7 +164,9 @@ async fn exit_codes_distinguish_member_loss_quorum_loss_and_unreachable_cluster(
     cli.run_until_exit_code(0, &["put", "k", "v", "--timeout", "1s"]);
     cli.run_ok(&["put", "k", "v", "-n", "orders"]);
     let status = cli.run_until_exit_code(0, &["status"]).stdout;
-    assert_eq!((status.lines().count(), status.matches("leader").count()), (4, 1), "{status}");
+    let (nodes, namespaces) = status.split_once("\n\n").unwrap();
+    assert_eq!((nodes.lines().count(), nodes.matches("leader").count()), (4, 1), "{status}");
+    assert!(namespaces.contains("orders"), "{status}");
     assert_eq!(cli.run_ok(&["members"]).matches("voter").count(), 3);
 
     cluster.node("n3").unwrap().request_stop();

@@ -99,6 +99,8 @@ fn relay_only_http2(mut inbound: TcpStream, to: &str) -> std::io::Result<()> {
 fn invalid_handshakes_close_the_connection() {
     let mut cluster = cluster("peers-bad", 3);
     cluster.start(0);
+    // While an empty node asks the others for data, its peer port answers only such queries.
+    cluster.process(0).wait_for_log("no connection to the peer");
     let response = |frame: &[u8]| {
         let mut socket = cluster.wait_for("the peer port to accept connections", || TcpStream::connect(cluster.peer_address(0)).ok());
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();

@@ -117,7 +117,12 @@ async fn check_grpc_on_the_wire(label: &str, scheme: &'static str) {
     proxied.assert_only_http2();
     for (i, proxy) in proxied.proxies.iter().enumerate() {
         let request = format!("POST {}/concur.peer.v1.Peer/Stream application/grpc trailers", proxied.peer_url(i));
-        assert_eq!(proxy.traffic().requests, BTreeSet::from([request]));
+        let mut requests = proxy.traffic().requests.clone();
+        // An empty node first asks the members that already run whether they have data.
+        for query in ["Peer/Cluster", "Presence"] {
+            requests.retain(|request| !request.contains(&format!("/concur.peer.v1.{query} application/grpc")));
+        }
+        assert_eq!(requests, BTreeSet::from([request]));
         assert_eq!(proxy.traffic().alpn_protocols, (scheme == "https").then(|| "h2".to_owned()).into_iter().collect());
         assert_eq!(log_count(&proxied.cluster, i, FALLBACK_WARNING), 0);
         let is_round_trip_count = |line: &str| line.starts_with("etcd_network_peer_round_trip_time_seconds_count") && !line.ends_with(" 0");
