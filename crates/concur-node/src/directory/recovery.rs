@@ -82,9 +82,7 @@ impl DirectoryHandle {
         let survey = self.survey().await?;
         let plan = plan_directory_recovery(&survey.reports)?;
         if plan.is_quorum_lost {
-            return Err(NotReady(
-                "the directory has no quorum; `concur namespace recover @directory` shows how it would be recovered".into(),
-            ));
+            return Err(NotReady("the directory is unavailable: it has no quorum; see `concur namespace recover @directory`".into()));
         }
         self.send_order(&survey, &plan.source, "resume".into()).await
     }
