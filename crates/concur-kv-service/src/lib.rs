@@ -16,6 +16,7 @@ mod kind;
 mod lease_expiry;
 mod loader;
 mod per_key_maintenance;
+mod quota;
 mod root_inheritance;
 mod serving_state;
 mod status;

@@ -9,6 +9,7 @@
 use crate::handle::{WatchRequests, needs_space};
 use crate::lease_expiry::{ExpiryPacer, LEASES_PER_COMMAND_MAX};
 use crate::per_key_maintenance::PerKeyMaintenance;
+use crate::quota::{QUOTA_RETRY_MS, QuotaProposer};
 use crate::root_inheritance::root_hash;
 use crate::serving_state::ServingState;
 use crate::status::alarm_name;
@@ -16,21 +17,15 @@ use crate::watch::{WatchHub, WatchRequest};
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_kv::{AlarmKind, AutoCompaction, Command, Kv, Retention};
-use concur_node::handle::GroupStatus;
+use concur_node::handle::{Answer, GroupStatus};
 use concur_node::{GroupTasks, LocalReplica, Urgency};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::Context;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The maximum number of watch requests handled in one poll.
 const WATCH_REQUESTS_PER_POLL_MAX: usize = 4096;
-/// How long the leader waits before it proposes the quota again.
-const QUOTA_RETRY_MS: u64 = 5000;
-/// The size from which a leader proposes its quota once, even if its own store has it. Every member's store starts with its own node's
-/// quota, and a follower with a lower one would reject writes that the others apply.
-const QUOTA_CONFIRMATION_BYTES: u64 = 256 << 10;
-
 /// Automatic compaction at shorter intervals than this needs more than one tick per second.
 const PRECISE_COMPACTION_MS: u64 = 10_000;
 /// The number of commands proposed at once to advance a compaction.
@@ -59,8 +54,7 @@ pub(crate) struct StoreTasks {
     started_at: Instant,
     auto_compaction: AutoCompaction,
     next_sample_at_ms: u64,
-    proposed_quota_bytes: u64,
-    next_quota_proposal_at_ms: u64,
+    quota_proposer: QuotaProposer,
     /// When a leader was last known, by the wall clock.
     leader_seen_wall_ms: u64,
     /// Whether this node was the leader at the last check.
@@ -81,8 +75,7 @@ impl StoreTasks {
             started_at: Instant::now(),
             auto_compaction,
             next_sample_at_ms: 0,
-            proposed_quota_bytes: 0,
-            next_quota_proposal_at_ms: 0,
+            quota_proposer: QuotaProposer::default(),
             leader_seen_wall_ms,
             is_leader: false,
             expiry_pacer: ExpiryPacer::default(),
@@ -119,12 +112,10 @@ impl StoreTasks {
     /// or else its own configured value.
     fn maintain_quota(&mut self, local: &mut LocalReplica<Kv>, now_ms: u64) {
         let quota_bytes = local.settings().quota_bytes.unwrap_or(self.options.quota_bytes);
-        let is_due = quota_bytes != self.proposed_quota_bytes || now_ms >= self.next_quota_proposal_at_ms;
         let kv = local.replica().machine();
-        let is_unconfirmed = self.proposed_quota_bytes != quota_bytes && kv.used_bytes() >= QUOTA_CONFIRMATION_BYTES.min(quota_bytes / 2);
-        if self.is_leader && is_due && (kv.config().quota_bytes != quota_bytes || is_unconfirmed) {
-            (self.proposed_quota_bytes, self.next_quota_proposal_at_ms) = (quota_bytes, now_ms + QUOTA_RETRY_MS);
-            local.propose(Command::SetQuota { quota_bytes }.by_node().to_bytes());
+        if self.is_leader && self.quota_proposer.should_propose(quota_bytes, kv.config().quota_bytes, kv.used_bytes(), now_ms) {
+            let command = Command::SetQuota { quota_bytes }.by_node().to_bytes();
+            local.submit_for_tasks(quota_bytes, command, Urgency::Paced, None, Duration::from_millis(QUOTA_RETRY_MS));
         }
     }
 
@@ -154,6 +145,13 @@ impl GroupTasks<Kv> for StoreTasks {
         }
         self.request_buffer = requests;
         has_requests
+    }
+
+    /// Only a quota's proposal awaits its response, with the quota as its tag.
+    fn handle_responses(&mut self, responses: &mut Vec<(u64, Answer)>, _: &mut LocalReplica<Kv>) {
+        for (quota_bytes, _) in responses.drain(..).filter(|(_, response)| response.is_ok()) {
+            self.quota_proposer.record_applied(quota_bytes);
+        }
     }
 
     fn after_step(&mut self, local: &mut LocalReplica<Kv>) {
