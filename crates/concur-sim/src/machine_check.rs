@@ -21,7 +21,7 @@ const SHRINK_TIME_MAX: Duration = Duration::from_secs(10);
 const ATTEMPTS_PER_CANDIDATE: usize = 8;
 const START_TIME_MS: u64 = 1_700_000_000_000;
 
-/// Checks a state machine with the default [`MachineCheck`], which takes a few seconds.
+/// Checks a state machine with the default [`MachineCheck`], which takes about 20 s in a debug build.
 ///
 /// `new_machine` creates an empty machine, `generate` a random command, and `encode` its bytes. Draw keys from a small set, so that
 /// commands conflict.
@@ -33,7 +33,8 @@ const START_TIME_MS: u64 = 1_700_000_000_000;
 /// | `changes` | the reported changes add up to `image` |
 /// | `restart` | a machine that restarts, or installs a snapshot, continues like one that does not |
 /// | `footprint` | commands whose footprints do not conflict commute, and do not affect such queries |
-/// | `panic` | no method panics, even for a truncated command |
+/// | `panic` | no method panics, even for a truncated command. That includes the panics that a typed machine turns into rejections |
+/// | `effect` | some command changes `image`, because the other rules would otherwise test nothing |
 /// | `replication` | replicas agree under every strategy, with crashes, partitions and membership changes |
 ///
 /// # Errors
@@ -108,6 +109,10 @@ impl MachineCheck {
         check_sequences(&truncated_sequences, &|steps| rules.check_determinism(steps, Duration::ZERO))?;
         check_sequences(&sequences, &|steps| rules.check_storage(steps))?;
         check_sequences(&sequences, &|steps| rules.check_footprints(steps))?;
+        if !sequences.iter().any(|steps| rules.changes_image(steps)) {
+            let message = "no command changes the image. Store the whole state, and generate commands that the machine accepts".into();
+            return Err(MachineFailure { rule: "effect", message, commands: Vec::new() });
+        }
         replication::check(&new_machine, &all_steps, self.seed, self.simulations, SHRINK_TIME_MAX)
             .map_err(|(message, commands)| MachineFailure { rule: "replication", message, commands })
     }
@@ -158,7 +163,7 @@ fn truncate_commands(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
 }
 
 fn check_sequences(sequences: &[Vec<Step>], check: SequenceCheck<'_>) -> Result<(), MachineFailure> {
-    let check = |steps: &[Step]| -> Result<(), Violation> { crate::panic_guard::catch_panic(|| check(steps))? };
+    let check = |steps: &[Step]| -> Result<(), Violation> { crate::panic_guard::forbid_panics(|| check(steps))? };
     sequences.iter().try_for_each(|steps| check(steps).map_err(|violation| shrink_sequence(steps.clone(), violation, &check)))
 }
 

@@ -36,3 +36,10 @@ pub(crate) fn catch_panic<T>(body: impl FnOnce() -> T) -> Result<T, Violation> {
         Violation::new("panic", message)
     })
 }
+
+/// Like [`catch_panic`], but also fails for a panic that `body` has caught itself.
+pub(crate) fn forbid_panics<T>(body: impl FnOnce() -> T) -> Result<T, Violation> {
+    CAUGHT.set(None);
+    let value = catch_panic(body)?;
+    CAUGHT.take().map_or(Ok(value), |message| Err(Violation::new("panic", message)))
+}

@@ -113,7 +113,7 @@ impl<M: StateMachine> Rules<'_, M> {
                 machine = result.map_err(|error| Violation::new("restart", format!("it rejects its own image: {}", error.what)))?;
             }
             self.observe(&mut reference, &[step], true)?.compare(&self.observe(&mut machine, &[step], true)?).map_err(|difference| {
-                let advice = "The image must hold the whole state, and loading must replace all of it";
+                let advice = "The image (a typed machine's listed maps) must hold the whole state, and loading must replace all of it";
                 Violation::new("restart", format!("after the state was stored or loaded, {difference}. {advice}"))
             })?;
         }
@@ -143,6 +143,14 @@ impl<M: StateMachine> Rules<'_, M> {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn changes_image(&self, steps: &[Step]) -> bool {
+        let (initial, mut machine) = (self.replay(&[]), self.replay(&[]));
+        steps.iter().any(|step| {
+            step.apply(&mut machine, true);
+            machine.image().ne(initial.image())
+        })
     }
 
     fn replay(&self, steps: &[Step]) -> M {
