@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 /// A replicated application whose state is a struct of [`Map`](crate::Map)s. Its other fields are not stored, and must not change.
 ///
 /// Every method must be deterministic: it uses no clock, no randomness and no iteration in hash order. All types are encoded in
-/// MessagePack, with the names of their fields and variants.
+/// MessagePack, with the names of their fields and variants. As in JSON, `Some(())` and `Some(None)` are decoded as `None`.
 pub trait Machine: Default + 'static {
     /// A request that may change the state. Logs are replayed, so a released command keeps its fields and its effect.
     type Command: Serialize + DeserializeOwned;
@@ -58,7 +58,7 @@ pub trait Machine: Default + 'static {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Context {
-    /// The proposer's wall clock, in milliseconds since 1970.
+    /// The proposer's wall clock, in milliseconds since 1970. It may be earlier than the previous command's.
     pub time_ms: u64,
     /// The group's active version. A change to the effect of a released command must depend on it.
     pub version: u32,

@@ -5,6 +5,7 @@
 
 use crate::encoding::{decode, encode};
 use bytes::Bytes;
+use concur_core::Change;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::borrow::Borrow;
@@ -99,7 +100,10 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         // Equal keys may have different encodings.
         let key = self.entries.get_key_value(&key).map_or(key, |(existing_key, _)| existing_key.clone());
         let stored_key = self.stored_key(&key);
-        assert!(self.decode_key(&stored_key).is_ok_and(|decoded| decoded == key), "a key of the map `{}` cannot be stored", self.name);
+        // The removal of this key would make the member store its whole state from then on.
+        let is_reserved = Change { key: stored_key.clone(), value: None }.is_full_state_marker();
+        let is_storable = !is_reserved && self.decode_key(&stored_key).is_ok_and(|decoded| decoded == key);
+        assert!(is_storable, "a key of the map `{}` cannot be stored", self.name);
         let old_value = self.entries.insert(key.clone(), value.clone());
         self.journal.push((key, EntryWrite { stored_key, old_value, new_value: Some(value) }));
     }

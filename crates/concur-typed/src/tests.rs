@@ -136,3 +136,11 @@ fn version_activates_when_all_members_support_it_at_once() {
 fn outdated_member_stops_at_the_activation() {
     announce(&mut Typed::<Table<1>>::default(), "a", 2, &["a"]);
 }
+
+#[test]
+#[should_panic(expected = "a key of the map `names` cannot be stored")]
+fn key_cannot_imitate_the_marker_of_a_full_state() {
+    let mut names = Map::<String, ()>::default();
+    *map::AnyMap::name_mut(&mut names) = "names";
+    names.insert(String::from_utf8(Change::full_state(std::iter::empty())[0].key.to_vec()).unwrap(), ());
+}
