@@ -2,10 +2,11 @@
 
 use crate::{SHORT_TIMEOUTS, cluster, concur};
 use bytes::Bytes;
-use concur::{ApplyContext, Corrupt, Footprint, StateMachine, System};
+use concur::{ApplyContext, Corrupt, Footprint, RunningMember, StateMachine, System};
 use concur_client::{Client, Options};
 use concur_core::Wire;
 use concur_store::engine::{Engine, RedbEngine};
+use concur_store::snapshot::SnapshotReader;
 use concur_testkit::{Cluster, CommandExt, TIMEOUT, http, text};
 use std::path::Path;
 use std::process::Command;
@@ -71,13 +72,13 @@ fn wait_until_healthy(cluster: &Cluster) {
 }
 
 /// Waits until n2 has the alarm, checks that `status` reports it, and returns the command that it advises.
-fn wait_for_alarm(cluster: &Cluster, namespace: &str) -> String {
+fn wait_for_alarm(cluster: &Cluster, namespace: &str, flags: &[&str]) -> String {
     let is_alarm = |line: &str| line.starts_with(&format!("concur_alarm{{namespace=\"{namespace}\"")) && line.ends_with("\"DIVERGED\"} 1");
     cluster.wait_for("n2 to listen", || std::net::TcpStream::connect(cluster.client_address(2)).ok());
     cluster.wait_for("the alarm", || http::get(cluster.client_address(2), "/metrics").lines().any(is_alarm).then_some(()));
     assert!(http::get(cluster.client_address(2), &format!("/readyz?namespace={namespace}")).contains(" 503 "));
     let remedy = format!("member replace n2 --namespace {namespace}");
-    command(cluster, "status").assert_fails_with(5, &["the state of n2 differs", &remedy]);
+    command(cluster, "status").args(flags).assert_fails_with(5, &["the state of n2 differs", &remedy]);
     remedy
 }
 
@@ -94,18 +95,43 @@ fn alter_values(data_dir: &Path) {
     }
 }
 
-#[tokio::test]
-async fn non_deterministic_member_is_named_and_rebuilt() {
-    let cluster = cluster("diverged-machine", 3).with_config("[timeouts]\nheartbeat = \"50 ms\"\nelection = \"500 ms\"\n");
+async fn start_counters(label: &str, extras: [u64; 3]) -> (Cluster, Vec<RunningMember<Counter>>) {
+    let cluster = cluster(label, 3).with_config("[timeouts]\nheartbeat = \"50 ms\"\nelection = \"500 ms\"\n");
     let system = System::from_toml(&std::fs::read_to_string(cluster.dir().join("system.toml")).unwrap()).unwrap();
     let (system, mut members) = (System { data_dir: cluster.dir().join("data"), ..system }, Vec::new());
-    for (name, extra) in [("n0", 0), ("n1", 0), ("n2", 100)] {
+    for (name, extra) in ["n0", "n1", "n2"].into_iter().zip(extras) {
         members.push(system.node_with(name, move |_| Counter { count: 0, extra }).await.unwrap());
     }
     wait_until_healthy(&cluster);
+    (cluster, members)
+}
+
+#[tokio::test]
+#[ignore = "cargo xtask full matrix"]
+async fn matrix_backup_of_a_disputed_state_names_its_source() {
+    let (cluster, _members) = start_counters("disputed-machine", [0, 10, 100]).await;
+    Counter::increment(cluster.client_address(0), "default").await.unwrap();
+    let stderr_of = |line: &str| text(&command(&cluster, line).output().unwrap().stderr);
+    cluster.wait_for("the dispute", || stderr_of("alarm list -n default").contains("n0, n1, n2 differ").then_some(()));
+    let warnings = stderr_of("backup save disputed");
+    assert!(warnings.contains("the members of default differ, and this is the state of"), "{warnings}");
+}
+
+#[tokio::test]
+async fn non_deterministic_member_is_named_and_rebuilt() {
+    let (cluster, members) = start_counters("diverged-machine", [0, 0, 100]).await;
     let increment_at = async |i: usize| members[i].handle("default").unwrap().execute(None, Bytes::new(), TIMEOUT).await.map(|it| it.body);
     assert_eq!(increment_at(2).await, Ok(101u64.to_bytes()));
-    let remedy = wait_for_alarm(&cluster, "default");
+    let remedy = wait_for_alarm(&cluster, "default", &[]);
+    let mut views = members[2].observe("default").unwrap();
+    while !tokio::time::timeout(TIMEOUT, views.next()).await.unwrap().unwrap().is_diverged {}
+    assert!(text(&command(&cluster, "alarm list -n default").output().unwrap().stderr).contains(&remedy));
+
+    // Earlier releases must be able to save a snapshot after a comparison.
+    command(&cluster, "snapshot save compared.snapshot").assert_success();
+    let entries = SnapshotReader::new(std::fs::File::open(cluster.dir().join("compared.snapshot")).unwrap()).unwrap();
+    assert!(entries.map(Result::unwrap).all(|(key, _)| key != concur_replica::DIGEST_COMPARISON_KEY));
+
     assert_eq!((increment_at(2).await, increment_at(0).await), (Err(concur::Refused::Stopping), Ok(2u64.to_bytes())));
     command(&cluster, &remedy).assert_success();
     assert_eq!(increment_at(2).await, Ok(3u64.to_bytes()));
@@ -132,13 +158,13 @@ fn matrix_of_built_in_kinds_is_named_and_rebuilt() {
     cluster.process(2).terminate();
     alter_values(&cluster.data_dir(2));
     cluster.start(2);
-    let remedies = namespaces.map(|(name, ..)| wait_for_alarm(&cluster, name));
+    let remedies = namespaces.map(|(name, ..)| wait_for_alarm(&cluster, name, &[]));
     cluster.process(2).terminate();
     let mut recovery = command(&cluster, "recover --force-new-cluster --yes --ignore-quorum --data-dir");
     recovery.arg(cluster.data_dir(2)).assert_fails_with(1, &["diverged", "--accept-divergence"]);
     cluster.start(2);
     for ((name, _, read), remedy) in namespaces.into_iter().zip(remedies) {
-        wait_for_alarm(&cluster, name);
+        wait_for_alarm(&cluster, name, &[]);
         assert!(command(&cluster, &format!("{read} /a -n {name}")).assert_success().contains("original"));
         command(&cluster, &format!("snapshot save {name}.snapshot -n {name}")).assert_success();
         assert!(text(&std::fs::read(cluster.dir().join(format!("{name}.snapshot"))).unwrap()).contains("original"));
@@ -146,4 +172,37 @@ fn matrix_of_built_in_kinds_is_named_and_rebuilt() {
     }
     wait_until_healthy(&cluster);
     assert!(command(&cluster, "get /a --endpoints").arg(cluster.client_address(2)).assert_success().contains("original"));
+}
+
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn matrix_of_protected_clusters_avoids_and_rebuilds_a_diverged_member() {
+    const ROOT: [&str; 2] = ["--user", "root:secret"];
+    for has_directory in [false, true] {
+        let mut cluster = cluster("diverged-protected", 3).with_args(&[&SHORT_TIMEOUTS[..], &["--bcrypt-cost", "4"]].concat()).start_all();
+        wait_until_healthy(&cluster);
+        let setup = ["put /a original", "user add root:secret", "role add root", "user grant-role root root", "auth enable"];
+        for line in has_directory.then_some("namespace create app").into_iter().chain(setup) {
+            command(&cluster, line).assert_success();
+        }
+        cluster.process(2).terminate();
+        alter_values(&cluster.data_dir(2));
+        cluster.start(2);
+        let remedy = wait_for_alarm(&cluster, "default", &ROOT);
+        let run = |line: &str| command(&cluster, line).args(ROOT).assert_success();
+        assert!(run("get /a").contains("original") && run("user list -n default").contains("root"));
+        for line in ["alarm list", "alarm disarm", "alarm list -n default"] {
+            assert_eq!(run(line), "DIVERGED is armed\n", "{line}");
+        }
+        let remedy_at_n2 = format!("{remedy} --endpoints {}", cluster.client_address(2));
+        for anonymous_line in [&remedy, &remedy_at_n2] {
+            assert!(!command(&cluster, anonymous_line).output().unwrap().status.success(), "{anonymous_line}");
+        }
+        if !has_directory {
+            command(&cluster, &remedy_at_n2).args(ROOT).assert_fails_with(1, &["has diverged; use another"]);
+        }
+        run(if has_directory { &remedy_at_n2 } else { &remedy });
+        assert!(run(&format!("get /a --endpoints {}", cluster.client_address(2))).contains("original"));
+        assert_eq!(run("alarm list"), "no alarm is armed\n");
+    }
 }

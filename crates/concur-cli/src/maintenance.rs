@@ -5,7 +5,8 @@ use crate::exit::{CliResult, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::store::{NamespaceArgs, StoreClient, UNEXPECTED_RESPONSE};
 use clap::{Args, Subcommand};
-use concur_client::admin::etcd::{Connection, RequestKind};
+use concur_client::admin::divergence_alarm;
+use concur_client::admin::etcd::{Connection, RequestKind, Target};
 use concur_client::kv::{Alarm, AlarmKind, Answer, Command, KvError, Query, Revision};
 use concur_client::{ClientError, Level, Store};
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
@@ -103,9 +104,14 @@ impl AlarmCommand {
         let is_disarm = matches!(self, Self::Disarm(_));
         let (Self::List(args) | Self::Disarm(args)) = self;
         block_on(async {
-            let mut alarm_names = Vec::new();
-            match StoreClient::open(&args.connect_args, &args.namespace_args).await? {
-                StoreClient::Native(store) => {
+            let (admin, mut alarm_names, mut armed) = (args.connect_args.admin()?, Vec::new(), Vec::new());
+            match &args.namespace_args.namespace {
+                Some(namespace) => {
+                    let store = admin.store(namespace).await?;
+                    // The store's client retries, and explains its own failure.
+                    if let Ok(connection) = admin.connect(Target::Namespace(namespace)).await {
+                        armed = report_divergence(&connection).await;
+                    }
                     for alarm in store.client().diagnose(read_alarms(&store).await).await?.0 {
                         if is_disarm {
                             store.client().diagnose(store.execute(Command::AlarmDisarm { alarm }).await).await?;
@@ -113,7 +119,9 @@ impl AlarmCommand {
                         alarm_names.push(if alarm.kind == AlarmKind::NoSpace { "NOSPACE" } else { "CORRUPT" });
                     }
                 }
-                StoreClient::Etcd(connection) => {
+                None => {
+                    let connection = admin.connect(Target::Primary).await?;
+                    armed = report_divergence(&connection).await;
                     for alarm in send_alarm_request(&connection, pb::AlarmRequest::default()).await?.alarms {
                         if is_disarm {
                             let action = AlarmAction::Deactivate as i32;
@@ -127,13 +135,26 @@ impl AlarmCommand {
             }
             alarm_names.sort_unstable();
             alarm_names.dedup();
-            let state = if is_disarm { "disarmed" } else { "armed" };
-            args.output.print(&json!({ state: alarm_names }), |_| match alarm_names.is_empty() {
-                true => "no alarm is armed\n".into(),
-                false => alarm_names.iter().map(|name| format!("{name} is {state}\n")).collect(),
-            })
+            let value = if is_disarm {
+                json!({ "disarmed": alarm_names, "armed": armed })
+            } else {
+                armed.append(&mut alarm_names);
+                json!({ "armed": armed })
+            };
+            let disarmed_lines = alarm_names.iter().map(|name| format!("{name} is disarmed\n"));
+            let text: String = disarmed_lines.chain(armed.iter().map(|name| format!("{name} is armed\n"))).collect();
+            args.output.print(&value, |_| if text.is_empty() { "no alarm is armed\n".into() } else { text })
         })
     }
+}
+
+/// Prints the warnings that name the members whose states differ, and returns their alarms. Those cannot be disarmed.
+async fn report_divergence(connection: &Connection) -> Vec<&'static str> {
+    let warnings = connection.warnings().await;
+    let report = |warning: &String| divergence_alarm(warning).inspect(|_| print_message(MessageKind::Warning, warning));
+    let mut alarms: Vec<_> = warnings.iter().flatten().filter_map(report).collect();
+    alarms.dedup();
+    alarms
 }
 
 /// Without `--namespace`, the result covers only the primary namespace. An operator also learns of the others' alarms.

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use concur_client::admin::{Credential, Operator, OperatorRole};
 use serde_json::{Map, Value, json};
 
-const OPEN_CLUSTER_WARNING: &str = "the cluster is open to all clients; operators count once `concur auth enable` has protected it";
+const OPEN_CLUSTER_WARNING: &str = "the cluster is open to all clients; operators count once `concur auth enable` has protected it, which needs a store as its primary namespace";
 
 /// Manage the operators of the whole cluster
 #[derive(Debug, Subcommand)]
@@ -93,7 +93,12 @@ impl OperatorCommand {
                 Self::Add { credential, role, cluster } => {
                     let ((name, password), admin) = (credential.read()?, cluster.connect_args.admin()?);
                     admin.add_operator(&name, role.into(), to_credential(&password)).await?;
-                    if admin.is_protected().await.is_ok_and(|is_protected| !is_protected) {
+                    let is_open = match admin.is_protected().await {
+                        Ok(is_protected) => !is_protected,
+                        // The primary namespace may not be a store.
+                        Err(_) => admin.operators().await.is_ok_and(|list| !list.protected),
+                    };
+                    if is_open {
                         print_message(MessageKind::Warning, OPEN_CLUSTER_WARNING);
                     }
                     cluster.print_role(&name, role)

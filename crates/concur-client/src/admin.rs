@@ -39,6 +39,7 @@ pub use concur::membership::{ChangeError, Configuration, Newcomer};
 pub use concur::offline::{Manifest, SavedBackup, SnapshotInfo};
 pub use concur_core::MemberState;
 pub use concur_directory::Goal;
+pub use concur_directory::alarms::divergence_alarm;
 pub use concur_measure::ClusterMeasurements;
 pub use connector::Notice;
 pub use directory_recovery::DirectoryRecovery;

@@ -5,6 +5,7 @@
 
 use crate::ClientError;
 use concur_directory::PRIMARY_ALIAS;
+use concur_directory::alarms::{DIVERGED_METADATA_KEY, INCONSISTENT_METADATA_KEY};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
 use concur_proto::concur::v1::{LocateRequest, MemberLocation, ReadRequest};
@@ -13,7 +14,7 @@ use concur_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 use std::error::Error as _;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Response, Status};
 
 /// The start of a member's reason for rejecting a probe. A proxy may send the same code.
 const NO_QUORUM_PREFIX: &str = "this member has no quorum";
@@ -34,6 +35,10 @@ pub(crate) enum Scope {
 pub(crate) struct Probe {
     /// Whether the member has a quorum and is caught up, if it reports that.
     pub(crate) has_quorum: Option<bool>,
+    /// Whether the member's copy has diverged, so that it rejects reads and writes.
+    pub(crate) is_diverged: bool,
+    /// Whether the member reports that its copy differs from another, and that no majority agrees.
+    pub(crate) is_disputed: bool,
     /// The namespace's members, if it reports them.
     pub(crate) members: Vec<MemberLocation>,
 }
@@ -86,8 +91,14 @@ pub(crate) fn probe_request(namespace: &str) -> Request<LocateRequest> {
 
 pub(crate) async fn probe_namespace(channel: &Channel, name: &str) -> Result<Probe, Status> {
     match DirectoryClient::new(channel.clone()).locate(probe_request(name)).await {
-        Ok(reply) => Ok(Probe { has_quorum: Some(true), members: reply.into_inner().members }),
-        Err(status) if status.message().starts_with(NO_QUORUM_PREFIX) => Ok(Probe { has_quorum: Some(false), members: Vec::new() }),
+        Ok(reply) => Ok(Probe {
+            has_quorum: Some(true),
+            is_diverged: false,
+            is_disputed: reply.metadata().contains_key(INCONSISTENT_METADATA_KEY),
+            members: reply.into_inner().members,
+        }),
+        Err(status) if status.metadata().contains_key(DIVERGED_METADATA_KEY) => Ok(Probe { is_diverged: true, ..Probe::default() }),
+        Err(status) if status.message().starts_with(NO_QUORUM_PREFIX) => Ok(Probe { has_quorum: Some(false), ..Probe::default() }),
         // etcd, a namespace's own port, or a release in which a node has one set of users.
         Err(status) if status.code() == Code::Unimplemented => Ok(Probe::default()),
         Err(status) => Err(status),
@@ -95,14 +106,16 @@ pub(crate) async fn probe_namespace(channel: &Channel, name: &str) -> Result<Pro
 }
 
 async fn probe_primary(channel: &Channel, address: &str) -> Result<Probe, Status> {
-    let members = match locate(channel, PRIMARY_ALIAS).await {
-        Ok(members) => members,
+    let result = DirectoryClient::new(channel.clone()).locate(LocateRequest { namespace: PRIMARY_ALIAS.into() }).await;
+    let is_diverged = result.as_ref().map_or_else(Status::metadata, Response::metadata).contains_key(DIVERGED_METADATA_KEY);
+    let members = match result {
+        Ok(response) => response.into_inner().members,
         Err(status) if status.source().is_some() => return Err(status),
         // Only a directory places the primary namespace elsewhere.
-        Err(_) => return Ok(Probe::default()),
+        Err(_) => return Ok(Probe { is_diverged, ..Probe::default() }),
     };
     if members.iter().any(|member| concur_tls::address(&member.client_url) == address) || lists_itself(channel).await {
-        return Ok(Probe { has_quorum: None, members });
+        return Ok(Probe { is_diverged, members, ..Probe::default() });
     }
     Err(Status::failed_precondition("this node is not a member of the primary namespace"))
 }

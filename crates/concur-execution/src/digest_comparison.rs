@@ -1,7 +1,7 @@
 //! `DigestComparison` finds the members whose state differs from the majority's, from the digests that they report in the log.
 //!
 //! The reports and the verdict are replicated. The [own report](DigestComparison::own_report) describes one copy of the state instead, and
-//! is stored with it. A diverged state therefore stays marked after a restart, in a snapshot and in a backup.
+//! is stored with it. A diverged state therefore stays marked after a restart, and in a copy of its data directory.
 
 use concur_core::{BatchId, Epoch, GroupId, ReplicaId, ReplicaSet, wire_enum, wire_struct};
 use std::collections::BTreeMap;

@@ -105,8 +105,11 @@ impl AccessControl {
     /// The status with which a node refers a caller to the members of the primary namespace.
     pub fn referral_status(&self) -> Status {
         let members = self.namespaces.primary_members();
-        self.namespaces.primary_redirection(format!(
-            "this node cannot verify the caller, because it is not a member of the primary namespace; use one of {members}"
-        ))
+        let is_diverged = |group: Arc<GroupEntry>| group.service::<StoreHandle>().is_some_and(|store| store.serving_state().is_diverged());
+        let reason = match self.namespaces.primary().is_some_and(is_diverged) {
+            true => "its copy of the primary namespace has diverged; use another",
+            false => "it is not a member of the primary namespace; use one",
+        };
+        self.namespaces.primary_redirection(format!("this node cannot verify the caller, because {reason} of {members}"))
     }
 }

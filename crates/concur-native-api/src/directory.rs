@@ -63,9 +63,15 @@ impl Directory for NativeFrontend {
         if let Some(response) = self.respond_with_identity(request.metadata()) {
             return Ok(response);
         }
-        if crate::probe::is_probe(request.metadata()) {
-            return self.respond_to_probe(name).await;
-        }
+        let is_probe = crate::probe::is_probe(request.metadata());
+        let mut result = if is_probe { self.respond_to_probe(name).await } else { self.locate_in_directory(name).await };
+        self.mark_if_diverged(name, result.as_mut().map_or_else(Status::metadata_mut, Response::metadata_mut));
+        result
+    }
+}
+
+impl NativeFrontend {
+    async fn locate_in_directory(&self, name: &str) -> Result<Response<pb::LocateReply>, Status> {
         let directory = match self.shared.directory.local_copy() {
             // The namespace may have been created a moment ago.
             Some(copy) if find_ready(&copy, name).is_none() => self.shared.directory.newest_copy().await,
@@ -75,9 +81,7 @@ impl Directory for NativeFrontend {
         let namespace = find_ready(&directory, name).ok_or_else(|| Status::not_found(format!("there is no namespace `{name}`")))?;
         Ok(Response::new(pb::LocateReply { members: locations(&directory, &namespace.configuration) }))
     }
-}
 
-impl NativeFrontend {
     /// Authorises a request and carries it out. The reply has only what the sender may see.
     pub(crate) async fn send_to_directory(
         &self,

@@ -3,7 +3,8 @@
 
 use crate::NativeFrontend;
 use concur_core::Wire;
-use concur_directory::ClusterIdentity;
+use concur_directory::alarms::{DIVERGED_METADATA_KEY, INCONSISTENT_ALARM, INCONSISTENT_METADATA_KEY};
+use concur_directory::{ClusterIdentity, PRIMARY_ALIAS};
 use concur_node::handle::MemberState;
 use concur_proto::concur::v1 as pb;
 use std::time::Duration;
@@ -32,6 +33,15 @@ impl NativeFrontend {
         Some(response)
     }
 
+    /// Marks a response, so that a client that sends each call only once chooses another member.
+    pub(crate) fn mark_if_diverged(&self, name: &str, metadata: &mut MetadataMap) {
+        let namespaces = &self.shared.access.namespaces;
+        let group = if name == PRIMARY_ALIAS { namespaces.primary() } else { namespaces.groups.get(name) };
+        if group.and_then(|group| group.views()).is_some_and(|views| views.borrow().is_diverged) {
+            metadata.insert(DIVERGED_METADATA_KEY, MetadataValue::from_static("true"));
+        }
+    }
+
     /// The directory reports a created or restored namespace as ready a moment before its voters serve it.
     async fn await_new_replica(&self, name: &str) {
         let groups = &self.shared.access.namespaces.groups;
@@ -51,6 +61,9 @@ impl NativeFrontend {
     pub(crate) async fn respond_to_probe(&self, namespace: &str) -> Result<Response<pb::LocateReply>, Status> {
         self.await_new_replica(namespace).await;
         let status = self.find_group(namespace)?.any_handle().status().await.map_err(crate::rejection_status)?;
+        if status.is_diverged {
+            return Err(Status::unavailable(concur_kv_service::StoreRequestError::Diverged.to_string()));
+        }
         let is_member = matches!(status.state, MemberState::Voter | MemberState::Observer | MemberState::ChangingEpoch);
         if !is_member || status.leader == 0 || status.behind > LAG_MAX {
             return Err(Status::unavailable("this member has no quorum, or is not caught up"));
@@ -59,6 +72,9 @@ impl NativeFrontend {
         let members = directory.map(|directory| crate::directory::locations(&directory, &status.configuration)).unwrap_or_default();
         let mut response = Response::new(pb::LocateReply { members });
         response.metadata_mut().insert_bin(REGION_HEADER, MetadataValue::from_bytes(self.shared.region.as_bytes()));
+        if status.alarms.contains(&INCONSISTENT_ALARM) {
+            response.metadata_mut().insert(INCONSISTENT_METADATA_KEY, MetadataValue::from_static("true"));
+        }
         Ok(response)
     }
 }

@@ -24,9 +24,6 @@ pub fn snapshot_namespace(header: &SnapshotHeader) -> Option<String> {
     String::from_utf8(header.mark[offset + NAME_SEPARATOR.len()..].to_vec()).ok()
 }
 
-/// The stored key of the members' latest comparison of digests. It sorts after the configuration and before the sessions.
-const DIGEST_COMPARISON_KEY: &[u8] = b"\0d";
-
 pub(super) struct SnapshotOrigin {
     pub(super) cluster: u64,
     pub(super) node: u64,
@@ -48,17 +45,11 @@ pub(super) fn stream(
         let mark = [&view.mark[..], NAME_SEPARATOR, origin.namespace.as_bytes()].concat().into();
         let header = SnapshotHeader { cluster: origin.cluster, node: origin.node, group: origin.group, mark };
         let mut writer = SnapshotWriter::new(out, &header).map_err(snapshot_failure)?;
-        let mut preceding_entries = Vec::new();
         for entry in view.entries().map_err(engine_failure)? {
             let (key, value) = entry.map_err(engine_failure)?;
-            // Earlier releases of `concur` reject a snapshot with the comparison, which matters only as the mark of a diverged copy.
-            if key[..] <= *DIGEST_COMPARISON_KEY {
-                preceding_entries.push((key.clone(), value.clone()));
-                if key == DIGEST_COMPARISON_KEY && matches!(concur_replica::is_diverged(&preceding_entries), Ok(false)) {
-                    continue;
-                }
+            if key != concur_replica::DIGEST_COMPARISON_KEY {
+                writer.write_entry(&key, &value).map_err(snapshot_failure)?;
             }
-            writer.write_entry(&key, &value).map_err(snapshot_failure)?;
         }
         writer.finish().map_err(snapshot_failure)?;
         recorder.finish(is_caught_up);

@@ -16,6 +16,8 @@ pub struct GroupView {
     pub is_leader: bool,
     /// Whether the voters that this member reaches form a quorum.
     pub has_quorum: bool,
+    /// Whether this member's state differs from the majority's. It then rejects every request until it is rebuilt.
+    pub is_diverged: bool,
     /// The members, the strategy and the epoch.
     pub configuration: Arc<Configuration>,
 }

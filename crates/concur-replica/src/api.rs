@@ -14,6 +14,9 @@ use std::time::Duration;
 
 pub use concur_core::MemberState;
 
+/// The trace note for a snapshot that this replica cannot load.
+pub const MALFORMED_SNAPSHOT_NOTE: &str = "malformed snapshot dropped";
+
 /// The default for [`Settings::pending_commands_max`].
 pub const PENDING_COMMANDS_MAX: usize = 16_384;
 

@@ -10,6 +10,8 @@ use std::sync::Arc;
 pub(crate) const MARK_KEY: &[u8] = b"\0m";
 /// The key of the configuration of the epoch in which that position lies.
 pub(crate) const CONFIGURATION_KEY: &[u8] = b"\0c";
+/// The key of the latest comparison of digests. Snapshot files omit it: a restore drops its verdict, and earlier releases reject it.
+pub const DIGEST_COMPARISON_KEY: &[u8] = b"\0d";
 /// The prefix of the entries about applied batches and sessions.
 pub(crate) const REPLICA_PREFIX: u8 = 0;
 /// The prefix of the state machine's entries.

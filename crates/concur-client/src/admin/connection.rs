@@ -5,7 +5,10 @@ use crate::auth_state::AuthState;
 use crate::error::{is_grpc_response, is_token_rejection, root_cause_message};
 use crate::headers::RequestHeaders;
 use crate::scope::{Scope, probe_namespace};
+use concur_directory::PRIMARY_ALIAS;
 use concur_kv::KvError;
+use concur_proto::concur::admin::v1::LocateRequest;
+use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{StatusReply, StatusRequest};
 use concur_proto::etcdserverpb as pb;
@@ -163,6 +166,17 @@ impl Connection {
 
     pub(crate) async fn native_status(&self) -> Result<StatusReply, Status> {
         Ok(self.attempt(client!(ConcurClient, self).status(StatusRequest {})).await?.into_inner())
+    }
+
+    /// This server's warnings about the connection's namespace; `None` if it reports none to this user, or has only etcd's API.
+    pub async fn warnings(&self) -> Option<Vec<String>> {
+        let name = if let Some(name) = self.scope.namespace() {
+            name.to_owned()
+        } else {
+            let request = LocateRequest { namespace: PRIMARY_ALIAS.into() };
+            self.attempt(client!(AdminClient, self).locate(request)).await.ok()?.into_inner().namespace
+        };
+        Some(self.native_status().await.ok()?.groups.into_iter().find(|group| group.namespace == name)?.warnings)
     }
 
     /// Returns this server's member list.

@@ -27,7 +27,7 @@ pub(super) struct Search<'a> {
     queue: VecDeque<String>,
     probed: BTreeSet<String>,
     probes: JoinSet<(String, Result<Finding>)>,
-    /// The observers, and the members without a quorum.
+    /// The observers, the diverged members, and those without a quorum.
     deferred: VecDeque<Node>,
     /// The addresses of the voters, if a directory has named them.
     pub(super) voters: Vec<String>,
@@ -41,8 +41,10 @@ pub(super) struct Search<'a> {
 pub(super) struct Node {
     pub(super) endpoint: String,
     pub(super) channel: Channel,
-    /// False for an observer, and for a member without a quorum.
+    /// False for an observer, a diverged member, and a member without a quorum.
     pub(super) is_preferred: bool,
+    /// See [`Probe::is_disputed`].
+    pub(super) is_disputed: bool,
 }
 
 enum Finding {
@@ -88,7 +90,12 @@ impl<'a> Search<'a> {
                     self.add_voters(&probe.members);
                     let is_observer = |member: &MemberLocation| !member.is_voter && concur_tls::address(&member.client_url) == endpoint;
                     let is_preferred = probe.has_quorum.is_none_or(|has_quorum| has_quorum && !probe.members.iter().any(is_observer));
-                    return Some(Node { endpoint, channel, is_preferred });
+                    return Some(Node {
+                        endpoint,
+                        channel,
+                        is_preferred: is_preferred && !probe.is_diverged,
+                        is_disputed: probe.is_disputed,
+                    });
                 }
                 (_, Ok(Finding::Outside(status, members))) => {
                     self.add_voters(&members);
@@ -158,7 +165,7 @@ async fn examine(connector: &Connector, endpoint: &str) -> Result<Finding> {
     let (channel, namespace) = (connector.open_channel(endpoint).await?, connector.scope.namespace().unwrap_or(PRIMARY_ALIAS));
     match connector.scope.probe(&channel, endpoint).await {
         Ok(mut probe) => {
-            if probe.has_quorum == Some(false) {
+            if probe.has_quorum == Some(false) || probe.is_diverged {
                 probe.members = locate(&channel, namespace).await.unwrap_or_default();
             }
             Ok(Finding::Inside(channel, probe))

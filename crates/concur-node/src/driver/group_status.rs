@@ -6,7 +6,7 @@ use super::reports::GroupCondition;
 use crate::group_view::GroupView;
 use crate::handle::{GroupStatus, MemberStatus};
 use concur_core::{ReplicaId, StateMachine};
-use concur_directory::alarms::{DIVERGED_ALARM, DIVERGENCE_PREFIX, INCONSISTENT_ALARM};
+use concur_directory::alarms::{DIVERGED_ALARM, DIVERGENCE_PREFIX, INCONSISTENT_ALARM, NO_MAJORITY_PHRASE};
 use concur_peers::{Role, describe_exclusion};
 use concur_replica::{Divergence, MemberState, RegionFault};
 use std::collections::BTreeMap;
@@ -145,7 +145,7 @@ impl<M: StateMachine> LocalReplica<M> {
         });
         let disputed = (!disputed_members.is_empty()).then(|| {
             let names = disputed_members.iter().map(|id| self.member_name(id)).collect::<Vec<_>>().join(", ");
-            format!("the states of {names} differ, and no majority agrees; start any missing voter, or restore one member's snapshot")
+            format!("the states of {names} differ, {NO_MAJORITY_PHRASE}; start any missing voter, or restore one member's snapshot")
         });
         diverged.chain(disputed).map(move |problem| format!("{DIVERGENCE_PREFIX}{namespace}: {problem}"))
     }
@@ -195,6 +195,7 @@ impl<M: StateMachine> LocalReplica<M> {
             leader: leader.map(|id| self.member_name(id).to_owned()),
             is_leader: leader == Some(self.me()),
             has_quorum: self.has_quorum(nodes),
+            is_diverged: self.replica.is_diverged(),
             configuration: status.configuration.clone(),
         };
         self.views.send_if_modified(|current| std::mem::replace(current, view) != *current);

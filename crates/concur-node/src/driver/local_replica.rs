@@ -124,6 +124,7 @@ pub(crate) struct CachedStatus {
     pub(super) logged_leader: Option<ReplicaId>,
     /// The last logged reason for delaying a transfer to the preferred leader.
     pub(super) logged_transfer_delay: Option<String>,
+    pub(super) has_logged_malformed_snapshot: bool,
 }
 
 impl<M: StateMachine> LocalReplica<M> {
@@ -144,6 +145,7 @@ impl<M: StateMachine> LocalReplica<M> {
             executes_everywhere: options.executes_everywhere,
             views: watch::Sender::new(GroupView {
                 state: replica.role(),
+                is_diverged: replica.is_diverged(),
                 configuration: replica.settings().configuration.clone(),
                 ..GroupView::default()
             }),

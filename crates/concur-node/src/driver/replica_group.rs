@@ -106,12 +106,24 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             self.output.clear();
             (self.local.has_new_events, self.has_effects, self.needs_tick) = (false, true, true);
             self.local.replica.set_process_pause(process_pause);
-            self.local.replica.step(clock.now(), clock.wall_clock_ms(), &mut self.output);
+            let started_at = clock.now();
+            self.local.replica.step(started_at, clock.wall_clock_ms(), &mut self.output);
+            let duration = clock.now().since(started_at);
+            if duration > self.local.replica.settings().config.election {
+                let cause = "the state machine is slow, or the process was paused";
+                tracing::warn!(namespace = self.local.name, ?duration, "one step delayed the heartbeats by an election timeout: {cause}");
+            }
             self.has_changed |= self.output.has_state_changed;
             self.check_quorum_space();
             // Trace notes about a single instance are not logged: there is one for every command.
             for (note, _) in self.output.trace_notes.iter().filter(|(_, instance)| instance.is_none()) {
                 tracing::debug!(namespace = self.local.name, "{note}");
+                if *note == concur_replica::MALFORMED_SNAPSHOT_NOTE
+                    && !std::mem::replace(&mut self.local.cached_status.has_logged_malformed_snapshot, true)
+                {
+                    let remedy = "if the other members run a program with its own state machine, start that program instead";
+                    tracing::warn!(namespace = self.local.name, "cannot load another member's snapshot; {remedy}");
+                }
             }
         }
         self.has_effects

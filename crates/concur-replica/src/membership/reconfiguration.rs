@@ -87,6 +87,11 @@ impl Membership {
         if let Some(id) = next.voters().iter().next().filter(|_| next.voters().is_subset(cx.divergence.diverged_members)) {
             return Err(diverged_error(id, cx));
         }
+        if let Change::Lead { id } = change
+            && cx.divergence.diverged_members.contains(*id)
+        {
+            return Err(diverged_error(*id, cx));
+        }
         let caught_up_members = group.caught_up_members();
         if let Some(error) = next.quorum_error(&strategy, caught_up_members) {
             return Err(error);

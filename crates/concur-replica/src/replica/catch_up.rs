@@ -1,7 +1,7 @@
 //! Catching up: the replica applies the entries of a feed, or replaces its state with a snapshot.
 
 use super::Replica;
-use crate::api::{Decision, InstalledSnapshot, Output};
+use crate::api::{Decision, InstalledSnapshot, MALFORMED_SNAPSHOT_NOTE, Output};
 use crate::divergence::drop_obsolete_reports;
 use crate::snapshot::receiver::ReceivedSnapshot;
 use concur_core::{Epoch, Frontier, Ordering, ReplicaId, StateMachine, Value};
@@ -141,7 +141,7 @@ impl<M: StateMachine> Replica<M> {
     fn install_snapshot(&mut self, snapshot: ReceivedSnapshot<M>, out: &mut Output) {
         let ReceivedSnapshot { mark, configuration, applied_table, machine_loader, entry_count } = snapshot;
         if machine_loader.finish(&mut self.state.machine).is_err() {
-            return out.trace_notes.push(("malformed snapshot dropped", None));
+            return out.trace_notes.push((MALFORMED_SNAPSHOT_NOTE, None));
         }
         // The whole snapshot goes to the engine, and supersedes all earlier changes.
         self.storage.record_flush(&self.state.machine.changes());

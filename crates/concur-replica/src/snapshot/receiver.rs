@@ -11,7 +11,7 @@
 //! stay ahead in some lane for ever: new proposals depend on the truncated instances, and so wait for the snapshot.
 
 use super::sender::CHUNKS_IN_FLIGHT_MAX;
-use crate::api::{FetchedChunk, Output};
+use crate::api::{FetchedChunk, MALFORMED_SNAPSHOT_NOTE, Output};
 use crate::context::Context;
 use crate::peers::Peers;
 use crate::peers::group_view::GroupView;
@@ -187,7 +187,7 @@ impl<M> SnapshotReceiver<M> {
         let staged_state = incoming.staged_state.get_or_insert_with(|| StagedState::new((self.loader)(machine)));
         if staged_state.add(chunk.entries.clone()).is_err() {
             self.incoming_snapshot = None;
-            return out.trace_notes.push(("malformed snapshot dropped", None));
+            return out.trace_notes.push((MALFORMED_SNAPSHOT_NOTE, None));
         }
         // Only the ids of applied batches precede the configuration, whose rule may be later than the one that this replica joined with.
         let configuration = staged_state.metadata.configuration.as_ref();
@@ -208,13 +208,13 @@ impl<M> SnapshotReceiver<M> {
         let mut incoming = self.incoming_snapshot.take()?;
         let StagedState { metadata, machine_loader, entry_count } = incoming.staged_state.take()?;
         let ReplicaMetadata { mark: Some(mark), configuration: Some(configuration), applied_table } = metadata else {
-            return reject("malformed snapshot dropped");
+            return reject(MALFORMED_SNAPSHOT_NOTE);
         };
         let starts_epoch = mark.frontier.epoch > cx.epoch() || cx.lifecycle.is_empty();
         let is_valid = cx.settings.is_valid_configuration(&configuration, mark.frontier.epoch);
         // The protocol starts from the snapshot once it is stored. If that failed, this replica could never start again.
         if !is_valid || (starts_epoch && !cx.settings.can_start_protocol(&configuration, &mark, cx.now)) {
-            return reject("malformed snapshot dropped");
+            return reject(MALFORMED_SNAPSHOT_NOTE);
         }
         if mark.frontier.epoch < cx.epoch() || cx.lifecycle.is_changing_epoch() {
             return reject("snapshot of another epoch dropped");

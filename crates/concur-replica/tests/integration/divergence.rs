@@ -3,7 +3,7 @@
 use crate::test_cluster::{Setup, TestCluster};
 use concur_core::{ReplicaId, ReplicaSet, Strategy};
 use concur_peers::{Change, Outcome};
-use concur_replica::{Divergence, MemberState, Refused, is_diverged, stored_key};
+use concur_replica::{DIGEST_COMPARISON_KEY, Divergence, MemberState, Refused, is_diverged, stored_key};
 use std::time::Duration;
 
 /// Longer than the interval between rounds.
@@ -44,6 +44,7 @@ fn diverged_member_votes_but_serves_nothing_until_it_is_rebuilt() {
         cluster.run_until("all name it", |it| (0..3).all(|index| verdict(it, index).diverged_members == ReplicaSet::one(ReplicaId(2))));
         let is_marked = |index: usize| is_diverged(&Vec::from_iter(cluster.nodes[index].stored_state.clone())).unwrap();
         assert_eq!([0, 1, 2].map(is_marked), [false, false, true], "{name}");
+        assert!(cluster.nodes[2].stored_state.contains_key(DIGEST_COMPARISON_KEY), "{name}");
         cluster.crash(2);
         cluster.start(2);
         for request_id in [cluster.submit_strong_read(2, 1), cluster.submit_command(2, None, &[1, 1])] {
@@ -67,11 +68,17 @@ fn diverged_member_neither_leads_nor_sends_snapshots() {
     for &strategy in concur_decision::registry() {
         let (name, mut cluster) = (strategy.traits.name, start_cluster(setup(strategy, 3)));
         corrupt(&mut cluster, 0);
-        cluster.run_until("it has diverged", |it| it.replica(0).is_diverged());
         if strategy.traits.has_leader {
             cluster.run_for(Duration::from_secs(1));
-            assert!(matches!(cluster.request_change(1, Change::Lead { id: ReplicaId(0) }), Outcome::Done(_)), "{name}");
+            cluster.request_change(1, Change::Lead { id: ReplicaId(0) });
+            cluster.run_until("it leads", |it| it.replica(0).inspect().is_leader());
+        }
+        cluster.run_until("it has diverged", |it| it.replica(0).is_diverged());
+        if strategy.traits.has_leader {
             cluster.run_until("another member leads", |it| (1..3).any(|index| it.replica(index).inspect().is_leader()));
+            cluster.run_for(Duration::from_secs(1));
+            let outcome = cluster.request_change(1, Change::Lead { id: ReplicaId(0) });
+            assert!(matches!(outcome, Outcome::Refused(error) if error.to_string().contains("has diverged")), "{name}");
         }
         cluster.crash(2);
         (0..30).for_each(|_| write(&mut cluster, 1));

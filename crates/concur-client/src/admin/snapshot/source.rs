@@ -15,7 +15,13 @@ pub(crate) async fn save_from_any_member(transfer: &Transfer<'_>, allow_stale: b
     while let Some(node) = search.next().await {
         let connection = connector.connection(node.endpoint, node.channel)?;
         match save(transfer, &connector, &connection, Staleness::Rejected).await {
-            Ok(saved) => return Ok(saved),
+            Ok(saved) => {
+                if node.is_disputed {
+                    let (name, endpoint) = (transfer.namespace, &connection.endpoint);
+                    connector.warn(&format!("the members of {name} differ, and this is the state of {endpoint}; see `concur status`"));
+                }
+                return Ok(saved);
+            }
             Err(SaveError::Stale) => drop(stale_member.get_or_insert(connection.clone())),
             // A later member may also fail because it cannot verify the token.
             Err(SaveError::Failed(failure)) if failure.is_transient() || stale_member.is_some() || first_failure.is_some() => {
