@@ -64,7 +64,10 @@ async fn run(arguments: &[&str]) -> Result<()> {
         ["add", name, amount] => println!("{}", client()?.execute(&add(name, amount.parse()?)).await?.value),
         ["get", name] => println!("{}", client()?.query(Level::Strong, &name.into()).await?.value),
         ["recover", member] => {
-            offline::recover_with(&system()?.data_dir_of(member), concur::find, &Default::default(), |_| Typed::<Counter>::default())?;
+            let (data_dir, options) = (system()?.data_dir_of(member), offline::RecoveryOptions::default());
+            for group in offline::recover_with(&data_dir, concur::find, &options, |_| Typed::<Counter>::default())? {
+                println!("recovered from epoch {}, position {}", group.before.epoch.0, group.revision);
+            }
         }
         [] => {
             let cluster = System { network: Network::InProcess, ..System::default() }.concur_typed::<Counter>().await?;

@@ -126,7 +126,10 @@ impl<'s> RetryState<'s> {
         let prefix = if self.may_be_applied { "one attempt had an unknown outcome, and the last one failed: " } else { "" };
         self.may_be_applied = !self.is_unapplied(status);
         let node = self.node.take().unwrap_or_else(|| self.client.members.current());
-        self.last_error = format!("{prefix}{}: {}", node.address, root_cause_message(status));
+        // A member also says this of an unused session or a committed query, which would contradict the final error.
+        let is_harmless = !self.has_effect && status.message().ends_with("the command may still be applied");
+        let cause = if is_harmless { "the reply timed out or was too large".into() } else { root_cause_message(status) };
+        self.last_error = format!("{prefix}{}: {cause}", node.address);
         if classify(status) != ErrorClass::WrongMember {
             self.member_error = Some(self.last_error.clone());
         } else if let Some(member_error) = &self.member_error {

@@ -21,8 +21,8 @@ pub enum NodeError {
     Engine(#[from] EngineError),
     /// The recovered data is inconsistent.
     #[error(
-        "group `{group}`: {error}. This node must not vote with this data: move the data directory away and let the node rejoin with \
-        an empty one"
+        "group `{group}`: {error}. If a program with its own state machine wrote this data, start that program \
+         instead. Otherwise this node must not vote with this data: move the data directory away and let the node rejoin with an empty one"
     )]
     Corrupt {
         /// The namespace.

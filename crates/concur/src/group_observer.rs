@@ -5,8 +5,8 @@ use tokio::sync::watch;
 
 /// A stream of [`GroupView`]s. A slow reader skips to the latest view, so it never delays the member.
 ///
-/// It follows the namespace's name through recoveries, restores and moves. While the member runs no copy of the namespace, the view is the
-/// default: without a leader or members.
+/// It follows the namespace's name through recoveries, restores and moves. While the member runs no copy of the namespace, the view has the
+/// state `Removed`, and no leader or members.
 #[derive(Debug, Clone)]
 pub struct GroupObserver {
     groups: Groups,
@@ -29,7 +29,7 @@ impl GroupObserver {
             self.readiness.has_changed().ok()?;
             // The last view of a stopped group could still say that this member leads.
             let mut views = self.groups.get(&self.namespace).and_then(|group| group.views()).filter(|views| views.has_changed().is_ok());
-            let view = Some(views.as_mut().map(|views| views.borrow_and_update().clone()).unwrap_or_default());
+            let view = Some(views.as_mut().map_or_else(view_without_copy, |views| views.borrow_and_update().clone()));
             if view != self.last_view {
                 self.last_view.clone_from(&view);
                 return view;
@@ -41,4 +41,10 @@ impl GroupObserver {
             }
         }
     }
+}
+
+fn view_without_copy() -> GroupView {
+    let mut view = GroupView::default();
+    view.state = concur_core::MemberState::Removed;
+    view
 }

@@ -3,7 +3,7 @@
 use concur::typed::{Context, Machine, Map, Maps, Rejection, Typed, decode_reply, encode_command};
 use concur::{Footprint, Member, Network, RunningMember, System};
 use concur_client::typed::{TypedClient, TypedError};
-use concur_client::{ClientError, FencingToken, Level, Options, Store, Watch};
+use concur_client::{ClientError, FencingToken, Level, LockOptions, Options, Store, Watch};
 use concur_sim::MachineCheck;
 use concur_testkit::{TempDir, free_address};
 use serde::{Deserialize, Serialize};
@@ -73,6 +73,37 @@ fn typed_machine_passes_the_check() {
     check.run(Typed::<Counter<2>>::for_tests, generate, encode_command::<Counter<2>>).unwrap();
 }
 
+/// Its map is not listed.
+#[derive(Default)]
+struct Unlisted(Map<(), ()>);
+
+impl Machine for Unlisted {
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn introduced_in((): &()) -> u32 {
+        1
+    }
+
+    fn maps(&mut self, _: &mut Maps<'_>) {}
+
+    fn apply(&mut self, (): (), _: &Context) {
+        self.0.insert((), ());
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+#[test]
+fn machine_that_rejects_every_command_fails_the_check() {
+    let check = MachineCheck { sequences: 1, ..MachineCheck::default() };
+    let failure = check.run(Typed::<Unlisted>::for_tests, |_| (), encode_command::<Unlisted>).unwrap_err();
+    assert!(failure.rule == "panic" && failure.message.contains("list it in") && failure.commands.len() == 1, "{failure}");
+    assert_eq!(check.run(Typed::<Counter<1>>::for_tests, |_| (), |()| "malformed".into()).unwrap_err().rule, "effect");
+}
+
 #[tokio::test]
 async fn new_command_is_rejected_until_the_last_member_is_upgraded() {
     let (directory, names) = (TempDir::new("typed"), ["n1", "n2", "n3"]);
@@ -106,6 +137,19 @@ async fn new_command_is_rejected_until_the_last_member_is_upgraded() {
     for member in new_members {
         member.stop().await.unwrap();
     }
+
+    let error = system.node("n1").await.err().unwrap().to_string();
+    assert!(error.contains("start that program instead"), "{error}");
+    let (data_dir, mut options) = (system.data_dir_of("n1"), concur::offline::RecoveryOptions::default());
+    options.ignore_quorum = true;
+    let error = concur::offline::recover_with(&data_dir, concur::find, &options, |_| Typed::<Counter<1>>::default()).unwrap_err();
+    assert!(error.to_string().contains("this program has version 1: upgrade it"), "{error}");
+    let recover = || concur::offline::recover_with(&data_dir, concur::find, &options, |_| Typed::<Counter<2>>::default()).unwrap();
+    recover();
+    let survivor = system.node_typed::<Counter<2>>("n1").await.unwrap();
+    assert_eq!(TypedClient::<Counter<2>>::open(in_process(&survivor)).unwrap().execute(&Command::Increment(0)).await.unwrap().value, 1);
+    survivor.stop().await.unwrap();
+    assert!(recover()[0].revision > 0);
 }
 
 #[tokio::test]
@@ -146,6 +190,42 @@ async fn store_works_in_a_member_without_listeners() {
     drop((lock, watcher));
     cluster.stop().await.unwrap();
     assert!(matches!(Store::open(options).unwrap().put("k", "v").await, Err(ClientError::NotDone(_))));
+}
+
+#[tokio::test]
+async fn elections_and_recipes_work_in_process() {
+    let cluster = System { network: Network::InProcess, ..System::default() }.concur().await.unwrap();
+    let [first, second] = [0, 1].map(|index| Store::open(in_process(&cluster.members()[index])).unwrap());
+    let scenario = async {
+        let leadership = first.campaign("election", "a", LockOptions::new(TIMEOUT)).await.unwrap();
+        let (token, mut observer) = (leadership.token(), second.observe("election"));
+        assert_eq!(observer.next().await.unwrap().unwrap().value, "a");
+        let (successor, release) = tokio::join!(second.campaign("election", "b", LockOptions::new(TIMEOUT)), leadership.release());
+        assert!(release.is_ok() && successor.as_ref().unwrap().token() > token);
+        while observer.next().await.unwrap().is_none_or(|leader| leader.value != "b") {}
+
+        let [own, other] = [&first, &second].map(|store| store.barrier("barrier", 2.try_into().unwrap()));
+        let generation = own.generation().await.unwrap();
+        tokio::try_join!(own.wait("a", generation, TIMEOUT), other.wait("b", generation, TIMEOUT)).unwrap();
+
+        let absent = second.document("settings").read().await.unwrap();
+        first.document("settings").update(|_| Some("1".into())).await.unwrap();
+        assert_eq!(second.document("settings").changed(&absent).await.unwrap().value(), Some(&b"1"[..]));
+
+        let membership = first.group("group").join("a", "data", TIMEOUT).await.unwrap();
+        let view = second.group("group").view().await.unwrap();
+        assert_eq!(view.members["a"], "data");
+        membership.leave().await.unwrap();
+        assert!(second.group("group").changed(&view).await.unwrap().members.is_empty());
+
+        let discovery = second.service("service").discover(TIMEOUT).await.unwrap();
+        let instances = discovery.instances();
+        let registration = first.service("service").register("a", "address", TIMEOUT).await.unwrap();
+        assert_eq!(discovery.changed(&instances).await["a"], "address");
+        registration.deregister().await.unwrap();
+    };
+    tokio::time::timeout(TIMEOUT * 2, Box::pin(scenario)).await.unwrap();
+    cluster.stop().await.unwrap();
 }
 
 /// A command adds that many rows, with scattered keys.

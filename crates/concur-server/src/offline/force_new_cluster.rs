@@ -31,6 +31,7 @@ use concur_store::engine::{Engine, EngineError, RedbEngine};
 use concur_store::log::Log;
 use concur_tree::Tree;
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +42,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 type StateEntries = Vec<(Bytes, Bytes)>;
 /// Calls [`Survivor::replay_log`] with an application's own state machine.
 type CustomReplay<'a> =
-    dyn Fn(&Survivor<'_>, Configuration, concur_kv::Ordering, StateEntries, Vec<Bytes>) -> Result<(StateEntries, u64), Corrupt> + 'a;
+    dyn Fn(&Survivor<'_>, Configuration, concur_kv::Ordering, StateEntries, Vec<Bytes>) -> Result<(StateEntries, u64, u64), Corrupt> + 'a;
 
 /// The result of a forced recovery for one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +53,7 @@ pub struct RecoveredGroup {
     pub before: Configuration,
     /// The new configuration.
     pub after: Configuration,
-    /// The store's revision or the tree's zxid after the recovery.
+    /// The store's revision or the tree's zxid after the recovery. For another machine, the number of decisions in its last epoch.
     pub revision: i64,
     /// The revision of the stored state, before the log was replayed.
     pub kept_revision: i64,
@@ -100,7 +101,7 @@ pub fn recover(
 ///
 /// # Errors
 ///
-/// The same as for [`recover`].
+/// The same as for [`recover`]. It also fails if the machine panics, or is older than the state.
 pub fn recover_with<M: StateMachine>(
     data_dir: &Path,
     find_strategy: fn(&str) -> Option<Strategy>,
@@ -279,6 +280,11 @@ fn divergence_error(namespace: &str) -> NodeError {
     NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(reason) }
 }
 
+fn panic_error(payload: &(dyn std::any::Any + Send)) -> NodeError {
+    let message = payload.downcast_ref::<String>().map(String::as_str).or_else(|| payload.downcast_ref::<&str>().copied());
+    NodeError::Io { what: "the state machine cannot apply the log".into(), source: std::io::Error::other(message.unwrap_or("it panicked")) }
+}
+
 fn is_sole_voter(configuration: &Configuration, name: &str) -> bool {
     matches!(&configuration.members[..], [member] if member.name == name && member.role.votes())
 }
@@ -390,16 +396,17 @@ impl<'a> StoppedNode<'a> {
         let survivor = Survivor { identity, has_joined, group, find_strategy: self.find_strategy };
         let records = self.records.get(&group).cloned().unwrap_or_default();
         let replayed = if let Some(replay) = custom_replay {
-            replay(&survivor, before.clone(), ordering, entries, records)
+            catch_unwind(AssertUnwindSafe(|| replay(&survivor, before.clone(), ordering, entries, records)))
+                .map_err(|payload| panic_error(&*payload))?
         } else if before.kind == concur_tree::KIND {
             survivor.replay_log(Tree::new(), before.clone(), ordering, entries, records)
         } else {
             let store = Kv::new(concur_kv::Config { ordering, ..concur_kv::Config::default() });
             survivor.replay_log(store, before.clone(), ordering, entries, records)
         };
-        let (entries, term) = replayed.map_err(corruption_error)?;
+        let (entries, term, decision_count) = replayed.map_err(corruption_error)?;
         let configuration = configuration_of(&entries).map_err(corruption_error)?.unwrap_or_default();
-        let (_, revision) = summarise(&entries)?;
+        let revision = if custom_replay.is_some() { i64::try_from(decision_count).unwrap_or(i64::MAX) } else { summarise(&entries)?.1 };
         let is_member = configuration.member_by_name(&identity.name).is_some();
         // A namespace that no client has written to may still lack the users that protect it.
         let is_unfinished = self.hosted.hidden.contains(&group) && revision <= Revision::EMPTY.0 && custom_replay.is_none();
@@ -476,7 +483,7 @@ struct Survivor<'a> {
 }
 
 impl Survivor<'_> {
-    /// Applies the log's records to the stored state. Also returns the last term.
+    /// Applies the log's records to the stored state. Also returns the last term, and the number of decisions in the last epoch.
     fn replay_log(
         &self,
         machine: impl StateMachine,
@@ -484,14 +491,14 @@ impl Survivor<'_> {
         ordering: concur_kv::Ordering,
         entries: StateEntries,
         records: Vec<Bytes>,
-    ) -> Result<(StateEntries, u64), Corrupt> {
+    ) -> Result<(StateEntries, u64, u64), Corrupt> {
         let strategy = (self.find_strategy)(&configuration.strategy).ok_or_else(|| {
             Corrupt::new(format!("the group uses the strategy `{}`, which this binary does not support", configuration.strategy))
         })?;
-        let Some(me) = configuration.member_by_name(&self.identity.name).map(|member| member.id) else { return Ok((entries, 0)) };
+        let Some(me) = configuration.member_by_name(&self.identity.name).map(|member| member.id) else { return Ok((entries, 0, 0)) };
         let settings = self.settings(me, &configuration, strategy, ordering);
         let replica = replay_log(settings, RecoveredState { records, state_entries: entries }, None, machine)?.replica;
-        Ok((replica.snapshot().1, replica.term()))
+        Ok((replica.snapshot().1, replica.term(), replica.mark().frontier.count()))
     }
 
     fn settings(&self, me: ReplicaId, configuration: &Configuration, strategy: Strategy, ordering: concur_kv::Ordering) -> Settings {

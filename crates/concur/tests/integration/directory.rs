@@ -37,7 +37,8 @@ async fn namespace_is_created_moved_and_removed() {
     update.members = Some(vec![last.name().into()]);
     directory.send(DirectoryRequest::update_namespace("orders", update)).await.unwrap();
     wait_for(async || first.store("orders").is_none().then_some(())).await;
-    assert_eq!(observer.next().await, Some(concur::GroupView::default()));
+    let view = observer.next().await.unwrap();
+    assert!(view.state == concur_core::MemberState::Removed && view.leader.is_none() && view.configuration.members.is_empty());
     assert_eq!(wait_for(async || last.store("orders")).await.get("key").await.unwrap().as_deref(), Some(&b"value"[..]));
 
     directory.send(DirectoryRequest::remove_namespace("orders", false)).await.unwrap();
