@@ -75,6 +75,8 @@ pub struct NodeListing {
     pub addresses: Vec<String>,
     /// The incarnation of its disk.
     pub incarnation: u64,
+    /// Whether it was given a password for `root`.
+    pub has_root_password: bool,
     /// The record of its cluster, if the disk is a founder.
     pub(crate) bootstrap: Option<BootstrapRecord>,
     /// The members' reply, if the node joins at this start.

@@ -234,7 +234,14 @@ impl<'a> Enrolment<'a> {
             }
         }
         let addresses = self.list.values().cloned().collect();
-        config.listing = Some(NodeListing { is_listed, addresses, incarnation: applicant.incarnation, bootstrap: promise, joined });
+        config.listing = Some(NodeListing {
+            is_listed,
+            addresses,
+            incarnation: applicant.incarnation,
+            has_root_password: false,
+            bootstrap: promise,
+            joined,
+        });
     }
 
     fn is_listed(&self) -> bool {
@@ -251,6 +258,28 @@ fn hash_settings(config: &NodeConfig) -> u64 {
 }
 
 impl DirectoryHandle {
+    /// Warns if this node was given a password for `root`, but its cluster is open.
+    pub(crate) async fn check_root_password(self) {
+        if self.0.node.config.listing.as_ref().is_none_or(|listing| !listing.has_root_password) {
+            return;
+        }
+        let status = loop {
+            if let Some(primary) = self.primary_entry()
+                && primary.any_handle().probe_quorum(POLL_INTERVAL_MAX).await.is_ok()
+                && let Ok(status) = primary.any_handle().status().await
+            {
+                break status;
+            }
+            sleep(POLL_INTERVAL_MAX).await;
+        };
+        if !status.is_auth_enabled {
+            tracing::warn!(
+                "the cluster is open to all clients: --root-password-file takes effect only at a bootstrap. Add the user root with the \
+                 role root, and run `concur auth enable`"
+            );
+        }
+    }
+
     /// Records in the data directory whether this node has completed its retirement. A listed node returns once it has withdrawn that.
     pub(crate) async fn track_retirement(self) {
         let (config, mut logged_wait) = (&self.0.node.config, None);

@@ -14,6 +14,9 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 const VERSION: u8 = 1;
+/// The other files with fixed names in a data directory.
+const NODE_FILES: &str = "alive backups groups hosted identity initial-namespaces joined lineage lock members namespaces operators peers \
+                          placements recovering reserve reserve.startup runs state.new state.redb state.unverified system";
 
 /// The contents of the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -127,11 +130,12 @@ impl EnrolmentRecord {
     }
 }
 
-/// Whether a node may have written this file. Only its state, reserve, seeds and temporary files have an extension.
+/// Whether a node writes a file of this name.
 fn is_node_file(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    path.extension().is_none_or(|extension| extension == "tmp")
-        || ["state.", "reserve.", "seed-"].iter().any(|start| name.starts_with(start))
+    let name = name.strip_suffix(".tmp").unwrap_or(&name);
+    let number = name.strip_prefix("newest-").or_else(|| name.strip_prefix("seed-")?.strip_suffix(".snapshot"));
+    NODE_FILES.split(' ').any(|own| own == name) || number.is_some_and(|number| u64::from_str_radix(number, 16).is_ok())
 }
 
 /// Creates a data directory durably if it is missing, and lists the entries that count as data.
@@ -146,3 +150,18 @@ fn create_and_list(data_dir: &Path) -> std::io::Result<Vec<PathBuf>> {
 
 wire_struct!(EnrolmentRecord { applicant, promise, stage });
 wire_enum!(EnrolmentStage { 0 => Empty, 1 => Member, 2 => Retired, 3 => Erasing });
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_documented_file_is_erased_and_no_other() {
+        let listing = include_str!("../../concur-store/FORMATS.md").split("```").nth(1).unwrap();
+        let names = listing.lines().filter_map(|line| line.strip_prefix("  ")?.split("  ").next()).flat_map(|names| names.split(", "));
+        let kept = Vec::from_iter(names.filter(|name| !name.is_empty() && !is_node_file(name.as_ref())));
+        assert_eq!(kept, ["log/0000000000000000.wal", ENROLMENT_FILE, "zookeeper-import"]);
+        assert!(["hosted.tmp", "seed-1f.snapshot"].iter().all(|name| is_node_file(name.as_ref())));
+        assert!(!["root-password", ".env", "notes.tmp", "state.snapshot", "seed-data"].iter().any(|name| is_node_file(name.as_ref())));
+    }
+}

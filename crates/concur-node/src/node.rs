@@ -269,6 +269,8 @@ impl Node {
         agent_task.spawn(surveyor.sample_threads());
         #[cfg(feature = "serve")]
         agent_task.spawn(self.directory.clone().track_retirement());
+        #[cfg(feature = "serve")]
+        agent_task.spawn(self.directory.clone().check_root_password());
         agent_task.spawn(Agent::new(self.directory.0, group_changes.clone(), self.hosted).run());
 
         let (GroupPlacement { groups, threads, registrations }, write_behind) = (self.placement, self.write_behind.clone());

@@ -97,6 +97,9 @@ impl NodeList {
             let room = WaitingRoom::open(peers, probes, None).map_err(node_error)?;
             let mut initial_data = InitialBackup { list: self, system, files: Vec::new(), backup: Backup::default() };
             let result = stop.block_on(enrolment.run(&room, &mut initial_data)).map_err(node_error)?;
+            if let Some(listing) = &mut config.listing {
+                listing.has_root_password = self.root_password_file.is_some();
+            }
             Ok(result.transpose()?.map(|()| room))
         };
         // The preferred leaders cannot be validated, because the other nodes' regions are unknown.

@@ -356,7 +356,7 @@ fn protected_cluster_grows_shrinks_and_reuses_retired_disks() {
     hosts.kill(3..5);
     hosts.wait_for_count("node list", "\nn", 3);
     hosts.serve_command(4).assert_fails_with(1, &["it has retired"]);
-    let operators_file = hosts.dir.join("n4/backup.tar");
+    let operators_file = hosts.dir.join("n4/notes");
     fs::write(&operators_file, "kept").unwrap();
     hosts.grow(5);
     hosts.process(4).wait_for_log("erasing its data");
@@ -393,6 +393,16 @@ fn no_client_or_node_gets_in_without_credentials() {
 }
 
 #[test]
+fn root_password_after_the_bootstrap_causes_a_warning() {
+    let mut hosts = Hosts::protected("list-late-password", 1);
+    for has_password in [false, true] {
+        hosts.has_password = has_password;
+        hosts.start_until_ready(0..1);
+    }
+    hosts.process(0).wait_for_log("the cluster is open to all clients");
+}
+
+#[test]
 fn root_password_protects_the_stores_of_the_file() {
     let mut hosts = Hosts::protected("list-file-stores", 1);
     let file = hosts.dir.file("stores.toml");
@@ -400,6 +410,7 @@ fn root_password_protects_the_stores_of_the_file() {
     hosts.flags = format!("{PEER_TLS} --config {file}");
     hosts.start_until_ready(0..1);
     hosts.run("put key value -n other");
+    assert!(!hosts.logs().contains("open to all clients"));
     hosts.has_password = false;
     hosts.command("put key value -n other").assert_fails_with(3, &["user name is empty"]);
 }
