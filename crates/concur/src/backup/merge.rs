@@ -181,6 +181,9 @@ impl<'a> MergedBackup<'a> {
             if event == AuditEvent::NamespaceRemoved && self.chosen.get(namespace.as_str()).is_some_and(has_id) {
                 erasures.insert(namespace_id, format!("{namespace} returns although it was removed later: remove it again"));
             }
+            if let AuditEvent::NamespaceReplaced { predecessor } = event {
+                erasures.remove(&predecessor);
+            }
             if let AuditEvent::KeysErased { erasure, revision, .. } = event
                 && self.chosen.get(namespace.as_str()).is_some_and(|chosen| chosen.may_precede(namespace_id, revision, time_ms))
             {
@@ -209,12 +212,14 @@ impl Candidate<'_> {
     /// Whether it is preferable to the snapshot of a backup that is not later. Within one history, revisions are more reliable than clocks.
     fn supersedes(self, earlier: Self) -> Result<bool> {
         let (new, old) = (self.entry, earlier.entry);
-        let is_same_group = (&new.cluster, &new.id) == (&old.cluster, &old.id);
+        // An online recovery or restore changes the id, and raises the history.
+        let is_related = new.id == old.id || u64::from_str_radix(&old.id, 16).is_ok_and(|id| new.is_related_to(concur_core::GroupId(id)));
+        let is_same_group = new.cluster == old.cluster && is_related;
         // A member that is cut off names no disk but its own.
         let has_other_disks = !new.disks.is_empty() && !old.disks.is_empty() && !new.shares_disk(old) && new.stale != Some(true);
         // A restored cluster has another id and a later history. One that was started afresh has the same id.
         if new.cluster != old.cluster && new.history <= old.history
-            || is_same_group && has_other_disks && (new.history, new.revision) < (old.history, old.revision)
+            || is_same_group && new.id == old.id && has_other_disks && (new.history, new.revision) < (old.history, old.revision)
         {
             let (first, second, name) = (&earlier.backup.name, &self.backup.name, &self.entry.name);
             return Err(invalid(format!("{first} and {second} are backups of different clusters, and both have {name}; pass only one")));
@@ -253,6 +258,14 @@ mod tests {
         let mut backups = [(1, "0", 9, false), (2, "0", 1, false)].map(backup);
         backups[1].manifest.namespaces[0].disks = [2].into();
         assert!(MergedBackup::new(&backups).unwrap_err().to_string().contains("different clusters"));
+    }
+
+    #[test]
+    fn later_backup_of_a_replaced_group_does_not_replace_its_successor() {
+        let successor = format!("{:x}", concur_core::GroupId(1).successor(u64::MAX).0);
+        let mut backups = [(1, successor.as_str(), 9, false), (2, "1", 5, true)].map(backup);
+        backups[0].manifest.namespaces[0].history = 1000;
+        assert_eq!(MergedBackup::new(&backups).unwrap().snapshots().next().unwrap().1.id, successor);
     }
 
     #[test]

@@ -52,6 +52,9 @@ pub fn prune_backups(newest: &Path, prefix: &str, keep: NonZeroUsize) -> Result<
         let removal_error = with_context(format!("cannot remove {}", directory.display()));
         let is_own_file = |file: Result<fs::DirEntry>| file.is_ok_and(|file| file_names.contains(&*file.file_name().to_string_lossy()));
         let reason = match last_copy {
+            Some(entry) if newest.manifest.namespaces.iter().any(|later| later.name == entry.name && later.id != entry.id) => {
+                format!("it has the last good copy of {} from before its restore, recovery or removal", entry.name)
+            }
             Some(entry) => format!("it has the last good copy of {}", entry.name),
             None if !fs::read_dir(directory).map_err(&removal_error)?.all(is_own_file) => "it also has other files".into(),
             None => {
