@@ -101,6 +101,8 @@ pub enum AdminRequest {
         source: Option<String>,
         /// Whether to recover it although a quorum of its voters is reachable.
         ignores_quorum: bool,
+        /// Whether the copy may precede the enabling of authentication.
+        accepts_open: bool,
         /// The time of the order.
         wall_ms: u64,
     },
@@ -213,11 +215,11 @@ impl Directory {
             AdminRequest::AddNode(newcomer) => self.prepare_node(newcomer, environment),
             AdminRequest::CancelNodeChange(name) => self.prepare_node_withdrawal(name, environment),
             AdminRequest::CancelNamespaceChange(name) => self.prepare_namespace_withdrawal(&name, environment),
-            AdminRequest::RecoverNamespace { id, name, source, ignores_quorum, wall_ms } => {
-                self.prepare_recovery((id, &name), source, ignores_quorum, wall_ms, environment)
+            AdminRequest::RecoverNamespace { id, name, source, ignores_quorum, accepts_open, wall_ms } => {
+                self.prepare_recovery((id, &name), source, ignores_quorum, accepts_open, wall_ms, environment)
             }
             AdminRequest::RestoreNamespace(request) => self.prepare_restore(&request, environment),
-            AdminRequest::ReleaseFormerCopies(name) => self.prepare_release(name),
+            AdminRequest::ReleaseFormerCopies(name) => self.prepare_release(name, environment),
             AdminRequest::DrainNode(name) => {
                 let state = self.require_node(&name)?.state;
                 let is_new_order = state == NodeState::Active || (state == NodeState::Draining && self.is_retiring(&name));
@@ -572,6 +574,11 @@ impl Directory {
         let voters = namespace.voters();
         let is_placed_alike = (&spec.placement, &spec.regions) == (&namespace.spec.placement, &namespace.spec.regions);
         self.check_observers(&spec, &namespace.holders.keys().cloned().collect())?;
+        // A pinned namespace forgets its list of observers once all are members, so it would lose such a voter.
+        let loses_vote = |node: &&String| voters.contains(*node) && update.members.as_ref().is_some_and(|members| !members.contains(node));
+        if let Some(node) = spec.observers.iter().flatten().find(loses_vote) {
+            return Err(Invalid(format!("{node} is a voter of `{name}`; first change the members, and then make it an observer")));
+        }
         if spec.observers.is_none() {
             spec.observers.clone_from(&namespace.spec.observers);
             // A new placement keeps the observers that its rule allows.
@@ -672,7 +679,7 @@ wire_enum!(AdminRequest {
     50 => CancelNodeChange(name),
     51 => CancelNamespaceChange(name),
     60 => ChangeNamespace { name, id, change },
-    70 => RecoverNamespace { id, name, source, ignores_quorum, wall_ms },
+    70 => RecoverNamespace { id, name, source, ignores_quorum, accepts_open, wall_ms },
     71 => RestoreNamespace(request),
     72 => ReleaseFormerCopies(name),
 });

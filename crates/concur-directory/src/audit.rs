@@ -120,6 +120,11 @@ pub enum AuditEvent {
     },
     /// An operator released the copies of the groups that the namespace has replaced.
     FormerCopiesReleased,
+    /// An erasure waits for no further node, but a recovery or a restore may have brought its keys back meanwhile.
+    ErasureUndone {
+        #[cfg_attr(feature = "audit-file", serde(with = "file::hex_id"))]
+        erasure: u64,
+    },
 }
 
 impl AuditEvent {
@@ -134,6 +139,7 @@ impl AuditEvent {
                 | Self::BackupStarted { .. }
                 | Self::NamespaceReplaced { .. }
                 | Self::FormerCopiesReleased
+                | Self::ErasureUndone { .. }
         )
     }
 }
@@ -187,6 +193,7 @@ wire_enum!(AuditEvent {
     42 => DataAccessed { node },
     70 => NamespaceReplaced { predecessor },
     71 => FormerCopiesReleased,
+    72 => ErasureUndone { erasure },
     80 => DirectoryRecovered { node },
     90 => BackupStarted { region },
 });

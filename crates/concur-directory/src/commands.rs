@@ -290,7 +290,7 @@ impl Directory {
         for namespace in self.namespaces.values_mut() {
             namespace.holders.remove(name);
         }
-        self.namespaces.retain(|_, namespace| namespace.is_live() || !namespace.holders.is_empty());
+        self.drop_erased_groups();
         Ok(())
     }
 
@@ -506,8 +506,8 @@ impl Directory {
         namespace.holders.remove(node);
         if namespace.is_live() {
             namespace.add_holders();
-        } else if namespace.holders.is_empty() {
-            self.namespaces.remove(&id);
+        } else {
+            self.drop_erased_groups();
         }
         self.record_deletion(id, name, node, author);
     }

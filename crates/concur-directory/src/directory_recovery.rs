@@ -226,7 +226,7 @@ impl Directory {
         let (adopted, listed) = (&self.namespaces[&adopted_id], &self.namespaces[&listed_id]);
         let is_own = listed.first_configuration.is_some() && !self.recovery.inherited_ids.contains(&listed_id);
         let is_replaced = !is_own && adopted.configuration.history > listed.configuration.history;
-        self.retire(if is_replaced { listed_id } else { adopted_id });
+        self.retire(if is_replaced { listed_id } else { adopted_id }, None);
     }
 
     /// Takes a namespace's rule from its reported configuration, unless this history has ordered one.

@@ -185,6 +185,10 @@ fn succession_progress(view: &ClusterView, name: &str, id: GroupId) -> Progress 
         (None, Some(namespace)) if namespace.state == NamespaceState::Moving && !namespace.target.is_empty() => {
             waiting(format!("{name} is getting the voters {}", namespace.target.join(", ")), [namespace])
         }
+        // The order has warned of missing voters, so the planner's complaint is left out.
+        (None, Some(NamespaceView { state: NamespaceState::Creating, waiting: Some(reason), .. })) => {
+            Progress::Waiting(format!("starting {name}: {reason}"))
+        }
         (None, Some(_)) => Goal::NamespaceStarted(name).progress(view),
     }
 }
@@ -212,7 +216,7 @@ fn scrub_progress(view: &ClusterView, id: u64) -> Progress {
     let keeps_copy = |node: &String| view.namespace(name).is_some_and(|namespace| namespace.former_holders.contains(node));
     if erasure.awaited.iter().any(keeps_copy) {
         return Progress::Failed(format!(
-            "the former copies of {name} may have the keys; the erasure completes after `concur namespace release {name}`"
+            "the former copies of {name} may have the keys; they are scrubbed after `concur namespace release {name}`"
         ));
     }
     match view.namespace(&erasure.namespace).and_then(|namespace| namespace.outage.as_ref()) {

@@ -461,7 +461,8 @@ impl<'a> Planner<'a> {
     fn explain(&self, group: &Group<'_>, reason: Reason) -> String {
         match reason {
             Reason::ReplicaCount => {
-                format!("it has {} voters, and should have {}", group.voters.count_ones(), group.namespace.spec.placement)
+                let voters = concur_core::internal::pluralise(group.voters.count_ones() as usize, "voter");
+                format!("it has {voters}, and should have {}", group.namespace.spec.placement)
             }
             Reason::Survival => "it would not survive the loss of a region".into(),
             Reason::Unfit(node) => {

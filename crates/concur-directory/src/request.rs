@@ -139,7 +139,22 @@ impl DirectoryRequest {
     /// Replaces a namespace that has lost its quorum with the copy on the node `source`, or else with the most advanced copy. **Writes that
     /// this copy lacks are lost.** The order is in [`ClusterView::successions`](crate::ClusterView::successions), also after a dry run.
     pub fn recover_namespace(name: impl Into<String>, source: Option<String>) -> Self {
-        Self::new(AdminRequest::RecoverNamespace { id: GroupId(0), name: name.into(), source, ignores_quorum: false, wall_ms: 0 })
+        Self::new(AdminRequest::RecoverNamespace {
+            id: GroupId(0),
+            name: name.into(),
+            source,
+            ignores_quorum: false,
+            accepts_open: false,
+            wall_ms: 0,
+        })
+    }
+
+    /// Lets a recovery use a copy from before authentication was enabled. **The namespace is then open to all clients.**
+    pub fn accept_open(mut self) -> Self {
+        if let AdminRequest::RecoverNamespace { accepts_open, .. } = &mut self.request {
+            *accepts_open = true;
+        }
+        self
     }
 
     /// Makes a recovery proceed although a quorum of the namespace's voters is reachable.

@@ -74,6 +74,10 @@ impl Directory {
             return Ok(());
         }
         let namespace = self.namespaces.get(&group).ok_or(DirectoryError::Conflict)?;
+        // The keys have left a predecessor, which was replaced before this order arrived.
+        if namespace.first_configuration.as_ref().is_some_and(|first| epoch < first.history) {
+            self.successions.undone_erasures.insert(id);
+        }
         let has_data = |(name, node): &(&String, &Node)| {
             namespace.holders.contains_key(*name)
                 || node.unscrubbed_copies.contains_key(&group)
@@ -128,7 +132,11 @@ impl Directory {
         };
         for id in self.erasures.iter().filter(|(_, erasure)| is_complete(erasure)).map(|(&id, _)| id).collect::<Vec<_>>() {
             if let Some(Erasure { group, namespace, .. }) = self.erasures.remove(&id) {
-                self.record(author, group, &namespace, AuditEvent::ErasureCompleted { erasure: id });
+                let event = match self.successions.undone_erasures.remove(&id) {
+                    true => AuditEvent::ErasureUndone { erasure: id },
+                    false => AuditEvent::ErasureCompleted { erasure: id },
+                };
+                self.record(author, group, &namespace, event);
             }
         }
     }

@@ -26,7 +26,7 @@ pub use state::{CopyPosition, RestoreRequest, Seed, SeedSource, Succession, Succ
 use crate::commands::{FINAL_EPOCH, new_namespace};
 use crate::{AuditEvent, Author, Directory, DirectoryError, GroupReport, Holder, Lifecycle, Namespace};
 use DirectoryError::Conflict;
-use concur_core::GroupId;
+use concur_core::{Epoch, GroupId};
 use std::collections::BTreeMap;
 
 impl Succession {
@@ -55,6 +55,17 @@ impl Directory {
         replaced.filter(move |(_, former)| former.name == name)
     }
 
+    /// The holders of a name's unreleased copies. A member that has lost its disk counts only while an erasure waits for its release.
+    pub(crate) fn kept_copies<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a String, &'a Holder)> {
+        self.former_groups(name).flat_map(move |(_, former)| {
+            former.holders.iter().filter(move |(node, holder)| {
+                let is_lost = former.configuration.member_by_name(node).is_some_and(|member| self.has_lost_disk(member));
+                let is_awaited = || self.erasures.values().any(|erasure| erasure.namespace == name && erasure.awaited.contains_key(*node));
+                **holder == Holder::Diverged && (!is_lost || is_awaited())
+            })
+        })
+    }
+
     /// Whether a node's files may contain a replaced group of this name.
     pub(crate) fn has_former_data(&self, node: &str, name: &str) -> bool {
         let mut deleted = self.nodes.get(node).into_iter().flat_map(|node| &node.unscrubbed_copies);
@@ -62,15 +73,29 @@ impl Directory {
             || deleted.any(|(id, copy)| copy.namespace == name && self.successions.replaced_ids.contains(id))
     }
 
-    /// Takes the name from a group that has a successor. Its members keep their copies.
-    pub(crate) fn retire(&mut self, id: GroupId) {
+    /// Takes the name from a group that has a successor. Its members keep their copies. `copied_epoch` is the epoch of the
+    /// successor's state, if that is known.
+    pub(crate) fn retire(&mut self, id: GroupId, copied_epoch: Option<Epoch>) {
         let Some(namespace) = self.namespaces.get_mut(&id) else { return };
         (namespace.lifecycle, namespace.target) = (Lifecycle::Abandoned, None);
         for holder in namespace.holders.values_mut() {
-            *holder = if matches!(holder, Holder::Leaver(_)) { Holder::Leaver(FINAL_EPOCH) } else { Holder::Diverged };
+            // A recovered directory may have missed a leaver's return.
+            *holder = if self.recovery.history.0 == 0 && matches!(holder, Holder::Leaver(_)) {
+                Holder::Leaver(FINAL_EPOCH)
+            } else {
+                Holder::Diverged
+            };
         }
         self.removed_ids.insert(id);
         self.successions.replaced_ids.insert(id);
+        self.successions.unreleased_ids.insert(id);
+        let undone = self.erasures.iter().filter(|(_, erasure)| erasure.namespace == namespace.name && copied_epoch <= Some(erasure.epoch));
+        self.successions.undone_erasures.extend(undone.map(|(erasure, _)| erasure));
+    }
+
+    /// Forgets the removed and the released groups that no node holds.
+    pub(crate) fn drop_erased_groups(&mut self) {
+        self.namespaces.retain(|id, group| group.is_live() || !group.holders.is_empty() || self.successions.unreleased_ids.contains(id));
     }
 
     pub(crate) fn advance_succession(&mut self, id: GroupId, step: SuccessionStep, author: &Author) -> Result<(), DirectoryError> {
@@ -111,16 +136,17 @@ impl Directory {
         for former_id in &self.successions.replaced_ids {
             if let Some(former) = self.namespaces.get_mut(former_id).filter(|former| former.name == name) {
                 former.holders.values_mut().for_each(|holder| *holder = Holder::Leaver(FINAL_EPOCH));
+                self.successions.unreleased_ids.remove(former_id);
             }
         }
+        self.drop_erased_groups();
     }
 
     /// Lists a member of a replaced group that its leader never reported.
     pub(crate) fn add_former_holder(&mut self, id: GroupId, node: String) -> Result<(), DirectoryError> {
-        let former = self.namespaces.get(&id).filter(|_| self.nodes.contains_key(&node)).ok_or(Conflict)?;
-        let is_kept = former.holders.values().any(|holder| *holder == Holder::Diverged);
-        let holder = if is_kept { Holder::Diverged } else { Holder::Leaver(FINAL_EPOCH) };
-        self.namespaces.entry(id).and_modify(|former| _ = former.holders.entry(node).or_insert(holder));
+        let former = self.namespaces.get_mut(&id).filter(|_| self.nodes.contains_key(&node)).ok_or(Conflict)?;
+        let holder = if self.successions.unreleased_ids.contains(&id) { Holder::Diverged } else { Holder::Leaver(FINAL_EPOCH) };
+        former.holders.entry(node).or_insert(holder);
         Ok(())
     }
 
@@ -138,6 +164,7 @@ impl Directory {
     fn complete_succession(&mut self, id: GroupId, author: &Author) -> Result<(), DirectoryError> {
         let succession = self.successions.pending.get(&id).filter(|succession| self.has_predecessor(succession)).ok_or(Conflict)?;
         let seed = succession.seed.clone().filter(|seed| self.has_seed_disk(seed)).ok_or(Conflict)?;
+        let copied_epoch = succession.seed_node().and_then(|node| succession.positions.get(node)).map(|position| position.epoch);
         let Succession { name, predecessor, mut voters, is_per_key, mut spec, initial_commands, operator, .. } = succession.clone();
         let (before, author) = (self.audited_state(None), &Author { time_ms: author.time_ms, operator });
         for names in spec.observers.iter_mut().chain([&mut voters]) {
@@ -156,7 +183,7 @@ impl Directory {
         successor.add_holders();
         self.successions.pending.remove(&id);
         self.namespaces.insert(id, successor);
-        predecessor.into_iter().for_each(|predecessor| self.retire(predecessor));
+        predecessor.into_iter().for_each(|predecessor| self.retire(predecessor, copied_epoch));
         self.record_changes(before, author);
         if let Some(GroupId(predecessor)) = predecessor {
             self.record(author, id, &name, AuditEvent::NamespaceReplaced { predecessor });

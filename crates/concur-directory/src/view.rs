@@ -310,7 +310,7 @@ impl AdminReply {
                 learners: members(false),
                 target: sorted(namespace.target.iter().flatten()),
                 leavers: holder_names(holders.iter().chain(former_holders()).filter(|(_, holder)| matches!(holder, Holder::Leaver(_)))),
-                former_holders: holder_names(former_holders().filter(|(_, holder)| **holder == Holder::Diverged)),
+                former_holders: holder_names(directory.kept_copies(name).filter(|_| namespace.is_live())),
                 source_node: seeded.and_then(|first| Some(first.members.first()?.name.clone())),
                 waiting: waits.of_namespace(id, namespace, &outside),
                 withdrawal: directory.namespace_withdrawal(id, namespace),

@@ -117,7 +117,12 @@ impl<'a> Waits<'a> {
                 _ if self.is_unreachable(name) => format!("it has not started, or cannot be reached at {}", node.peer),
                 _ => "it is connected, and is fetching the directory".into(),
             },
-            _ if !node.has_disk() => "its disk is declared lost, and it has not started again".into(),
+            _ if !node.has_disk() => match directory.primary_namespace() {
+                Some((id, primary)) if primary.has_vote(name) && self.reply.outages.contains_key(&id) => {
+                    format!("its disk is declared lost, and a new one can join only once {} has a quorum", primary.name)
+                }
+                _ => "its disk is declared lost, and it has not joined with a new one yet".into(),
+            },
             _ if directory.awaits_node(name) => "it does not follow the recovered directory yet".into(),
             _ if directory.awaits_scrub(name) => format!("it {}", self.scrub_state(name)),
             _ => return None,

@@ -113,8 +113,9 @@ impl Directory {
     fn previous_placement(&self, id: GroupId) -> Option<(NamespaceSpec, BTreeSet<String>)> {
         let pinned_move =
             self.namespaces.get(&id).filter(|namespace| namespace.spec.placement == Placement::Pinned && namespace.target.is_some());
-        // A namespace that is on every node has a target only after a recovery or a restore, and grows whatever is ordered.
-        let pinned_move = pinned_move.filter(|_| !self.is_on_every_node(id));
+        // The growth after a recovery or a restore is no order of its own.
+        let is_successor = |namespace: &Namespace| namespace.first_configuration.as_ref().is_some_and(|first| first.history.0 > 0);
+        let pinned_move = pinned_move.filter(|namespace| !is_successor(namespace) && !self.is_on_every_node(id));
         self.previous_placements.get(&id).cloned().or_else(|| pinned_move.map(Namespace::present_placement))
     }
 

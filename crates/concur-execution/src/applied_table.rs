@@ -170,6 +170,15 @@ impl AppliedTable {
         self.batches.get(&(id.origin, id.boot)).is_some_and(|numbers| numbers.contains(id.number))
     }
 
+    /// The number of applied batches of each origin.
+    pub fn batch_counts(&self) -> BTreeMap<ReplicaId, u64> {
+        let mut counts = BTreeMap::new();
+        for ((origin, _), numbers) in &self.batches {
+            *counts.entry(*origin).or_default() += numbers.count();
+        }
+        counts
+    }
+
     /// Advances logged time, which never decreases, and returns it.
     pub fn advance_logged_time(&mut self, logged_ms: u64) -> u64 {
         self.logged_ms = self.logged_ms.max(logged_ms);

@@ -234,7 +234,11 @@ impl AccessControl {
             }
             Protection::Local(_) | Protection::Remote => Err(self.unidentified_status(credentials).await),
             Protection::Open => self.authorize_in_open_cluster(group, credentials, scope).await,
-            Protection::Unconfirmed | Protection::Unknown if self.directory_confirms_openness(scope).await => {
+            // Without any member of the primary namespace, the others must still be saved, and the primary one restored.
+            Protection::Unknown if check == QuorumCheck::Brief && self.namespaces.directory.confirms_openness().await => {
+                self.authorize_in_open_cluster(group, credentials, scope).await
+            }
+            Protection::Unconfirmed if self.directory_confirms_openness(scope).await => {
                 self.authorize_in_open_cluster(group, credentials, scope).await
             }
             Protection::Unconfirmed if scope == AdminScope::PrimaryRecovery => Err(Status::unavailable(

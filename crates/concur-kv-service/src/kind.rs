@@ -54,9 +54,13 @@ impl Kind for StoreKind {
     }
 
     fn write_successor_state(&self, seed: &Seed, scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>) -> Result<(), Corrupt> {
-        let has_auth = concur_kv::write_successor_state(scan, |revision| seed.raised_revision(revision), seed.auth_revision_min, emit)?;
-        if seed.requires_auth && !has_auth {
-            return Err(Corrupt::new("the copy precedes `auth enable`, and would be open to all; to accept that, name it with --survivor"));
+        let raise = |revision| seed.raised_revision(revision);
+        if !concur_kv::write_successor_state(scan, raise, seed.auth_revision_min, seed.requires_auth, emit)? {
+            return Err(Corrupt::new(format!(
+                "the copy precedes `auth enable`, and would be open to all. To accept that, run `concur namespace cancel {}`, and recover \
+                 it with --accept-open",
+                seed.name
+            )));
         }
         Ok(())
     }

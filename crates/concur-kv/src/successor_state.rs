@@ -14,8 +14,8 @@ use concur_core::{Corrupt, Wire};
 /// Takes an entry of a stored state, and returns whether to continue.
 type EntryVisitor<'a> = dyn FnMut(Bytes, Bytes) -> Result<bool, Corrupt> + 'a;
 
-/// Passes a successor's entries to `emit`, and returns whether it has auth enabled. Each call of `scan` visits the original entries in key
-/// order. `raise` maps a revision to the one that replaces it.
+/// Passes a successor's entries to `emit`, unless it `requires_auth` and has none; returns whether it did. Each call of `scan` visits the
+/// original entries in key order. `raise` maps a revision to the one that replaces it.
 ///
 /// # Errors
 ///
@@ -24,6 +24,7 @@ pub fn write_successor_state(
     scan: impl Fn(&mut EntryVisitor<'_>) -> Result<(), Corrupt>,
     raise: impl Fn(u64) -> u64,
     auth_revision_min: u64,
+    requires_auth: bool,
     emit: &mut EntryVisitor<'_>,
 ) -> Result<bool, Corrupt> {
     let raise = |revision: Revision| Revision(raise(revision.0 as u64).min(COUNTER_MAX as u64) as i64);
@@ -38,7 +39,12 @@ pub fn write_successor_state(
         }
         Ok(summary.is_none())
     })?;
-    let summary = summary.ok_or_else(|| Corrupt::new("the state is not that of a key-value store"))?;
+    let mut summary = summary.ok_or_else(|| Corrupt::new("the state is not that of a key-value store"))?;
+    // The history is dropped, and the quota may have grown. A store that is still full raises its alarm again.
+    summary.alarms.retain(|alarm| alarm.kind != crate::AlarmKind::NoSpace);
+    if requires_auth && !is_auth_enabled {
+        return Ok(false);
+    }
     let observe = |bump: &mut RevisionBump| scan(&mut |key, value| bump.observe(&key, &value).map(|()| true));
     let bump = (summary.ordering == Ordering::Total).then(|| RevisionBump::plan(raise(summary.revision), observe)).transpose()?;
     let mut raised_auth_key = None;
@@ -50,6 +56,7 @@ pub fn write_successor_state(
     scan(&mut |key, value| {
         let value = match (&bump, &key[..]) {
             _ if raised_auth_key.as_ref() == Some(&key) => None,
+            (Some(bump), [SUMMARY_KEY]) => bump.rewrite(&key, summary.to_bytes())?,
             (Some(bump), _) => bump.rewrite(&key, value)?,
             (None, [PER_KEY_RECORD_PREFIX, ..]) => {
                 let view = RecordView::decode(&value)?;
@@ -60,5 +67,5 @@ pub fn write_successor_state(
         };
         value.map_or(Ok(true), |value| emit(key, value))
     })?;
-    Ok(is_auth_enabled)
+    Ok(true)
 }

@@ -135,9 +135,12 @@ impl NativeFrontend {
         access.authorize_cluster(credentials, scope).await
     }
 
-    /// Why a recovery needs the primary namespace's quorum, if that is lost. The check of the caller would only time out.
+    /// Names a lost quorum that a recovery needs. The check of the caller would only time out.
     async fn find_recovery_obstacle(&self, request: &AdminRequest) -> Option<&'static str> {
         let directory = Some(&self.shared.directory).filter(|_| matches!(request, AdminRequest::RecoverNamespace { .. }))?;
+        if directory.lacks_quorum().await {
+            return Some("the directory has no quorum; start its voters, or first run `concur namespace recover @directory`");
+        }
         let reason = if !directory.exists().await {
             "the cluster has no directory, and its primary namespace has no quorum to found one; stop a survivor and run `concur recover`"
         } else if directory.local_copy().is_some_and(|copy| !copy.operators.primary.is_enabled && !copy.replaces_primary(request)) {

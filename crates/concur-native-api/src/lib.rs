@@ -174,7 +174,9 @@ impl Concur for NativeFrontend {
         let busy_status =
             || Status::resource_exhausted("this node is sending another snapshot; retry when it has finished, or use another member");
         let permit = self.shared.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy_status())?;
-        let source = handle.snapshot_source(CATCH_UP_TIMEOUT).await.map_err(rejection_status)?;
+        // A backup in an outage asks for each namespace in turn.
+        let timeout = if self.shared.directory.is_cut_off(&status) { CATCH_UP_TIMEOUT / 10 } else { CATCH_UP_TIMEOUT };
+        let source = handle.snapshot_source(timeout).await.map_err(rejection_status)?;
         // The member may have learnt only while it caught up that auth is enabled.
         if !was_protected && is_auth_enabled(&group) {
             caller = authorize().await?;

@@ -226,6 +226,7 @@ impl<K: Kind> AnyKind for K {
             logged_ms: log.logged_ms(),
             applied: frontier.count(),
             term: log.replica.term(),
+            batch_counts: log.batch_counts(),
         };
         let copy = SealedCopy { position, stored_state: (!log.is_full_state).then_some(stored_state), changes: log.changes };
         Ok(log.replica.has_state().then_some(copy))

@@ -18,6 +18,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 const CHUNK_BYTES: usize = 2 << 20;
+/// The disk space that the installation of a large state leaves to the node's other namespaces.
+const FREE_BYTES_MIN: u64 = 128 << 20;
 
 #[derive(Clone)]
 pub(crate) struct Seeder {
@@ -32,8 +34,10 @@ pub(crate) enum SeedError {
     Group(#[from] GroupError),
     #[error(transparent)]
     Node(#[from] NodeError),
-    #[error("{0}")]
+    #[error("{}", .0.what)]
     State(#[from] Corrupt),
+    #[error("its disk has {0} bytes free, and must keep {FREE_BYTES_MIN} for its other namespaces; free space there")]
+    OutOfSpace(u64),
 }
 
 impl Seeder {
@@ -81,10 +85,11 @@ impl Seeder {
         let (mut chunk, mut chunk_bytes, mut engine_result) = (Vec::new(), 0, Ok(()));
         let mut emit = |key: Bytes, value: Bytes| {
             chunk_bytes += key.len() + value.len();
-            chunk.push((key, Some(value)));
+            // A slice would keep a whole chunk of the snapshot in memory, most of which may be dropped versions.
+            chunk.push((key, Some(Bytes::copy_from_slice(&value))));
             if chunk_bytes >= CHUNK_BYTES && engine_result.is_ok() {
                 chunk_bytes = 0;
-                engine_result = self.control.run_on_engine(id, EngineCommand::Install(id, std::mem::take(&mut chunk)));
+                engine_result = self.install_chunk(id, std::mem::take(&mut chunk));
             }
             engine_result.is_ok()
         };
@@ -99,6 +104,13 @@ impl Seeder {
         chunk.extend(start_entries.into_iter().map(|(key, value)| (key, Some(value))));
         self.control.run_on_engine(id, EngineCommand::Install(id, chunk))?;
         Ok(mark)
+    }
+
+    fn install_chunk(&self, id: GroupId, chunk: Vec<(Bytes, Option<Bytes>)>) -> Result<(), SeedError> {
+        match concur_store::free_bytes_in(&self.launcher.context.config.data_dir).unwrap_or(u64::MAX) {
+            free_bytes @ ..FREE_BYTES_MIN => Err(SeedError::OutOfSpace(free_bytes)),
+            _ => Ok(self.control.run_on_engine(id, EngineCommand::Install(id, chunk))?),
+        }
     }
 
     fn open_copy(&self, id: GroupId) -> Result<Option<SealedCopy>, GroupError> {

@@ -5,7 +5,7 @@
 
 use crate::{Event, Output, RecoveredState, Replica, Settings, WriteBatch, configuration_of, logged_ms_of};
 use bytes::Bytes;
-use concur_core::{Config, Corrupt, Epoch, Frontier, Ordering, Rng, StateMachine, StoredState, Time};
+use concur_core::{Config, Corrupt, Epoch, Frontier, Ordering, ReplicaId, Rng, StateMachine, StoredState, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +23,7 @@ pub struct ReplayedLog<M: StateMachine> {
     /// Whether `changes` replace the whole stored state.
     pub is_full_state: bool,
     stored_frontier: Frontier,
+    stored_batches: BTreeMap<ReplicaId, u64>,
 }
 
 /// Applies the whole log. The arguments are those of [`Replica::start_from`].
@@ -39,7 +40,8 @@ pub fn replay_log<M: StateMachine>(
     let (settings, wall_ms) = (replay_settings(settings, &recovered_state)?, logged_ms_of(&recovered_state.state_entries)?);
     let (mut output, has_stored_nothing) = (Output::default(), recovered_state.state_entries.is_empty());
     let replica = Replica::start_from(settings, recovered_state, stored_state, machine, Time(0), wall_ms, Rng::new(1), &mut output)?;
-    let mut log = ReplayedLog { stored_frontier: replica.mark().frontier, replica, changes: BTreeMap::new(), is_full_state: false };
+    let (stored_frontier, stored_batches) = (replica.mark().frontier, replica.applied_table().batch_counts());
+    let mut log = ReplayedLog { stored_frontier, stored_batches, replica, changes: BTreeMap::new(), is_full_state: false };
     let (mut now, mut was_applying) = (Time(0), false);
     // The step that completes a long batch leaves the remaining decisions to the next.
     while now.since(Time(0)) < REPLAY_DURATION || was_applying || log.replica.is_applying() {
@@ -74,9 +76,15 @@ impl<M: StateMachine> ReplayedLog<M> {
         }
     }
 
+    /// For each origin, the number of its batches that were applied before the replay, and after it. Empty unless only a leader proposes.
+    pub fn batch_counts(&self) -> BTreeMap<ReplicaId, (u64, u64)> {
+        let counts = self.replica.applied_table().batch_counts().into_iter().filter(|_| self.replica.settings().strategy.traits.has_leader);
+        counts.map(|(origin, count)| (origin, (self.stored_batches.get(&origin).copied().unwrap_or(0), count))).collect()
+    }
+
     /// The logged time of the last applied batch; 0 in a partial order, where it does not show how much was applied.
     pub fn logged_ms(&self) -> u64 {
-        if self.replica.settings().strategy.traits.order == Ordering::Total { self.replica.logged_ms() } else { 0 }
+        if self.replica.settings().strategy.traits.order == Ordering::Total { self.replica.applied_table().logged_ms() } else { 0 }
     }
 
     fn add_changes(&mut self, batch: Option<WriteBatch>) {

@@ -19,6 +19,8 @@ fn lost_voters_return_with_their_namespace_and_follow_the_recovered_directory() 
     fleet.run("namespace set default --members n0");
     assert_eq!(fleet.json(&format!("{RECOVER} --yes"))["quorum_lost"], false);
     (1..3).for_each(|i| fleet.cluster.kill(i));
+    let error = || text(&fleet.command("namespace recover orders --timeout 1s").output().unwrap().stderr);
+    fleet.cluster.wait_for("the advice", || error().contains(RECOVER).then_some(()));
     assert_eq!(fleet.json(&format!("{RECOVER} --yes"))["source"], "n0");
     fleet.cluster.kill(0);
     fleet.cluster.start(0);

@@ -95,3 +95,24 @@ fn matrix_recovery_of_an_open_primary_namespace_survives_a_crash_of_every_node()
     assert_eq!(fleet.retry("get key --value-only").trim(), "value");
     fleet.retry("namespace recover orders --yes");
 }
+
+#[tokio::test]
+#[ignore = "run by `cargo xtask full matrix`"]
+async fn matrix_copy_from_before_auth_needs_its_own_flag() {
+    let mut fleet = Fleet::start("online-recovery-open-copy", 3, [0, 1, 2]);
+    fleet.run("namespace create orders --members n2");
+    fleet.run(&format!("put key value --endpoints {}", fleet.cluster.client_address(2)));
+    lose_node(&mut fleet, 2, "").await;
+    fleet.retry("put other value");
+    enable_auth(&fleet).await;
+    wait_until!(fleet.cluster, fleet.retry(&format!("audit list {ROOT}")).contains("operator_set"));
+    // Once the other copies are sealed, n2 cannot catch up.
+    fleet.run(&format!("namespace recover default --ignore-quorum --yes {ROOT}"));
+    fleet.start_node(2);
+    let recover = format!("namespace recover default --survivor n2 --ignore-quorum --yes {ROOT}");
+    fleet.retry(&format!("{recover} --dry-run"));
+    fleet.command(&recover).assert_fails_with(1, &["precedes `auth enable`", "--accept-open"]);
+    fleet.run(&format!("namespace cancel default {ROOT}"));
+    fleet.retry(&format!("{recover} --accept-open"));
+    assert_eq!(fleet.retry("get key --value-only").trim(), "value");
+}

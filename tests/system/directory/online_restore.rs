@@ -59,6 +59,54 @@ async fn namespace_returns_whole_confirmed_and_inside_its_rule() {
 }
 
 #[test]
+#[ignore = "part of `cargo xtask full matrix`"]
+fn matrix_open_cluster_is_saved_and_restored_without_any_member_of_its_primary_namespace() {
+    let mut fleet = Fleet::start("restore-primary", 3, [0, 1, 2]);
+    let [before, after] = ["before", "after"].map(|name| fleet.cluster.dir().file(name));
+    for line in ["namespace create orders --members n1", "namespace set default --members n0", "put key saved"] {
+        fleet.run(line);
+    }
+    fleet.run(&format!("backup save {before}"));
+    fleet.cluster.kill(0);
+    fleet.cluster.wait_for("the outage", || fleet.retry("namespace list").contains("n0 is unreachable").then_some(()));
+    fleet.command(&format!("backup save {after} --timeout 10s")).assert_fails_with(2, &["incomplete: default was not saved"]);
+    fleet.retry(&format!("namespace restore default --from {before} --yes"));
+    assert_eq!(value(&fleet, "key"), "saved");
+    fleet.run(&format!("namespace restore orders --from {after} --yes"));
+}
+
+#[tokio::test]
+#[ignore = "part of `cargo xtask full matrix`"]
+async fn matrix_restore_undoes_no_later_rule_revocation_or_quota_and_drops_no_member() {
+    let mut fleet = start(&["virginia", "frankfurt", "paris"]);
+    let backup = fleet.cluster.dir().file("backup");
+    fleet.retry("namespace create orders --quota 256KiB");
+    let fill = format!("put key {} -n orders", "x".repeat(100_000));
+    fleet.cluster.wait_for("the alarm", || (!fleet.command(&fill).output().unwrap().status.success()).then_some(()));
+    fleet.command("namespace set default --members n0 --observers n1").assert_fails_with(3, &["first change the members"]);
+    enable_auth(&fleet).await;
+    for line in [
+        "user grant-role app root",
+        &format!("backup save {backup}"),
+        "user revoke-role app root",
+        "namespace set orders --replicas 2 --jurisdiction eu",
+        &format!("namespace restore orders --from {backup} --as copy"),
+    ] {
+        fleet.run(&format!("{line} {ROOT}"));
+    }
+    assert_eq!(fleet.json(&format!("namespace describe copy {ROOT}"))["jurisdiction"], "eu");
+    fleet.run("put small value -n copy");
+
+    fleet.cluster.kill(1);
+    fleet.cluster.wait_for("the loss", || fleet.retry(&format!("node list {ROOT}")).contains("unreachable").then_some(()));
+    fleet.run(&format!("namespace restore default --from {backup} --yes {ROOT}"));
+    fleet.command("get key --user app:secret").assert_fails_with(1, &["permission denied"]);
+    fleet.cluster.start(1);
+    let voters = || names(&fleet.json(&format!("namespace describe default {ROOT}"))["voters"]);
+    fleet.cluster.wait_for("its vote", || (voters().len() == 3).then_some(()));
+}
+
+#[test]
 fn empty_cluster_is_restored_from_released_backups_of_two_jurisdictions() {
     let fleet = start(&["virginia", "frankfurt"]);
     let (fixture, dir) =
@@ -103,6 +151,9 @@ async fn protected_cluster_returns_with_every_kind_and_its_operators() {
     }
     assert!(!new.command(&format!("get key {ROOT}")).output().unwrap().status.success());
     new.run("operator list --user nightly:pw");
+    new.run("namespace create fresh --replicas 1 --user root:present");
+    new.run(&format!("namespace restore default --from {open} --as fresh --yes --user root:present"));
+    new.command("get key -n fresh").assert_fails_with(3, &["user name is empty"]);
 
     // Offline, the directory begins only with the last member.
     let mut offline = Fleet::in_regions("offline-restore", &["paris"; 3], "");

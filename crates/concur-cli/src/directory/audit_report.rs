@@ -141,6 +141,9 @@ fn erasure_events(erasure: &ErasureReceipt) -> impl Iterator<Item = (u64, String
     );
     let gaps = [("Not yet scrubbed on", join(awaited)), ("Not reached: disks of", join(lost))];
     order.extend(gaps.iter().filter(|(_, nodes)| !nodes.is_empty()).map(|(label, nodes)| format!(" {label} {nodes}.")));
+    if erasure.is_undone {
+        order += " Undone: a recovery or a restore may have brought the records back.";
+    }
     if *earlier_backup_count > 0 {
         order += &format!(" Not reached: {}.", pluralise(*earlier_backup_count, "earlier backup"));
     }

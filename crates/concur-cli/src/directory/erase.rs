@@ -93,6 +93,9 @@ fn receipt_text(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &C
         let reason = view.scrub_obstacle(node).unwrap_or_else(|| format!("{node} has not finished"));
         add_row("NOT YET", format!("{reason}; its order stays until it has scrubbed, or is removed"));
     }
+    if receipt.is_undone {
+        add_row("UNDONE", "a recovery or a restore may have brought the keys back; erase them again".into());
+    }
     if !receipt.lost.is_empty() {
         add_row("NOT REACHED", format!("disks that left the cluster without a scrub: {}", join(&receipt.lost)));
     }
@@ -102,7 +105,7 @@ fn receipt_text(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &C
     if namespace.origin != concur_client::directory::Origin::Created {
         add_row(
             "unknown",
-            format!("holders and backups from before the audit log, which began on {}", super::evidence::date(namespace.added_ms)),
+            format!("holders and backups from before its first audit entry, on {}", super::evidence::date(namespace.added_ms)),
         );
     }
     if let Some(chain) = chain {

@@ -46,7 +46,7 @@ fn sentence(finding: AuditFinding) -> String {
         }
         PendingErasure(erasure) => format!("the erasure {:x} waits for {}", erasure.id, join(&erasure.awaited)),
         Adopted => "it existed before the audit log, which does not know its earlier holders".into(),
-        Restored => "it was restored or recovered, and its earlier history is in another audit log".into(),
+        Restored => "it was restored or recovered, and its data's earlier history may be in another audit log".into(),
         LogGap(time_ms) => format!("the directory was recovered on {}, so the log may lack entries", date(time_ms)),
         Recovered(time_ms) => format!("it was recovered by force on {}, which may have brought erased keys back", date(time_ms)),
         other => format!("{other:?}"),
@@ -129,6 +129,7 @@ pub(crate) fn erasure_json(erasure: &ErasureReceipt) -> Value {
         "deleted": erasure.key_count,
         "revision": erasure.revision,
         "complete": erasure.completed_ms.is_some(),
+        "undone": erasure.is_undone,
         "scrubbed": Vec::from_iter(erasure.scrubbed.keys()),
         "awaited": erasure.awaited,
         "lost_disks": erasure.lost,

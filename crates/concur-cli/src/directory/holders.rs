@@ -54,8 +54,12 @@ pub(super) fn unknown_namespace(name: &str) -> Failure {
 fn holders_text(history: &History, namespaces: &[(u64, &NamespaceHistory)], view: &ClusterView) -> String {
     let (mut table, mut notes) =
         (Table::new(&["NAMESPACE", "RULE", "HOLDER", "REGION", "JURISDICTIONS", "STATE", "FROM", "UNTIL"]), String::new());
-    for (_, namespace) in namespaces {
-        let name = format!("{}{}", namespace.name, if namespace.removed_ms.is_some() { " (removed)" } else { "" });
+    for (id, namespace) in namespaces {
+        let name = match namespace.removed_ms {
+            None => namespace.name.clone(),
+            Some(_) if history.namespaces.values().any(|later| later.predecessors.contains(id)) => format!("{} (replaced)", namespace.name),
+            Some(_) => format!("{} (removed)", namespace.name),
+        };
         let mut add_row = |holder: &str, region: &str, state: String, from_ms: u64, until_ms: u64| {
             let jurisdictions = history.regions.get(region).map(|names| names.join(",")).unwrap_or_default();
             let [from, until] = [from_ms, until_ms].map(|time_ms| timestamp(time_ms).unwrap_or_default());

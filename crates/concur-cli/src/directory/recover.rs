@@ -17,6 +17,9 @@ pub(crate) struct RecoverArgs {
     /// Recover even if a quorum of the voters is reachable
     #[arg(long, env = "CONCUR_IGNORE_QUORUM")]
     ignore_quorum: bool,
+    /// Accept a copy from before `auth enable`, which leaves the namespace open to all clients
+    #[arg(long, env = "CONCUR_ACCEPT_OPEN")]
+    accept_open: bool,
     /// Confirm that acknowledged writes may be lost
     #[arg(long, env = "CONCUR_YES")]
     yes: bool,
@@ -31,7 +34,7 @@ pub(crate) struct RecoverArgs {
 pub(crate) struct ReleaseArgs {
     /// Name of the namespace
     name: String,
-    /// Confirm that the writes that only those copies have are lost for good
+    /// Confirm that the writes that only those copies have are permanently lost
     #[arg(long, env = "CONCUR_YES")]
     yes: bool,
     #[command(flatten)]
@@ -40,10 +43,10 @@ pub(crate) struct ReleaseArgs {
 
 impl RecoverArgs {
     pub(super) async fn run(self) -> CliResult {
-        let Self { name, survivor, ignore_quorum, yes, resume, progress } = self;
+        let Self { name, survivor, ignore_quorum, accept_open, yes, resume, progress } = self;
         match (name == "@directory", resume) {
-            (true, _) if survivor.is_some() || ignore_quorum => {
-                let reason = "--survivor and --ignore-quorum do not apply to the directory; stop the nodes that must not take part";
+            (true, _) if survivor.is_some() || ignore_quorum || accept_open => {
+                let reason = "--survivor, --ignore-quorum and --accept-open do not apply to the directory; stop a node to exclude it";
                 return Err(Failure::new(ExitStatus::UsageError, reason));
             }
             (true, true) => return super::recover_directory::resume(&progress.request).await,
@@ -53,13 +56,11 @@ impl RecoverArgs {
         }
         let (admin, request) = (progress.request.admin()?, DirectoryRequest::recover_namespace(&name, survivor));
         let request = if ignore_quorum { request.ignore_quorum() } else { request };
+        let request = if accept_open { request.accept_open() } else { request };
         let mut view = admin.send(request.clone().dry_run()).await?;
         let missing = || Failure::new(ExitStatus::Failure, format!("another command has changed {name}; repeat this one"));
         let SuccessionView { survivors, voters, warnings, .. } = view.succession(&name).ok_or_else(missing)?.clone();
-        print_message(
-            MessageKind::Note,
-            &format!("{name} survives on {}, and gets the voters {}", survivors.join(", "), voters.join(", ")),
-        );
+        print_message(MessageKind::Note, &format!("{name} survives on {}, and will run on {}", survivors.join(", "), voters.join(", ")));
         warnings.iter().for_each(|warning| print_message(MessageKind::Warning, warning));
         if !progress.request.dry_run {
             require_confirmation(yes, "first try to start the lost members. If that is impossible, add --yes")?;

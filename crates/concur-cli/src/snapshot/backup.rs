@@ -176,5 +176,5 @@ fn describe_state(manifest: &Manifest) -> String {
         (true, false) => format!("complete, except for {names}"),
         (false, _) => format!("incomplete: it lacks {names}"),
     };
-    if manifest.is_stale() { format!("possibly stale, and {state}") } else { state }
+    if manifest.is_stale() { format!("{state} (possibly stale)") } else { state }
 }

@@ -315,7 +315,10 @@ impl Connector {
             return Err(failure);
         }
         let cause = format!("{} is running, but {} has no quorum, which this login needs", connection.endpoint, self.namespace_label());
-        Err(Error::new(ErrorKind::NoQuorum, format!("cannot log in as {user}: {cause}. Start its other voters")))
+        Err(Error::new(
+            ErrorKind::NoQuorum,
+            format!("cannot log in as {user}: {cause}. Start its other voters; if they are lost, see `concur recover`"),
+        ))
     }
 }
 

@@ -6,11 +6,11 @@ mod upload;
 use super::connector::Purpose;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
-use crate::directory::{ClusterView, DirectoryRequest, NamespaceSettings, NamespaceUpdate, NamespaceView};
+use crate::directory::{ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, RegionRule};
 use crate::scope::Scope;
 use concur::offline::{Backup, MergedBackup, SavedBackup};
 use concur_proto::concur::admin::v1::{OperatorRole, SavedOperator, SavedOperators};
-use plan::RestorePlan;
+use plan::{RestorePlan, latest_rule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -73,7 +73,7 @@ impl Admin {
     pub async fn restore(&self, backups: &[SavedBackup], options: &RestoreOptions) -> Result<RestoreReport> {
         let (connector, identity) = self.connector.pinned().await?;
         let (admin, mut report) = (Self::new(connector), RestoreReport::default());
-        let merged = admin.select_snapshots(backups, options, &mut report).await?;
+        let (merged, history) = admin.select_snapshots(backups, options, &mut report).await?;
         let mut backup = merged.to_backup();
         backup.rule_overrides.renamed_regions.clone_from(&options.renamed_regions);
         backup.rule_overrides.lifted_namespaces.clone_from(&options.lifted_namespaces);
@@ -95,6 +95,10 @@ impl Admin {
             let is_own_backup =
                 source.manifest.identity.as_ref().zip(identity.as_ref()).is_some_and(|(saved, own)| saved.is_same_cluster(own));
             let (replaced, rule) = (view.namespace(name).filter(|_| options.replace), backup.rule_of(saved));
+            // A backup of an earlier release does not identify its cluster, so its rule is only tightened.
+            let may_be_own = source.manifest.identity.is_none() && rule == RegionRule::Anywhere;
+            let is_origin = |id| may_be_own || is_own_backup && entry.is_related_to(id);
+            let rule = latest_rule(&history, &entry.name, is_origin, options).unwrap_or(rule);
             let is_rollback = is_own_backup && replaced.is_some_and(|namespace| entry.is_related_to(namespace.id));
             RestorePlan { name, entry, saved, rule, replaced, is_rollback, keeps_open: source.manifest.protected, cluster: &view }
         }));
@@ -109,13 +113,13 @@ impl Admin {
         Ok(report)
     }
 
-    /// Chooses the snapshots, and gives the warnings that the operator should see before confirming.
+    /// Chooses the snapshots, and gives the warnings that the operator should see before confirming. Also returns the cluster's history.
     async fn select_snapshots<'a>(
         &self,
         backups: &'a [SavedBackup],
         options: &RestoreOptions,
         report: &mut RestoreReport,
-    ) -> Result<MergedBackup<'a>> {
+    ) -> Result<(MergedBackup<'a>, History)> {
         let input_error = |error: std::io::Error| Error::invalid(error.to_string());
         let mut merged = MergedBackup::new(backups).map_err(input_error)?;
         if let Some(name) = &options.namespace {
@@ -131,6 +135,7 @@ impl Admin {
         let existing = |saved: &str| view.namespace(options.new_name.as_deref().unwrap_or(saved)).map(|namespace| namespace.name.as_str());
         let existing_names = Vec::from_iter(merged.snapshots().filter_map(|(_, entry)| existing(&entry.name))).join(", ");
         merged.retain(|saved| !options.skip_existing || existing(saved).is_none());
+        let history = History::replay(entries.iter().cloned());
         merged.add_audit_entries(entries);
         merged.warnings(options.audit_log.as_deref()).map_err(input_error)?.into_iter().for_each(|warning| report.warn(self, &warning));
         if options.skip_existing && !existing_names.is_empty() {
@@ -139,7 +144,7 @@ impl Admin {
             let consequence = format!("the restore replaces the data and the users of {existing_names}, and loses every later write");
             return Err(Error::new(ErrorKind::MissingInput, format!("nothing was changed, because --yes is missing: {consequence}")));
         }
-        Ok(merged)
+        Ok((merged, history))
     }
 
     /// Adds the saved regions. Jurisdictions that the cluster knows take precedence.
@@ -174,7 +179,7 @@ impl Admin {
         report: &mut RestoreReport,
     ) -> Result<NamespaceView> {
         plan.check_rule()?;
-        let (name, size_bytes) = (plan.name, plan.verify_file()?);
+        let (name, (size_bytes, has_own_root)) = (plan.name, plan.verify_file()?);
         let mut target = plan.target(plan.saved_namespace(), size_bytes)?;
         let receivers = match self.find_receivers(&target).await {
             Err(error) if error.is(ErrorKind::InvalidInput) && plan.replaced.is_none() => {
@@ -196,6 +201,7 @@ impl Admin {
                 report.warn(self, &format!("{name} lacks its saved settings: {error}"));
             }
         }
+        plan.warnings(&namespace, has_own_root).iter().for_each(|warning| report.warn(self, warning));
         if plan.replaced.is_some() {
             self.connector.note(&format!("the replaced data of {name} stays on its disks until `concur namespace release {name} --yes`"));
         }

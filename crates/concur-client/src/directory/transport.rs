@@ -87,8 +87,11 @@ async fn send_typed(
             let message = pb::CancelNamespaceChangeRequest { name, id, dry_run, include_cluster };
             admin.cancel_namespace_change(message).await?.into_inner().cluster
         }
-        AdminRequest::RecoverNamespace { id, name, source: source_node, ignores_quorum: ignore_quorum, .. } => {
-            let message = pb::RecoverNamespaceRequest { name, request_id: id.0, source_node, ignore_quorum, dry_run, include_cluster };
+        AdminRequest::RecoverNamespace {
+            id, name, source: source_node, ignores_quorum: ignore_quorum, accepts_open: accept_open, ..
+        } => {
+            let message =
+                pb::RecoverNamespaceRequest { name, request_id: id.0, source_node, ignore_quorum, accept_open, dry_run, include_cluster };
             admin.recover_namespace(message).await?.into_inner().cluster
         }
         AdminRequest::ReleaseFormerCopies(name) => {

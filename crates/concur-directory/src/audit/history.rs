@@ -137,6 +137,8 @@ pub struct ErasureReceipt {
     pub earlier_backup_count: usize,
     /// When it stopped waiting for nodes.
     pub completed_ms: Option<u64>,
+    /// Whether it never completes, because a recovery or a restore may have brought its keys back.
+    pub is_undone: bool,
 }
 
 impl History {
@@ -296,6 +298,7 @@ impl NamespaceHistory {
                 erasure.awaited.remove(&node);
                 erasure.scrubbed.insert(node, time_ms);
             }),
+            AuditEvent::ErasureUndone { erasure } => self.update_erasure(erasure, |erasure| erasure.is_undone = true),
             AuditEvent::ErasureCompleted { erasure } => self.update_erasure(erasure, |erasure| erasure.completed_ms = Some(time_ms)),
         }
     }

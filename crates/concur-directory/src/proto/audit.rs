@@ -50,6 +50,7 @@ impl From<AuditEntry> for pb::AuditEntry {
             AuditEvent::ScrubConfirmed { erasure, node } => {
                 Self { erasure_id: Some(erasure), node: Some(node), ..base(Event::ScrubConfirmed) }
             }
+            AuditEvent::ErasureUndone { erasure } => Self { erasure_id: Some(erasure), ..base(Event::ErasureUndone) },
             AuditEvent::ErasureCompleted { erasure } => Self { erasure_id: Some(erasure), ..base(Event::ErasureCompleted) },
             AuditEvent::OperatorSet { name, role } => {
                 Self { operator_name: Some(name), operator_role: Some(role), ..base(Event::OperatorSet) }
@@ -115,6 +116,7 @@ fn event_from_proto(entry: pb::AuditEntry) -> Option<AuditEvent> {
         Event::KeysErased => AuditEvent::KeysErased { erasure: entry.erasure_id?, key_count: entry.key_count?, revision: entry.revision? },
         Event::ScrubOrdered => AuditEvent::ScrubOrdered { erasure: entry.erasure_id?, node: entry.node? },
         Event::ScrubConfirmed => AuditEvent::ScrubConfirmed { erasure: entry.erasure_id?, node: entry.node? },
+        Event::ErasureUndone => AuditEvent::ErasureUndone { erasure: entry.erasure_id? },
         Event::ErasureCompleted => AuditEvent::ErasureCompleted { erasure: entry.erasure_id? },
         Event::OperatorSet => AuditEvent::OperatorSet { name: entry.operator_name?, role: entry.operator_role? },
         Event::DirectoryRecovered => AuditEvent::DirectoryRecovered { node: entry.node? },

@@ -83,7 +83,7 @@ fn cluster_round_trips() {
 
 #[test]
 fn every_audit_event_round_trips() {
-    let events = (1..).take_while(|&event| pb::audit_entry::Event::try_from(event).is_ok());
+    let events = (1..100).filter(|&event| pb::audit_entry::Event::try_from(event).is_ok());
     for (event, variant) in events.flat_map(|event| (0..3).map(move |variant| (event, variant))) {
         let entry = AuditEntry::try_from(pb::AuditEntry {
             predecessor_id: Some(9),

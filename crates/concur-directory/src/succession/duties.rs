@@ -3,7 +3,7 @@
 //! A node's copy of the directory may go back after a crash. So a seal names the orders that caused it, and ends only once each of them is
 //! withdrawn. A node never installs the state of a group that it has started or erased.
 
-use super::{Seed, SeedSource, Succession, SuccessionStep};
+use super::{CopyPosition, Seed, SeedSource, Succession, SuccessionStep};
 use crate::commands::FINAL_EPOCH;
 use crate::{Command, Directory, Holder, HostingState, JobId, LocalNode, Namespace, Node, Operation};
 use concur_core::{Epoch, GroupId};
@@ -74,9 +74,13 @@ impl Directory {
 
     pub(super) fn plan_seed(&self, succession: &Succession) -> Option<Seed> {
         let Succession { base, positions, source, .. } = succession;
+        let is_complete = |copy: &CopyPosition| !positions.values().any(|other| copy.lacks_commits_of(other));
+        let rank = |copy: &CopyPosition| (copy.is_sound, is_complete(copy), copy.clone());
         let name = match source {
             SeedSource::Upload { node } => node,
-            SeedSource::Copy { .. } => positions.iter().max_by_key(|(node, position)| (**position, succession.voters.contains(*node)))?.0,
+            SeedSource::Copy { .. } => {
+                positions.iter().max_by_key(|(node, position)| (rank(position), succession.voters.contains(*node)))?.0
+            }
         };
         let Node { peer, client, region, incarnation, .. } = self.nodes.get(name)?.clone();
         let member_id = base.member_by_name(name).map_or(0, |member| member.member_id);
@@ -107,7 +111,7 @@ impl Directory {
             configuration,
             revision_min: succession.revision_min.saturating_add(REVISION_GAP).max(clock.0 * 1000),
             auth_revision_min: mirrored.filter(|version| version.revision > 0).map_or(0, |version| version.revision + REVISION_GAP),
-            requires_auth: is_protected && matches!(source, SeedSource::Copy { node: None, .. }),
+            requires_auth: is_protected && matches!(source, SeedSource::Copy { accepts_open: false, .. }),
         })
     }
 }
@@ -123,7 +127,7 @@ impl Succession {
         }
         if self.awaited.contains(name) {
             return Some(vec![match &self.source {
-                SeedSource::Copy { group, node } if hosting.is_sealed(*group) && node.as_ref().is_none_or(|node| node == name) => {
+                SeedSource::Copy { group, node, .. } if hosting.is_sealed(*group) && node.as_ref().is_none_or(|node| node == name) => {
                     Operation::ReportPosition { successor: id, group: *group }
                 }
                 _ => execute(SuccessionStep::ConfirmSeal { node: name.clone(), position: None }),

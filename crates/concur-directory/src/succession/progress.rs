@@ -78,11 +78,11 @@ impl Directory {
             SeedSource::Copy { .. } => warnings.push("acknowledged writes that the chosen copy lacks are lost".into()),
             SeedSource::Upload { .. } => {}
         }
-        let is_protected = self.namespaces.get(predecessor).is_some_and(|namespace| namespace.is_protected);
-        if is_protected && matches!(succession.source, SeedSource::Copy { node: Some(_), .. }) {
-            warnings.push(format!("if the named survivor's copy precedes `auth enable`, {name} will be open to all"));
+        if matches!(succession.source, SeedSource::Copy { accepts_open: true, .. }) {
+            warnings.push(format!("if the chosen copy precedes `auth enable`, {name} will be open to all"));
         }
-        let unreachable = Vec::from_iter(voters().map(|voter| voter.name.as_str()).filter(|node| availability.unreachable.contains(*node)));
+        let voters_with_disks = voters().filter(|voter| !self.has_lost_disk(voter)).map(|voter| voter.name.as_str());
+        let unreachable = Vec::from_iter(voters_with_disks.filter(|node| availability.unreachable.contains(*node)));
         if !unreachable.is_empty() {
             let nodes = unreachable.join(", ");
             warnings
@@ -94,8 +94,13 @@ impl Directory {
         if base.counts.is_some() || base.quorums_by_region || voters().any(|voter| voter.weight != 1) {
             warnings.push("its weights and quorums return to the strategy's defaults".into());
         }
-        if succession.spec.placement == Placement::Pinned && succession.voters.len() < voters().count() {
-            warnings.push(format!("it will be pinned to fewer voters; add others with `concur namespace set {name} --members`"));
+        if self.is_on_every_node(*predecessor) {
+            warnings.push("it restarts with one voter; the other nodes then join it by themselves".into());
+        } else if succession.voters.len() < voters().count() {
+            warnings.push(match succession.spec.placement {
+                Placement::Pinned => format!("it will be pinned to fewer voters; add others with `concur namespace set {name} --members`"),
+                Placement::Planned { .. } => "it will have fewer voters until more nodes are available".into(),
+            });
         }
         warnings
     }

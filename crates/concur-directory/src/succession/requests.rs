@@ -58,10 +58,13 @@ impl Directory {
         (id, name): (GroupId, &str),
         node: Option<String>,
         ignores_quorum: bool,
+        accepts_open: bool,
         wall_ms: u64,
         environment: &Environment,
     ) -> Result<Option<Command>, DirectoryError> {
-        let is_same_order = |pending: &Succession| matches!(&pending.source, SeedSource::Copy { node: chosen, .. } if *chosen == node);
+        let is_same_order = |pending: &Succession| {
+            pending.copied_group().is_some_and(|group| pending.source == SeedSource::Copy { group, node: node.clone(), accepts_open })
+        };
         if self.was_ordered(id, name) || self.succession(name).is_some_and(|(_, pending)| is_same_order(pending)) {
             return Ok(None);
         }
@@ -85,18 +88,21 @@ impl Directory {
                 None => format!("no reachable node has a copy of `{name}`; start one of its members, or run `concur namespace restore`"),
             }));
         };
-        let mut succession = self.plan_replacement(predecessor, SeedSource::Copy { group, node }, wall_ms, environment)?;
+        let mut succession = self.plan_replacement(predecessor, SeedSource::Copy { group, node, accepts_open }, wall_ms, environment)?;
         succession.awaited.extend(self.survivors(copied, availability).cloned().chain(unlisted));
         Ok(Some(Command::Succession(id, SuccessionStep::Begin(Box::new(succession)))))
     }
 
-    pub(crate) fn prepare_release(&self, name: String) -> Result<Option<Command>, DirectoryError> {
+    pub(crate) fn prepare_release(&self, name: String, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
         let (_, namespace) = self.require_namespace(&name)?;
         self.check_no_succession(&name)?;
         if matches!(namespace.lifecycle, Lifecycle::Creating(_)) {
             return Err(NotReady(format!("`{name}` has not started yet, and may need its former copies")));
         }
-        let has_copies = self.former_groups(&name).any(|(_, former)| former.holders.values().any(|holder| *holder == Holder::Diverged));
+        let has_copies = self.former_groups(&name).any(|(id, _)| self.successions.unreleased_ids.contains(&id));
+        if has_copies && self.lacks_quorum(namespace, &environment.availability) {
+            return Err(NotReady(format!("`{name}` has no quorum, and may need its former copies; start its voters, or recover it first")));
+        }
         Ok(has_copies.then_some(Command::ReleaseFormerCopies { name }))
     }
 
@@ -167,14 +173,20 @@ impl Directory {
             Lifecycle::Ready => {}
             Lifecycle::Erasing | Lifecycle::Abandoned => return Err(NotReady(format!("`{}` is being erased", namespace.name))),
         }
-        let is_usable = |node: &String| {
+        let may_stay = |node: &String| {
             let stays = self.nodes.get(node).is_some_and(|node| node.state != NodeState::Leaving);
-            stays && self.is_running(node, availability) && self.allows_node(&namespace.spec.regions, node)
+            stays && self.allows_node(&namespace.spec.regions, node)
         };
+        let is_usable = |node: &String| may_stay(node) && self.is_running(node, availability);
         let observers: BTreeSet<String> = namespace.observers().into_iter().filter(is_usable).collect();
         succession.spec.observers = namespace.spec.observers.clone().or(Some(observers).filter(|observers| !observers.is_empty()));
         let wanted_voters = namespace.pinned_voters().unwrap_or_else(|| namespace.voters());
-        let remaining: BTreeSet<String> = wanted_voters.iter().filter(|node| is_usable(node)).cloned().collect();
+        let mut remaining: BTreeSet<String> = wanted_voters.iter().filter(|node| is_usable(node)).cloned().collect();
+        // The restore of a working namespace gives up no member that is only down.
+        let is_rollback = succession.copied_group().is_none() && !self.lacks_quorum(namespace, availability);
+        if is_rollback && namespace.spec.placement == Placement::Pinned && !remaining.is_empty() {
+            remaining.extend(wanted_voters.iter().filter(|node| may_stay(node)).cloned());
+        }
         let replicas_max = match namespace.spec.placement {
             Placement::Planned { replicas, .. } => replicas,
             Placement::Pinned if remaining.is_empty() => wanted_voters.len() as u32,

@@ -2,7 +2,7 @@
 
 use crate::NamespaceSpec;
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, wire_enum, wire_struct};
+use concur_core::{Epoch, GroupId, ReplicaId, wire_enum, wire_struct};
 use concur_peers::Configuration;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +13,10 @@ pub struct Successions {
     pub pending: BTreeMap<GroupId, Succession>,
     /// The groups that were replaced.
     pub replaced_ids: BTreeSet<GroupId>,
+    /// Those whose copies no operator has released. They stay listed even without a holder, because a member may be unreported.
+    pub unreleased_ids: BTreeSet<GroupId>,
+    /// The pending erasures whose keys a successor may have.
+    pub(crate) undone_erasures: BTreeSet<u64>,
 }
 
 /// A succession in progress.
@@ -49,14 +53,15 @@ pub struct Succession {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields are described with their variants")]
 pub enum SeedSource {
-    /// A sealed copy of this group: the one on this node, or else the most advanced.
-    Copy { group: GroupId, node: Option<String> },
+    /// A sealed copy of this group: the one on this node, or else the most advanced. With `accepts_open`, it may precede the
+    /// enabling of authentication.
+    Copy { group: GroupId, node: Option<String>, accepts_open: bool },
     /// A snapshot file on this node.
     Upload { node: String },
 }
 
-/// The end of a sealed copy's log. A more advanced copy compares greater.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// The end of a sealed copy's log. Of two copies that lack no committed batch, the more advanced compares greater.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CopyPosition {
     /// Whether it is not known to differ from the majority of its group.
     pub is_sound: bool,
@@ -71,6 +76,17 @@ pub struct CopyPosition {
     pub applied: u64,
     /// The term that its clients see.
     pub term: u64,
+    /// For each origin, the number of its batches that the copy knew to be committed, and the number at the end of its log. Empty unless
+    /// only a leader proposes.
+    pub batch_counts: BTreeMap<ReplicaId, (u64, u64)>,
+}
+
+impl CopyPosition {
+    /// Whether its log lacks a batch that another copy knew to be committed. This exposes a deposed leader, whatever its clock showed.
+    pub(super) fn lacks_commits_of(&self, other: &Self) -> bool {
+        let logged_count = |origin| self.batch_counts.get(origin).map_or(0, |(_, logged)| *logged);
+        self.epoch == other.epoch && other.batch_counts.iter().any(|(origin, (committed, _))| logged_count(origin) < *committed)
+    }
 }
 
 /// The order to install a successor's first state.
@@ -135,7 +151,7 @@ pub struct RestoreRequest {
     pub wall_ms: u64,
 }
 
-wire_struct!(Successions { pending, replaced_ids });
+wire_struct!(Successions { pending, replaced_ids, unreleased_ids, undone_erasures });
 wire_struct!(Succession {
     name,
     predecessor,
@@ -153,8 +169,8 @@ wire_struct!(Succession {
     wall_ms,
     operator
 });
-wire_enum!(SeedSource { 0 => Copy { group, node }, 1 => Upload { node } });
-wire_struct!(CopyPosition { is_sound, committed, epoch, logged_ms, applied, term });
+wire_enum!(SeedSource { 0 => Copy { group, node, accepts_open }, 1 => Upload { node } });
+wire_struct!(CopyPosition { is_sound, committed, epoch, logged_ms, applied, term, batch_counts });
 wire_struct!(Seed { name, is_per_key, copy, configuration, revision_min, auth_revision_min, requires_auth });
 wire_enum!(SuccessionStep {
     0 => Begin(succession),

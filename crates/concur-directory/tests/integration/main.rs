@@ -10,5 +10,6 @@ mod node_list;
 mod operators;
 mod pending_orders;
 mod planner;
+mod succession;
 mod validation;
 mod votes;

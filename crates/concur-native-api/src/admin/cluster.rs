@@ -177,12 +177,20 @@ impl DirectoryCall<'_> {
     }
 
     pub(super) async fn recover_namespace(&self, message: pb::RecoverNamespaceRequest) -> CallResult<pb::RecoverNamespaceResponse> {
-        let pb::RecoverNamespaceRequest { name, request_id, source_node: source, ignore_quorum: ignores_quorum, .. } = message;
+        let pb::RecoverNamespaceRequest {
+            name,
+            request_id,
+            source_node: source,
+            ignore_quorum: ignores_quorum,
+            accept_open: accepts_open,
+            ..
+        } = message;
         if requested_namespace_id(self.headers, None)?.is_some() {
             self.find_namespace(&self.list().await?, &name)?;
         }
         let id = GroupId(id_or_random(request_id));
-        let view = self.send(AdminRequest::RecoverNamespace { id, name: name.clone(), source, ignores_quorum, wall_ms: 0 }).await?;
+        let view =
+            self.send(AdminRequest::RecoverNamespace { id, name: name.clone(), source, ignores_quorum, accepts_open, wall_ms: 0 }).await?;
         let succession = view.succession(&name).cloned();
         let id = succession.as_ref().map(|succession| succession.id).or(view.namespace(&name).map(|namespace| namespace.id));
         let operation = id.and_then(|id| self.operation(&OperationHandle::Namespace { name, id, goal: NamespaceGoal::Replacement }, &view));

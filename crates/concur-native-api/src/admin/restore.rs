@@ -9,6 +9,7 @@ use bytes::{Buf, Bytes};
 use concur_core::GroupId;
 use concur_directory::{AdminRequest, RestoreRequest};
 use concur_kv_grpc::{AdminScope, Caller, directory_error_status, rejection};
+use concur_node::handle::Level;
 use concur_node::random::random_id;
 use concur_node::{AdminError, Upload};
 use concur_peers::Configuration;
@@ -23,6 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// How long a client may send nothing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 const BUFFERED_CHUNKS_MAX: usize = 16;
 
 impl NativeFrontend {
@@ -45,8 +47,17 @@ impl NativeFrontend {
         let caller = self.authorize_directory(&credentials, self.restore_scope(&target)).await?;
         let restore = self.restore_request(&target)?;
         let mut upload = to_status(directory.begin_upload(restore.clone(), target.size_bytes).await)?;
+        let copy = directory.newest_copy().await.unwrap_or_default();
+        let is_replaced_protected = match restore.replaces.and_then(|id| copy.namespaces.get(&id)) {
+            // The directory learns of `auth enable` only after a moment.
+            Some(replaced) if !replaced.is_protected => {
+                directory.survey_protection(Level::Eventual, SURVEY_TIMEOUT).await.protected.contains(&replaced.name)
+            }
+            replaced => replaced.is_some(),
+        };
         let policy = UserPolicy {
-            directory: directory.newest_copy().await.unwrap_or_default(),
+            directory: copy,
+            is_replaced_protected,
             replaces: restore.replaces,
             is_cluster_protected: caller != Caller::Anonymous,
             keeps_open: target.keep_open,

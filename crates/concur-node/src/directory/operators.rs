@@ -64,6 +64,18 @@ impl DirectoryHandle {
             && primary.any_handle().probe_quorum(CATCH_UP_TIMEOUT * 2).await.is_err()
     }
 
+    /// Whether this node is [cut off](Self::is_cut_off) from the directory.
+    pub async fn lacks_quorum(&self) -> bool {
+        self.replica_status().await.is_some_and(|status| self.is_cut_off(&status))
+    }
+
+    /// Whether a replica knows no leader, and this node is known to reach no majority of its voters.
+    pub fn is_cut_off(&self, status: &GroupStatus) -> bool {
+        let voters = || status.configuration.members.iter().filter(|member| member.role.votes());
+        status.leader == 0
+            && 2 * voters().filter(|voter| self.0.availability.borrow().unreachable.contains(&voter.name)).count() >= voters().count()
+    }
+
     /// Briefly tries to bring this node's [copy](Self::local_copy) up to date.
     pub async fn catch_up(&self) {
         let catch_up = async {

@@ -960,6 +960,9 @@ pub struct RecoverNamespaceRequest {
     /// Recovers the namespace although a quorum of its voters is reachable.
     #[prost(bool, tag = "4")]
     pub ignore_quorum: bool,
+    /// Accepts a copy from before authentication was enabled, which leaves the namespace open to all clients.
+    #[prost(bool, tag = "7")]
+    pub accept_open: bool,
     #[prost(bool, tag = "5")]
     pub dry_run: bool,
     #[prost(bool, tag = "6")]
@@ -1426,6 +1429,8 @@ pub mod audit_entry {
         /// predecessor_id: the id that the namespace had before it was recovered or restored.
         NamespaceReplaced = 70,
         FormerCopiesReleased = 71,
+        /// erasure_id. It replaces ERASURE_COMPLETED if a recovery or a restore may have brought the keys back.
+        ErasureUndone = 72,
     }
     impl Event {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1458,6 +1463,7 @@ pub mod audit_entry {
                 Self::BackupStarted => "BACKUP_STARTED",
                 Self::NamespaceReplaced => "NAMESPACE_REPLACED",
                 Self::FormerCopiesReleased => "FORMER_COPIES_RELEASED",
+                Self::ErasureUndone => "ERASURE_UNDONE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1487,6 +1493,7 @@ pub mod audit_entry {
                 "BACKUP_STARTED" => Some(Self::BackupStarted),
                 "NAMESPACE_REPLACED" => Some(Self::NamespaceReplaced),
                 "FORMER_COPIES_RELEASED" => Some(Self::FormerCopiesReleased),
+                "ERASURE_UNDONE" => Some(Self::ErasureUndone),
                 _ => None,
             }
         }

@@ -163,8 +163,8 @@ impl<M: StateMachine> Replica<M> {
         (self.state.sequencer.mark().to_bytes(), self.state.entries(&self.cx))
     }
 
-    pub(crate) fn logged_ms(&self) -> u64 {
-        self.state.applied_table.logged_ms()
+    pub(crate) fn applied_table(&self) -> &concur_execution::AppliedTable {
+        &self.state.applied_table
     }
 
     /// The stamp for a reply that touches no state.

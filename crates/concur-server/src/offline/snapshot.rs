@@ -89,6 +89,11 @@ impl Summary {
         self.is_custom
     }
 
+    /// Whether it holds a protected store whose `root` does not refer to the operator's password.
+    pub fn has_own_root_password(&self) -> bool {
+        self.root.is_some_and(RootState::provides_operator)
+    }
+
     /// Whether it holds a store with auth enabled.
     pub fn is_protected(&self) -> bool {
         self.root.is_some_and(|root| root.is_auth_enabled)
@@ -804,12 +809,13 @@ fn install_snapshot(
     let (mut chunk, mut bytes) = (WriteBatch::new(), 0);
     for entry in SnapshotReader::open(path).map_err(to_error)? {
         let (key, value) = entry.map_err(to_error)?;
+        // Dropped versions count too, because the entries share their memory.
+        bytes += key.len() + value.len();
         let value = match (bump, machine_key(&key)) {
             (Some(bump), Some(key)) => bump.rewrite(&key, value).map_err(|_| to_error(damaged_error("a record cannot be read")))?,
             _ => Some(value),
         };
         let Some(value) = value.map(|value| replace_reference(&key, value, root_hash)) else { continue };
-        bytes += key.len() + value.len();
         chunk.push((key, Some(value)));
         if bytes >= INSTALL_CHUNK_BYTES {
             engine.install(group, &std::mem::take(&mut chunk))?;

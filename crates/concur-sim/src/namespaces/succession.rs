@@ -83,6 +83,7 @@ impl World<'_> {
             logged_ms: log.logged_ms(),
             applied: frontier.count(),
             term: log.replica.term(),
+            batch_counts: log.batch_counts(),
         };
         state.retain(|key, _| !log.is_full_state && !log.changes.contains_key(key));
         state.extend(log.changes.into_iter().filter_map(|(key, value)| Some((key, value?))));

@@ -1,10 +1,12 @@
 //! `RestorePlan` fits one saved namespace into a running cluster.
 
+use super::RestoreOptions;
 use crate::admin::error::{Error, Result};
 use crate::directory::{
-    ClusterView, DirectoryRequest, NamespaceSettings, NamespaceView, NewNamespace, NodeView, Placement, RegionRule, Survival,
+    ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceView, NewNamespace, NodeView, Placement, RegionRule, Survival,
 };
 use concur::offline::{self, FileOptions, ManifestEntry, NamespaceBackup, SnapshotInfo};
+use concur_core::GroupId;
 use concur_directory::proto::creation_to_proto;
 use concur_proto::concur::admin::v1::RestoreTarget;
 
@@ -13,7 +15,7 @@ pub(super) struct RestorePlan<'a> {
     pub(super) name: &'a str,
     pub(super) entry: &'a ManifestEntry,
     pub(super) saved: &'a NamespaceBackup,
-    /// Its saved rule, with the operator's changes.
+    /// Its saved or [latest](latest_rule) rule, with the operator's changes.
     pub(super) rule: RegionRule,
     pub(super) replaced: Option<&'a NamespaceView>,
     /// Whether it replaces the namespace that it was saved from, whose present rule supersedes the saved one.
@@ -43,13 +45,35 @@ impl RestorePlan<'_> {
         Err(Error::failed(format!("the data must stay in {rule}, but {obstacle}, or pass {flags}")))
     }
 
-    /// Checks the snapshot against the manifest, on which the rule rests, and returns its size.
-    pub(super) fn verify_file(&self) -> Result<u64> {
+    /// Checks the snapshot against the manifest, on which the rule rests, and returns its size and whether its `root` has a
+    /// password of its own.
+    pub(super) fn verify_file(&self) -> Result<(u64, bool)> {
         let file = &self.saved.file;
         match (offline::inspect_file(file, FileOptions::default()).map_err(|error| Error::invalid(error.to_string()))?, file.metadata()) {
-            (SnapshotInfo::Concur(summary), Ok(metadata)) if self.entry.describes(&summary) => Ok(metadata.len()),
+            (SnapshotInfo::Concur(summary), Ok(metadata)) if self.entry.describes(&summary) => {
+                Ok((metadata.len(), summary.has_own_root_password()))
+            }
             _ => Err(Error::invalid(format!("{} is not the file that the backup lists", file.display()))),
         }
+    }
+
+    /// What the operator may not expect of the restored namespace.
+    pub(super) fn warnings(&self, restored: &NamespaceView, has_own_root: bool) -> Vec<String> {
+        let (name, saved_name, mut warnings) = (self.name, &self.entry.name, Vec::new());
+        if has_own_root && !self.is_rollback && !restored.is_primary {
+            warnings.push(format!(
+                "`root` of {name} was saved with a password, perhaps an old one of the operator; see `concur user passwd root -n {name}`"
+            ));
+        }
+        let stays = |node: &&String| [&restored.voters, &restored.learners, &restored.target].iter().any(|nodes| nodes.contains(node));
+        let pinned = self.replaced.filter(|old| old.spec.placement == Placement::Pinned).into_iter().flat_map(|old| &old.voters);
+        for node in pinned.filter(|node| !stays(node) && self.cluster.node(node).is_some_and(|node| !node.is_reachable)) {
+            warnings.push(format!("{node} is unreachable, and is no longer a voter of {name}"));
+        }
+        if name != saved_name {
+            warnings.push(format!("erasures in {saved_name}, and changes of its rule, do not reach the copy {name}"));
+        }
+        warnings
     }
 
     /// The namespace as it was saved.
@@ -106,5 +130,23 @@ impl RestorePlan<'_> {
     /// Whether the cluster has this region, and the rule allows it.
     fn allows(&self, rule: &RegionRule, name: &str) -> bool {
         self.cluster.regions.iter().any(|region| region.name == name && rule.allows(name, &region.jurisdictions))
+    }
+}
+
+/// The last restriction of the namespace from which a snapshot comes, which may be stricter than the saved one.
+pub(super) fn latest_rule(
+    history: &History,
+    name: &str,
+    is_origin: impl Fn(GroupId) -> bool,
+    options: &RestoreOptions,
+) -> Option<RegionRule> {
+    let groups = history.namespaces.iter().filter(|(id, group)| group.name == name && is_origin(GroupId(**id)));
+    let (_, latest) = groups.max_by_key(|(_, group)| group.removed_ms.unwrap_or(u64::MAX))?;
+    let rename = |region: &String| options.renamed_regions.get(region).unwrap_or(region).clone();
+    match latest.rule() {
+        _ if options.lifted_namespaces.contains(name) => None,
+        RegionRule::Anywhere => None,
+        RegionRule::Regions(regions) => Some(RegionRule::Regions(regions.iter().map(rename).collect())),
+        rule => Some(rule.clone()),
     }
 }

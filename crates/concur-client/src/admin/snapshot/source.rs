@@ -37,7 +37,8 @@ pub(crate) async fn save_from_any_member(transfer: &Transfer<'_>, allow_stale: b
         Some(connection) if allow_stale => {
             let saved = save(transfer, &connector, &connection, Staleness::Allowed).await?;
             let consequence = "the snapshot contains this member's applied state, and may lack the latest writes";
-            connector.note(&format!("{} could not reach a quorum: {consequence}", connection.endpoint));
+            let namespace = if transfer.namespace.is_empty() { "the primary namespace" } else { transfer.namespace };
+            connector.note(&format!("{} could not reach a quorum of {namespace}: {consequence}", connection.endpoint));
             Ok(saved)
         }
         Some(_) => Err(SaveError::Stale),

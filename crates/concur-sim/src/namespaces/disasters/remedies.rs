@@ -7,7 +7,7 @@ use crate::namespaces::host::Backup;
 use crate::namespaces::operator::NAMES;
 use crate::namespaces::world::{PRIMARY_NAME, World, directory_of};
 use concur_core::GroupId;
-use concur_directory::{AdminRequest, Command, Holder, Lifecycle, NodeState, Placement, RestoreRequest, Survival, plan_directory_recovery};
+use concur_directory::{AdminRequest, Command, Lifecycle, NodeState, Placement, RestoreRequest, Survival, plan_directory_recovery};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ impl World<'_> {
             requests.extend(is_late.then(|| AdminRequest::CancelNamespaceChange(succession.name.clone())));
         }
         if self.is_healed && self.run.hosts.iter().all(|host| !host.is_away) {
-            let former = directory.namespaces.values().filter(|former| former.holders.values().any(|holder| *holder == Holder::Diverged));
+            let former = directory.successions.unreleased_ids.iter().map(|id| &directory.namespaces[id]);
             requests.extend(former.map(|former| AdminRequest::ReleaseFormerCopies(former.name.clone())));
             // A recovered directory may list another namespace under a running one's name, and adopts that once the name is free.
             for (group, record) in self.run.hosts.iter().flat_map(|host| &host.hosting).flat_map(|hosting| &hosting.groups) {
@@ -154,7 +154,7 @@ impl World<'_> {
 
     fn recover(&mut self, name: &str, source: Option<String>, ignores_quorum: bool) {
         let (id, wall_ms) = (self.new_id(name), self.wall_ms(0));
-        self.send_request(AdminRequest::RecoverNamespace { id, name: name.into(), source, ignores_quorum, wall_ms });
+        self.send_request(AdminRequest::RecoverNamespace { id, name: name.into(), source, ignores_quorum, accepts_open: false, wall_ms });
     }
 
     /// The id of a group that will take this name.

@@ -1,0 +1,108 @@
+//! The recovery of a namespace: the choice of a copy, former copies, and erasures.
+
+use crate::model::{Model, names};
+use concur_core::{Epoch, GroupId, ReplicaId, Time};
+use concur_directory::{
+    Agent, Command, CopyPosition, DIRECTORY_NAME, DirectoryRequest, History, Holder, HostingState, Job, LocalNode, Operation, RunningGroup,
+    Seed, SuccessionStep,
+};
+use std::time::Duration;
+
+/// Four nodes, of which n0 and n1 have `app`.
+fn start() -> (Model, GroupId) {
+    let mut model = Model::with_nodes(&["a"; 4]);
+    let id = model.create("app", |new| new.members = names(&["n0", "n1"])).unwrap();
+    (model, id)
+}
+
+/// Completes a recovery in which n0 and n1 report these positions.
+fn recover(model: &mut Model, positions: [CopyPosition; 2]) -> Seed {
+    model.send(DirectoryRequest::recover_namespace("app", None).ignore_quorum()).unwrap();
+    let id = model.directory.succession("app").unwrap().0;
+    for (node, position) in names(&["n0", "n1"]).into_iter().zip(positions.map(Some)) {
+        model.directory.execute(Command::Succession(id, SuccessionStep::ConfirmSeal { node, position })).unwrap();
+    }
+    let (name, configuration) = (DIRECTORY_NAME.into(), model.directory_members().into());
+    let group = RunningGroup { name, configuration, is_per_key: false, is_leader: true, is_removed: false };
+    let leader = LocalNode { groups: [(GroupId(0), group)].into(), ..LocalNode::default() };
+    let pass = Agent::new(GroupId(0), Duration::from_secs(600)).plan_pass(&model.directory, &leader, &HostingState::default(), Time(0));
+    let [(_, Job::Lead(view))] = &pass.jobs[..] else { panic!("{pass:?}") };
+    for operation in view.duties(&model.directory).into_iter().flatten() {
+        if let Operation::Execute(command) = operation {
+            model.directory.execute(*command).unwrap();
+        }
+    }
+    let seed = model.directory.successions.pending[&id].seed.clone().unwrap();
+    model.directory.execute(Command::Succession(id, SuccessionStep::Complete)).unwrap();
+    model.report(id, seed.configuration.clone());
+    seed
+}
+
+#[test]
+fn copy_that_lacks_committed_batches_loses_despite_its_later_clock() {
+    let position = |logged_ms, counts: [(u64, u64); 2]| CopyPosition {
+        logged_ms,
+        batch_counts: (0..).map(ReplicaId).zip(counts).collect(),
+        ..CopyPosition::default()
+    };
+    for (counts_at_n1, winner) in [([(5, 5), (3, 3)], "n1"), ([(6, 6), (2, 2)], "n0")] {
+        let seed = recover(&mut start().0, [position(9000, [(5, 50), (2, 2)]), position(1000, counts_at_n1)]);
+        assert_eq!(seed.configuration.members[0].name, winner);
+    }
+}
+
+#[test]
+fn unreported_member_keeps_its_copy_until_the_release() {
+    let (mut model, id) = start();
+    let seed = recover(&mut model, Default::default());
+    let successor = model.directory.namespace("app").unwrap().0;
+    let spec = model.namespace("app").spec.clone();
+    model.directory.execute(Command::Update { id: successor, spec, target: Some(["n2".into()].into()) }).unwrap();
+    model.reconfigure(successor);
+    for name in names(&["n0", "n1"]) {
+        model.send(DirectoryRequest::remove_node(&name, true)).unwrap();
+        model.directory.execute(Command::ForgetNode { name }).unwrap();
+    }
+    model.directory.execute(Command::ReportOrphan { id, node: "n3".into(), epoch: seed.configuration.epoch }).unwrap();
+    assert_eq!(model.directory.namespaces[&id].holders, [("n3".into(), Holder::Diverged)].into());
+    model.send(DirectoryRequest::release_former_copies("app")).unwrap();
+    model.erase_copies(id);
+    assert!(!model.directory.namespaces.contains_key(&id));
+}
+
+#[test]
+fn erasure_completes_only_if_the_successor_cannot_have_its_keys() {
+    for (copied_epoch, is_order_late, is_undone) in [(1, false, false), (0, false, true), (0, true, true)] {
+        let ((mut model, id), order) = (start(), DirectoryRequest::scrub_erased_keys(9, "app", 0, 1, 5));
+        if !is_order_late {
+            model.send(order.clone()).unwrap();
+        }
+        recover(&mut model, [0, copied_epoch].map(|epoch| CopyPosition { epoch: Epoch(epoch), ..CopyPosition::default() }));
+        model.send(order).unwrap();
+        model.send(DirectoryRequest::release_former_copies("app")).unwrap();
+        model.erase_copies(id);
+        for node in names(&["n0", "n1"]) {
+            model.directory.execute(Command::ConfirmScrub { node, version: model.directory.version, erasures: vec![9] }).unwrap();
+        }
+        let history = History::replay(model.directory.audit.entries_from(0));
+        let receipt = history.namespaces.values().find_map(|namespace| namespace.erasures.first()).unwrap();
+        assert_eq!((receipt.is_undone, receipt.completed_ms.is_none()), (is_undone, is_undone));
+    }
+}
+
+#[test]
+fn lost_disk_is_not_listed_as_a_former_copy() {
+    let (mut model, _) = start();
+    model.register("n1", 2);
+    recover(&mut model, Default::default());
+    assert_eq!(model.view().namespace("app").unwrap().former_holders, ["n0"]);
+}
+
+#[test]
+fn successor_cannot_lose_its_growth_or_its_last_reachable_copies() {
+    let (mut model, _) = start();
+    let seed = recover(&mut model, Default::default());
+    assert_eq!(model.view().namespace("app").unwrap().withdrawal, None);
+    model.availability.unreachable.insert(seed.configuration.members[0].name.clone());
+    assert!(model.send(DirectoryRequest::release_former_copies("app")).unwrap_err().to_string().contains("no quorum"));
+}
