@@ -1,0 +1,3 @@
+"""Concur's client and consensus lab."""
+
+from ._error import ConcurError as ConcurError
