@@ -129,7 +129,16 @@ impl<'a> ScriptedRun<'a> {
     ///
     /// Fails on a violation, or if the client's previous operation is still pending.
     pub fn put(&mut self, client: usize, node: usize, key: u8) -> Result<String, Violation> {
-        self.request(client, node, key, OperationKind::Put, Freshness::Eventual)
+        self.put_at_level(client, node, key, Freshness::Eventual)
+    }
+
+    /// Like [`put`](Self::put), for a client that reads at `level`. If that level uses a read token, the write carries it.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a violation, or if the client's previous operation is still pending.
+    pub fn put_at_level(&mut self, client: usize, node: usize, key: u8, level: Freshness) -> Result<String, Violation> {
+        self.request(client, node, key, OperationKind::Put, level)
     }
 
     /// Has a client read a key at a replica, and returns the operation's name. The client retries a failed read at any replica.
@@ -168,9 +177,19 @@ impl<'a> ScriptedRun<'a> {
     ///
     /// Returns the first violation.
     pub fn set_isolated(&mut self, node: usize, is_isolated: bool) -> Result<(), Violation> {
+        self.set_partitioned(&[node], is_isolated)
+    }
+
+    /// Like [`set_isolated`](Self::set_isolated), for several machines that still reach each other.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first violation.
+    pub fn set_partitioned(&mut self, nodes: &[usize], is_isolated: bool) -> Result<(), Violation> {
+        let side: ReplicaSet = nodes.iter().map(|&node| ReplicaId(node as u8)).collect();
         self.perform(|world| {
             let positions: Vec<usize> = (0..world.nodes.len()).collect();
-            world.links.set_partition(&split_episode(ReplicaSet::EMPTY.with(ReplicaId(node as u8))), &positions, is_isolated);
+            world.links.set_partition(&split_episode(side), &positions, is_isolated);
             world.update_leader_reachability();
             Ok(())
         })
