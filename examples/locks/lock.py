@@ -1,33 +1,16 @@
-"""Holds the lock `report` through gRPC, with stubs generated from lock.proto at run time.
+"""Holds the lock `report`, whose lease is renewed in the background.
 
-usage: python3 lock.py HOST:PORT     (needs `pip install grpcio-tools`)
+usage: python3 lock.py HOST:PORT     (needs `pip install ./sdk/python`)
 """
 
 import sys
-from pathlib import Path
 
-import grpc
+import concurdb
 
-TTL_S = 10
-
-sys.path.append(str(Path(__file__).resolve().parents[2] / "crates/concur-proto/proto"))
-messages, services = grpc.protos_and_services("concur/lock.proto")
-
-with grpc.insecure_channel(sys.argv[1], options=[("grpc.enable_http_proxy", 0)]) as channel:
-    locks = services.LocksStub(channel)
-    session = messages.SessionRequest(lease=locks.OpenSession(messages.OpenSessionRequest(ttl_s=TTL_S, lock_delay_s=5)).lease)
-    try:
-        acquisition = locks.Acquire.future(messages.AcquireRequest(name="report", lease=session.lease))
-        while True:
-            try:
-                lock = acquisition.result(timeout=TTL_S / 3)
-                break
-            except grpc.FutureTimeoutError:
-                # A waiter renews its session, as a holder does.
-                locks.KeepAlive(session)
+with concurdb.connect(sys.argv[1]) as cluster:
+    store = cluster.namespace("default")
+    with store.lock("report", ttl=10, lock_delay=5) as lock:
         # Send the token or the sequencer with each request. The resource compares the token, or makes this call.
-        if not locks.Check(messages.CheckRequest(sequencer=lock.sequencer)).held:
+        if not store.check(lock.sequencer):
             sys.exit("the lock was lost")
-        print(f"held with token {lock.token.epoch}.{lock.token.revision}")
-    finally:
-        locks.CloseSession(session)
+        print(f"held with token {lock.token}")

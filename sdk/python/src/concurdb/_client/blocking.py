@@ -1,0 +1,155 @@
+"""The synchronous classes. Each method takes its signature, documentation and behaviour from the coroutine of the same name."""
+
+import functools
+import ssl
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+
+from . import cluster as _cluster
+from . import lease as _lease
+from . import lock as _lock
+from . import store as _store
+from . import streams as _streams
+from .runtime import ThreadRuntime, run_blocking
+
+P = ParamSpec("P")
+T = TypeVar("T")
+W = TypeVar("W")
+
+
+def connect(
+    endpoints: str | Sequence[str] = "127.0.0.1:2379",
+    *,
+    user: str | None = None,
+    password: str | None = None,
+    tls: ssl.SSLContext | None = None,
+    timeout: float = 10,
+    endpoints_only: bool = False,
+) -> "Cluster":
+    """Returns a cluster's client, which connects at its first call.
+
+    Args:
+        endpoints: Any nodes, as a list or separated by commas.
+        user: An operator, or a user of the namespaces that you open.
+        password: Its password. A store sends it only to its members, and administration to any node.
+        tls: The CA and the client certificate. Without it, `https://` endpoints use the system's CAs.
+        timeout: The seconds that one call may take, with its retries.
+        endpoints_only: Treats the endpoints as the members of every namespace, for tunnels and port forwarding.
+    """
+    return Cluster(_cluster.Cluster(ThreadRuntime(), endpoints, user, password, tls, timeout, endpoints_only))
+
+
+def _wrapping(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], wrap: Callable[[T], W]) -> Callable[Concatenate[Any, P], W]:
+    @functools.wraps(method)
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> W:
+        return wrap(run_blocking(method(self._inner, *args, **kwargs)))
+
+    return call
+
+
+def _blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+    return _wrapping(method, lambda result: result)
+
+
+class _ContextManager:
+    _inner: Any
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        run_blocking(self._inner.__aexit__(*error))
+
+
+class Stream(_ContextManager, Generic[T]):
+    """An iterator for one reader, which waits through outages. It ends when any thread closes it or its cluster."""
+
+    def __init__(self, inner: _streams.Stream[T]) -> None:
+        self._inner: _streams.Stream[T] = inner
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        try:
+            return run_blocking(self._inner.__anext__())
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+    close = _blocking(_streams.Stream.close)
+
+
+class Lease(_ContextManager):
+    __doc__ = _lease.Lease.__doc__
+
+    def __init__(self, inner: _lease.Lease) -> None:
+        self._inner: _lease.Lease = inner
+        self.id = inner.id
+
+    @property
+    def held(self) -> bool:
+        """Whether the time to live has not run out. This makes no request."""
+        return self._inner.held
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the lease stays held without another renewal."""
+        return self._inner.remaining
+
+    wait_lost = _blocking(_lease.Lease.wait_lost)
+    renew = _blocking(_lease.Lease.renew)
+    revoke = _blocking(_lease.Lease.revoke)
+
+
+class Lock(_lock.LockView, _ContextManager):
+    __doc__ = _lock.Lock.__doc__
+
+    def __init__(self, inner: _lock.Lock) -> None:
+        super().__init__(inner.name, inner._lease, inner._grant)
+        self._inner = inner
+
+    wait_lost = _blocking(_lock.Lock.wait_lost)
+    proclaim = _blocking(_lock.Lock.proclaim)
+    release = _blocking(_lock.Lock.release)
+
+
+class Store:
+    """A key-value namespace, for any number of threads. Text is stored as UTF-8, results are bytes, and times are seconds."""
+
+    def __init__(self, inner: _store.Store) -> None:
+        self._inner, self.name, self.id = inner, inner.name, inner.id
+
+    get = _blocking(_store.Store.get)
+    range = _blocking(_store.Store.range)
+    put = _blocking(_store.Store.put)
+    delete = _blocking(_store.Store.delete)
+    txn = _blocking(_store.Store.txn)
+    compact = _blocking(_store.Store.compact)
+    watch = _wrapping(_store.Store.watch, Stream[_streams.Event])
+    read_token = _blocking(_store.Store.read_token)
+    merge_token = _blocking(_store.Store.merge_token)
+    lease = _wrapping(_store.Store.lease, Lease)
+    lock = _wrapping(_store.Store.lock, Lock)
+    check = _blocking(_store.Store.check)
+    campaign = _wrapping(_store.Store.campaign, Lock)
+    leader = _blocking(_store.Store.leader)
+    observe = _wrapping(_store.Store.observe, Stream[_streams.Leader | None])
+    call = _blocking(_store.Store.call)
+
+
+class Cluster(_ContextManager):
+    __doc__ = _cluster.Cluster.__doc__
+
+    def __init__(self, inner: _cluster.Cluster) -> None:
+        self._inner = inner
+
+    namespace = _wrapping(_cluster.Cluster.namespace, Store)
+    create_namespace = _wrapping(_cluster.Cluster.create_namespace, Store)
+    update_namespace = _blocking(_cluster.Cluster.update_namespace)
+    remove_namespace = _blocking(_cluster.Cluster.remove_namespace)
+    switch_strategy = _blocking(_cluster.Cluster.switch_strategy)
+    namespaces = _blocking(_cluster.Cluster.namespaces)
+    nodes = _blocking(_cluster.Cluster.nodes)
+    admin = _blocking(_cluster.Cluster.admin)
+    wait = _blocking(_cluster.Cluster.wait)
+    close = _blocking(_cluster.Cluster.close)

@@ -1,0 +1,202 @@
+"""`Cluster` opens namespaces and administers the cluster."""
+
+import math
+import secrets
+import ssl
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Self, TypedDict, Unpack
+
+from .errors import OperationFailed, OperationPending, Rejected, Unavailable
+from .http import Address
+from .lease import CLEANUP_SECONDS, RETRY_DELAY_SECONDS
+from .location import ClusterRouter, MemberRouter
+from .router import Context, Effect, Request, Router
+from .runtime import Runtime, now
+from .status import Json
+from .store import Store, check_path
+
+# The calls that only a namespace's members may receive.
+_MEMBER_PATHS = ("member/", "strategy/", "quorums/", "erase", "scrub", "operator/convert")
+_READ_PATHS = ("/list", "/get", "/plan", "/export", "status", "cluster", "operation", "locate")
+_WAIT_SECONDS = 300
+
+
+class NamespaceOptions(TypedDict, total=False):
+    """A namespace's placement and settings, as `admin.proto` describes them. `survive` is `node` or `region`."""
+
+    replicas: int
+    survive: str
+    members: Sequence[str]
+    jurisdiction: str
+    regions: Sequence[str]
+    observers: Sequence[str]
+    quota_bytes: int
+    share: int
+    lead: Sequence[str]
+    reads: str
+    etcd_port: int
+
+
+@dataclass(frozen=True, slots=True)
+class NamespaceInfo:
+    """A namespace. `details` is the administration API's whole message."""
+
+    name: str
+    id: int
+    state: str
+    kind: str
+    strategy: str
+    voters: list[str]
+    details: Json = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class NodeInfo:
+    """A node. `details` is the administration API's whole message."""
+
+    name: str
+    region: str
+    client_url: str
+    state: str
+    is_reachable: bool
+    details: Json = field(repr=False)
+
+
+class Cluster:
+    """A cluster's client, which a `with` block closes. A change waits up to `wait` seconds for the nodes, and then raises `OperationPending`."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        endpoints: str | Sequence[str],
+        user: str | None,
+        password: str | None,
+        tls: ssl.SSLContext | None,
+        timeout: float,
+        endpoints_only: bool,
+    ) -> None:
+        texts = [text.strip() for text in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
+        if not texts:
+            raise ValueError("pass at least one endpoint")
+        if not 0 < timeout < math.inf:
+            raise ValueError(f"timeout is {timeout}, but must be a positive number of seconds")
+        if (user is None) != (password is None):
+            raise ValueError("pass both a user and a password, or neither")
+        if not isinstance(tls, ssl.SSLContext | None):
+            raise TypeError("tls must be an ssl.SSLContext, such as ssl.create_default_context(cafile='ca.pem')")
+        requires_tls = tls is not None or any(text.lower().startswith("https://") for text in texts)
+        if requires_tls and any(text.lower().startswith("http://") for text in texts):
+            raise ValueError("an http:// endpoint cannot be combined with TLS; use https://")
+        self._context = Context(runtime, tls, None if user is None else {"name": user, "password": password}, timeout)
+        self._router = ClusterRouter(self._context, [Address.parse(text, requires_tls) for text in texts], endpoints_only)
+
+    async def namespace(self, name: str = "default") -> Store:
+        """Locates a key-value namespace. Keep the result: it holds the location, the login and the read token."""
+        return Store(await MemberRouter.open(self._router, name))
+
+    async def create_namespace(
+        self,
+        name: str,
+        *,
+        strategy: str = "raft",
+        per_key: bool = False,
+        exist_ok: bool = False,
+        wait: float = _WAIT_SECONDS,
+        **options: Unpack[NamespaceOptions],
+    ) -> Store:
+        """Creates a key-value namespace and opens it. With `exist_ok`, an existing one is opened as it is."""
+        message = {"name": name, "id": str(secrets.randbits(63) or 1), "strategy": strategy, "per_key": per_key, **_encode_options(options)}
+        try:
+            await self._change("namespace/create", message, Effect.IDEMPOTENT, wait)
+        except Rejected as error:
+            if not exist_ok or error.reason != "ALREADY_EXISTS":
+                raise
+            # With the existing id, the call returns the operation of a creation that is still running.
+            if (existing := await self._describe(name))["state"] == "CREATING":
+                await self._change("namespace/create", {**message, "id": existing["id"]}, Effect.IDEMPOTENT, wait)
+        return await self.namespace(name)
+
+    async def update_namespace(self, name: str, *, wait: float = _WAIT_SECONDS, **options: Unpack[NamespaceOptions]) -> None:
+        """Moves a namespace, or changes its settings."""
+        await self._change("namespace/update", {"name": name, **_encode_options(options)}, Effect.WRITE, wait)
+
+    async def remove_namespace(self, name: str, *, force: bool = False, wait: float = _WAIT_SECONDS) -> None:
+        """Removes a namespace and its data. `force` frees the name although a node is unreachable."""
+        await self._change("namespace/remove", {"name": name, "id": (await self._describe(name))["id"], "force": force}, Effect.IDEMPOTENT, wait)
+
+    async def switch_strategy(self, name: str, strategy: str) -> None:
+        """Changes a namespace's consensus protocol."""
+        await self.admin("strategy/switch", namespace=name, strategy=strategy)
+
+    async def namespaces(self) -> list[NamespaceInfo]:
+        """Lists the namespaces."""
+        items = (await self.admin("namespace/list"))["namespaces"]
+        return [NamespaceInfo(item["name"], int(item["id"]), item["state"], item["kind"], item["strategy"], item["voters"], item) for item in items]
+
+    async def nodes(self) -> list[NodeInfo]:
+        """Lists the nodes."""
+        items = (await self.admin("node/list"))["nodes"]
+        return [NodeInfo(item["name"], item["region"], item["client_url"], item["state"], item["is_reachable"], item) for item in items]
+
+    async def admin(self, path: str, /, **fields: object) -> Json:
+        """Makes any call of the administration API, such as `admin("node/drain", name="n1")`, at a node that serves it. Pass keys as bytes."""
+        effect = Effect.NONE if path.endswith(_READ_PATHS) or fields.get("dry_run") is True else Effect.WRITE
+        router: Router = self._router
+        if check_path(path).startswith(_MEMBER_PATHS):
+            router = await MemberRouter.open(self._router, str(fields.get("namespace") or "default"))
+        return (await router.call(Request(f"concur/admin/{path}", fields, effect))).message
+
+    async def wait(self, operation: str, timeout: float = _WAIT_SECONDS) -> None:
+        """Waits for the operation of this name, also through outages. Raises `OperationFailed` or `OperationPending` unless it is done."""
+        deadline = now() + timeout
+        while True:
+            try:
+                progress = await self.admin("operation", name=operation, wait_ms=int(max(min(deadline - now(), self._context.timeout / 10, 1), 0) * 1000))
+            except Unavailable as error:
+                progress = {"state": "RUNNING", "reason": str(error)}
+                await self._context.sleep(RETRY_DELAY_SECONDS)
+            if progress["state"] == "DONE":
+                return
+            details = "; ".join(filter(None, [progress["reason"], progress.get("withdrawal")]))
+            if progress["state"] == "FAILED":
+                raise OperationFailed(f"{operation} has failed: {details}")
+            if now() >= deadline:
+                raise OperationPending(f"{operation} is still running after {timeout} s: {details}", operation)
+
+    async def close(self) -> None:
+        """Releases this process's locks and renewed leases, ends its streams, and closes its connections."""
+        context, deadline = self._context, now() + CLEANUP_SECONDS
+        context.is_closing = True
+        try:
+            for cleanup in context.cleanups.get().copy():
+                await cleanup(deadline)
+        finally:
+            context.is_closed = True
+            context.closed.get().set()
+            context.pool.get().close()
+            await context.runtime.stop_jobs()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def _describe(self, name: str) -> Json:
+        return dict((await self.admin("namespace/get", name=name))["namespace"])
+
+    async def _change(self, path: str, message: Json, effect: Effect, wait: float) -> None:
+        reply = await self._router.call(Request(f"concur/admin/{path}", message, effect))
+        if operation := reply.message.get("operation"):
+            await self.wait(operation["name"], wait)
+
+
+def _encode_options(options: NamespaceOptions) -> Json:
+    message: Json = {}
+    for name, value in options.items():
+        if name not in NamespaceOptions.__annotations__:
+            raise TypeError(f"{name!r} is not an option of a namespace; use {', '.join(NamespaceOptions.__annotations__)}")
+        fields = message.setdefault("settings", {}) if name in ("quota_bytes", "share", "lead", "reads", "etcd_port") else message
+        fields[name] = {"names": value} if name in ("observers", "lead") else str(value).upper() if name == "survive" else value
+    return message

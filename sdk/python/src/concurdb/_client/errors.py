@@ -1,0 +1,67 @@
+"""The exceptions of the client. A write of keys that raises any of them except `OutcomeUnknown` has had no effect."""
+
+from .._error import ConcurError
+
+
+class OutcomeUnknown(ConcurError):
+    """A write was sent but not confirmed. It may have been applied, and may still be applied later."""
+
+
+class Unavailable(ConcurError):
+    """No member served the request in time. It is safe to repeat."""
+
+
+class Overloaded(Unavailable):
+    """The members rejected the request as overload until its timeout."""
+
+
+class Rejected(ConcurError):
+    """The cluster refused the request. `code` is the gRPC status code, and `reason` the administration API's, such as `NOT_READY`."""
+
+    def __init__(self, message: str, code: int = 2, reason: str = "") -> None:
+        super().__init__(message)
+        self.code, self.reason = code, reason
+
+
+class NotFound(Rejected):
+    """The namespace, lease or node does not exist."""
+
+
+class Unauthenticated(Rejected):
+    """The user name or the password is missing or wrong."""
+
+
+class PermissionDenied(Rejected):
+    """The user lacks a permission."""
+
+
+class Compacted(Rejected):
+    """The revision is no longer in the history. Read the keys again, and continue from that revision."""
+
+
+class NamespaceReplaced(Rejected):
+    """The namespace was removed, recovered or restored, so its revisions and read tokens are void. Open it again."""
+
+
+class OperationFailed(ConcurError):
+    """An accepted administrative change needs an operator, or another change has replaced it."""
+
+
+class OperationPending(ConcurError):
+    """An accepted administrative change is still running after the wait time. Pass `operation` to `Cluster.wait`."""
+
+    def __init__(self, message: str, operation: str = "") -> None:
+        super().__init__(message)
+        self.operation = operation
+
+
+class LockBusy(ConcurError):
+    """The lock was not granted within the wait time."""
+
+
+class LockLost(ConcurError):
+    """Another client may hold the lock."""
+
+
+class Closed(ConcurError):
+    """The cluster's client has been closed."""

@@ -1,0 +1,234 @@
+"""HTTP/1.1 connections on non-blocking sockets, parsed by `httptools`. Every failure is an `OSError`.
+
+The general HTTP clients cost at least as much CPU as `aetcd` does for a whole call, and cannot write to a watch while they read from it.
+"""
+
+import contextlib
+import errno
+import os
+import socket
+import ssl
+import weakref
+from collections import defaultdict, deque
+from functools import cache
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+import httptools
+
+from .runtime import Runtime, is_ready, now
+
+# Above a TLS record, so that no decrypted bytes stay behind where `poll` cannot see them.
+_READ_BYTES = 64 << 10
+_HEAD_BYTES_MAX = 1 << 20
+# Well below the server's idle timeout. A write that races with that has an unknown outcome.
+_IDLE_SECONDS_MAX = 30
+_IDLE_CONNECTIONS_MAX = 64
+_default_tls = cache(ssl.create_default_context)
+
+
+class Address(NamedTuple):
+    host: str
+    port: int
+    is_tls: bool
+
+    @classmethod
+    def parse(cls, text: str, requires_tls: bool) -> "Address":
+        with contextlib.suppress(ValueError):
+            url = urlsplit(text if "://" in text else f"http://{text}")
+            if url.scheme in ("http", "https") and url.hostname and url.username is None and url.path in ("", "/") and " " not in text:
+                return cls(url.hostname.encode("idna").decode(), url.port or 2379, requires_tls or url.scheme == "https")
+        raise ValueError(f"the endpoint {text.rpartition('@')[2]!r} must have the form [http[s]://]HOST[:PORT], without credentials")
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+class Response:
+    """The part of a response that has arrived. The parser calls its methods."""
+
+    def __init__(self) -> None:
+        self.headers: dict[bytes, bytes] = {}
+        self.body = bytearray()
+        self.has_head = self.is_complete = False
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self.headers[name.lower()] = value
+
+    def on_headers_complete(self) -> None:
+        self.has_head = True
+
+    def on_body(self, data: bytes) -> None:
+        self.body += data
+
+    def on_message_complete(self) -> None:
+        self.is_complete = True
+
+    def metadata(self, name: bytes) -> str:
+        return self.headers.get(b"grpc-metadata-concur-" + name, b"").decode("latin-1")
+
+
+class Connection:
+    """One request at a time. Any thread or task may close it. A read that times out or is cancelled loses nothing."""
+
+    def __init__(self, runtime: Runtime, address: Address, stream: socket.socket) -> None:
+        self.address, self.sent_at = address, 0.0
+        self._runtime, self._socket, self._pid = runtime, stream, os.getpid()
+        self._is_busy = self._is_closed = False
+
+    def __del__(self) -> None:
+        self._socket.close()
+
+    async def connect(self, target: Any, tls: ssl.SSLContext | None, deadline: float) -> None:
+        self._socket.setblocking(False)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        # A lock's waiter can be silent for hours, and must notice that a firewall has dropped its connection.
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option in ("TCP_KEEPIDLE", "TCP_KEEPALIVE", "TCP_KEEPINTVL"):
+            if hasattr(socket, option):
+                self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), 10)
+        if (code := self._socket.connect_ex(target)) == errno.EINPROGRESS:
+            while not is_ready(self._socket.fileno(), is_write=True):
+                await self._wait(True, deadline)
+            code = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        if code:
+            raise OSError(code, os.strerror(code))
+        if self.address.is_tls:
+            self._socket = (tls or _default_tls()).wrap_socket(self._socket, server_hostname=self.address.host, do_handshake_on_connect=False)
+            await self._perform(self._socket.do_handshake, False, False, deadline)
+
+    async def send_request(self, line: str, headers: str, body: bytes, deadline: float, *, keeps_body_open: bool = False) -> None:
+        self.response, self.sent_at, self._head_bytes = Response(), now(), 0
+        self._parser = httptools.HttpResponseParser(self.response)
+        framing = "transfer-encoding: chunked" if keeps_body_open else f"content-length: {len(body)}"
+        head = f"{line} HTTP/1.1\r\nhost: {self.address}\r\ncontent-type: application/json\r\n{framing}\r\n{headers}\r\n"
+        # A server that refuses a large request closes the connection early. Its response says why.
+        with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
+            await self._send(head.encode() + (_chunk(body) if keeps_body_open else body), deadline)
+
+    async def send_chunk(self, data: bytes, deadline: float) -> None:
+        await self._send(_chunk(data), deadline)
+
+    async def read_status(self, deadline: float) -> int:
+        while not self.response.has_head:
+            if self._head_bytes > _HEAD_BYTES_MAX:
+                raise ConnectionError(f"the response's headers exceed {_HEAD_BYTES_MAX} bytes")
+            self._head_bytes += await self._receive(deadline)
+        return self._parser.get_status_code()
+
+    async def read_body(self, deadline: float) -> bytearray:
+        while not self.response.is_complete:
+            await self._receive(deadline)
+        return self.response.body
+
+    async def read_line(self, deadline: float) -> bytearray:
+        body, searched = self.response.body, 0
+        while (end := body.find(b"\n", searched)) < 0:
+            if self.response.is_complete:
+                raise ConnectionError("the stream has ended")
+            searched = len(body)
+            await self._receive(deadline)
+        line = body[:end]
+        del body[: end + 1]
+        return line
+
+    def is_reusable(self) -> bool:
+        """An idle connection is readable only if the server has closed it."""
+        return not self._is_closed and now() - self.sent_at < _IDLE_SECONDS_MAX and not is_ready(self._socket.fileno())
+
+    def close(self) -> None:
+        self._is_closed = True
+        if self._pid == os.getpid():
+            with contextlib.suppress(OSError):
+                socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+        # The shutdown wakes a reader, which still needs the descriptor.
+        if not self._is_busy:
+            self._socket.close()
+
+    async def _send(self, data: bytes, deadline: float) -> None:
+        rest = memoryview(data)
+        while rest:
+            rest = rest[await self._perform(self._socket.send, rest, True, deadline) :]
+
+    async def _receive(self, deadline: float) -> int:
+        if not (data := await self._perform(self._socket.recv, _READ_BYTES, False, deadline)):
+            raise ConnectionError("the connection was closed")
+        try:
+            self._parser.feed_data(data)
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            raise ConnectionError("the response is not HTTP; check the port, and whether it needs TLS") from error
+        return len(data)
+
+    async def _perform(self, operation: Any, argument: object, is_write: bool, deadline: float) -> Any:
+        self._is_busy = True
+        try:
+            while not self._is_closed and self._pid == os.getpid():
+                try:
+                    return operation(argument)
+                except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
+                    is_write = isinstance(error, ssl.SSLWantWriteError)
+                except BlockingIOError:
+                    pass
+                await self._wait(is_write, deadline)
+            raise ConnectionError("the connection was closed")
+        finally:
+            self._is_busy = False
+            if self._is_closed:
+                self._socket.close()
+
+    async def _wait(self, is_write: bool, deadline: float) -> None:
+        if (timeout := deadline - now()) <= 0:
+            raise TimeoutError("no response in time")
+        await self._runtime.wait_ready(self._socket.fileno(), is_write, timeout)
+
+
+def _chunk(data: bytes) -> bytes:
+    return b"%x\r\n%b\r\n" % (len(data), data)
+
+
+class ConnectionPool:
+    """The connections of one process."""
+
+    def __init__(self, runtime: Runtime, tls: ssl.SSLContext | None) -> None:
+        self._runtime, self._tls, self._is_closed = runtime, tls, False
+        self._idle: dict[Address, deque[Connection]] = defaultdict(lambda: deque(maxlen=_IDLE_CONNECTIONS_MAX))
+        self._open: set[weakref.ref[Connection]] = set()
+
+    async def take(self, address: Address, deadline: float) -> Connection:
+        with contextlib.suppress(IndexError):
+            while not (connection := self._idle[address].pop()).is_reusable():
+                connection.close()
+            return connection
+        targets = list(await self._runtime.resolve(address.host, address.port, deadline - now()))
+        while True:
+            family, _, _, _, target = targets.pop(0)
+            try:
+                return await self._connect(address, family, target, now() + (deadline - now()) / (len(targets) + 1))
+            except OSError as error:
+                if not targets or isinstance(error, ssl.SSLError):
+                    raise
+
+    async def _connect(self, address: Address, family: int, target: Any, deadline: float) -> Connection:
+        connection = Connection(self._runtime, address, socket.socket(family))
+        try:
+            await connection.connect(target, self._tls, deadline)
+            self._open.add(weakref.ref(connection, self._open.discard))
+            if self._is_closed:
+                raise ConnectionError("the client is closed")
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    def put_back(self, connection: Connection) -> None:
+        if connection.response.headers.get(b"connection", b"").lower() == b"close":
+            connection.close()
+        else:
+            connection.response.body.clear()
+            self._idle[connection.address].append(connection)
+
+    def close(self) -> None:
+        self._is_closed = True
+        for reference in self._open.copy():
+            if connection := reference():
+                connection.close()

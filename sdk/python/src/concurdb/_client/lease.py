@@ -1,0 +1,119 @@
+"""`Lease` renews a lease, and counts its time to live from the moment at which the last successful renewal was sent."""
+
+import contextlib
+import logging
+import math
+import os
+from typing import Self
+
+from .._error import ConcurError
+from .errors import Closed, NamespaceReplaced, NotFound, Unavailable
+from .router import REQUIRE_LEADER, Effect, Request, Router
+from .runtime import Signal, now
+
+RETRY_DELAY_SECONDS = 0.2
+# How long a clean-up tries to revoke a lease that will expire anyway.
+CLEANUP_SECONDS = 3.0
+
+_log = logging.getLogger("concurdb")
+
+
+class Lease:
+    """A lease. Its keys are deleted when it ends, and a `with` block revokes it. In a forked child it counts as lost."""
+
+    def __init__(self, router: Router, lease_id: int, ttl: int, lock_delay: int, sent_at: float) -> None:
+        self.id = lease_id
+        self._router, self._ttl, self._lock_delay, self._renewed_at = router, ttl, lock_delay, sent_at
+        self._pid, self._ended, self._is_revoked = os.getpid(), Signal(router.context.runtime), False
+        # A lock's waiter relies on nothing yet, so it keeps its lease and its place through an outage.
+        self._is_waiter = False
+
+    @classmethod
+    async def _grant(cls, router: Router, ttl: int, lock_delay: int = 0, *, keep_alive: bool = True, is_waiter: bool = False) -> Self:
+        if not (1 <= ttl < 2**32 and 0 <= lock_delay < 2**32) or ttl % 1 or lock_delay % 1:
+            raise ValueError(f"ttl is {ttl} and lock_delay is {lock_delay}, but they must be whole seconds, from 1 and from 0")
+        # A lost reply leaves only a lease without keys, which expires.
+        reply = await router.call(Request("concur/locks/session/open", {"ttl_s": int(ttl), "lock_delay_s": int(lock_delay)}))
+        router.context.require_open()
+        lease = cls(router, int(reply.message["lease"]), ttl, lock_delay, reply.sent_at)
+        lease._is_waiter = is_waiter
+        if keep_alive:
+            router.context.cleanups.get().add(lease._abandon)
+            router.context.runtime.spawn(lease._keep_alive())
+        return lease
+
+    @property
+    def held(self) -> bool:
+        """Whether the time to live has not run out. This makes no request."""
+        return self.remaining > 0
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the lease stays held without another renewal."""
+        return 0.0 if self._is_lost() else max(self._renewed_at + self._ttl - now(), 0.0)
+
+    async def wait_lost(self, timeout: float = math.inf) -> bool:
+        """Waits until `held` is false. Returns False if the timeout passes first."""
+        deadline = now() + timeout
+        while self.held and now() < deadline:
+            # Timers stop during a suspend, but the lease's clock does not.
+            await self._ended.wait(min(self.remaining, deadline - now(), 1))
+        return not self.held
+
+    async def renew(self) -> bool:
+        """Renews the lease once, and returns whether it is held."""
+        if not self._is_lost():
+            request = Request("concur/locks/session/keepalive", {"lease": self.id}, headers=REQUIRE_LEADER)
+            try:
+                reply = await self._router.call(request, now() + min(self._ttl * 2 / 3, self._router.context.timeout))
+            except (NotFound, NamespaceReplaced):
+                self._ended.set()
+            else:
+                if not self._is_lost():
+                    self._renewed_at = max(self._renewed_at, reply.sent_at)
+        return self.held
+
+    async def revoke(self) -> None:
+        """Ends the lease and deletes its keys. If the call fails, the lease expires. In a forked child it does nothing."""
+        await self._revoke(None)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._abandon(None)
+
+    def _is_lost(self) -> bool:
+        if self._pid != os.getpid():
+            return True
+        if not self._ended.is_set and not self._is_waiter and now() >= self._renewed_at + self._ttl + self._lock_delay:
+            self._ended.set()
+        return self._ended.is_set
+
+    async def _revoke(self, deadline: float | None) -> None:
+        if self._pid == os.getpid() and not self._is_revoked:
+            self._ended.set()
+            with contextlib.suppress(NamespaceReplaced):
+                await self._router.call(Request("concur/locks/session/close", {"lease": self.id}, Effect.IDEMPOTENT), deadline)
+            self._is_revoked = True
+
+    async def _abandon(self, deadline: float | None) -> None:
+        try:
+            await self._revoke(deadline)
+        except ConcurError as error:
+            _log.warning("lease %x was not revoked, and will expire: %s", self.id, error)
+
+    async def _keep_alive(self) -> None:
+        delay = 0.0
+        try:
+            while not self._is_lost() and not await self._ended.wait(max(self._renewed_at + self._ttl / 3 - now(), delay)):
+                try:
+                    await self.renew()
+                    delay = 0.0
+                except Closed:
+                    return
+                except ConcurError as error:
+                    _log.warning("lease %x was not renewed: %s", self.id, error)
+                    delay = RETRY_DELAY_SECONDS if isinstance(error, Unavailable) else self._ttl / 9
+        finally:
+            self._router.context.cleanups.get().discard(self._abandon)

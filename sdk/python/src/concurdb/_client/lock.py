@@ -1,0 +1,164 @@
+"""Locks and elections, through the members' lock service. Each acquisition has a lease of its own."""
+
+import math
+import os
+from typing import Literal, NamedTuple, Self
+
+from .._error import ConcurError
+from .errors import LockBusy, LockLost, NamespaceReplaced, Rejected, Unavailable
+from .http import Connection
+from .lease import CLEANUP_SECONDS, RETRY_DELAY_SECONDS, Lease
+from .messages import Compare, Data, encode_data
+from .router import Effect, Request, Router
+from .runtime import now
+from .status import Code, Json
+
+LockState = Literal["held", "jeopardy", "lost"]
+
+_CHECK_WAIT_MS = 60_000
+
+
+class FencingToken(NamedTuple):
+    """Increases with each acquisition of an exclusive lock. Its text is `EPOCH.REVISION`; compare tokens, not their texts."""
+
+    epoch: int
+    revision: int
+
+    @classmethod
+    def parse(cls, text: str) -> "FencingToken":
+        epoch, _, revision = text.partition(".")
+        if not (epoch.isdecimal() and revision.isdecimal()):
+            raise ValueError(f"the fencing token {text!r} must have the form EPOCH.REVISION")
+        return cls(int(epoch), int(revision))
+
+    def __str__(self) -> str:
+        return f"{self.epoch}.{self.revision}"
+
+
+class LockView:
+    """The state of an acquisition. Reading it makes no request.
+
+    A resource is fenced by comparing `token`, by passing `sequencer` to `Store.check`, or by adding `guard` to a transaction's comparisons.
+    """
+
+    def __init__(self, name: str, lease: Lease, grant: Json) -> None:
+        self.name, self.lease_id, self._lease, self._grant = name, lease.id, lease, grant
+        self.token = FencingToken(int(grant["token"].get("epoch", 0)), int(grant["token"].get("revision", 0)))
+        self.sequencer: str = grant["sequencer"]
+        self.guard = [Compare(message) for message in grant["guard"]]
+
+    @property
+    def held(self) -> bool:
+        """Whether the holder may work."""
+        return self._lease.held
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the lock stays held without another renewal."""
+        return self._lease.remaining
+
+    @property
+    def state(self) -> LockState:
+        """`jeopardy` is the lock-delay, in which a renewal makes the lock `held` again. `lost` is final."""
+        return "held" if self.held else "lost" if self._lease._is_lost() else "jeopardy"
+
+
+class Lock(LockView):
+    """An acquired lock. A `with` block releases it, and raises `LockLost` if it was lost before. A forked child does not hold it."""
+
+    _is_released = False
+
+    async def wait_lost(self, timeout: float = math.inf) -> bool:
+        """Waits until `held` is false, which includes jeopardy. Returns False if the timeout passes first."""
+        return await self._lease.wait_lost(timeout)
+
+    async def proclaim(self, value: Data) -> None:
+        """Replaces the value that an election's observers see. Raises `LockLost` if the caller does not lead."""
+        if self.state == "lost":
+            raise self._lost_error()
+        message = {"sequencer": self.sequencer, "value": encode_data(value)}
+        try:
+            await self._lease._router.call(Request("concur/locks/proclaim", message, Effect.WRITE))
+        except Rejected as error:
+            raise self._lost_error() if error.code == Code.FAILED_PRECONDITION else error from None
+
+    async def release(self) -> None:
+        """Frees the lock at once. If the call fails, the lock ends with its lease."""
+        self._is_released = True
+        await self._lease.revoke()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, error_type: object, *_: object) -> None:
+        was_lost = self.state == "lost" and not self._is_released and self._lease._pid == os.getpid()
+        await self._lease._abandon(None)
+        if was_lost and error_type is None:
+            raise self._lost_error()
+
+    def _lost_error(self) -> LockLost:
+        return LockLost(f"the lock {self.name!r} with the token {self.token} was lost, so another client may have held it")
+
+    async def _monitor(self) -> None:
+        """Notices that an operator has broken the lock."""
+        lease = self._lease
+        request = Request("concur/locks/check", {"sequencer": self.sequencer, "wait_ms": _CHECK_WAIT_MS}, keeps_waiting=lambda: not lease._is_lost())
+        delay = RETRY_DELAY_SECONDS
+        # The first delay spares a short critical section the request.
+        while not await lease._ended.wait(delay) and not lease._is_lost():
+            try:
+                if not (await lease._router.call(request, math.inf)).message.get("held") and not lease._is_lost():
+                    await lease._abandon(None)
+            except NamespaceReplaced:
+                lease._ended.set()
+            except ConcurError:
+                delay = 1
+
+
+async def acquire(router: Router, call: str, claim: Json, ttl: int, lock_delay: int, wait: float) -> Lock:
+    if not wait >= 0:
+        raise ValueError(f"wait is {wait}, but must be at least 0 seconds")
+    deadline = now() + wait
+    while True:
+        lease = await Lease._grant(router, ttl, lock_delay, is_waiter=True)
+        abandoned: list[Connection] = []
+        try:
+            if grant := await _wait_in_queue(lease, call, claim, deadline, abandoned):
+                router.context.require_open()
+                lease._is_waiter = False
+                lock = Lock(claim["name"], lease, grant)
+                router.context.runtime.spawn(lock._monitor())
+                return lock
+        except GeneratorExit:
+            raise
+        except BaseException:
+            # The lock may have been granted just before a cancellation.
+            await lease._abandon(now() + CLEANUP_SECONDS)
+            raise
+        finally:
+            for connection in abandoned:
+                connection.close()
+        await lease._abandon(now() + CLEANUP_SECONDS)
+        if now() >= deadline:
+            raise LockBusy(f"the lock {claim['name']!r} was not granted within {wait} s")
+
+
+async def _wait_in_queue(lease: Lease, call: str, claim: Json, deadline: float, abandoned: list[Connection]) -> Json | None:
+    """Returns the grant, or None if the wait time has passed or the claim was removed. A repeated call keeps its place."""
+    router, reply_deadline = lease._router, max(deadline, now()) + lease._router.context.timeout
+    while not lease._is_lost():
+        message = {**claim, "lease": lease.id}
+        if deadline < math.inf:
+            message["wait_ms"] = min(math.ceil(max(deadline - now(), 0) * 1000), 2**32 - 1)
+        try:
+            reply = await router.call(Request(f"concur/locks/{call}", message, keeps_waiting=lambda: not lease._is_lost(), abandoned=abandoned), reply_deadline)
+            return reply.message if reply.message.get("acquired") and (lease.remaining > lease._ttl / 2 or await lease.renew()) else None
+        except Unavailable:
+            if now() + RETRY_DELAY_SECONDS >= reply_deadline:
+                raise
+            await lease._ended.wait(RETRY_DELAY_SECONDS)
+        except Rejected as error:
+            if error.code != Code.ABORTED and str(error) != "etcdserver: requested lease not found":
+                raise
+            break
+    return None

@@ -1,0 +1,231 @@
+"""`Router` sends a request to one of several nodes. It is the only place that logs in, and that decides whether a write is repeated."""
+
+import enum
+import json
+import math
+import random
+import ssl
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from .._error import ConcurError
+from .errors import Closed, OutcomeUnknown, Overloaded, Unavailable
+from .http import Address, Connection, ConnectionPool, Response
+from .messages import encode_data
+from .runtime import PerProcess, Runtime, Signal, now
+from .status import Code, Failure, Json, parse_object, parse_stream_line
+
+# How long the first attempt waits for a connection, and a repeatable one also for its response. It doubles after each timeout.
+_ATTEMPT_SECONDS = 2.0
+_BACKOFF_SECONDS_MIN, _BACKOFF_SECONDS_MAX = 0.02, 1.0
+# How long a node that has failed is the last choice.
+_PENALTY_SECONDS = 30
+# Round trips count in these steps, so that noise does not change the choice.
+_DISTANCE_STEP_SECONDS = 0.01
+_WAIT_CHECK_SECONDS = 0.5
+_encode_json = json.JSONEncoder(separators=(",", ":"), default=encode_data).encode
+
+# With this header, a member without a leader refuses a write at once, instead of leaving its outcome unknown.
+REQUIRE_LEADER = "grpc-metadata-hasleader: true\r\n"
+
+
+class Context:
+    """The settings and resources that a cluster's stores share."""
+
+    def __init__(self, runtime: Runtime, tls: ssl.SSLContext | None, credentials: Json | None, timeout: float) -> None:
+        self.runtime, self.credentials, self.timeout = runtime, credentials, timeout
+        # While it is closing, the client revokes its leases and grants no more.
+        self.is_closing = self.is_closed = False
+        self.pool = PerProcess(lambda: ConnectionPool(runtime, tls))
+        self.closed = PerProcess(lambda: Signal(runtime))
+        # Each revokes a lease, by a deadline.
+        self.cleanups = PerProcess(set[Callable[[float], Awaitable[None]]])
+
+    def require_open(self) -> None:
+        if self.is_closing:
+            raise Closed("the client is closed")
+
+    async def sleep(self, seconds: float) -> None:
+        await self.closed.get().wait(seconds)
+
+
+class Effect(enum.Enum):
+    NONE = enum.auto()
+    IDEMPOTENT = enum.auto()
+    WRITE = enum.auto()
+
+
+@dataclass(slots=True)
+class Request:
+    path: str
+    message: Json
+    effect: Effect = Effect.NONE
+    headers: str = ""
+    # Whether the nearest member can serve it alone.
+    is_local: bool = False
+    is_anonymous: bool = False
+    # The code with which a node says that it cannot tell. It counts only once every node has been asked.
+    referral_code: Code | None = None
+    is_stream: bool = False
+    # For a call that waits on the server: whether its response is still wanted.
+    keeps_waiting: Callable[[], bool] | None = None
+    # Receives the connection of the first waiting call that is given up. Closing that would cost a lock's waiter its place.
+    abandoned: list[Connection] | None = None
+
+
+class Reply(NamedTuple):
+    # For a stream, the first message.
+    message: Json
+    response: Response
+    sent_at: float
+    # The caller owns the connection of a stream.
+    connection: Connection
+
+
+@dataclass(eq=False, slots=True)
+class Node:
+    address: Address
+    order: float = field(default_factory=random.random)
+    is_voter: bool = True
+    round_trip_seconds: float = _ATTEMPT_SECONDS
+    failed_at: float = -math.inf
+
+
+class Router:
+    def __init__(self, context: Context, nodes: list[Node], namespace: str = "") -> None:
+        self.context, self.nodes, self.namespace = context, nodes, namespace
+        self._headers = ""
+        self._auth_header, self._login_count = "", 0
+        self._login_mutex = PerProcess(lambda: context.runtime.semaphore(1))
+
+    async def call(self, request: Request, deadline: float | None = None) -> Reply:
+        context, body = self.context, _encode_json(request.message).encode()
+        deadline = deadline or now() + context.timeout
+        attempt_seconds, backoff_seconds = min(_ATTEMPT_SECONDS, (deadline - now()) / 3), _BACKOFF_SECONDS_MIN
+        can_log_in, rejected_login = context.credentials is not None and not request.is_anonymous, 0
+        failures: dict[Node, Failure] = {}
+        may_be_applied = False
+        try:
+            await self._prepare(deadline)
+            while not context.is_closed and now() < deadline:
+                if can_log_in and self._login_count == rejected_login:
+                    await self._log_in(rejected_login, deadline)
+                node, login = self._choose_node(request.is_local), self._login_count
+                try:
+                    return await self.attempt(node, request, body, attempt_seconds, deadline)
+                except Failure as caught:
+                    failure, is_repeated = caught, node in failures
+                failures[node] = failure
+                may_be_applied |= request.effect is not Effect.NONE and not failure.is_not_applied
+                if request.keeps_waiting and not request.keeps_waiting():
+                    break
+                if failure.needs_login and can_log_in:
+                    rejected_login = login
+                elif not failure.is_transient and failure.code != request.referral_code:
+                    raise failure.to_error()
+                elif not failure.pushback_seconds:
+                    node.failed_at = now()
+                if may_be_applied and request.effect is Effect.WRITE:
+                    break
+                if request.referral_code and all(other in failures for other in self.nodes):
+                    _raise_refusal(failures)
+                if isinstance(failure.__cause__, TimeoutError):
+                    attempt_seconds *= 2
+                if failure.is_transient and not failure.pushback_seconds:
+                    await self._recover(failure, is_repeated, deadline)
+                if is_repeated or failure.pushback_seconds:
+                    await context.sleep(min(max(backoff_seconds, failure.pushback_seconds) * random.uniform(1, 1.5), deadline - now()))
+                    backoff_seconds = min(2 * backoff_seconds, _BACKOFF_SECONDS_MAX)
+                # The caller computes the remaining wait time.
+                if request.keeps_waiting and failure.is_transient:
+                    break
+            context.require_open()
+            kind = Overloaded if failures and failure.pushback_seconds else Unavailable
+            raise kind("; ".join(f"{node.address}: {failure}" for node, failure in failures.items()) or "the request timed out before it was sent")
+        except ConcurError as error:
+            if may_be_applied:
+                raise OutcomeUnknown(f"the write may have been applied: {error}") from None
+            raise
+
+    async def attempt(self, node: Node, request: Request, body: bytes, attempt_seconds: float, deadline: float) -> Reply:
+        """Sends a request once, and raises `Failure` unless it succeeds."""
+        pool, attempt_deadline = self.context.pool.get(), min(deadline, now() + attempt_seconds)
+        try:
+            connection = await pool.take(node.address, attempt_deadline)
+        except OSError as error:
+            raise Failure(f"cannot connect: {str(error) or 'no response in time'}", is_not_applied=True) from error
+        if request.effect is Effect.WRITE or request.keeps_waiting:
+            attempt_deadline = deadline
+        headers = self._headers + request.headers + ("" if request.is_anonymous else self._auth_header)
+        if not request.is_stream and not request.keeps_waiting:
+            headers += f"grpc-timeout: {int(min(max(deadline - now(), 0.001), 86_400) * 1000)}m\r\n"
+        try:
+            await connection.send_request(f"POST /v3/{request.path}", headers, body, attempt_deadline, keeps_body_open=request.path == "watch")
+            while True:
+                try:
+                    status = await connection.read_status(min(deadline, now() + _WAIT_CHECK_SECONDS) if request.keeps_waiting else attempt_deadline)
+                    break
+                except TimeoutError:
+                    # Only the failure of another call, such as a renewal, shows that the member hangs.
+                    if not (request.keeps_waiting and request.keeps_waiting() and node.failed_at < connection.sent_at and now() < deadline):
+                        raise
+            if request.is_stream and status == 200:
+                return Reply(parse_stream_line(await connection.read_line(attempt_deadline)), connection.response, connection.sent_at, connection)
+            data = await connection.read_body(deadline)
+            outcome: Reply | Failure
+            if status == 200:
+                outcome = Reply(parse_object(data), connection.response, connection.sent_at, connection)
+            else:
+                outcome = Failure.from_response(status, connection.response)
+                # Other refusals may have left the request unread, and the server then closes the connection.
+                if request.is_stream or connection.response.metadata(b"cause") != "queue":
+                    raise outcome
+        except BaseException as error:
+            if isinstance(error, TimeoutError) and request.abandoned == []:
+                request.abandoned.append(connection)
+            else:
+                connection.close()
+            if isinstance(error, OSError):
+                raise Failure(str(error)) from error
+            raise
+        pool.put_back(connection)
+        if isinstance(outcome, Failure):
+            raise outcome
+        return outcome
+
+    def _choose_node(self, is_local: bool) -> Node:
+        forgiven_at = now() - _PENALTY_SECONDS
+
+        def rank(node: Node) -> tuple[float, ...]:
+            return max(node.failed_at, forgiven_at), not (is_local or node.is_voter), node.round_trip_seconds // _DISTANCE_STEP_SECONDS, node.order
+
+        return min(self.nodes, key=rank)
+
+    async def _log_in(self, rejected_login: int, deadline: float) -> None:
+        """Concurrent calls share one login, because each costs the member a password hash."""
+        mutex = self._login_mutex.get()
+        if not await mutex.acquire(deadline - now()):
+            raise Unavailable("the request timed out waiting for a login")
+        try:
+            if self._login_count == rejected_login:
+                message = {**(self.context.credentials or {}), "namespace": self.namespace}
+                reply = await self.call(Request("concur/admin/login", message, is_anonymous=True, referral_code=Code.FAILED_PRECONDITION), deadline)
+                self._auth_header = f"authorization: {token}\r\n" if (token := reply.message.get("token")) else ""
+                self._login_count += 1
+        finally:
+            mutex.release()
+
+    async def _prepare(self, deadline: float) -> None:
+        """Lets a subclass update the nodes before a call."""
+
+    async def _recover(self, failure: Failure, is_repeated: bool, deadline: float) -> None:
+        """Lets a subclass update the nodes before a retry."""
+
+
+def _raise_refusal(failures: dict[Node, Failure]) -> None:
+    for failure in failures.values():
+        if not failure.is_transient:
+            raise failure.to_error()
+    if all(isinstance(failure.__cause__, ssl.SSLCertVerificationError) for failure in failures.values()):
+        raise Unavailable(f"{failure}; check the CA in `tls` and the endpoint's name")

@@ -1,0 +1,171 @@
+"""`Runtime` is all that differs between the synchronous client and the one for asyncio.
+
+The client is written once, as coroutines that await only a runtime. `ThreadRuntime` blocks instead of suspending, so `run_blocking`
+completes such a coroutine in one step, without an event loop.
+"""
+
+import asyncio
+import os
+import select
+import socket
+import threading
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Generic, Protocol, TypeVar, cast
+
+T = TypeVar("T")
+
+# Leases need a clock that runs during a suspend. On macOS, CLOCK_MONOTONIC does.
+_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+# `poll` takes its timeout as a 32-bit number of milliseconds.
+_POLL_SECONDS_MAX = 86_400
+
+
+def now() -> float:
+    return time.clock_gettime(_CLOCK)
+
+
+class PerProcess(Generic[T]):
+    """A value that a forked child creates anew. It compares process ids, because servers that fork in C may skip Python's fork hooks."""
+
+    def __init__(self, create: Callable[[], T]) -> None:
+        self._create, self._values = create, {os.getpid(): create()}
+
+    def get(self) -> T:
+        if (pid := os.getpid()) not in self._values:
+            self._values.setdefault(pid, self._create())
+            self._values = {pid: self._values[pid]}
+        return self._values[pid]
+
+
+class Semaphore(Protocol):
+    async def acquire(self, timeout: float) -> bool: ...
+    def release(self) -> None: ...
+
+
+class Signal:
+    """A one-time event."""
+
+    def __init__(self, runtime: "Runtime") -> None:
+        self.is_set, self._semaphore = False, runtime.semaphore(0)
+
+    def set(self) -> None:
+        self.is_set = True
+        self._semaphore.release()
+
+    async def wait(self, timeout: float) -> bool:
+        if not self.is_set and await self._semaphore.acquire(timeout):
+            self._semaphore.release()
+        return self.is_set
+
+
+class Runtime(Protocol):
+    async def wait_ready(self, descriptor: int, is_write: bool, timeout: float) -> None:
+        """Returns when the socket is ready, or after the timeout."""
+
+    async def resolve(self, host: str, port: int, timeout: float) -> Sequence[Any]: ...
+    def semaphore(self, count: int) -> Semaphore: ...
+    def spawn(self, job: Coroutine[Any, Any, None]) -> None: ...
+
+    async def stop_jobs(self) -> None:
+        """Ends the background jobs of a closed client."""
+
+
+def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        return cast(T, stop.value)
+    raise RuntimeError("a coroutine of the synchronous client was suspended")
+
+
+class ThreadRuntime(Runtime):
+    async def wait_ready(self, descriptor: int, is_write: bool, timeout: float) -> None:
+        is_ready(descriptor, is_write, timeout)
+
+    async def resolve(self, host: str, port: int, timeout: float) -> Sequence[Any]:
+        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+
+    def semaphore(self, count: int) -> Semaphore:
+        return _ThreadSemaphore(count)
+
+    def spawn(self, job: Coroutine[Any, Any, None]) -> None:
+        threading.Thread(target=run_blocking, args=[job], name="concurdb", daemon=True).start()
+
+    async def stop_jobs(self) -> None:
+        """The threads end by themselves, because closing the client ends their waits."""
+
+
+def is_ready(descriptor: int, is_write: bool = False, timeout: float = 0) -> bool:
+    poll = select.poll()
+    poll.register(descriptor, select.POLLOUT if is_write else select.POLLIN)
+    return bool(poll.poll(min(timeout, _POLL_SECONDS_MAX) * 1000))
+
+
+class _ThreadSemaphore:
+    def __init__(self, count: int) -> None:
+        self._inner = threading.Semaphore(count)
+
+    async def acquire(self, timeout: float) -> bool:
+        return self._inner.acquire(timeout=min(max(timeout, 0), threading.TIMEOUT_MAX))
+
+    def release(self) -> None:
+        self._inner.release()
+
+
+class AsyncioRuntime(Runtime):
+    def __init__(self) -> None:
+        self._jobs = PerProcess(set[asyncio.Task[None]])
+
+    async def wait_ready(self, descriptor: int, is_write: bool, timeout: float) -> None:
+        loop, pid = asyncio.get_running_loop(), os.getpid()
+        ready = loop.create_future()
+
+        def wake() -> None:
+            if not ready.done():
+                ready.set_result(None)
+
+        (loop.add_writer if is_write else loop.add_reader)(descriptor, wake)
+        timer = loop.call_later(timeout, wake)
+        try:
+            await ready
+        finally:
+            timer.cancel()
+            # A forked child shares its parent's epoll instance.
+            if pid == os.getpid():
+                (loop.remove_writer if is_write else loop.remove_reader)(descriptor)
+
+    async def resolve(self, host: str, port: int, timeout: float) -> Sequence[Any]:
+        try:
+            return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+        except socket.gaierror:
+            async with asyncio.timeout(timeout):
+                return await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+
+    def semaphore(self, count: int) -> Semaphore:
+        return _AsyncioSemaphore(count)
+
+    def spawn(self, job: Coroutine[Any, Any, None]) -> None:
+        task, jobs = asyncio.create_task(job, name="concurdb"), self._jobs.get()
+        jobs.add(task)
+        task.add_done_callback(jobs.discard)
+
+    async def stop_jobs(self) -> None:
+        await asyncio.gather(*[job for job in self._jobs.get() if job.cancel()], return_exceptions=True)
+
+
+class _AsyncioSemaphore:
+    def __init__(self, count: int) -> None:
+        self._inner = asyncio.Semaphore(count)
+
+    async def acquire(self, timeout: float) -> bool:
+        if not self._inner.locked():
+            return await self._inner.acquire()
+        try:
+            async with asyncio.timeout(timeout):
+                return await self._inner.acquire()
+        except TimeoutError:
+            return False
+
+    def release(self) -> None:
+        self._inner.release()

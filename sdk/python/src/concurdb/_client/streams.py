@@ -1,0 +1,185 @@
+"""Watches and election observers: streams that continue at another member when theirs fails."""
+
+import abc
+import contextlib
+from binascii import a2b_base64
+from collections import deque
+from dataclasses import dataclass
+from typing import Generic, Self, TypeVar
+
+from .errors import Closed, Unavailable
+from .http import Connection
+from .messages import KeyValue, decode_key_value, decode_previous, decode_revision
+from .read_tokens import TokenTracker
+from .router import REQUIRE_LEADER, Reply, Request, Router
+from .runtime import now
+from .status import Failure, Json, parse_stream_line
+
+T = TypeVar("T")
+
+# A stream is probed after this much silence, and reopened after as much again.
+_SILENCE_SECONDS = 3.0
+_REOPEN_DELAY_SECONDS = 0.1
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """A change of a key. `value` is None if the key was deleted. The events of one transaction have the same revision."""
+
+    key: bytes
+    value: bytes | None
+    revision: int
+    version: int
+    lease: int
+    previous: KeyValue | None
+
+
+@dataclass(frozen=True, slots=True)
+class Leader:
+    """An election's leader, which became a candidate at `revision`."""
+
+    value: bytes
+    lease: int
+    revision: int
+
+
+def decode_leader(message: Json) -> Leader | None:
+    return Leader(a2b_base64(message.get("value", "")), int(message["lease"]), int(message.get("revision", 0))) if "lease" in message else None
+
+
+class Stream(abc.ABC, Generic[T]):
+    """An iterator for one reader, which waits through outages. It ends when it or its cluster is closed. Cancelling a read loses nothing."""
+
+    def __init__(self, router: Router) -> None:
+        self._router, self._is_closed, self._is_reading, self._is_probed = router, False, False, False
+        self._connection: Connection | None = None
+        self._items: deque[T] = deque()
+        self._silent_since = now()
+
+    async def close(self) -> None:
+        """Ends the stream, also for a reader that is waiting."""
+        self._is_closed = True
+        self._disconnect()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        if self._is_reading:
+            raise RuntimeError("another thread or task is reading this stream")
+        self._is_reading = True
+        try:
+            with contextlib.suppress(Closed):
+                while not self._is_closed:
+                    if self._items:
+                        return self._items.popleft()
+                    await self._advance()
+            self._disconnect()
+            raise StopAsyncIteration
+        finally:
+            self._is_reading = False
+
+    async def _connect(self) -> Self:
+        reply = await self._open()
+        self._connection = reply.connection
+        self._accept(reply.message)
+        return self
+
+    async def _advance(self) -> None:
+        try:
+            if connection := self._connection:
+                await self._read(connection)
+            else:
+                await self._connect()
+        except Exception as error:
+            self._disconnect()
+            if isinstance(error, Failure) and not (error.is_transient or error.needs_login):
+                raise error.to_error() from None
+            if not isinstance(error, (Failure, OSError, Unavailable)):
+                raise
+            await self._router.context.sleep(_REOPEN_DELAY_SECONDS)
+
+    async def _read(self, connection: Connection) -> None:
+        # The silence counts across reads, because a reader with a short timeout cancels each of them.
+        buffered_bytes = len(connection.response.body)
+        try:
+            self._accept(parse_stream_line(await connection.read_line(self._silent_since + _SILENCE_SECONDS)))
+        except TimeoutError:
+            if len(connection.response.body) == buffered_bytes:
+                if self._is_probed:
+                    raise
+                self._is_probed = True
+                await self._probe(connection)
+            self._silent_since = now()
+
+    def _accept(self, message: Json) -> None:
+        self._silent_since, self._is_probed = now(), False
+        self._items.extend(self._decode(message))
+
+    def _disconnect(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection:
+            connection.close()
+
+    async def _probe(self, connection: Connection) -> None:
+        """Asks the member for a message, if the call allows that."""
+        return None
+
+    @abc.abstractmethod
+    async def _open(self) -> Reply: ...
+
+    @abc.abstractmethod
+    def _decode(self, message: Json) -> list[T]: ...
+
+
+class Watch(Stream[Event]):
+    def __init__(self, router: Router, tokens: TokenTracker, selection: Json, revision: int) -> None:
+        super().__init__(router)
+        self._tokens, self._selection, self._next_revision = tokens, selection, revision
+
+    async def _open(self) -> Reply:
+        self._next_revision = self._next_revision or await self._tokens.synchronize() + 1
+        message = {"create_request": {**self._selection, "start_revision": self._next_revision}}
+        reply = await self._router.call(Request("watch", message, headers=REQUIRE_LEADER, is_local=True, is_stream=True))
+        try:
+            # An offline restore keeps the namespace's id, and only the read token reveals it.
+            await self._tokens.synchronize()
+        except BaseException:
+            reply.connection.close()
+            raise
+        return reply
+
+    async def _probe(self, connection: Connection) -> None:
+        await connection.send_chunk(b'{"progress_request":{}}', now() + _SILENCE_SECONDS)
+
+    def _decode(self, message: Json) -> list[Event]:
+        events = [_decode_event(event) for event in message.get("events", ())]
+        if not message.get("created"):
+            # A message has whole revisions. One without events reports progress, which keeps an idle watch ahead of compactions.
+            self._next_revision = max(self._next_revision, (events[-1].revision if events else decode_revision(message)) + 1)
+        return events
+
+
+def _decode_event(message: Json) -> Event:
+    item = decode_key_value(message["kv"])
+    return Event(item.key, None if message.get("type") == "DELETE" else item.value, item.mod_revision, item.version, item.lease, decode_previous(message))
+
+
+class LeaderObserver(Stream[Leader | None]):
+    def __init__(self, router: Router, name: str) -> None:
+        super().__init__(router)
+        self._name = name
+        self._latest: Json | None = None
+
+    async def _open(self) -> Reply:
+        return await self._router.call(Request("concur/locks/observe", {"name": self._name}, is_stream=True))
+
+    def _decode(self, message: Json) -> list[Leader | None]:
+        previous, self._latest = self._latest, message
+        return [] if message == previous else [decode_leader(message)]

@@ -1,0 +1,26 @@
+"""The client for asyncio. Its methods are those of the synchronous client, as coroutines. A cancelled write has an unknown outcome."""
+
+import ssl
+from collections.abc import Sequence
+
+from ._client.cluster import Cluster
+from ._client.lease import Lease
+from ._client.lock import Lock
+from ._client.runtime import AsyncioRuntime
+from ._client.store import Store
+from ._client.streams import Stream
+
+__all__ = ["Cluster", "Lease", "Lock", "Store", "Stream", "connect"]
+
+
+def connect(
+    endpoints: str | Sequence[str] = "127.0.0.1:2379",
+    *,
+    user: str | None = None,
+    password: str | None = None,
+    tls: ssl.SSLContext | None = None,
+    timeout: float = 10,
+    endpoints_only: bool = False,
+) -> Cluster:
+    """Returns a cluster's client for one event loop, which connects at its first call. `concurdb.connect` describes the arguments."""
+    return Cluster(AsyncioRuntime(), endpoints, user, password, tls, timeout, endpoints_only)

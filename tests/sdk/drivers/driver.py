@@ -1,0 +1,92 @@
+"""Runs the scenarios' commands with `concurdb`, or with `concurdb.aio` under `--asyncio`: one JSON object per line in, and one out."""
+
+import asyncio
+import inspect
+import json
+import os
+import ssl
+import sys
+from typing import Any
+
+import concurdb
+
+Reply = dict[str, Any]
+IS_ASYNCIO = "--asyncio" in sys.argv
+
+
+async def resolve(result: Any) -> Any:
+    return await result if inspect.isawaitable(result) else result
+
+
+class Driver:
+    cluster: Any = None
+
+    async def connect(self, endpoints: list[str], namespace: str, timeout_ms: int, ca_file: str | None = None, **login: Any) -> None:
+        tls = ssl.create_default_context(cafile=ca_file) if ca_file else None
+        self.cluster = (concurdb.aio.connect if IS_ASYNCIO else concurdb.connect)(endpoints, tls=tls, timeout=timeout_ms / 1000, **login)
+        self.store = await resolve(self.cluster.namespace(namespace))
+
+    async def put(self, key: str, value: str) -> Reply:
+        return {"revision": (await resolve(self.store.put(key, value))).revision}
+
+    async def get(self, key: str, level: str = "strong") -> Reply:
+        item = await resolve(self.store.get(key, level=level))
+        return {"value": item.value.decode(), "version": item.version} if item else {"value": None, "version": 0}
+
+    async def swap(self, key: str, version: int, value: str) -> Reply:
+        result = await resolve(self.store.txn([concurdb.Compare.version(key, "==", version)], [concurdb.Put(key, value)]))
+        return {"succeeded": result.succeeded}
+
+    async def token(self) -> Reply:
+        return {"token": await resolve(self.store.read_token())}
+
+    async def merge_token(self, token: str) -> None:
+        await resolve(self.store.merge_token(token))
+
+    async def watch(self, prefix: str, revision: int = 0) -> None:
+        self.events = await resolve(self.store.watch(prefix=prefix, revision=revision))
+
+    async def next(self) -> Reply:
+        event = await anext(self.events) if IS_ASYNCIO else next(self.events)
+        return {"key": event.key.decode(), "value": None if event.value is None else event.value.decode(), "revision": event.revision}
+
+    async def lock(self, name: str, ttl_s: int) -> Reply:
+        self.acquisition = await resolve(self.store.lock(name, ttl=ttl_s))
+        return {"token": self.acquisition.token}
+
+    async def held(self) -> Reply:
+        return {"held": self.acquisition.held}
+
+    async def unlock(self) -> None:
+        await resolve(self.acquisition.release())
+
+    async def fork(self, key: str, value: str) -> Reply:
+        if (child := os.fork()) == 0:
+            code = 2
+            try:
+                self.store.put(key, value)
+                held = self.acquisition.held
+                self.acquisition.release()
+                self.cluster.close()
+                code = int(held)
+            finally:
+                os._exit(code)
+        code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        return {"held": bool(code)} if code in (0, 1) else {"error": "failed", "message": f"the child exited with {code}"}
+
+
+async def main() -> None:
+    driver = Driver()
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        command = json.loads(line)
+        try:
+            reply = await getattr(driver, command.pop("op"))(**command) or {}
+        except (concurdb.ConcurError, ValueError) as error:
+            kind = "unknown" if isinstance(error, concurdb.OutcomeUnknown) else "compacted" if isinstance(error, concurdb.Compacted) else "failed"
+            reply = {"error": kind, "message": str(error)}
+        print(json.dumps(reply), flush=True)
+    if driver.cluster:
+        await resolve(driver.cluster.close())
+
+
+asyncio.run(main())
