@@ -1,0 +1,180 @@
+package concur
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"concur/adminpb"
+)
+
+// AdminAt is like [Cluster.Admin], but uses only one node. RestoreNamespace and ConfirmBackup need it.
+func (c *Cluster) AdminAt(endpoint string) adminpb.AdminClient {
+	return adminpb.NewAdminClient(&adminRouter{cluster: c, endpoint: endpoint})
+}
+
+// Wait waits until an operation is done. It accepts the nil operation of a dry run.
+func (c *Cluster) Wait(ctx context.Context, operation *adminpb.Operation) error {
+	for operation.GetState() == adminpb.Operation_RUNNING {
+		next, err := c.Admin.GetOperation(ctx, &adminpb.GetOperationRequest{Name: operation.Name, WaitMs: 2000})
+		if err != nil {
+			return fmt.Errorf("concur: waiting for %s (%s): %w", operation.Name, operation.Reason, cmp.Or(ctx.Err(), err))
+		}
+		operation = next
+	}
+	if operation.GetState() == adminpb.Operation_FAILED {
+		return fmt.Errorf("concur: %s failed: %s", operation.Name, operation.Reason)
+	}
+	return nil
+}
+
+// memberCalls are served only by the members of the request's namespace.
+var memberCalls = []string{
+	"ListMembers", "AddMember", "RemoveMember", "PromoteMember", "RebuildMember", "SetMemberAddresses", "SetMemberWeight",
+	"TransferLeadership", "SwitchStrategy", "SetQuorums", "Erase", "ConvertRootPassword",
+}
+
+// idempotentPrefixes begin the names of the calls that may be repeated after an unknown outcome.
+var idempotentPrefixes = []string{"Get", "List", "Locate", "Login", "Status", "CreateNamespace"}
+
+// An adminRouter is the connection under an administration client.
+type adminRouter struct {
+	cluster *Cluster
+	// endpoint, if set, is the only node to use.
+	endpoint string
+	// tokens maps a namespace, or "" for the cluster, to an auth token.
+	tokens sync.Map
+}
+
+func (r *adminRouter) Invoke(ctx context.Context, method string, request, reply any, options ...grpc.CallOption) error {
+	if creation, ok := request.(*adminpb.CreateNamespaceRequest); ok && creation != nil && creation.Id == 0 {
+		// The id makes the creation idempotent.
+		creation = proto.CloneOf(creation)
+		creation.Id = 1 + rand.Uint64N(math.MaxInt64)
+		request = creation
+	}
+	name := path.Base(method)
+	isIdempotent := slices.ContainsFunc(idempotentPrefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
+	retry := retryState{cluster: r.cluster, isIdempotent: isIdempotent}
+	namespace, endpoints := servingNamespace(name, request), r.cluster.config.Endpoints
+	for {
+		endpoint, connection, err := r.connect(ctx, namespace, endpoints)
+		if err != nil {
+			err = asRejection(err)
+		} else if err = r.send(ctx, connection, namespace, method, request, reply, options); err == nil {
+			return nil
+		} else if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
+			r.cluster.recordFailure(endpoint)
+		}
+		if reasonOf(err) == adminpb.Rejection_NOT_MEMBER {
+			r.cluster.recordFailure(endpoint)
+			endpoints = slices.DeleteFunc(rejectionOf(err).members, func(url string) bool { return !r.cluster.mayDial(url) })
+			if r.endpoint != "" || len(endpoints) == 0 {
+				return retry.finalError(err)
+			}
+		}
+		if !retry.awaitRetry(ctx, err) {
+			return retry.finalError(err)
+		}
+	}
+}
+
+func (r *adminRouter) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption) (grpc.ClientStream, error) {
+	if r.endpoint == "" {
+		return nil, asRejection(status.Error(codes.InvalidArgument, "concur: a snapshot may go only to a node that PlanRestore names; use Cluster.AdminAt"))
+	}
+	_, connection, err := r.connect(ctx, "", nil)
+	if err != nil {
+		return nil, err
+	}
+	// A stream cannot be repeated, so it gets a new token.
+	r.tokens.Delete("")
+	if ctx, err = r.authorize(ctx, connection, ""); err != nil {
+		return nil, err
+	}
+	return connection.NewStream(ctx, desc, method, options...)
+}
+
+// servingNamespace returns the namespace whose members must receive a call, or "" if any node may.
+func servingNamespace(name string, request any) string {
+	if request, ok := request.(interface{ GetNamespace() string }); ok {
+		if name == "Login" {
+			return request.GetNamespace()
+		}
+		if slices.Contains(memberCalls, name) {
+			return cmp.Or(request.GetNamespace(), "default")
+		}
+	}
+	return ""
+}
+
+func (r *adminRouter) connect(ctx context.Context, namespace string, endpoints []string) (string, *grpc.ClientConn, error) {
+	if r.endpoint != "" {
+		endpoints = []string{r.endpoint}
+	} else if namespace != "" {
+		found, err := r.cluster.locate(ctx, namespace, 0, endpoints)
+		if err != nil {
+			return "", nil, err
+		}
+		endpoints = found.voters
+	}
+	return r.cluster.connectAny(ctx, endpoints)
+}
+
+// send makes a call at one node, and repeats it once if the node rejects its token.
+func (r *adminRouter) send(ctx context.Context, connection *grpc.ClientConn, namespace, method string, request, reply any, options []grpc.CallOption) error {
+	invoke := func(ctx context.Context) error {
+		var trailer metadata.MD
+		own := []grpc.CallOption{grpc.Trailer(&trailer), grpc.MaxCallRecvMsgSize(cmp.Or(r.cluster.config.MaxCallRecvMsgSize, math.MaxInt32))}
+		err := connection.Invoke(ctx, method, request, reply, append(own, options...)...)
+		return withRejection(err, trailer)
+	}
+	if method == adminpb.Admin_Locate_FullMethodName || method == adminpb.Admin_Login_FullMethodName {
+		return invoke(ctx)
+	}
+	for isRetry := false; ; isRetry = true {
+		authorized, err := r.authorize(ctx, connection, namespace)
+		if err != nil {
+			return asRejection(err)
+		}
+		if err = invoke(authorized); isRetry || !isTokenRejection(status.Convert(err).Message()) {
+			return err
+		}
+		r.tokens.Delete(namespace)
+	}
+}
+
+// authorize adds an auth token to a context. It logs in if it has none.
+func (r *adminRouter) authorize(ctx context.Context, connection *grpc.ClientConn, namespace string) (context.Context, error) {
+	config := &r.cluster.config
+	token := config.Token
+	if cached, ok := r.tokens.Load(namespace); ok {
+		token = cached.(string)
+	} else if config.Username != "" && config.Password != "" {
+		var trailer metadata.MD
+		login := &adminpb.LoginRequest{Name: config.Username, Password: config.Password, Namespace: namespace}
+		response, err := adminpb.NewAdminClient(connection).Login(ctx, login, grpc.Trailer(&trailer))
+		if err != nil {
+			return nil, withRejection(err, trailer)
+		}
+		token = response.Token
+		r.tokens.Store(namespace, token)
+	}
+	if token == "" {
+		return ctx, nil
+	}
+	return metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token), nil
+}

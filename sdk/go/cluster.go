@@ -1,0 +1,164 @@
+// Package concur adapts etcd's client to a Concur cluster.
+//
+// [Connect] returns a [Cluster], which administers the cluster and opens its namespaces. A namespace is an ordinary
+// [clientv3.Client] that follows the namespace from node to node. [WithLevel] selects a read level, and
+// [IsOutcomeUnknown] tells whether a failed write may have been applied.
+package concur
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
+
+	"concur/adminpb"
+)
+
+// nodeTimeout limits the wait for one node while others could respond.
+const nodeTimeout = 3 * time.Second
+
+// A Cluster is a connection to a cluster. It is safe for concurrent use.
+type Cluster struct {
+	// Admin logs in when necessary, and sends each call to a node that can serve it.
+	Admin adminpb.AdminClient
+
+	config clientv3.Config
+	// dialer has no credentials. Its context ends when the Cluster is closed.
+	dialer *clientv3.Client
+
+	mutex       sync.Mutex
+	connections map[string]*grpc.ClientConn
+	failedAt    map[string]time.Time
+}
+
+// Connect waits until one of the endpoints accepts a connection. They may be any nodes of the cluster.
+//
+// The configuration also applies to the clients of namespaces. DialTimeout, 10 s by default, limits Connect and
+// [Cluster.Namespace]. AutoSyncInterval, 10 s by default, is how often a healthy namespace is located again. Keepalive
+// pings are sent after 10 s by default.
+func Connect(ctx context.Context, config clientv3.Config) (*Cluster, error) {
+	config = withDefaults(config)
+	anonymous := config
+	anonymous.Username, anonymous.Password, anonymous.Token = "", "", ""
+	anonymous.AutoSyncInterval, anonymous.RejectOldCluster = 0, false
+	anonymous.MaxUnaryRetries, anonymous.Logger = 1, zap.NewNop()
+	dialer, err := clientv3.New(anonymous)
+	if err != nil {
+		return nil, err
+	}
+	c := &Cluster{config: config, dialer: dialer, connections: map[string]*grpc.ClientConn{}, failedAt: map[string]time.Time{}}
+	c.Admin = adminpb.NewAdminClient(&adminRouter{cluster: c})
+
+	ctx, cancel := context.WithTimeout(ctx, config.DialTimeout)
+	defer cancel()
+	for attempt := uint(0); ; attempt++ {
+		if _, _, err = c.connectAny(ctx, config.Endpoints); err == nil {
+			return c, nil
+		}
+		if !c.backOff(ctx, attempt, 0) {
+			c.Close()
+			return nil, err
+		}
+	}
+}
+
+// Close closes all connections, including those of the namespaces' clients.
+func (c *Cluster) Close() error {
+	err := c.dialer.Close()
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	for _, connection := range c.connections {
+		connection.Close()
+	}
+	return err
+}
+
+func withDefaults(config clientv3.Config) clientv3.Config {
+	for _, duration := range []*time.Duration{&config.DialTimeout, &config.AutoSyncInterval, &config.DialKeepAliveTime, &config.DialKeepAliveTimeout} {
+		if *duration <= 0 {
+			*duration = 10 * time.Second
+		}
+	}
+	if config.MaxUnaryRetries == 0 {
+		config.MaxUnaryRetries = 100
+	}
+	// By default, gRPC may take two minutes to notice that a node has returned.
+	reconnect := grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: 20 * time.Second}
+	reconnect.Backoff.BaseDelay, reconnect.Backoff.MaxDelay = 100*time.Millisecond, 3*time.Second
+	config.DialOptions = append([]grpc.DialOption{grpc.WithConnectParams(reconnect)}, config.DialOptions...)
+	config.Endpoints = slices.Clone(config.Endpoints)
+	return config
+}
+
+// connectAny returns the first endpoint that is connected, and its connection.
+func (c *Cluster) connectAny(ctx context.Context, endpoints []string) (string, *grpc.ClientConn, error) {
+	var cause string
+	for _, endpoint := range c.healthyFirst(endpoints) {
+		connection, err := c.connection(endpoint)
+		if err != nil {
+			return "", nil, err
+		}
+		if connection.GetState() == connectivity.Ready {
+			return endpoint, connection, nil
+		}
+		// Only a call reveals why a connection fails.
+		_, err = requestLocation(ctx, connection, "")
+		if connection.GetState() == connectivity.Ready {
+			return endpoint, connection, nil
+		}
+		c.recordFailure(endpoint)
+		cause = status.Convert(err).Message()
+	}
+	message := fmt.Sprintf("concur: cannot connect to any of %v: %s", endpoints, cause)
+	return "", nil, &RejectionError{status: status.New(codes.Unavailable, message)}
+}
+
+// connection returns the shared connection to a node. It adds no credentials to calls.
+func (c *Cluster) connection(endpoint string) (*grpc.ClientConn, error) {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	if c.dialer.Ctx().Err() != nil {
+		return nil, &RejectionError{status: status.New(codes.Canceled, "concur: the cluster's connection is closed")}
+	}
+	if c.connections[endpoint] == nil {
+		connection, err := c.dialer.Dial(endpoint)
+		if err != nil {
+			return nil, err
+		}
+		c.connections[endpoint] = connection
+	}
+	return c.connections[endpoint], nil
+}
+
+func (c *Cluster) recordFailure(endpoint string) {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	c.failedAt[endpoint] = time.Now()
+}
+
+// healthyFirst sorts a copy of the endpoints by the time of their last failure, if that is recent.
+func (c *Cluster) healthyFirst(endpoints []string) []string {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	maps.DeleteFunc(c.failedAt, func(_ string, failedAt time.Time) bool { return time.Since(failedAt) > 30*time.Second })
+	return slices.SortedStableFunc(slices.Values(endpoints), func(a, b string) int { return c.failedAt[a].Compare(c.failedAt[b]) })
+}
+
+// mayDial reports whether a URL that the cluster has named is usable. A client with TLS never falls back to plaintext.
+func (c *Cluster) mayDial(url string) bool {
+	usesTLS := func(endpoint string) bool {
+		return strings.HasPrefix(endpoint, "https://") || c.config.TLS != nil && !strings.HasPrefix(endpoint, "http://")
+	}
+	return url != "" && (usesTLS(url) || !usesTLS(c.config.Endpoints[0]))
+}

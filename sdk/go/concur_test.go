@@ -1,0 +1,233 @@
+package concur_test
+
+// These tests use mock nodes, for responses that a real cluster gives only by chance.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	"concur"
+	"concur/adminpb"
+)
+
+// A node serves Locate, and passes all other calls to its handler.
+type node struct {
+	url      string
+	server   *grpc.Server
+	location atomic.Pointer[adminpb.LocateResponse]
+	calls    atomic.Int32
+}
+
+type handler func(stream grpc.ServerStream, call int32) error
+
+func startNode(t *testing.T, handle handler) *node {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	check(t, err)
+	n := &node{url: "http://" + listener.Addr().String()}
+	n.place(1, n)
+	n.server = grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+		if method, _ := grpc.MethodFromServerStream(stream); strings.HasSuffix(method, "/Locate") {
+			return stream.SendMsg(n.location.Load())
+		}
+		return handle(stream, n.calls.Add(1))
+	}))
+	go n.server.Serve(listener)
+	t.Cleanup(n.server.Stop)
+	return n
+}
+
+func (n *node) place(id uint64, voter *node, observers ...*node) {
+	members := []*adminpb.MemberLocation{{ClientUrl: voter.url, IsVoter: true}}
+	for _, observer := range observers {
+		members = append(members, &adminpb.MemberLocation{ClientUrl: observer.url})
+	}
+	n.location.Store(&adminpb.LocateResponse{Namespace: "orders", NamespaceId: id, Members: members})
+}
+
+func succeed(stream grpc.ServerStream, _ int32) error { return stream.SendMsg(&emptypb.Empty{}) }
+
+func reject(stream grpc.ServerStream, err error, pairs ...string) error {
+	stream.SetTrailer(metadata.Pairs(append(pairs, "concur-not-applied", "true")...))
+	return err
+}
+
+func open(t *testing.T, seed *node) (context.Context, *concur.Cluster, *clientv3.Client) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	t.Cleanup(cancel)
+	config := clientv3.Config{Endpoints: []string{seed.url}, Logger: zap.NewNop(), DialTimeout: time.Minute, AutoSyncInterval: time.Hour}
+	cluster, err := concur.Connect(ctx, config)
+	check(t, err)
+	t.Cleanup(func() { cluster.Close() })
+	client, err := cluster.Namespace(ctx, "orders")
+	check(t, err)
+	return ctx, cluster, client
+}
+
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestUnmarkedFailureIsUnknownAndNeverRepeated(t *testing.T) {
+	for code := codes.Canceled; code <= codes.Unauthenticated; code++ {
+		member := startNode(t, func(grpc.ServerStream, int32) error { return status.Error(code, "from a proxy") })
+		ctx, cluster, client := open(t, member)
+		_, putError := client.Put(ctx, "k", "v")
+		_, adminError := cluster.Admin.RemoveNamespace(ctx, &adminpb.RemoveNamespaceRequest{})
+		if !concur.IsOutcomeUnknown(putError) || !concur.IsOutcomeUnknown(adminError) || member.calls.Load() != 2 {
+			t.Errorf("%v: %v and %v, after %d calls", code, putError, adminError, member.calls.Load())
+		}
+	}
+}
+
+func TestOverloadIsRetriedAfterPushbackButFullQuotaIsNot(t *testing.T) {
+	member := startNode(t, func(stream grpc.ServerStream, call int32) error {
+		if call == 1 {
+			return reject(stream, rpctypes.ErrGRPCRequestTooManyRequests, "grpc-retry-pushback-ms", "100")
+		}
+		return reject(stream, rpctypes.ErrGRPCNoSpace)
+	})
+	ctx, _, client := open(t, member)
+	start := time.Now()
+	_, err := client.Put(ctx, "k", "v")
+	if err != rpctypes.ErrNoSpace || concur.IsOutcomeUnknown(err) || member.calls.Load() != 2 || time.Since(start) < 100*time.Millisecond {
+		t.Fatal(err, member.calls.Load(), time.Since(start))
+	}
+}
+
+func TestRejectedWriteFollowsAMoveButNotAReplacement(t *testing.T) {
+	successor := startNode(t, succeed)
+	former := startNode(t, func(stream grpc.ServerStream, _ int32) error {
+		return reject(stream, status.Error(codes.Unavailable, "not on this node"), "concur-reason", "NOT_MEMBER")
+	})
+	ctx, _, client := open(t, former)
+	former.place(2, successor)
+	if _, err := client.Put(ctx, "k", "v"); !errors.Is(err, concur.ErrNamespaceReplaced) || successor.calls.Load() != 0 {
+		t.Fatal(err, successor.calls.Load())
+	}
+	former.place(1, successor)
+	if _, err := client.Put(ctx, "k", "v"); err != nil || successor.calls.Load() != 1 {
+		t.Fatal(err, successor.calls.Load())
+	}
+}
+
+func TestNamespaceIsFoundAfterAllKnownVotersHaveStopped(t *testing.T) {
+	seed, former, successor := startNode(t, succeed), startNode(t, succeed), startNode(t, succeed)
+	seed.place(1, former)
+	former.server.Stop()
+	ctx, _, client := open(t, seed)
+	seed.place(1, successor)
+	if _, err := client.Put(ctx, "k", "v"); err != nil || seed.calls.Load() != 0 {
+		t.Fatal(err, seed.calls.Load())
+	}
+}
+
+func TestConfiguredObserverServesOnlyWeakReadsUntilItFails(t *testing.T) {
+	voter, observer := startNode(t, succeed), startNode(t, succeed)
+	observer.place(1, voter, observer)
+	ctx, _, client := open(t, observer)
+	read := func(level concur.Level) {
+		_, err := client.Get(concur.WithLevel(ctx, level), "k")
+		check(t, err)
+	}
+	for observer.calls.Load() == 0 {
+		read(concur.Bounded(time.Second))
+	}
+	if read(concur.Strong); observer.calls.Load() != 1 {
+		t.Fatal("the observer has served a strong read")
+	}
+	observer.server.Stop()
+	read(concur.Eventual)
+}
+
+func TestReadIsStrongUntilItsTokenFitsARequest(t *testing.T) {
+	levels := make(chan string, 1)
+	ctx, _, client := open(t, startNode(t, func(stream grpc.ServerStream, call int32) error {
+		levels <- metadata.ValueFromIncomingContext(stream.Context(), "concur-level")[0]
+		stream.SetHeader(metadata.Pairs("concur-token", fmt.Sprintf("%02x", call)))
+		return stream.SendMsg(&pb.RangeResponse{})
+	}))
+	ctx = concur.WithLevel(ctx, concur.Causal)
+	var token concur.ReadToken
+	if _, err := client.Get(ctx, "k"); status.Code(err) != codes.InvalidArgument || token.Merge("no token") == nil {
+		t.Fatal("a missing or invalid token was accepted:", err)
+	}
+	for part := range 30 {
+		check(t, token.Merge(fmt.Sprintf("%0100x", part)))
+	}
+	for _, expected := range []string{"strong", "causal"} {
+		_, err := client.Get(concur.WithReadToken(ctx, &token), "k")
+		check(t, err)
+		if level := <-levels; level != expected {
+			t.Fatal(level, expected)
+		}
+	}
+	if token.String() != "02" {
+		t.Fatal(token.String())
+	}
+}
+
+func TestRepeatedCreationKeepsItsID(t *testing.T) {
+	ids := make(chan uint64, 2)
+	ctx, cluster, _ := open(t, startNode(t, func(stream grpc.ServerStream, call int32) error {
+		var request adminpb.CreateNamespaceRequest
+		stream.RecvMsg(&request)
+		if ids <- request.Id; call == 1 {
+			return status.Error(codes.Unavailable, "the reply is lost")
+		}
+		return succeed(stream, call)
+	}))
+	_, err := cluster.Admin.CreateNamespace(ctx, &adminpb.CreateNamespaceRequest{Name: "orders"})
+	check(t, err)
+	if first, second := <-ids, <-ids; first == 0 || first != second {
+		t.Fatal(first, second)
+	}
+}
+
+func TestSnapshotGoesOnlyToTheChosenNode(t *testing.T) {
+	seed, chosen := startNode(t, succeed), startNode(t, succeed)
+	ctx, cluster, _ := open(t, seed)
+	if _, err := cluster.Admin.RestoreNamespace(ctx); status.Code(err) != codes.InvalidArgument {
+		t.Fatal(err)
+	}
+	upload, err := cluster.AdminAt(chosen.url).RestoreNamespace(ctx)
+	check(t, err)
+	if _, err := upload.CloseAndRecv(); err != nil || seed.calls.Load() != 0 {
+		t.Fatal(err, seed.calls.Load())
+	}
+}
+
+func TestClosingTheClusterEndsWatches(t *testing.T) {
+	ctx, cluster, client := open(t, startNode(t, func(stream grpc.ServerStream, _ int32) error {
+		stream.RecvMsg(&pb.WatchRequest{})
+		stream.SendMsg(&pb.WatchResponse{Header: &pb.ResponseHeader{}, Created: true})
+		<-stream.Context().Done()
+		return nil
+	}))
+	watch := client.Watch(ctx, "k", clientv3.WithCreatedNotify())
+	if !(<-watch).Created {
+		t.Fatal("the creation was not reported")
+	}
+	check(t, cluster.Close())
+	for range watch {
+	}
+	check(t, ctx.Err())
+}

@@ -1,0 +1,107 @@
+package concur
+
+import (
+	"errors"
+	"strconv"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"concur/adminpb"
+)
+
+// ErrNamespaceReplaced matches the errors of a client whose namespace was removed, created again, restored or recovered.
+// Its revisions, leases and read tokens are void. Open the namespace again, and read its keys again.
+var ErrNamespaceReplaced = errors.New("concur: the namespace was removed or replaced")
+
+// A RejectionError is the error of a request that certainly had no effect. The errors that etcd defines keep their own type.
+type RejectionError struct {
+	// Reason is UNSPECIFIED unless the server has given one.
+	Reason adminpb.Rejection_Reason
+
+	status   *status.Status
+	members  []string
+	pushback time.Duration
+}
+
+func (e *RejectionError) Error() string { return e.status.Message() }
+
+// GRPCStatus makes the error work with gRPC's status package.
+func (e *RejectionError) GRPCStatus() *status.Status { return e.status }
+
+// Is matches [ErrNamespaceReplaced], and an equal gRPC error.
+func (e *RejectionError) Is(target error) bool {
+	return target == ErrNamespaceReplaced && e.Reason == adminpb.Rejection_NAMESPACE_REPLACED || errors.Is(e.status.Err(), target)
+}
+
+// IsOutcomeUnknown reports whether the write that returned err may have been applied, or may still be.
+// Repeat such a write only if it is idempotent, for example a transaction that compares before it writes.
+func IsOutcomeUnknown(err error) bool {
+	// clientv3 replaces the errors whose text it knows. That text is the server's, so their code is not a proxy's.
+	if known, ok := errors.AsType[rpctypes.EtcdError](err); ok {
+		switch known.Code() {
+		case codes.Unavailable, codes.Canceled, codes.DeadlineExceeded, codes.Unknown, codes.Internal, codes.DataLoss:
+			return true
+		}
+		return false
+	}
+	return err != nil && rejectionOf(err) == nil
+}
+
+// withRejection converts err to a RejectionError if the server has marked it. A code alone proves nothing.
+func withRejection(err error, trailer metadata.MD) error {
+	if err == nil || len(trailer["concur-not-applied"]) == 0 {
+		return err
+	}
+	value := func(key string) string { return strings.Join(trailer[key], ",") }
+	rejection := &RejectionError{
+		Reason:  adminpb.Rejection_Reason(adminpb.Rejection_Reason_value[value("concur-reason")]),
+		status:  status.Convert(err),
+		members: strings.Split(value("concur-members"), ","),
+	}
+	if pushbackMs, err := strconv.ParseUint(value("grpc-retry-pushback-ms"), 10, 32); err == nil {
+		rejection.pushback = time.Duration(max(pushbackMs, 1)) * time.Millisecond
+	}
+	return rejection
+}
+
+// asRejection marks an error that occurred before the request was sent.
+func asRejection(err error) error {
+	if rejectionOf(err) != nil {
+		return err
+	}
+	return &RejectionError{status: status.Convert(err)}
+}
+
+func replacedError(name string) error {
+	return &RejectionError{
+		Reason: adminpb.Rejection_NAMESPACE_REPLACED,
+		status: status.Newf(codes.NotFound, "concur: namespace %q was removed or replaced; open it again", name),
+	}
+}
+
+func rejectionOf(err error) *RejectionError {
+	rejection, _ := errors.AsType[*RejectionError](err)
+	return rejection
+}
+
+func reasonOf(err error) adminpb.Rejection_Reason {
+	if rejection := rejectionOf(err); rejection != nil {
+		return rejection.Reason
+	}
+	return adminpb.Rejection_UNSPECIFIED
+}
+
+// isTokenRejection reports whether a message asks for a new auth token.
+func isTokenRejection(message string) bool {
+	for _, err := range []error{rpctypes.ErrInvalidAuthToken, rpctypes.ErrAuthOldRevision, rpctypes.ErrUserEmpty} {
+		if strings.HasSuffix(message, err.Error()) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,168 @@
+package concur
+
+import (
+	"context"
+	"errors"
+	"io"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"concur/adminpb"
+	"concur/lockpb"
+)
+
+func (r *namespaceRouter) withNamespace(ctx context.Context) context.Context {
+	return metadata.AppendToOutgoingContext(ctx, "concur-namespace", r.name, "concur-namespace-id", r.id)
+}
+
+// interceptCall repeats the calls that a node has rejected. clientv3 itself repeats reads after other failures.
+func (r *namespaceRouter) interceptCall(ctx context.Context, method string, request, reply any, connection *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+	ctx, read, err := prepareRead(r.withNamespace(ctx), method)
+	if err != nil {
+		return err
+	}
+	var header, trailer metadata.MD
+	options = append(options, grpc.Trailer(&trailer))
+	if read.token != nil {
+		options = append(options, grpc.Header(&header))
+	}
+	client := r.client.Load()
+	// Other connections are to one node, as for Status.
+	isRouted := client != nil && connection == client.ActiveConnection()
+	retry := retryState{cluster: r.cluster, isIdempotent: isIdempotent(method)}
+	for {
+		var preferred *grpc.ClientConn
+		if isRouted && retry.attempt == 0 && read.isWeak(request) {
+			preferred = r.usablePreferred()
+		}
+		if preferred == nil {
+			err = invoke(ctx, method, request, reply, connection, options...)
+		} else {
+			err = invoke(ctx, method, request, reply, preferred, append(options, grpc.WaitForReady(false))...)
+			if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
+				r.preferredFailedAt.Store(new(time.Now()))
+			}
+		}
+		if err == nil {
+			read.recordResponse(header)
+			return nil
+		}
+		err, trailer = r.handleFailure(ctx, withRejection(err, trailer)), nil
+		if client == nil {
+			r.loginError.Store(new(err))
+		}
+		// A caller gets this rejection only if it has asked for it, with WithRequireLeader.
+		lacksLeader := rejectionOf(err) != nil && errors.Is(err, rpctypes.ErrGRPCNoLeader)
+		if !isRouted || lacksLeader || !retry.awaitRetry(ctx, err) {
+			return retry.finalError(err)
+		}
+	}
+}
+
+// isIdempotent reports whether a call may be repeated, although clientv3 does not know that.
+func isIdempotent(method string) bool {
+	return method == etcdserverpb.Auth_Authenticate_FullMethodName ||
+		strings.HasPrefix(method, "/concur.lock.v1.Locks/") && method != lockpb.Locks_Proclaim_FullMethodName
+}
+
+// handleFailure looks for a namespace that may have moved, and returns the error on which retries are decided.
+func (r *namespaceRouter) handleFailure(ctx context.Context, err error) error {
+	failure, client := status.Convert(err), r.client.Load()
+	switch code := failure.Code(); {
+	case isWrongNode(err):
+		if client != nil {
+			pending := r.requestLookup()
+			select {
+			case <-pending.done:
+				if errors.Is(pending.err, ErrNamespaceReplaced) {
+					return pending.err
+				}
+			case <-ctx.Done():
+			case <-client.Ctx().Done():
+			}
+		}
+		return &RejectionError{Reason: adminpb.Rejection_NOT_MEMBER, status: status.New(codes.Unavailable, failure.Message())}
+	case code == codes.Unavailable:
+		r.requestLookup()
+	case code == codes.Canceled || code == codes.DeadlineExceeded:
+		// gRPC may notice the deadline a moment before the context does.
+		if deadline, ok := ctx.Deadline(); ok && !deadline.IsZero() && time.Until(deadline) <= 0 {
+			<-ctx.Done()
+		}
+		// While the context is live, clientv3 repeats even a write after these codes. A proxy may send them for a lost reply.
+		if ctx.Err() == nil && client != nil && client.Ctx().Err() == nil {
+			return status.Error(codes.Unavailable, failure.Message())
+		}
+	}
+	return err
+}
+
+// isWrongNode reports whether a node lacks the namespace. It may have moved, be gone, or be too new for that node.
+func isWrongNode(err error) bool {
+	rejection := rejectionOf(err)
+	return rejection != nil && (rejection.Reason == adminpb.Rejection_NOT_MEMBER || rejection.Reason == adminpb.Rejection_NAMESPACE_REPLACED ||
+		strings.HasPrefix(rejection.Error(), "concur: there is no namespace"))
+}
+
+func (r *namespaceRouter) interceptStream(ctx context.Context, desc *grpc.StreamDesc, connection *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
+	ctx, read, err := prepareRead(r.withNamespace(ctx), method)
+	if err != nil {
+		return nil, err
+	}
+	streamContext, cancel := context.WithCancel(ctx)
+	stream, err := open(streamContext, desc, connection, method, options...)
+	if err != nil {
+		cancel()
+		return nil, err
+	}
+	return &routedStream{ClientStream: stream, router: r, ctx: ctx, cancel: cancel, read: read}, nil
+}
+
+// A routedStream ends with UNAVAILABLE whenever a new stream may succeed. clientv3 then resumes its watches and renewals.
+type routedStream struct {
+	grpc.ClientStream
+	router *namespaceRouter
+	ctx    context.Context
+	cancel context.CancelFunc
+	read   readState
+}
+
+// SendMsg leaves the end of the stream to RecvMsg, which knows its cause. KeepAliveOnce would return the bare io.EOF.
+func (s *routedStream) SendMsg(message any) error {
+	err := s.ClientStream.SendMsg(message)
+	if _, isRenewal := message.(*etcdserverpb.LeaseKeepAliveRequest); isRenewal && err == io.EOF {
+		return nil
+	}
+	return err
+}
+
+func (s *routedStream) RecvMsg(message any) error {
+	if err := s.ClientStream.RecvMsg(message); err != nil {
+		s.cancel()
+		if err == io.EOF {
+			return err
+		}
+		return s.router.handleFailure(s.ctx, withRejection(err, s.Trailer()))
+	}
+	if s.read.token != nil {
+		header, _ := s.Header()
+		s.read.recordResponse(header)
+		s.read.token = nil
+	}
+	// A stream keeps the auth token with which it began, so later watches fail once that has expired.
+	if response, ok := message.(*etcdserverpb.WatchResponse); ok && response.Created && response.Canceled {
+		needsLogin := s.router.cluster.config.Password != "" && isTokenRejection(response.CancelReason)
+		if needsLogin || strings.HasPrefix(response.CancelReason, "rpc error: code = Unavailable") {
+			s.cancel()
+			return status.Error(codes.Unavailable, response.CancelReason)
+		}
+	}
+	return nil
+}

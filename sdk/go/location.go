@@ -1,0 +1,114 @@
+package concur
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	"concur/adminpb"
+)
+
+// A location identifies a namespace, and the nodes that may receive its keys.
+type location struct {
+	name string
+	id   uint64
+	// voters holds sorted client URLs, and is never empty.
+	voters []string
+	// preferred is the first configured endpoint that is a voter or an observer, if any.
+	preferred string
+}
+
+// locate asks the endpoints in turn, without credentials, until one knows the namespace. If id is not 0, the namespace must have it.
+func (c *Cluster) locate(ctx context.Context, name string, id uint64, endpoints []string) (*location, error) {
+	var failure, absence error
+	for _, endpoint := range c.healthyFirst(endpoints) {
+		connection, err := c.connection(endpoint)
+		if err != nil {
+			return nil, err
+		}
+		response, err := requestLocation(ctx, connection, name)
+		switch code := status.Code(err); {
+		case err == nil && (id == 0 || id == response.NamespaceId):
+			return c.resolveLocation(ctx, connection, response)
+		case id != 0 && (err == nil || reasonOf(err) == adminpb.Rejection_NOT_FOUND):
+			// This node's copy of the directory may be outdated, so the others are asked too.
+			absence = replacedError(name)
+		case code == codes.NotFound:
+			absence = err
+		case code == codes.Unimplemented:
+			failure = status.Errorf(code, "concur: %s has no administration API: use the client port of a current Concur node", endpoint)
+		default:
+			c.recordFailure(endpoint)
+			failure = status.Errorf(codes.Unavailable, "concur: cannot locate namespace %q: %s: %s", name, endpoint, status.Convert(err).Message())
+		}
+	}
+	if absence != nil {
+		return nil, absence
+	}
+	return nil, failure
+}
+
+func requestLocation(ctx context.Context, connection *grpc.ClientConn, name string) (*adminpb.LocateResponse, error) {
+	ctx, cancel := anonymousContext(ctx)
+	defer cancel()
+	var trailer metadata.MD
+	response, err := adminpb.NewAdminClient(connection).Locate(ctx, &adminpb.LocateRequest{Namespace: name}, grpc.Trailer(&trailer))
+	return response, withRejection(err, trailer)
+}
+
+func (c *Cluster) resolveLocation(ctx context.Context, connection *grpc.ClientConn, response *adminpb.LocateResponse) (*location, error) {
+	found := &location{name: response.Namespace, id: response.NamespaceId}
+	preferredIndex := len(c.config.Endpoints)
+	for _, member := range response.Members {
+		if !c.mayDial(member.ClientUrl) {
+			continue
+		}
+		if member.IsVoter {
+			found.voters = append(found.voters, member.ClientUrl)
+		}
+		isMember := func(endpoint string) bool { return hostPort(endpoint) == hostPort(member.ClientUrl) }
+		if index := slices.IndexFunc(c.config.Endpoints[:preferredIndex], isMember); index >= 0 {
+			preferredIndex, found.preferred = index, member.ClientUrl
+		}
+	}
+	if found.preferred == "" && hostsWithoutDirectory(ctx, connection, found.name) {
+		// The advertised addresses may be unreachable, as behind a container's port mapping.
+		found.voters, found.preferred = slices.Clone(c.config.Endpoints), c.config.Endpoints[0]
+	}
+	if len(found.voters) == 0 {
+		return nil, status.Errorf(codes.Unavailable, "concur: no voter of namespace %q advertises a usable client URL; a client with TLS needs https", found.name)
+	}
+	slices.Sort(found.voters)
+	return found, nil
+}
+
+// hostsWithoutDirectory reports whether a node is a member of a namespace in a cluster without a directory.
+func hostsWithoutDirectory(ctx context.Context, connection *grpc.ClientConn, name string) bool {
+	ctx, cancel := anonymousContext(ctx)
+	defer cancel()
+	// The native call has the same request. It needs a directory, unless it probes a member.
+	locate := func(ctx context.Context) codes.Code {
+		return status.Code(connection.Invoke(ctx, "/concur.v1.Directory/Locate", &adminpb.LocateRequest{Namespace: name}, &emptypb.Empty{}))
+	}
+	if locate(ctx) != codes.FailedPrecondition {
+		return false
+	}
+	code := locate(metadata.AppendToOutgoingContext(ctx, "concur-probe", "true"))
+	// A member without a quorum is unavailable.
+	return code == codes.OK || code == codes.Unavailable
+}
+
+// anonymousContext is for a call to any one node. It drops the caller's metadata, which may hold credentials.
+func anonymousContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(metadata.NewOutgoingContext(ctx, metadata.MD{}), nodeTimeout)
+}
+
+func hostPort(endpoint string) string {
+	return strings.TrimPrefix(strings.TrimPrefix(endpoint, "http://"), "https://")
+}

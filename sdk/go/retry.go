@@ -1,0 +1,55 @@
+package concur
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"concur/adminpb"
+)
+
+// A retryState decides whether one call is sent again.
+type retryState struct {
+	cluster      *Cluster
+	isIdempotent bool
+	attempt      uint
+	// mayBeApplied is set once an attempt has had an unknown outcome.
+	mayBeApplied bool
+}
+
+// awaitRetry reports whether a retry after err is safe and may succeed. If so, it has backed off.
+func (r *retryState) awaitRetry(ctx context.Context, err error) bool {
+	shouldRetry, pushback := status.Code(err) == codes.Unavailable, time.Duration(0)
+	if rejection := rejectionOf(err); rejection != nil {
+		pushback = rejection.pushback
+		shouldRetry = shouldRetry || pushback > 0 || rejection.Reason == adminpb.Rejection_NOT_MEMBER
+	} else {
+		r.mayBeApplied = true
+		shouldRetry = shouldRetry && r.isIdempotent
+	}
+	r.attempt++
+	return shouldRetry && r.attempt < r.cluster.config.MaxUnaryRetries && r.cluster.backOff(ctx, r.attempt-1, pushback)
+}
+
+// finalError is the call's result. A rejection of the last attempt says nothing about the earlier ones.
+func (r *retryState) finalError(err error) error {
+	if rejection := rejectionOf(err); rejection != nil && r.mayBeApplied && rejection.Reason != adminpb.Rejection_NAMESPACE_REPLACED {
+		return rejection.status.Err()
+	}
+	return err
+}
+
+// backOff waits exponentially, with jitter. It returns false if the context ends or the cluster is closed.
+func (c *Cluster) backOff(ctx context.Context, attempt uint, atLeast time.Duration) bool {
+	delay := max(10*time.Millisecond<<min(attempt, 6), atLeast)
+	select {
+	case <-time.After(delay + rand.N(delay/2)):
+		return true
+	case <-ctx.Done():
+	case <-c.dialer.Ctx().Done():
+	}
+	return false
+}
