@@ -1,0 +1,179 @@
+// The scenarios' driver for the Go module. ../../README.md defines the protocol.
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
+
+	"concur"
+	"concur/adminpb"
+	"concur/lockpb"
+)
+
+type request struct {
+	Op, Namespace, User, Password, Key, Value, Token, Prefix, Name string
+
+	Endpoints, Members []string
+	Level              concur.Level
+	Version, Revision  int64
+	TimeoutMs          int64  `json:"timeout_ms"`
+	TTLSeconds         int    `json:"ttl_s"`
+	CAFile             string `json:"ca_file"`
+}
+
+type reply = map[string]any
+
+type driver struct {
+	timeout time.Duration
+	cluster *concur.Cluster
+	store   *clientv3.Client
+	token   concur.ReadToken
+	watch   clientv3.WatchChan
+	events  []*clientv3.Event
+	session *concurrency.Session
+}
+
+func main() {
+	var d driver
+	for input := json.NewDecoder(os.Stdin); input.More(); {
+		var r request
+		if err := input.Decode(&r); err != nil {
+			log.Fatal(err)
+		}
+		result, err := d.handleRequest(r)
+		if err != nil {
+			result = reply{"error": "failed", "message": err.Error()}
+			if errors.Is(err, rpctypes.ErrCompacted) {
+				result["error"] = "compacted"
+			} else if (r.Op == "put" || r.Op == "swap") && concur.IsOutcomeUnknown(err) {
+				result["error"] = "unknown"
+			}
+		}
+		if err := json.NewEncoder(os.Stdout).Encode(result); err != nil {
+			log.Fatal(err)
+		}
+	}
+}
+
+func (d *driver) handleRequest(r request) (reply, error) {
+	ctx, cancel := context.WithTimeout(concur.WithReadToken(context.Background(), &d.token), d.timeout)
+	defer cancel()
+	switch r.Op {
+	case "connect":
+		return reply{}, d.connect(r)
+	case "put":
+		response, err := d.store.Put(ctx, r.Key, r.Value)
+		if err != nil {
+			return nil, err
+		}
+		return reply{"revision": response.Header.Revision}, nil
+	case "get":
+		response, err := d.store.Get(concur.WithLevel(ctx, r.Level), r.Key)
+		if err != nil || len(response.Kvs) == 0 {
+			return reply{"value": nil, "version": 0}, err
+		}
+		return reply{"value": string(response.Kvs[0].Value), "version": response.Kvs[0].Version}, nil
+	case "swap":
+		response, err := d.store.Txn(ctx).If(clientv3.Compare(clientv3.Version(r.Key), "=", r.Version)).Then(clientv3.OpPut(r.Key, r.Value)).Commit()
+		return reply{"succeeded": err == nil && response.Succeeded}, err
+	case "token":
+		return reply{"token": d.token.String()}, nil
+	case "merge_token":
+		return reply{}, d.token.Merge(r.Token)
+	case "watch":
+		d.watch, d.events = d.store.Watch(context.Background(), r.Prefix, clientv3.WithPrefix(), clientv3.WithRev(r.Revision)), nil
+		return reply{}, nil
+	case "next":
+		return d.nextEvent()
+	case "lock", "mutex":
+		return d.lock(r)
+	case "held":
+		return reply{"held": d.session.Ctx().Err() == nil}, nil
+	case "unlock":
+		return reply{}, d.session.Close()
+	case "administer":
+		return d.administer(ctx, r)
+	}
+	return nil, fmt.Errorf("unknown operation %q", r.Op)
+}
+
+func (d *driver) connect(r request) (err error) {
+	d.timeout = time.Duration(r.TimeoutMs) * time.Millisecond
+	config := clientv3.Config{Endpoints: r.Endpoints, Username: r.User, Password: r.Password, DialTimeout: d.timeout}
+	if r.CAFile != "" {
+		certificates, err := os.ReadFile(r.CAFile)
+		if err != nil {
+			return err
+		}
+		config.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
+		config.TLS.RootCAs.AppendCertsFromPEM(certificates)
+	}
+	if d.cluster, err = concur.Connect(context.Background(), config); err == nil {
+		d.store, err = d.cluster.Namespace(context.Background(), r.Namespace)
+	}
+	return err
+}
+
+func (d *driver) nextEvent() (reply, error) {
+	for len(d.events) == 0 {
+		response, isOpen := <-d.watch
+		if !isOpen {
+			log.Fatal("the watch ended without an error")
+		}
+		if err := response.Err(); err != nil {
+			return nil, err
+		}
+		d.events = response.Events
+	}
+	event := d.events[0]
+	d.events = d.events[1:]
+	result := reply{"key": string(event.Kv.Key), "value": string(event.Kv.Value), "revision": event.Kv.ModRevision}
+	if event.Type == clientv3.EventTypeDelete {
+		result["value"] = nil
+	}
+	return result, nil
+}
+
+func (d *driver) lock(r request) (result reply, err error) {
+	if d.session, err = concurrency.NewSession(d.store, concurrency.WithTTL(r.TTLSeconds)); err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			d.session.Close()
+		}
+	}()
+	if r.Op == "mutex" {
+		return reply{}, concurrency.NewMutex(d.session, r.Name).Lock(d.session.Ctx())
+	}
+	locks := lockpb.NewLocksClient(d.store.ActiveConnection())
+	lock, err := locks.Acquire(d.session.Ctx(), &lockpb.AcquireRequest{Name: r.Name, Lease: int64(d.session.Lease())})
+	return reply{"token": []uint64{lock.GetToken().GetEpoch(), lock.GetToken().GetRevision()}}, err
+}
+
+// administer creates a namespace, and makes two calls that only its members serve.
+func (d *driver) administer(ctx context.Context, r request) (reply, error) {
+	created, err := d.cluster.Admin.CreateNamespace(ctx, &adminpb.CreateNamespaceRequest{Name: r.Name, Members: r.Members})
+	if err != nil {
+		return nil, err
+	}
+	if err := d.cluster.Wait(ctx, created.Operation); err != nil {
+		return nil, err
+	}
+	if _, err := d.cluster.Admin.Erase(ctx, &adminpb.EraseRequest{Namespace: r.Name, Key: []byte(r.Key), DryRun: true}); err != nil {
+		return nil, err
+	}
+	switched, err := d.cluster.Admin.SwitchStrategy(ctx, &adminpb.SwitchStrategyRequest{Namespace: r.Name, Strategy: "epaxos"})
+	return reply{"strategy": switched.GetConfiguration().GetStrategy()}, err
+}

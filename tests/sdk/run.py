@@ -1,0 +1,79 @@
+"""Runs the scenarios against real processes, through the client of each language."""
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+import traceback
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
+from fixture import Fixture
+from scenarios import REQUIRED_LANGUAGES, SCENARIOS
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+DRIVERS = REPOSITORY / "tests/sdk/drivers"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("build", type=Path, help="the directory with concur and examples/sdk-driver")
+    parser.add_argument("filters", nargs="*", help="parts of the names of the scenarios to run")
+    parser.add_argument("--languages", default="rust,python,asyncio,go")
+    parser.add_argument("--rounds", type=int, default=100, help="the number of lock rounds")
+    parser.add_argument("--smoke", action="store_true", help="run only the first scenario")
+    arguments = parser.parse_intermixed_args()
+    build, languages = arguments.build.resolve(), arguments.languages.split(",")
+    scenarios = [
+        scenario
+        for scenario in SCENARIOS[: 1 if arguments.smoke else None]
+        if any(part in scenario.__name__ for part in arguments.filters or [""]) and REQUIRED_LANGUAGES.get(scenario) in [None, *languages]
+    ]
+    if not scenarios:
+        parser.error("no scenario matches")
+    os.environ["PYTHONPATH"] = os.pathsep.join([str(REPOSITORY / "sdk/python/src"), *filter(None, [os.environ.get("PYTHONPATH")])])
+    work = Path(tempfile.mkdtemp(prefix="concur-sdk-"))
+    commands = {language: prepare_driver(language, build, work) for language in languages}
+
+    failures = []
+    for scenario in scenarios:
+        name, started_at = scenario.__name__, time.monotonic()
+        (work / name).mkdir()
+        with Fixture(build / "concur", work / name, commands, arguments.rounds) as fixture:
+            try:
+                scenario(fixture)
+                print(f"ok {name} ({time.monotonic() - started_at:.0f} s)", flush=True)
+            except AssertionError:
+                failures.append(name)
+                print(f"FAILED {name}\n{traceback.format_exc()}", flush=True)
+            except SystemExit:
+                print(f"{name} is incomplete; logs are in {work}; the last refused call was {fixture.cluster.last_error}")
+                raise
+    if failures:
+        sys.exit(f"logs are in {work}; repeat with: python3 {sys.argv[0]} {build} --languages {arguments.languages} {' '.join(failures)}")
+    shutil.rmtree(work)
+
+
+def prepare_driver(language: str, build: Path, work: Path) -> list[str]:
+    match language:
+        case "rust":
+            return [str(build / "examples/sdk-driver")]
+        case "python":
+            return [sys.executable, str(DRIVERS / "driver.py")]
+        case "asyncio":
+            return [sys.executable, str(DRIVERS / "driver.py"), "--asyncio"]
+        case "go":
+            # These are the steps of a user, in a new module outside the checkout.
+            module = shutil.copytree(DRIVERS / "go", work / "go")
+            replace = ["mod", "edit", "-require", "concur@v0.0.0", "-replace", f"concur={REPOSITORY}/sdk/go"]
+            for step in (["mod", "init", "driver"], replace, ["mod", "tidy"], ["build"]):
+                subprocess.run(["go", *step], cwd=module, env={**os.environ, "CGO_ENABLED": "0"}, check=True)
+            return [str(module / "driver")]
+    sys.exit(f"there is no driver for {language}")
+
+
+if __name__ == "__main__":
+    main()

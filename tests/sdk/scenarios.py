@@ -1,0 +1,268 @@
+"""The behaviour that the clients of all languages share. Each scenario starts its own cluster."""
+
+import signal
+import subprocess
+import threading
+
+from cluster import encode
+from fixture import Driver, Fixture, in_background
+from lock_rounds import locks_exclude_each_other
+from testkit import wait_for
+
+LEVELS = ["strong", "bounded=2s", "causal", "monotonic", "read-your-writes", "eventual"]
+FAILED = {"error": "failed"}
+
+
+def basic_calls_reach_only_members(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster(2)
+    cluster.create("orders", "n2")
+    for driver in fixture.connect_all("orders", "n1"):
+        key = f"secret/{driver.language}"
+        driver.expect({"value": None}, "get", key=key, level="eventual")
+        driver.call("watch", prefix=key, revision=0)
+        revision = driver.call("put", key=key, value="é")["revision"]
+        driver.expect({"key": key, "value": "é", "revision": revision}, "next")
+        for level in LEVELS:
+            driver.expect({"value": "é", "version": 1}, "get", key=key, level=level)
+        for has_succeeded in (True, False):
+            driver.expect({"succeeded": has_succeeded}, "swap", key=key, version=1, value="b")
+        driver.call("lock", name="report", ttl_s=60)
+        driver.expect({"held": True}, "held")
+        driver.call("unlock")
+        assert cluster.proxies["n2"].has_seen(key) and not cluster.proxies["n1"].has_seen(key), driver.language
+    fixture.expect_refusal("missing", "n1")
+
+
+def endpoints_are_members_without_a_directory(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster(1)
+    for driver in fixture.connect_all("default", endpoints=[cluster.nodes["n1"].client]):
+        driver.call("put", key="direct", value="")
+        assert not cluster.proxies["n1"].has_seen("direct"), f"{driver.language} has used the advertised address"
+
+
+def logins_reach_only_members_and_outlast_tokens(fixture: Fixture) -> None:
+    secret = fixture.directory / "secret"
+    secret.write_text("s" * 64)
+    cluster = fixture.start_cluster(2, "--auth-token", f"jwt,sign-method=HS256,priv-key={secret},ttl=4s")
+    cluster.protect("root-password")
+    cluster.create("orders", "n2")
+    cluster.add_user("orders", "alice", "alice-password")
+    drivers = fixture.connect_all("orders", "n1", user="alice", password="alice-password")
+    for driver in drivers:
+        driver.call("watch", prefix="first/", revision=0)
+
+    def await_expiry() -> None:
+        token = cluster.call("auth/authenticate", {"name": "alice", "password": "alice-password"}, "orders")["token"]
+        wait_for("the tokens to expire", lambda: cluster.post("n2", "kv/range", {"key": encode("k")}, "orders", token).get("code") == 16)
+
+    await_expiry()
+    for driver in drivers:
+        driver.call("put", key="secret", value="")
+        driver.call("watch", prefix="second/", revision=0)
+    assert cluster.version("orders", "secret") == len(drivers)
+    await_expiry()
+    cluster.cut_connections()
+    revision = cluster.put("orders", "second/1")
+    for driver in drivers:
+        driver.expect({"revision": revision}, "next")
+    fixture.expect_refusal("orders", "n1", user="alice", password="wrong-password")
+    for text in ("secret", "second/", "alice-password", "wrong-password"):
+        assert cluster.proxies["n2"].has_seen(text) and not cluster.proxies["n1"].has_seen(text), text
+
+
+def members_are_verified_with_tls(fixture: Fixture) -> None:
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {0}.key -out {0}.pem -subj /CN={0} -addext {1}"
+    authority, node = "keyUsage=keyCertSign", "subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE -CA ca.pem -CAkey ca.key"
+    for name, extensions in [("ca", authority), ("other", authority), ("node", node)]:
+        subprocess.run(request.format(name, extensions).split(), cwd=fixture.directory, check=True, capture_output=True)
+    files = fixture.directory
+    fixture.start_cluster(2, f"--cert-file={files}/node.pem", f"--key-file={files}/node.key", ca_file=files / "ca.pem").create("orders", "n2")
+    for driver in fixture.connect_all("orders", "n1", ca_file=f"{files}/ca.pem"):
+        driver.call("put", key="k", value="")
+    fixture.expect_refusal("orders", "n1", ca_file=f"{files}/other.pem")
+
+
+def counter_and_watch_survive_a_move_and_a_killed_leader(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster(5)
+    cluster.create("orders", "n1", "n2")
+    cluster.put("orders", "idle")
+    watchers, idle_watchers = fixture.connect_all("orders", "n1"), fixture.connect_all("orders", "n1")
+    for watcher, idle_watcher in zip(watchers, idle_watchers, strict=True):
+        watcher.call("watch", prefix="counter/", revision=0)
+        idle_watcher.call("watch", prefix="idle", revision=0)
+    # Each write is unconditional and has its own value, so that the history shows a repetition.
+    outcomes: dict[str, list[str]] = {language: [] for language in fixture.languages}
+    histories: dict[str, list[tuple[int, str, str]]] = {language: [] for language in fixture.languages}
+    stop = threading.Event()
+
+    def count(driver: Driver) -> None:
+        own = outcomes[driver.language]
+        while not stop.wait(0.01):
+            own.append(driver.attempt("put", key=f"counter/{driver.language}", value=str(len(own))).get("error", "applied"))
+
+    def record(driver: Driver) -> None:
+        while (event := driver.call("next"))["key"] != "counter/end":
+            histories[driver.language].append((event["revision"], event["key"], event["value"]))
+
+    def await_progress() -> None:
+        targets = {language: own.count("applied") + 20 for language, own in outcomes.items()}
+        wait_for("every counter to advance", lambda: all(outcomes[language].count("applied") >= target for language, target in targets.items()))
+
+    recorders = [in_background(record, driver) for driver in watchers]
+    counters = [in_background(count, driver) for driver in fixture.connect_all("orders", "n1")]
+    await_progress()
+    cluster.change("namespace/update", name="orders", members=["n3", "n4", "n5"])
+    await_progress()
+    cluster.kill(cluster.leader("orders"))
+    await_progress()
+    stop.set()
+    for counter in counters:
+        counter.result()
+    end = cluster.put("orders", "counter/end")
+    for recorder in recorders:
+        recorder.result()
+
+    for language, history in histories.items():
+        assert [revision for revision, _, _ in history] == list(range(3, end)), f"{language} has doubled or skipped an event"
+        values = [value for _, key, value in history if key == f"counter/{language}"]
+        for number, outcome in enumerate(outcomes[language]):
+            times = values.count(str(number))
+            assert times in {"applied": [1], "unknown": [0, 1], "failed": [0]}[outcome], f"{language}: write {number} ({outcome}) was applied {times} times"
+    revision = cluster.put("orders", "idle")
+    for driver in idle_watchers:
+        driver.expect({"revision": revision}, "next")
+
+
+def dropped_reply_has_an_unknown_outcome(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster(1)
+    proxy = cluster.proxies["n1"]
+    for driver in fixture.connect_all("default", "n1"):
+        proxy.muting_key = key = f"cut/{driver.language}"
+        driver.send("put", key=key, value="")
+        wait_for("the write", lambda: cluster.version("default", str(proxy.muting_key)))
+        proxy.muting_key = None
+        proxy.cut_connections()
+        reply = driver.receive()
+        # Only Rust has a session, in which a retry is safe.
+        assert reply.get("error") == (None if driver.language == "rust" else "unknown"), (driver.language, reply)
+        driver.expect({"version": 1}, "get", key=key, level="strong")
+
+    drivers = fixture.connect_all("default", "n1", timeout_ms=8000)
+    proxy.muting_key = "silent"
+    for driver in drivers:
+        driver.send("put", key="silent", value="")
+    for driver in drivers:
+        assert (reply := driver.receive()).get("error") == "unknown", (driver.language, reply)
+    assert cluster.version("default", "silent") == len(drivers)
+
+
+def watch_fails_after_compaction_or_replacement(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster(2)
+    cluster.create("orders", "n2")
+    revisions = [cluster.put("orders", "k") for _ in range(3)]
+    cluster.call("kv/compaction", {"revision": revisions[-1]}, "orders")
+    for driver in fixture.connect_all("orders", "n1"):
+        if driver.attempt("watch", prefix="k", revision=revisions[0]).get("error") != "compacted":
+            driver.expect({"error": "compacted"}, "next")
+    # The successor is on the same node, and then on another.
+    for node in ("n2", "n1"):
+        drivers = fixture.connect_all("orders", "n1")
+        for driver in drivers:
+            driver.call("get", key="k", level="strong")
+            driver.call("watch", prefix="k", revision=0)
+            # The client must not see the moment at which the name is free.
+            driver.process.send_signal(signal.SIGSTOP)
+        cluster.change("namespace/remove", name="orders")
+        cluster.create("orders", node)
+        for _ in range(10):
+            cluster.put("orders", "k")
+        for driver in drivers:
+            driver.process.send_signal(signal.SIGCONT)
+            driver.expect(FAILED, "next")
+            driver.expect(FAILED, "put", key="stale", value="")
+        assert cluster.version("orders", "stale") == 0
+
+
+def read_tokens_pass_between_languages(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster(3)
+    cluster.kill("n3")
+    tokens = []
+    for driver in fixture.connect_all("default", "n1"):
+        driver.call("put", key="k", value="new")
+        tokens.append(driver.call("token")["token"])
+    # Alone, n3 lacks the writes: it may serve `eventual` reads, but not those that depend on a token.
+    cluster.kill("n1", "n2")
+    restart = in_background(cluster.start, "n3")
+    wait_for("n3", lambda: "code" not in cluster.post("n3", "kv/range", {"key": encode("k"), "serializable": True}))
+    readers = fixture.connect_all("default", "n3", timeout_ms=8000)
+    for reader, token in zip(readers, tokens[1:] + tokens[:1], strict=True):
+        reader.expect({"value": None}, "get", key="k", level="eventual")
+        reader.call("merge_token", token=token)
+        reader.send("get", key="k", level="causal")
+    for reader in readers:
+        assert "error" in (reply := reader.receive()), (reader.language, reply)
+    cluster.start("n1")
+    restart.result()
+    for reader in readers:
+        reader.expect({"value": "new"}, "get", key="k", level="causal")
+
+
+def paused_holder_loses_its_lock(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster(1)
+    holders, successors = fixture.connect_all("default", "n1"), fixture.connect_all("default", "n1")
+    tokens = [holder.call("lock", name=holder.language, ttl_s=5)["token"] for holder in holders]
+    for holder in holders:
+        holder.expect({"held": True}, "held")
+        holder.process.send_signal(signal.SIGSTOP)
+    for holder, token, successor in zip(holders, tokens, reversed(successors), strict=True):
+        assert successor.call("lock", name=holder.language, ttl_s=60)["token"] > token
+    # A holder must know of the loss from its own clock.
+    cluster.kill("n1")
+    for holder in holders:
+        holder.process.send_signal(signal.SIGCONT)
+        # etcd's session checks its deadline only once a second.
+        if holder.language != "go":
+            holder.expect({"held": False}, "held")
+    wait_for("the loss", lambda: not any(holder.call("held")["held"] for holder in holders))
+
+
+def forked_python_child_owns_no_lock(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster(1)
+    driver = fixture.connect("python", "default", "n1")
+    driver.call("watch", prefix="child", revision=0)
+    driver.call("lock", name="report", ttl_s=60)
+    driver.expect({"held": False}, "fork", key="child", value="v")
+    driver.expect({"value": "v"}, "next")
+    driver.expect({"held": True}, "held")
+    assert cluster.version("default", "report") > 0
+    driver.call("unlock")
+    assert cluster.version("default", "report") == 0
+
+
+def go_administers_through_a_non_member(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster(2)
+    cluster.protect("root-password")
+    driver = fixture.connect("go", "default", "n1", user="root", password="root-password")
+    for name in ("first", "second"):
+        driver.expect({"strategy": "epaxos"}, "administer", name=name, members=["n2"], key="secret")
+        # This ends the driver's token.
+        cluster.call("auth/user/changepw", {"name": "root", "password": "root-password"})
+    assert cluster.proxies["n2"].has_seen("secret") and not cluster.proxies["n1"].has_seen("secret")
+
+
+# The first is the smoke test.
+SCENARIOS = [
+    basic_calls_reach_only_members,
+    endpoints_are_members_without_a_directory,
+    logins_reach_only_members_and_outlast_tokens,
+    members_are_verified_with_tls,
+    counter_and_watch_survive_a_move_and_a_killed_leader,
+    dropped_reply_has_an_unknown_outcome,
+    watch_fails_after_compaction_or_replacement,
+    read_tokens_pass_between_languages,
+    paused_holder_loses_its_lock,
+    forked_python_child_owns_no_lock,
+    go_administers_through_a_non_member,
+    locks_exclude_each_other,
+]
+REQUIRED_LANGUAGES = {forked_python_child_owns_no_lock: "python", go_administers_through_a_non_member: "go"}
