@@ -326,8 +326,7 @@ impl Client {
         let attempt_timeout = self.inner.options.attempt_time_max;
         for node in self.inner.members.candidates() {
             let fetch_status = || async {
-                let response =
-                    with_timeout(attempt_timeout, async { node.member_client().await?.status(pb::StatusRequest {}).await }).await;
+                let response = with_timeout(attempt_timeout, async { node.node_client().await?.status(pb::StatusRequest {}).await }).await;
                 response.map(tonic::Response::into_inner).map_err(|status| ClientError::NotDone(root_cause_message(&status)))
             };
             statuses.push((node.address.clone(), self.inner.with_login(Instant::now() + attempt_timeout, fetch_status).await));

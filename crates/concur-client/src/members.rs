@@ -74,7 +74,16 @@ impl NodeChannel {
         }))
     }
 
+    /// A client for the calls that may carry keys, which only a member may receive.
     pub(crate) async fn member_client(&self) -> Result<MemberClient, Status> {
+        if !self.is_within_scope.load(Ordering::Relaxed) {
+            self.confirm_scope().await?;
+        }
+        self.node_client().await
+    }
+
+    /// A client for the calls without keys.
+    pub(crate) async fn node_client(&self) -> Result<MemberClient, Status> {
         Ok(ConcurClient::new(self.channel(self.headers.clone()).await?).max_decoding_message_size(self.response_bytes_max))
     }
 
@@ -90,7 +99,7 @@ impl NodeChannel {
         Ok(DirectoryClient::new(self.namespace_channel().await?).max_decoding_message_size(self.response_bytes_max))
     }
 
-    /// Checks that the node may receive the client's credentials.
+    /// Checks that the node may receive the client's keys and credentials.
     pub(crate) async fn confirm_scope(&self) -> Result<(), Status> {
         // Boxed, so that the future of every request stays small.
         if self.scope != Scope::Cluster

@@ -1,9 +1,10 @@
-//! `Scope` is the set of nodes that may receive a client's credentials.
+//! `Scope` is the set of nodes that may receive a client's keys and credentials.
 //!
 //! An address does not identify a node: an endpoint may be a member's proxy, and the only address that the client can reach. The client
-//! therefore asks the node itself, anonymously and over the connection that would carry the credentials.
+//! therefore asks the node itself, anonymously and over the connection that would carry them.
 
 use crate::ClientError;
+use crate::error::lacks_admin_service;
 use concur_directory::PRIMARY_ALIAS;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
@@ -89,7 +90,7 @@ pub(crate) async fn probe_namespace(channel: &Channel, name: &str) -> Result<Pro
         Ok(reply) => Ok(Probe { has_quorum: Some(true), members: reply.into_inner().members }),
         Err(status) if status.message().starts_with(NO_QUORUM_PREFIX) => Ok(Probe { has_quorum: Some(false), members: Vec::new() }),
         // etcd, a namespace's own port, or a release in which a node has one set of users.
-        Err(status) if status.code() == Code::Unimplemented => Ok(Probe::default()),
+        Err(status) if status.code() == Code::Unimplemented || lacks_admin_service(&status) => Ok(Probe::default()),
         Err(status) => Err(status),
     }
 }

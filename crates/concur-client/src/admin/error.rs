@@ -173,6 +173,6 @@ async fn has_quorum(node: Arc<NodeChannel>) -> Option<bool> {
     if let Some(has_quorum) = probe_namespace(&node.anonymous_channel, name).await.ok()?.has_quorum {
         return Some(has_quorum);
     }
-    let groups = node.member_client().await.ok()?.status(StatusRequest {}).await.ok()?.into_inner().groups;
+    let groups = node.node_client().await.ok()?.status(StatusRequest {}).await.ok()?.into_inner().groups;
     groups.iter().find(|group| group.namespace == name).map(|group| group.leader != 0)
 }
