@@ -636,6 +636,8 @@ pub struct Status {
     pub pending_change: Option<String>,
     /// If this replica leads and another voter is preferred: a description of what delays the leadership transfer.
     pub pending_leader_transfer: Option<String>,
+    /// Whether this replica leads by an operator's choice, which overrides the preferred leaders and outlasts later epochs.
+    pub is_chosen_leader: bool,
     /// How long the last epoch change took here, from applying the reconfiguration entry to the first vote in the next epoch.
     pub epoch_change_duration: Option<Duration>,
 }

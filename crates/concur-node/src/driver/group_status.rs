@@ -52,6 +52,7 @@ impl<M: StateMachine> LocalReplica<M> {
             state: replica_status.role,
             seat: replica_status.role.as_str(),
             change: replica_status.pending_change.clone(),
+            is_chosen_leader: replica_status.is_chosen_leader,
             lead_waits: replica_status.pending_leader_transfer.clone(),
             passage: replica_status.epoch_change_duration,
             follows: replica_status.feed_source.map_or(0, |id| self.member_ids.public_id(id)),

@@ -55,6 +55,9 @@ pub struct GroupStatus {
     pub change: Option<String>,
     /// If this node is the leader and another voter is preferred: a description of that voter and of what delays the transfer.
     pub lead_waits: Option<String>,
+    /// Whether this node leads by an operator's choice, which overrides the preferred leaders.
+    #[serde(skip)]
+    pub is_chosen_leader: bool,
     /// The duration of the latest epoch change on this node.
     pub passage: Option<Duration>,
     /// All members.

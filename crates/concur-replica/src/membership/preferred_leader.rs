@@ -65,6 +65,11 @@ impl Membership {
         Some(format!("{} is preferred and waits for {blocker}", preferred_member.name))
     }
 
+    /// Whether this replica leads by an operator's choice.
+    pub(crate) fn is_chosen_leader(&self, cx: &Context) -> bool {
+        self.tenure.is_chosen_by_operator && cx.inspect().leader == Some(cx.me())
+    }
+
     /// Records the first leader of a new epoch. `is_fresh_start` is whether this replica applied the entry that started the epoch.
     pub(super) fn begin_epoch_tenure(&mut self, is_fresh_start: bool, cx: &Context) {
         let (first_leader, is_chosen_by_operator) = (cx.settings.configuration.first, cx.settings.configuration.chosen);

@@ -34,6 +34,7 @@ impl<M: StateMachine> Replica<M> {
             pending_leader_transfer: self
                 .membership
                 .pending_leader_transfer(self.peers.view(&self.state.sequencer, &self.cx), &self.proposer),
+            is_chosen_leader: self.membership.is_chosen_leader(&self.cx),
             epoch_change_duration: self.membership.epoch_change_duration(),
         }
     }
