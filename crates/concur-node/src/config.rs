@@ -7,7 +7,7 @@ use super::ids::{hash_strings, is_directory_id, member_id};
 use super::join::MembershipQuery;
 use super::join::{JoinRecord, JoinedGroup, added_namespaces};
 use super::peers::LocalIdentity;
-use concur_core::{BootCount, Config, GroupId, Ordering, QuorumRule, QuorumSystem, ReplicaId, Strategy};
+use concur_core::{BootCount, Config, GroupId, Ordering, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet, Strategy};
 use concur_directory::{BootstrapRecord, Lineage, NamespaceSettings};
 use concur_network::Fanout;
 use concur_peers::{Configuration, Role};
@@ -48,6 +48,8 @@ pub struct GroupOptions {
     pub order: Ordering,
     /// The voters and their quorums.
     pub quorums: QuorumSystem,
+    /// The initial members that do not vote.
+    pub observers: ReplicaSet,
     /// The fan-out of a quorum phase: which voters receive its messages.
     pub volume: Fanout,
     /// Whether the reply to a command waits until every connected member has applied it.
@@ -59,6 +61,11 @@ pub struct GroupOptions {
 }
 
 impl GroupOptions {
+    /// The initial voters and observers.
+    pub fn members(&self) -> ReplicaSet {
+        self.quorums.voters.union(self.observers)
+    }
+
     /// Whether both describe one group in the same way, so that they may share data and votes.
     pub(crate) fn is_same_group(&self, other: &Self) -> bool {
         (self.id, &self.name, &self.kind, self.order, &self.quorums) == (other.id, &other.name, &other.kind, other.order, &other.quorums)
@@ -106,7 +113,7 @@ pub struct NodeConfig {
     pub absence_timeout: Option<Duration>,
     /// The data directory.
     pub data_dir: PathBuf,
-    /// The groups. The node skips those in which it does not vote.
+    /// The groups. The node skips those of which it is not a member.
     pub groups: Vec<GroupOptions>,
     /// The jurisdictions of each region, in lower case. The directory adopts them.
     pub jurisdictions: std::collections::BTreeMap<String, std::collections::BTreeSet<String>>,
@@ -265,16 +272,16 @@ impl NodeConfig {
         Err(NodeError::Join { why: "this binary was built without the `serve` feature, so it cannot connect to other members".into() })
     }
 
-    /// The groups that this node has joined, and those of `groups` in which it is an initial voter, with its replica id in each.
+    /// The groups that this node has joined, and those of `groups` in which it is an initial member, with its replica id in each.
     pub(crate) fn memberships(&self, groups: &[GroupOptions], cluster_identity: &ClusterIdentity) -> Result<Vec<Membership>, NodeError> {
         let added_groups = added_namespaces::read(&self.data_dir)?;
         let mut memberships = match &cluster_identity.join_record {
             Some(join_record) => self.memberships_of_joined_groups(&join_record.groups, groups, cluster_identity, true)?,
             None => {
                 let is_listed = |id: ReplicaId| usize::from(id.0) < self.members.len();
-                let is_initial_voter_of = |group: &&GroupOptions| {
-                    group.quorums.voters.contains(self.me)
-                        && group.quorums.voters.iter().all(is_listed)
+                let is_initial_member_of = |group: &&GroupOptions| {
+                    group.members().contains(self.me)
+                        && group.members().iter().all(is_listed)
                         && added_groups.iter().all(|added_group| added_group.id != group.id)
                 };
                 let membership = |group: &GroupOptions| Membership {
@@ -285,7 +292,7 @@ impl NodeConfig {
                     is_derived: false,
                     is_hosted: false,
                 };
-                groups.iter().filter(is_initial_voter_of).map(membership).collect()
+                groups.iter().filter(is_initial_member_of).map(membership).collect()
             }
         };
         memberships.extend(self.memberships_of_joined_groups(&added_groups, groups, cluster_identity, true)?);
@@ -319,6 +326,7 @@ impl NodeConfig {
                 strategy,
                 order: if joined_group.is_per_key { Ordering::Partial } else { Ordering::Total },
                 quorums: configuration.quorums(&strategy),
+                observers: ReplicaSet::EMPTY,
                 volume: template.map_or(Fanout::Broadcast, |group| group.volume),
                 executes_everywhere: template.is_some_and(|group| group.executes_everywhere),
                 settings: configured_group.map(|group| group.settings.clone()).unwrap_or_default(),
@@ -374,9 +382,10 @@ impl NodeConfig {
             let region = self.members[usize::from(first_of_region(id).0)].region.clone();
             let founder = self.bootstrap_record().and_then(|record| record.applicants.iter().find(|founder| founder.node.name == name));
             let incarnation = founder.map_or(0, |founder| founder.incarnation);
-            concur_peers::Member { id, name, role: Role::Voter, weight: weight_of(id), incarnation, peer, client, region, member_id: 0 }
+            let role = if voters.contains(id) { Role::Voter } else { Role::Observer };
+            concur_peers::Member { id, name, role, weight: weight_of(id), incarnation, peer, client, region, member_id: 0 }
         };
-        let mut configuration = Configuration::initial(group.strategy.traits.name, voters.iter().map(member).collect());
+        let mut configuration = Configuration::initial(group.strategy.traits.name, group.members().iter().map(member).collect());
         configuration.kind.clone_from(&group.kind);
         // Reserve the replica ids of members that vote only in other groups.
         configuration.last_id = self.members.len().saturating_sub(1) as u64;

@@ -181,7 +181,9 @@ fn describe_cluster(config: &NodeConfig) -> String {
 fn describe_group(config: &NodeConfig, group: &GroupOptions) -> String {
     let order = if group.order == Ordering::Total { "total" } else { "per-key" };
     let (name, strategy, voters) = (&group.name, group.strategy.traits.name, member_names(config, group.quorums.voters));
-    format!("namespace {name}: strategy {strategy}, order {order}, voters {voters}, {:?}", group.quorums.rule)
+    let observers =
+        if group.observers.is_empty() { String::new() } else { format!(", observers {}", member_names(config, group.observers)) };
+    format!("namespace {name}: strategy {strategy}, order {order}, voters {voters}{observers}, {:?}", group.quorums.rule)
 }
 
 fn member_names(config: &NodeConfig, members: ReplicaSet) -> String {

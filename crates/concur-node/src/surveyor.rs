@@ -123,8 +123,7 @@ impl Surveyor {
         } else {
             let other_groups =
                 node.config.groups.iter().filter(|group| snapshot.groups.get(&group.id).is_none_or(|local| local.is_removed));
-            let voters =
-                other_groups.flat_map(|group| group.quorums.voters.iter()).filter_map(|id| node.config.members.get(usize::from(id.0)));
+            let voters = other_groups.flat_map(|group| group.members().iter()).filter_map(|id| node.config.members.get(usize::from(id.0)));
             voters.for_each(|member| drop(add(&member.name, &member.peer, &member.region)));
         }
         for member in snapshot.groups.values().filter(|group| !group.is_removed).flat_map(|group| &group.configuration.members) {
@@ -220,7 +219,9 @@ fn measure_group(group: &LocalGroup, status: &GroupStatus, now: Duration, select
         is_per_key: group.is_per_key,
         executes_everywhere: status.executes_everywhere,
         is_thrifty: status.is_thrifty,
-        is_leader_chosen: status.configuration.chosen && leader.is_some_and(|leader| Some(leader.member.id) == status.configuration.first),
+        // The configuration records the choice for one epoch. Afterwards only the leader knows of it.
+        is_leader_chosen: status.is_chosen_leader
+            || (status.configuration.chosen && leader.is_some_and(|leader| Some(leader.member.id) == status.configuration.first)),
         quorum_sizes: status.configuration.counts,
         quorums_by_region: status.configuration.quorums_by_region,
         members: members.collect(),

@@ -60,7 +60,7 @@ const EXPLANATIONS: &[Explanation] = &[
     entry(
         "C010",
         "quorum_size does not match the members",
-        "`quorum_size` is the number of voters. Every listed member is a voter, so the two numbers must agree. Remove `quorum_size` if \
+        "`quorum_size` counts the voters and the observers. Every listed member is one of them, so the two numbers must agree. Remove `quorum_size` if \
          you list the members.",
     ),
     entry(

@@ -21,6 +21,9 @@ pub(crate) struct GroupSpec {
     zookeeper_port: Option<u16>,
     /// The voters, as indexes into [`System::numbered_members`].
     pub(crate) voters: ReplicaSet,
+    pub(crate) observers: ReplicaSet,
+    /// The preferred leaders, unless they are the system's.
+    pub(crate) lead: Option<Vec<String>>,
 }
 
 impl GroupSpec {
@@ -28,7 +31,7 @@ impl GroupSpec {
     pub(crate) fn settings(&self) -> NamespaceSettings {
         let mut settings = NamespaceSettings::default();
         (settings.share, settings.quota_bytes, settings.etcd_port) = (Some(self.share), self.quota_bytes, self.etcd_port);
-        settings.zookeeper_port = self.zookeeper_port;
+        (settings.zookeeper_port, settings.lead) = (self.zookeeper_port, self.lead.clone());
         settings
     }
 
@@ -60,6 +63,7 @@ impl System {
     }
 
     pub(crate) fn default_group(&self) -> GroupSpec {
+        let observers = self.members_named(&self.observers);
         GroupSpec {
             name: "default".into(),
             kind: NamespaceKind::Store,
@@ -75,13 +79,15 @@ impl System {
             quota_bytes: None,
             etcd_port: None,
             zookeeper_port: None,
-            voters: ReplicaSet::first(self.numbered_members().len().min(REPLICAS_MAX)),
+            voters: ReplicaSet::first(self.numbered_members().len().min(REPLICAS_MAX)).minus(observers),
+            observers,
+            lead: None,
         }
     }
 
     pub(crate) fn namespace_group(&self, namespace: &Namespace) -> GroupSpec {
-        let (default, members) = (self.default_group(), self.numbered_members());
-        let is_voter = |id: &ReplicaId| namespace.members.is_empty() || namespace.members.contains(&members[usize::from(id.0)].name);
+        let default = self.default_group();
+        let voters = if namespace.members.is_empty() { default.voters } else { self.members_named(&namespace.members) };
         let strategy = namespace.decision_making.unwrap_or(default.strategy);
         let inherits_quorums = namespace.members.is_empty() && strategy == default.strategy;
         GroupSpec {
@@ -96,8 +102,15 @@ impl System {
             quota_bytes: namespace.quota_bytes,
             etcd_port: namespace.etcd_port,
             zookeeper_port: namespace.zookeeper_port,
-            voters: default.voters.iter().filter(is_voter).collect(),
+            voters,
+            observers: self.members_named(&namespace.observers).minus(voters),
+            lead: Some(namespace.lead.clone()).filter(|lead| !lead.is_empty()),
         }
+    }
+
+    fn members_named(&self, names: &[String]) -> ReplicaSet {
+        let members = self.numbered_members().into_iter().take(REPLICAS_MAX).enumerate();
+        members.filter(|(_, member)| names.contains(&member.name)).map(|(index, _)| ReplicaId(index as u8)).collect()
     }
 
     /// The default namespace, followed by the others.

@@ -210,6 +210,7 @@ impl System {
                 Order::PerKey => group.strategy.0.traits.order,
             },
             quorums: group.quorum_system(&members),
+            observers: group.observers,
             volume: group.volume,
             executes_everywhere: group.execution == Execution::Everywhere,
             settings: group.settings(),

@@ -101,7 +101,9 @@ pub use launch::RunError;
 pub use node_list::NodeList;
 pub use prediction::{FailureOutcomes, Latency, Prediction};
 pub use round_trips::{RoundTrip, RoundTripSource, RoundTrips};
-pub use scenario::{Api, Bandwidth, Candidates, FailureScenario, Feature, NamespaceScenario, Scenario, Workload};
+pub use scenario::{
+    Api, Bandwidth, Candidates, Design, FailureDomain, FailureScenario, Feature, NamespaceScenario, Objective, Scenario, Workload,
+};
 pub use security::Security;
 pub use settings::Setting;
 #[cfg(feature = "serve")]

@@ -1,6 +1,7 @@
 //! `ObserverRegistration` adds a system's observers to its namespaces once those have a quorum.
 //!
-//! Only voters found a group. Each voter that knows of the observers proposes their addition, and all but the first proposal fail.
+//! Unlike [`System::observers`](crate::System::observers), they are not among the founders.
+//! Each voter that knows of the observers proposes their addition, and all but the first proposal fail.
 
 use crate::Member;
 use concur_core::Wire;

@@ -8,7 +8,7 @@ use crate::group_spec::GroupSpec;
 use crate::regions::canonical_name;
 use crate::validation::{DURATION_MAX, VOTERS_MAX};
 use crate::{Execution, Fanout, Network, RoundTripSource, RoundTrips, System, Transport};
-use concur_core::{Phase, QuorumSystem, ReplicaId, ReplicaSet};
+use concur_core::{CommitPath, Phase, QuorumSystem, ReplicaId, ReplicaSet};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub struct Prediction {
     /// Whether a write waits for every member, so that its latency includes the round trip to the farthest.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub waits_for_all_members: bool,
-    /// The predictions for the namespaces that have their own execution or quorums.
+    /// The predictions for the namespaces that have their own execution, quorums or preferred leaders.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub namespaces: BTreeMap<String, Prediction>,
     /// Remarks on the cost or the effect of a setting. Unlike warnings, they do not suggest a mistake.
@@ -99,11 +99,15 @@ pub(crate) fn predict(system: &System) -> Prediction {
         let loses_quorum = |region_replicas: &ReplicaSet| !survives_without(&namespace_quorums, *region_replicas);
         let required_regions = replicas_by_region(system)
             .into_iter()
-            .filter(|(region, region_replicas)| prediction.regions_survived.contains(region) && loses_quorum(region_replicas));
+            .filter(|(region, region_replicas)| !prediction.regions_needed.contains(region) && loses_quorum(region_replicas));
         let required_regions: Vec<String> = required_regions.map(|(region, _)| region).collect();
         prediction.namespaces_needing.extend((!required_regions.is_empty()).then(|| (namespace.name.clone(), required_regions)));
     }
-    for namespace in system.namespaces.iter().filter(|namespace| namespace.execution.is_some() || namespace.quorums.is_some()) {
+    for namespace in system
+        .namespaces
+        .iter()
+        .filter(|namespace| namespace.execution.is_some() || namespace.quorums.is_some() || !namespace.lead.is_empty())
+    {
         prediction.namespaces.insert(namespace.name.clone(), predict_group(system, &system.namespace_group(namespace)));
     }
     prediction.notes = notes(system);
@@ -206,24 +210,35 @@ fn predict_latencies(
 ) {
     let (members, traits) = (system.numbered_members(), group.strategy.0.traits);
     let sites = || quorums.voters.iter().map(|id| usize::from(id.0));
-    // Members outside the namespace delay nothing.
+    // Only voters delay a commit.
     let voter_rtts = |row: &Vec<Duration>| {
         (0..row.len()).map(|other| if sites().any(|site| site == other) { row[other] } else { Duration::ZERO }).collect()
     };
-    let rtt_matrix: Vec<Vec<Duration>> = rtt_matrix.iter().map(voter_rtts).collect();
     let confirmation_delay = |site: usize| match group.execution {
         Execution::OnCommit => Duration::ZERO,
-        Execution::Everywhere => rtt_matrix[site].iter().copied().max().unwrap_or_default().min(system.timeouts.election),
+        Execution::Everywhere => {
+            let round_trips = group.voters.union(group.observers).iter().map(|id| rtt_matrix[site][usize::from(id.0)]);
+            round_trips.max().unwrap_or_default().min(system.timeouts.election)
+        }
     };
+    let rtt_matrix: Vec<Vec<Duration>> = rtt_matrix.iter().map(voter_rtts).collect();
     let worst_case_latency = |leader: usize, site: usize| traits.delay.max_latency(quorums, &rtt_matrix, leader, site);
     let total_latency =
         |leader: &usize| sites().map(|site| worst_case_latency(*leader, site)).fold(Duration::ZERO, Duration::saturating_add);
-    let preference = |leader: usize| system.leader_preference(&members[leader]).unwrap_or(usize::MAX);
+    let preference = |leader: usize| {
+        let is_named = |name: &String| *name == members[leader].name || canonical_name(name) == canonical_name(&members[leader].region);
+        group.lead.as_ref().unwrap_or(&system.lead).iter().position(is_named).unwrap_or(usize::MAX)
+    };
     let preferred_leader = sites().filter(|&leader| preference(leader) < usize::MAX).min_by_key(|&leader| preference(leader));
     let Some(leader) = preferred_leader.or_else(|| sites().min_by_key(total_latency)) else { return };
     for site in sites() {
-        let [usual, collided] = [traits.delay.min_latency(quorums, &rtt_matrix, leader, site), worst_case_latency(leader, site)]
-            .map(|commit_latency| commit_latency.saturating_add(confirmation_delay(site)));
+        let lone_latency = match traits.delay {
+            // A lone write waits until the idle voters have skipped their slots.
+            CommitPath::Turns => worst_case_latency(leader, site),
+            path => path.min_latency(quorums, &rtt_matrix, leader, site),
+        };
+        let [usual, collided] =
+            [lone_latency, worst_case_latency(leader, site)].map(|commit_latency| commit_latency.saturating_add(confirmation_delay(site)));
         prediction.latencies.push(Latency { region: members[site].region.clone(), member: members[site].name.clone(), usual, collided });
     }
     prediction.leader = traits.has_leader.then(|| members[leader].name.clone());
@@ -235,7 +250,8 @@ pub(crate) fn latency_lower_bounds(system: &System) -> Option<(Vec<(String, Dura
     let (rtt_matrix, source) = round_trip_matrix(system)?;
     let quorums = system.quorum_system();
     let nearest_quorum_rtt = |i: usize| concur_core::nearest_quorum_rtt(&quorums, Phase::Accept, &rtt_matrix[i]);
-    Some((system.numbered_members().iter().enumerate().map(|(i, m)| (m.name.clone(), nearest_quorum_rtt(i))).collect(), source))
+    let voters = system.numbered_members().into_iter().enumerate().filter(|(_, member)| !system.observers.contains(&member.name));
+    Some((voters.map(|(i, member)| (member.name, nearest_quorum_rtt(i))).collect(), source))
 }
 
 impl System {

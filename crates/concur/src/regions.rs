@@ -44,6 +44,16 @@ pub fn find(name: &str) -> Option<&'static CloudRegion> {
     NameMatch::of(name).filter(|found| found.other_meaning().is_none()).map(|found| found.region)
 }
 
+/// Finds the region of an availability zone, such as `us-east-1a`, `europe-west3-b` or `westeurope-2`.
+pub fn find_by_zone(zone: &str) -> Option<&'static CloudRegion> {
+    let has_zone = |region: &&CloudRegion| {
+        let suffix = zone.strip_prefix(region.id).unwrap_or_default().as_bytes();
+        matches!((region.provider, suffix), ("aws", [b'a'..=b'f']) | ("gcp", [b'-', b'a'..=b'f']) | ("azure", [b'-', b'1'..=b'3']))
+    };
+    // Azure's `eastus-2` is a spelling of the region `eastus2`.
+    all().iter().find(has_zone).filter(|_| find(zone).is_none())
+}
+
 /// Explains why a name could mean regions in different countries, as `eu-west-1 (London)` does. Returns `None` for any other name.
 pub fn ambiguity(name: &str) -> Option<String> {
     let found = NameMatch::of(name)?;

@@ -58,10 +58,16 @@ impl<'s> RoundTrips<'s> {
     }
 
     /// Returns the round trip between two regions, if it is known. Within one region, only a link can provide it.
+    /// An [availability zone](regions::find_by_zone) has the round trips of its region, and is 1 ms from the other zones.
     pub fn between(&self, a: &str, b: &str) -> Option<RoundTrip> {
         let (a, b) = region_pair(a, b);
         if let Some(&time) = self.configured_rtts.get(&(a, b)) {
             return Some(RoundTrip { time, source: RoundTripSource::Configured });
+        }
+        let [region_a, region_b] = [a, b].map(|name| regions::find_by_zone(name).map_or(name, |region| region.id));
+        if a != b && (region_a, region_b) != (a, b) {
+            let estimate = || RoundTrip { time: ZONE_ROUND_TRIP, source: RoundTripSource::Estimated { error_percent: 100 } };
+            return self.between(region_a, region_b).or_else(|| (region_a == region_b).then(estimate));
         }
         let (a, b) = (regions::find(a)?, regions::find(b).filter(|_| a != b)?);
         let (ms, source) = match MEASURED_RTTS_MS.get(&(a.id, b.id)) {
@@ -95,6 +101,7 @@ pub(crate) fn region_pair<'n>(a: &'n str, b: &'n str) -> (&'n str, &'n str) {
     (a.min(b), a.max(b))
 }
 
+const ZONE_ROUND_TRIP: Duration = Duration::from_millis(1);
 const MEASUREMENT_TABLES: [&str; 2] = [include_str!("../regions/aws-2020-19.csv"), include_str!("../regions/gcp-2020-20.csv")];
 const MEASUREMENT_DATE: &str = "June 2020";
 

@@ -23,6 +23,88 @@ pub struct Scenario {
     pub namespaces: Vec<NamespaceScenario>,
     /// The bandwidth of links. A link without one is unlimited.
     pub bandwidths: Vec<Bandwidth>,
+    /// Today's default namespace, with which the lab compares its recommendation.
+    pub baseline: Option<Design>,
+}
+
+/// The strategy and the placement of one namespace, by the names of regions.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Design {
+    /// The consensus protocol.
+    pub strategy: DecisionMaking,
+    /// The region of each voter.
+    pub regions: Vec<String>,
+    /// The leader's region; if `None`, the first. Leaderless strategies ignore it.
+    pub leader: Option<String>,
+    /// The region of each observer.
+    pub observers: Vec<String>,
+    /// Which sets of voters form a quorum.
+    pub quorums: Quorums,
+    /// The order; if `None`, the one that suits the strategy and the workload.
+    pub order: Option<Order>,
+}
+
+impl Default for Design {
+    fn default() -> Self {
+        let System { decision_making: strategy, quorums, .. } = System::default();
+        Self { strategy, regions: Vec::new(), leader: None, observers: Vec::new(), quorums, order: None }
+    }
+}
+
+/// The quantity by which the lab ranks candidates. Latencies are those of reads and writes together.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Objective {
+    /// The mean latency.
+    #[default]
+    Mean,
+    /// The median latency.
+    Median,
+    /// The 99th percentile of the latency.
+    P99,
+    /// The mean latency of the slowest region with clients.
+    WorstRegion,
+    /// The operations per second at saturation.
+    Throughput,
+}
+
+impl Objective {
+    /// All objectives.
+    pub const ALL: &[Self] = &[Self::Mean, Self::Median, Self::P99, Self::WorstRegion, Self::Throughput];
+
+    /// Returns the name used in TOML.
+    pub fn name(self) -> &'static str {
+        ["mean", "median", "p99", "worst-region", "throughput"][self as usize]
+    }
+}
+
+impl std::str::FromStr for Objective {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        let objectives = || Self::ALL.iter().copied();
+        let error = || format!("expected one of {}", objectives().map(Self::name).collect::<Vec<_>>().join(", "));
+        objectives().find(|objective| objective.name() == name).ok_or_else(error)
+    }
+}
+
+/// A group of machines that fail together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FailureDomain {
+    /// An availability zone. The lab assumes that a region has three.
+    Zone,
+    /// A region with all its zones.
+    Region,
+}
+
+impl FailureDomain {
+    pub(crate) const NAMES: [(&str, Self); 2] = [("zone", Self::Zone), ("region", Self::Region)];
+
+    /// Returns the name used in TOML.
+    pub fn name(self) -> &'static str {
+        Self::NAMES[self as usize].0
+    }
 }
 
 /// The clients and the workload of one namespace.
@@ -104,6 +186,12 @@ pub struct Candidates {
     pub strategies: Vec<DecisionMaking>,
     /// The order of the default namespace; if `None`, the one that suits the strategy.
     pub order: Option<Order>,
+    /// The quantity by which candidates are ranked.
+    pub objective: Objective,
+    /// The failure that every candidate survives; if `None`, that of a region where there are three or more.
+    pub survive: Option<FailureDomain>,
+    /// The most observers of a namespace; if `None`, 8.
+    pub observers_max: Option<usize>,
 }
 
 /// The combined workload of all clients.
@@ -117,7 +205,7 @@ pub struct Workload {
     pub reads: f64,
     /// The read level.
     pub level: Level,
-    /// The fraction of operations on one shared hot key, from 0 to 1. The other operations use per-client keys.
+    /// The fraction of operations on one shared hot key, from 0 to 1. The other operations use the [`keys`](Self::keys).
     pub conflicts: f64,
     /// The size of a value, in bytes.
     pub value_bytes: usize,
@@ -129,6 +217,10 @@ pub struct Workload {
     pub api: Option<Api>,
     /// The features that the clients need.
     pub required_features: Vec<Feature>,
+    /// The number of keys that all clients share. With 0, each client has its own keys, unless there is a `skew`.
+    pub keys: usize,
+    /// The Zipf exponent of the shared keys: the k-th most popular is used in proportion to 1/k^skew. 0 is uniform.
+    pub skew: f64,
 }
 
 impl Default for Workload {
@@ -144,6 +236,8 @@ impl Default for Workload {
             conflicting_clients: 0.0,
             api: None,
             required_features: Vec::new(),
+            keys: 0,
+            skew: 0.0,
         }
     }
 }
@@ -157,6 +251,11 @@ impl Workload {
     /// Returns the fraction of all operations on the hot key, combining `conflicts` and `conflicting_clients`.
     pub fn conflict_rate(&self) -> f64 {
         self.conflicting_clients + (1.0 - self.conflicting_clients) * self.conflicts
+    }
+
+    /// Returns the effective number of shared keys: 10,000 if only their skew is given.
+    pub fn shared_keys(&self) -> usize {
+        if self.keys == 0 && self.skew > 0.0 { 10_000 } else { self.keys }
     }
 
     /// Returns whether the workload rules out per-key order.
@@ -195,7 +294,9 @@ impl Scenario {
         let member_regions = self.system.members.iter().map(|member| &member.region).filter(|region| !region.is_empty());
         let clients = self.clients.iter().chain(self.namespaces.iter().flat_map(|namespace| &namespace.clients)).map(|(region, _)| region);
         let failure_regions = self.fears.iter().flat_map(FailureScenario::regions);
-        member_regions.chain(self.system.regions.keys()).chain(clients).chain(&self.candidates.regions).chain(failure_regions)
+        let baseline_regions = self.baseline.iter().flat_map(|baseline| baseline.regions.iter().chain(&baseline.observers));
+        let names = member_regions.chain(self.system.regions.keys()).chain(clients).chain(&self.candidates.regions);
+        names.chain(failure_regions).chain(baseline_regions)
     }
 
     /// Parses a scenario. The system need not meet its goals or jurisdictions yet: they are kept as constraints for the lab, which chooses

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// A replicated system. Write a literal that ends in `..System::default()`, or read one with [`System::from_toml`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct System {
-    /// The number of voters. It must equal the number of `members`; if none are listed, this many are generated.
+    /// The number of voters and [`observers`](Self::observers). It must equal the number of `members`; if none are listed, this many are generated.
     pub quorum_size: usize,
     /// How members exchange messages.
     pub network: Network,
@@ -23,6 +23,8 @@ pub struct System {
     /// The preferred leaders, as region or member names in order of preference; if empty, any member may lead. A region stands for all of
     /// its members. Each namespace uses the first entry that votes in it. Leaderless strategies ignore this field.
     pub lead: Vec<String>,
+    /// The names of the members that hold the default namespace without voting in it. They may vote in other namespaces.
+    pub observers: Vec<String>,
     /// When a client gets the reply to a command.
     pub execution: Execution,
     /// The default namespace's [`share`](Namespace::share).
@@ -180,8 +182,12 @@ pub struct Namespace {
     pub decision_making: Option<DecisionMaking>,
     /// The order of commands.
     pub order: Order,
-    /// The names of the voters; if empty, all members.
+    /// The names of the voters; if empty, those of the default namespace.
     pub members: Vec<String>,
+    /// The names of the members that hold it without voting.
+    pub observers: Vec<String>,
+    /// Its preferred leaders; if empty, [`System::lead`].
+    pub lead: Vec<String>,
     /// The default read level.
     pub reads: Level,
     /// Any of the six read levels. Overrides `reads`.
@@ -257,6 +263,7 @@ impl Default for System {
             peer_management: PeerManagement::Dynamic,
             decision_making: concur_decision::registry()[0].into(),
             lead: Vec::new(),
+            observers: Vec::new(),
             execution: Execution::OnCommit,
             share: 1,
             order: Order::Total,
@@ -326,6 +333,8 @@ impl Namespace {
             decision_making: None,
             order: Order::Total,
             members: Vec::new(),
+            observers: Vec::new(),
+            lead: Vec::new(),
             reads: Level::Strong,
             freshness: None,
             jurisdiction: String::new(),
@@ -365,11 +374,6 @@ impl System {
         }
         members.sort_by(|a, b| natural_sort_key(&a.name).cmp(&natural_sort_key(&b.name)));
         members
-    }
-
-    /// Returns the index in `lead` of a member or its region.
-    pub(crate) fn leader_preference(&self, member: &Member) -> Option<usize> {
-        self.lead.iter().position(|name| *name == member.name || canonical_name(name) == canonical_name(&member.region))
     }
 
     /// Returns whether a region is in a jurisdiction, according to its `[regions]` table or else the [catalog](crate::regions).

@@ -386,6 +386,9 @@ const KEY_SYNONYMS: &[(&str, &str)] = &[
     ("level", "reads"),
     ("consistency", "level"),
     ("consistency", "reads"),
+    ("scoring", "objective"),
+    ("zipf", "skew"),
+    ("decision_making", "strategy"),
     ("failures", "failure"),
     ("hot_clients", "conflicting_clients"),
 ];

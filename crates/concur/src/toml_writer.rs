@@ -1,7 +1,7 @@
 //! Serialises a system to TOML. Default values are omitted, and parsing the output gives the same system.
 
-use crate::schema::{self, Key, Presence, Table, Value};
-use crate::{FailureScenario, Link, Member, Namespace, Quorums, Region, Scenario, System, Workload};
+use crate::schema::{self, Field, Key, Presence, Table, Value};
+use crate::{Design, FailureScenario, Link, Member, Namespace, Objective, Quorums, Region, Scenario, System, Workload};
 use concur_core::{duration_to_string, parse_duration};
 use std::fmt::Write;
 use std::time::Duration;
@@ -56,6 +56,17 @@ impl TomlWriter {
         clients.iter().for_each(|(region, share)| self.write_entry(&format_key(region), share));
     }
 
+    fn write_baseline(&mut self, design: &Design) {
+        self.begin_table("[baseline]");
+        self.write_entry("strategy", format_string(design.strategy.0.traits.name));
+        self.write_entry("regions", format_list(&design.regions));
+        design.leader.iter().for_each(|leader| self.write_entry("leader", format_string(leader)));
+        self.write_strings("observers", &design.observers);
+        design.order.to_value().iter().for_each(|order| self.write_entry("order", format_value(order)));
+        let view = System { quorums: design.quorums, ..System::default() };
+        self.write_keys("[baseline.quorums]", schema::QUORUMS_TABLE.keys, &view, &System::default());
+    }
+
     /// Writes a workload, omitting inherited values.
     fn write_workload(&mut self, header: &str, workload: &Workload, inherited: &Workload) {
         self.begin_table(header);
@@ -75,6 +86,8 @@ impl TomlWriter {
             f64::to_string,
         );
         self.write_entry_unless_default("value_bytes", &workload.value_bytes, &inherited.value_bytes, usize::to_string);
+        self.write_entry_unless_default("keys", &workload.keys, &inherited.keys, usize::to_string);
+        self.write_entry_unless_default("skew", &workload.skew, &inherited.skew, f64::to_string);
         if let Some(api) = workload.api.filter(|_| workload.api != inherited.api) {
             self.write_entry("api", format_string(api.name()));
         }
@@ -151,6 +164,11 @@ impl Scenario {
         writer.write_strings("regions", &candidates.regions);
         writer.write_entry_unless_default("replicas", &candidates.replicas, &Vec::new(), |counts| format!("{counts:?}"));
         writer.write_strings("strategies", &candidates.strategies.iter().map(|strategy| strategy.0.traits.name.into()).collect::<Vec<_>>());
+        writer
+            .write_entry_unless_default("objective", &candidates.objective, &Objective::Mean, |objective| format_string(objective.name()));
+        candidates.survive.iter().for_each(|domain| writer.write_entry("survive", format_string(domain.name())));
+        candidates.observers_max.iter().for_each(|count| writer.write_entry("observers", count));
+        self.baseline.iter().for_each(|baseline| writer.write_baseline(baseline));
         for failure in &self.fears {
             writer.begin_table("[[failure]]");
             match failure {

@@ -4,6 +4,7 @@
 //! value; the disk and the network are checked when a node starts.
 
 mod consensus;
+mod observers;
 
 use crate::regions::canonical_name;
 use crate::schema::{self, Field};
@@ -25,6 +26,7 @@ pub(crate) fn check_system(system: &System) -> Vec<Finding> {
         check_members,
         check_addresses,
         check_voter_count,
+        observers::check_observers,
         consensus::check_groups,
         check_weights,
         check_regions,
@@ -135,7 +137,8 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 }
 
 fn check_voter_count(system: &System, findings: &mut Vec<Finding>) {
-    let voters = if system.members.is_empty() { system.quorum_size } else { system.members.len() };
+    let members = if system.members.is_empty() { system.quorum_size } else { system.members.len() };
+    let voters = members - system.default_group().observers.len();
     let field = if system.members.is_empty() { "system.quorum_size" } else { "members" };
     match voters {
         0 => {
@@ -187,7 +190,8 @@ fn format_members(system: &System, set: ReplicaSet) -> String {
 
 fn check_weights(system: &System, findings: &mut Vec<Finding>) {
     let traits = system.decision_making.0.traits;
-    let total_votes: u64 = system.members.iter().map(|m| m.weight.min(u64::from(u32::MAX))).sum();
+    let voters = system.members.iter().filter(|member| !system.observers.contains(&member.name));
+    let total_votes: u64 = voters.map(|m| m.weight.min(u64::from(u32::MAX))).sum();
     for (i, member) in system.members.iter().enumerate() {
         let field = format!("members[{i}].weight");
         if member.weight == 0 || member.weight > u64::from(u32::MAX) {
@@ -228,12 +232,12 @@ fn region_table_header(region: &str) -> String {
     if is_bare_key { format!("[regions.{region}]") } else { format!("[regions.{region:?}]") }
 }
 
-fn check_preferred_leaders(system: &System, findings: &mut Vec<Finding>) {
+fn check_leader_names(system: &System, table: &str, lead: &[String], findings: &mut Vec<Finding>) {
     let members = system.numbered_members();
-    for (i, name) in system.lead.iter().enumerate() {
-        let field = format!("system.lead[{i}]");
+    for (i, name) in lead.iter().enumerate() {
+        let field = format!("{table}.lead[{i}]");
         let is_member = members.iter().any(|member| member.name == *name);
-        if system.lead[..i].contains(name) {
+        if lead[..i].contains(name) {
             let what = format!("`{name}` is listed twice");
             let why = "the list is in order of preference, so each name can appear only once";
             findings.push(Finding::error("C018", field, what, why, "remove the duplicate"));
@@ -253,6 +257,13 @@ fn check_preferred_leaders(system: &System, findings: &mut Vec<Finding>) {
                 "name a region that has members",
             ));
         }
+    }
+}
+
+fn check_preferred_leaders(system: &System, findings: &mut Vec<Finding>) {
+    check_leader_names(system, "system", &system.lead, findings);
+    for (i, namespace) in system.namespaces.iter().enumerate() {
+        check_leader_names(system, &format!("namespace[{i}]"), &namespace.lead, findings);
     }
     let default_strategy = std::iter::once(system.decision_making);
     let mut strategies = default_strategy.chain(system.namespaces.iter().filter_map(|namespace| namespace.decision_making));
@@ -382,7 +393,8 @@ fn check_predicted_latency(system: &System, goal: Duration, findings: &mut Vec<F
 
 fn check_region_loss(system: &System, findings: &mut Vec<Finding>) {
     let quorums = system.quorum_system();
-    let regions: Vec<(String, ReplicaSet)> = crate::prediction::replicas_by_region(system).into_iter().collect();
+    let regions = crate::prediction::replicas_by_region(system).into_iter();
+    let regions: Vec<(String, ReplicaSet)> = regions.map(|(name, members)| (name, members.intersection(quorums.voters))).collect();
     let voters_with_region = regions.iter().fold(ReplicaSet::EMPTY, |all, (_, set)| all.union(*set));
     if let Some(id) = quorums.voters.minus(voters_with_region).iter().next() {
         let what =
@@ -594,7 +606,9 @@ fn check_namespace_settings(system: &System, i: usize, findings: &mut Vec<Findin
 fn port_owner(system: &System, i: usize, port: u16) -> Option<String> {
     let namespace = &system.namespaces[i];
     let has_port = |address: &str| address.rsplit_once(':').is_some_and(|(_, text)| text.parse() == Ok(port));
-    let is_host = |member: &&crate::Member| namespace.members.is_empty() || namespace.members.contains(&member.name);
+    let is_host = |member: &&crate::Member| {
+        namespace.members.is_empty() || namespace.members.contains(&member.name) || namespace.observers.contains(&member.name)
+    };
     let member = system.members.iter().filter(is_host).find(|member| has_port(&member.client) || has_port(&member.peer));
     let other_namespace = system.namespaces[..i].iter().find(|other| [other.etcd_port, other.zookeeper_port].contains(&Some(port)));
     member.map(|member| format!("member `{}`", member.name)).or_else(|| other_namespace.map(|other| format!("namespace `{}`", other.name)))
@@ -632,7 +646,7 @@ fn check_namespace_voters(system: &System, i: usize, findings: &mut Vec<Finding>
         check_jurisdiction(system, i, member, field, findings);
     }
     if namespace.members.is_empty() {
-        for member in &members {
+        for member in members.iter().filter(|member| !system.observers.contains(&member.name)) {
             check_jurisdiction(system, i, member, format!("namespace[{i}].jurisdiction"), findings);
         }
     }

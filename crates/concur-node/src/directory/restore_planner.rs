@@ -42,10 +42,9 @@ impl RestorePlanner {
     pub fn new(config: &NodeConfig, regions: &BTreeMap<String, BTreeSet<String>>) -> Self {
         // The directory learns only of the members that share a namespace with a member of the primary one.
         let primary = config.groups.iter().find(|group| group.id == config.primary_group);
-        let meets_primary = |group: &&GroupOptions| {
-            primary.is_some_and(|primary| group.quorums.voters.iter().any(|id| primary.quorums.voters.contains(id)))
-        };
-        let ids: ReplicaSet = config.groups.iter().filter(meets_primary).flat_map(|group| group.quorums.voters.iter()).collect();
+        let meets_primary =
+            |group: &&GroupOptions| primary.is_some_and(|primary| group.members().iter().any(|id| primary.members().contains(id)));
+        let ids: ReplicaSet = config.groups.iter().filter(meets_primary).flat_map(|group| group.members().iter()).collect();
         let (mut directory, mut candidates) = (Directory::default(), Vec::new());
         for id in ids.iter() {
             let member = &config.members[usize::from(id.0)];

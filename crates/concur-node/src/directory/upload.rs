@@ -153,6 +153,7 @@ impl Upload {
             strategy,
             order: if request.is_per_key { Ordering::Partial } else { Ordering::Total },
             quorums: (strategy.quorums)(ReplicaSet::first(1)),
+            observers: ReplicaSet::EMPTY,
             volume: Default::default(),
             executes_everywhere: false,
             settings: request.spec.settings.clone(),

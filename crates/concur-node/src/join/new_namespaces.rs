@@ -44,7 +44,7 @@ pub(crate) fn founding_record(
     };
     let is_denied = reported.without_this_node.contains(&group.id)
         || reported.with_this_node.iter().any(|listed| listed.id == group.id && !may_vote(&listed.configuration));
-    if is_denied || group.quorums.voters.iter().any(|id| usize::from(id.0) >= config.members.len()) {
+    if is_denied || group.members().iter().any(|id| usize::from(id.0) >= config.members.len()) {
         return None;
     }
     let level = if group.kind.is_empty() { sibling.level } else { sibling.level.max(KIND_LEVEL) };

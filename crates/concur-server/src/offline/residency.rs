@@ -77,14 +77,14 @@ pub(super) fn members_in(config: &NodeConfig, allowed_regions: Option<&Vec<Strin
     members.iter().filter(|id| allowed_regions.is_none_or(|regions| regions.contains(&config.members[usize::from(id.0)].region))).collect()
 }
 
-/// Fails if a voter of the group is outside the allowed regions.
+/// Fails if a member of the group is outside the allowed regions.
 pub(super) fn check_voters(
     config: &NodeConfig,
     group: &GroupOptions,
     allowed_regions: Option<&Vec<String>>,
     path: &Path,
 ) -> Result<(), OfflineError> {
-    let Some(outsider) = group.quorums.voters.minus(members_in(config, allowed_regions)).iter().next() else { return Ok(()) };
+    let Some(outsider) = group.members().minus(members_in(config, allowed_regions)).iter().next() else { return Ok(()) };
     let (member, name) = (&config.members[usize::from(outsider.0)], &group.name);
     let location = if member.region.is_empty() { "has no region".into() } else { format!("is in {}", member.region) };
     let message = format!(

@@ -546,7 +546,7 @@ pub fn restore_backup_as(mut config: NodeConfig, backup: &Backup, file_options: 
         if !is_configured {
             add_group(&mut config, &mut hosted, group, voters);
         }
-        let is_held_here = config.groups.iter().any(|group| group.id == id && group.quorums.voters.contains(config.me));
+        let is_held_here = config.groups.iter().any(|group| group.id == id && group.members().contains(config.me));
         if *settings != NamespaceSettings::default() {
             let mut settings = settings.clone();
             planner.drop_unknown_leaders(namespace, &mut settings);
@@ -566,7 +566,7 @@ pub fn restore_backup_as(mut config: NodeConfig, backup: &Backup, file_options: 
 /// Adds a namespace that the configuration lacks.
 fn add_group(config: &mut NodeConfig, hosted: &mut HostedGroups, mut group: GroupOptions, voters: ReplicaSet) {
     group.quorums = (group.strategy.quorums)(voters);
-    if group.quorums.voters.contains(config.me) {
+    if group.members().contains(config.me) {
         let (is_per_key, configuration) = (group.order != Ordering::Total, config.initial_configuration(&group));
         hosted.groups.insert(group.id, HostedRecord { name: group.name.clone(), is_per_key, configuration, has_joined: false });
     }
@@ -587,6 +587,7 @@ fn unconfigured_group(config: &NodeConfig, namespace: &str, summary: &Summary) -
         strategy,
         order: if summary.order == ordering_name(concur_kv::Ordering::Total) { Ordering::Total } else { Ordering::Partial },
         quorums: (strategy.quorums)(ReplicaSet::first(config.members.len().min(VOTERS_MAX))),
+        observers: ReplicaSet::EMPTY,
         volume: Default::default(),
         executes_everywhere: false,
         settings: NamespaceSettings::default(),
@@ -728,7 +729,7 @@ fn build_directory(
     // Leases cannot have been renewed since the snapshots were taken.
     let logged_ms = files.iter().filter_map(|file| file.info.logged_ms()).max().unwrap_or(0);
     let mut restored_namespaces = Vec::new();
-    for group in config.groups.iter().filter(|group| group.quorums.voters.contains(config.me)) {
+    for group in config.groups.iter().filter(|group| group.members().contains(config.me)) {
         let initial_configuration = Configuration { cluster_id: config.mix_in_addresses(cluster), ..config.initial_configuration(group) };
         let Some(InspectedFile { path, info, allowed_regions, .. }) = files.iter().find(|file| file.id == group.id) else {
             let is_store = group.kind.is_empty()

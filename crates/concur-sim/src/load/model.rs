@@ -13,6 +13,8 @@ pub struct Load {
     pub round_trips: Vec<Vec<Duration>>,
     /// The place of each replica, by its number: at most [`REPLICAS_MAX`].
     pub replicas: Vec<usize>,
+    /// The place of each member that does not vote: at most 32. They are numbered after the `replicas`.
+    pub observers: Vec<usize>,
     /// The sizes of the quorums of phase 1, phase 2 and a fast round; `None` means the strategy's own.
     pub quorums: Option<(usize, usize, usize)>,
     /// Whether a quorum is a majority of the places, with a majority of the replicas at each. It needs a strategy with a leader.
@@ -260,12 +262,18 @@ impl LoadError {
 }
 
 impl Load {
+    /// The place of each voter, and then of each observer.
+    pub(super) fn member_places(&self) -> Vec<usize> {
+        [&self.replicas[..], &self.observers].concat()
+    }
+
     /// A load with one replica and one closed-loop writer at each place, in which only network delay takes time.
     pub fn new(strategy: Strategy, round_trips: Vec<Vec<Duration>>) -> Self {
         let places = 0..round_trips.len();
         Self {
             strategy,
             replicas: places.clone().collect(),
+            observers: Vec::new(),
             quorums: None,
             quorums_by_region: false,
             weights: Vec::new(),

@@ -5,7 +5,7 @@ use crate::load::store::CountingStore;
 use bytes::Bytes;
 use concur_core::{BootCount, Change, Config, Epoch, Frontier, GroupId, Ordering, ReplicaId, ReplicaSet, Rng, Ticket, Time};
 use concur_network::Fanout;
-use concur_peers::Configuration;
+use concur_peers::{Configuration, Role};
 use concur_replica::{Event, Output, RecoveredState, Replica, Settings, SnapshotCollector, ViewChunk, WriteBatch};
 use concur_store::log::{Log, LogIdentity, LogOptions, MemDisk};
 use std::collections::{BTreeMap, VecDeque};
@@ -32,7 +32,7 @@ pub(super) struct Node {
     /// Its thread's CPU time during the measurement.
     pub(super) busy_time: Duration,
     disk: MemDisk,
-    /// The engine's state, kept only if the replica may restart from it.
+    /// The engine's state, kept only if the replica may restart from it or send it to an observer.
     stored_state: Option<BTreeMap<Bytes, Bytes>>,
 }
 
@@ -99,8 +99,8 @@ impl PendingInput {
 }
 
 impl Node {
-    pub(super) fn new(place: usize, machine: usize, may_restart: bool) -> Self {
-        let state = may_restart.then(BTreeMap::new);
+    pub(super) fn new(place: usize, machine: usize, stores_state: bool) -> Self {
+        let state = stores_state.then(BTreeMap::new);
         Self {
             place,
             machine,
@@ -229,14 +229,17 @@ pub(super) fn wall_ms(now: Time) -> u64 {
 
 /// The initial configuration of the group.
 pub(super) fn initial_configuration(load: &Load) -> Configuration {
-    let voters = ReplicaSet::first(load.replicas.len());
-    let mut initial_config = Configuration::of_voters(Epoch(0), load.strategy.traits.name, voters);
+    let places = load.member_places();
+    let mut initial_config = Configuration::of_voters(Epoch(0), load.strategy.traits.name, ReplicaSet::first(places.len()));
     initial_config.counts = load.quorums.map(|(prepare, accept, fast)| (prepare as u64, accept as u64, fast as u64));
     initial_config.quorums_by_region = load.quorums_by_region;
     for (replica, member) in initial_config.members.iter_mut().enumerate() {
         member.weight = load.weights.get(replica).copied().unwrap_or(1);
-        if load.quorums_by_region {
-            member.region = load.replicas[replica].to_string();
+        if replica >= load.replicas.len() {
+            member.role = Role::Observer;
+        }
+        if load.quorums_by_region || !load.observers.is_empty() {
+            member.region = places[replica].to_string();
         }
     }
     initial_config.first = load.leader.filter(|_| load.strategy.traits.has_leader).map(|leader| ReplicaId(leader as u8));

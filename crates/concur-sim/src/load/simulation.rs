@@ -73,11 +73,11 @@ pub(super) enum Event {
 impl<'a> Simulation<'a> {
     pub(super) fn new(load: &'a Load) -> Result<Self, LoadError> {
         let initial_config = validate(load)?;
-        let may_restart = load.troubles.iter().any(|fault| matches!(fault, LoadFault::Down { .. }));
+        let places = load.member_places();
+        let stores_state = !load.observers.is_empty() || load.troubles.iter().any(|fault| matches!(fault, LoadFault::Down { .. }));
         let machine = |replica: usize| if load.one_machine.is_some() { 0 } else { replica };
-        let node = |(replica, &place): (usize, &usize)| Node::new(place, machine(replica), may_restart);
-        let machines =
-            load.one_machine.map_or_else(|| load.replicas.iter().map(|_| Machine::new(1)).collect(), |cores| vec![Machine::new(cores)]);
+        let node = |(replica, &place): (usize, &usize)| Node::new(place, machine(replica), stores_state);
+        let machines = load.one_machine.map_or_else(|| places.iter().map(|_| Machine::new(1)).collect(), |cores| vec![Machine::new(cores)]);
         let startup_elections = if initial_config.first.is_some() || !load.strategy.traits.has_leader { 1 } else { STARTUP_ELECTIONS };
         let clients_start_at = START_TIME + load.election * startup_elections;
         let measurement_start = clients_start_at + load.warm_up;
@@ -88,9 +88,9 @@ impl<'a> Simulation<'a> {
             initial_config: Arc::new(initial_config),
             now: START_TIME,
             queue: Queue::default(),
-            nodes: load.replicas.iter().enumerate().map(node).collect(),
+            nodes: places.iter().enumerate().map(node).collect(),
             machines,
-            last_arrival: vec![START_TIME; load.replicas.len() * load.replicas.len()],
+            last_arrival: vec![START_TIME; places.len() * places.len()],
             link_free_at: vec![START_TIME; place_count * place_count],
             client_pool: ClientPool::new(load, rng.fork()),
             generator: LoadGenerator::default(),

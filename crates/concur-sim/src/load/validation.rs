@@ -7,6 +7,7 @@ use std::time::Duration;
 
 /// The most operations of open-loop clients in a run; each one is kept in memory.
 const ARRIVALS_MAX: f64 = 1e7;
+const OBSERVERS_MAX: usize = 32;
 /// The most shared keys.
 const SHARED_KEYS_MAX: usize = 10_000_000;
 
@@ -14,7 +15,9 @@ const SHARED_KEYS_MAX: usize = 10_000_000;
 pub(super) fn validate(load: &Load) -> Result<Configuration, LoadError> {
     let (place_count, replicas) = (load.round_trips.len(), load.replicas.len());
     let check_place = |place: usize| ensure(place < place_count, || format!("there is no place {place}: `round_trips` has {place_count}"));
-    let check_replica = |index: usize| ensure(index < replicas, || format!("there is no replica {index}: `replicas` has {replicas}"));
+    let check_replica = |index: usize| {
+        ensure(index < replicas + load.observers.len(), || format!("there is no replica {index}: `replicas` has {replicas}"))
+    };
     ensure(load.round_trips.iter().all(|row| row.len() == place_count), || {
         format!("`round_trips` needs {place_count} columns in each of its rows")
     })?;
@@ -23,11 +26,15 @@ pub(super) fn validate(load: &Load) -> Result<Configuration, LoadError> {
         format!("each table in `round_trip_changes` needs {place_count} rows of {place_count} columns")
     })?;
     ensure((1..=REPLICAS_MAX).contains(&replicas), || format!("there are {replicas} replicas: choose 1 to {REPLICAS_MAX}"))?;
-    load.replicas.iter().try_for_each(|&place| check_place(place))?;
+    ensure(load.observers.len() <= OBSERVERS_MAX, || {
+        format!("there are {} observers, and the limit is {OBSERVERS_MAX}", load.observers.len())
+    })?;
+    load.member_places().into_iter().try_for_each(check_place)?;
     ensure(load.weights.is_empty() || load.weights.len() == replicas, || {
         format!("there are {} weights for {replicas} replicas: give each replica one, or leave `weights` empty", load.weights.len())
     })?;
     load.leader.iter().try_for_each(|&leader| check_replica(leader))?;
+    ensure(load.leader.is_none_or(|leader| leader < replicas), || "the leader is an observer: choose one of `replicas`".into())?;
     ensure(load.one_machine != Some(0), || "the machine has no cores: give `one_machine` at least 1".into())?;
     ensure(load.heartbeat.as_nanos() > 0 && load.heartbeat < load.election, || {
         format!("the heartbeat ({:?}) must be shorter than the election timeout ({:?}), and not 0", load.heartbeat, load.election)

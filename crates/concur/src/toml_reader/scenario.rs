@@ -1,8 +1,10 @@
 //! Parses the scenario tables: clients, candidates, workload and failures.
 
 use super::{Section, TomlReader};
-use crate::schema::{Kind, set_read_level};
-use crate::{Api, FailureScenario, Feature, Finding, NamespaceScenario, Order, Scenario, Workload};
+use crate::schema::{Kind, QUORUMS_TABLE, set_read_level};
+use crate::{
+    Api, Design, FailureDomain, FailureScenario, Feature, Finding, NamespaceScenario, Objective, Order, Scenario, System, Workload,
+};
 use concur_decision::DecisionMaking;
 use toml::de::DeValue;
 
@@ -28,11 +30,16 @@ impl<'t> TomlReader<'t> {
             self.read_key(&mut section, "regions", Kind::Texts, &mut scenario.candidates.regions);
             self.read_replica_counts(&mut section, "replicas", &mut scenario.candidates.replicas);
             scenario.candidates.strategies = self.read_strategies(&mut section);
+            let objectives: Vec<_> = Objective::ALL.iter().map(|objective| (objective.name(), *objective)).collect();
+            scenario.candidates.objective = self.read_keyword(&mut section, "objective", &objectives).unwrap_or_default();
+            scenario.candidates.survive = self.read_keyword(&mut section, "survive", &FailureDomain::NAMES);
+            self.read_key(&mut section, "observers", Kind::Count, &mut scenario.candidates.observers_max);
             self.report_unknown_keys(section);
         }
         if let Some(section) = self.take_table(root, "workload") {
             scenario.workload = self.read_workload(section, Workload::default());
         }
+        scenario.baseline = self.take_table(root, "baseline").map(|section| self.read_design(section));
         for key in ["failure", "fear"] {
             let sections = self.take_table_array(root, key);
             scenario.fears.extend(sections.into_iter().filter_map(|section| self.read_failure_scenario(section)));
@@ -62,10 +69,9 @@ impl<'t> TomlReader<'t> {
             set_read_level(&mut workload.level, &mut workload.freshness, level);
         }
         self.read_key(&mut section, "value_bytes", Kind::Size, &mut workload.value_bytes);
-        let mut api = String::new();
-        if self.read_key(&mut section, "api", Kind::Text, &mut api) {
-            workload.api = self.parse_keyword(section.field_path("api"), &api, &Api::NAMES).or(workload.api);
-        }
+        self.read_key(&mut section, "keys", Kind::Count, &mut workload.keys);
+        self.read_number(&mut section, "skew", 10.0, "a Zipf exponent from 0 to 10, such as 0.99", &mut workload.skew);
+        workload.api = self.read_keyword(&mut section, "api", &Api::NAMES).or(workload.api);
         let mut feature_names = Vec::new();
         self.read_string_or_list(&mut section, "needs", &mut feature_names);
         if section.has_key("needs") {
@@ -77,6 +83,27 @@ impl<'t> TomlReader<'t> {
         }
         self.report_unknown_keys(section);
         workload
+    }
+
+    fn read_design(&mut self, mut section: Section<'t>) -> Design {
+        let mut design = Design::default();
+        self.read_key(&mut section, "strategy", Kind::Strategy, &mut design.strategy);
+        self.read_key(&mut section, "regions", Kind::Names, &mut design.regions);
+        self.read_key(&mut section, "leader", Kind::Text, &mut design.leader);
+        self.read_key(&mut section, "observers", Kind::Names, &mut design.observers);
+        design.order = self.read_keyword(&mut section, "order", &[("total", Order::Total), ("per-key", Order::PerKey)]);
+        if !section.has_key("regions") {
+            self.report_missing_key(&section, "regions");
+        }
+        let mut view = System { decision_making: design.strategy, quorum_size: design.regions.len().max(1), ..System::default() };
+        self.read_single_tables(&mut section, &[QUORUMS_TABLE], &mut view);
+        self.report_unknown_keys(section);
+        Design { quorums: view.quorums, ..design }
+    }
+
+    fn read_keyword<T: Copy>(&mut self, section: &mut Section<'t>, key: &'static str, keywords: &[(&str, T)]) -> Option<T> {
+        let mut word = String::new();
+        self.read_key(section, key, Kind::Text, &mut word).then(|| self.parse_keyword(section.field_path(key), &word, keywords))?
     }
 
     /// Parses a link's bandwidth, in bits per second.

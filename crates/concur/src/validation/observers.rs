@@ -1,0 +1,40 @@
+//! Validation rules for the members that hold a namespace without voting.
+
+use super::{VOTERS_MAX, check_jurisdiction};
+use crate::{Finding, System};
+
+const OBSERVERS_MAX: usize = 32;
+
+pub(super) fn check_observers(system: &System, findings: &mut Vec<Finding>) {
+    check_names(system, "system.observers", &system.observers, findings);
+    let members = system.numbered_members();
+    for (index, namespace) in system.namespaces.iter().enumerate() {
+        let (field, group) = (format!("namespace[{index}].observers"), system.namespace_group(namespace));
+        check_names(system, &field, &namespace.observers, findings);
+        for id in group.observers.iter() {
+            check_jurisdiction(system, index, &members[usize::from(id.0)], field.clone(), findings);
+        }
+        for name in group.voters.iter().map(|id| &members[usize::from(id.0)].name).filter(|name| namespace.observers.contains(name)) {
+            let what = format!("`{name}` is both a voter and an observer of `{}`", namespace.name);
+            findings.push(Finding::error("C015", field.clone(), what, "a member has one role", "list only the voters under `members`"));
+        }
+        // Without observers, the default namespace has at least as many voters, and is reported.
+        if group.voters.len() > VOTERS_MAX && !system.observers.is_empty() {
+            let what = format!("`{}` has {} voters, but the limit is {VOTERS_MAX}", namespace.name, group.voters.len());
+            let why = "each additional voter slows down writes and adds little fault tolerance";
+            findings.push(Finding::error("C027", format!("namespace[{index}].members"), what, why, "use 3, 5 or 7"));
+        }
+    }
+}
+
+fn check_names(system: &System, field: &str, names: &[String], findings: &mut Vec<Finding>) {
+    if names.len() > OBSERVERS_MAX {
+        let what = format!("there are {} observers, but the limit is {OBSERVERS_MAX}", names.len());
+        return findings.push(Finding::error("C027", field, what, "each observer receives every write", "list fewer observers"));
+    }
+    let members = system.numbered_members();
+    for (index, name) in names.iter().enumerate().filter(|(_, name)| members.iter().all(|member| member.name != **name)) {
+        let (what, why) = (format!("`{name}` is not a member"), "the intended member would have another role");
+        findings.push(Finding::error("C015", format!("{field}[{index}]"), what, why, "correct the name, or add the member"));
+    }
+}
