@@ -3,8 +3,8 @@
 
     check_page.py PAGE.html [--shots DIRECTORY] [--long-names]
 
-Fails on a console error, a request for anything but the page, horizontal scrolling, text that is outside the viewport, overlapping, truncated or
-smaller than 10 px, and a file of 1 MB or more. --shots saves a screenshot of each layout. --long-names allows truncated text. Needs Chromium.
+Fails on a console error, a request for anything but the page, horizontal scrolling, text that is outside the viewport, overlapping, truncated, broken or
+smaller than 10 px, and a file of 1 MB or more. --shots saves a screenshot of each layout. --long-names allows truncated and broken text. Needs Chromium.
 """
 
 import argparse
@@ -61,10 +61,21 @@ LAYOUT_SCRIPT = r"""
       if (a.node !== b.node && a.left < b.right - 1 && b.left < a.right - 1) overlapping.push(`${a.text} / ${b.text}`);
     }
   });
+  // A table must not break a word, and the headline must not break a name at its hyphens either.
+  const broken = [];
+  for (const node of new Set(texts.map(t => t.node))) {
+    const pattern = node.parentElement.closest('h1') ? /\S+/g : node.parentElement.closest('td, th') ? /\w+/g : null;
+    for (const word of pattern ? node.data.matchAll(pattern) : []) {
+      const range = document.createRange();
+      range.setStart(node, word.index);
+      range.setEnd(node, word.index + word[0].length);
+      if (new Set([...range.getClientRects()].map(box => box.top)).size > 1) broken.push(word[0]);
+    }
+  }
   const root = document.documentElement;
   const wide = root.scrollWidth > WIDTH ? [`${root.scrollWidth} px`] : [];
   const problems = { 'horizontal scrolling': wide, 'off-screen text': outside, 'overlapping text': overlapping, 'truncated text': cut, 'small text': small };
-  return { texts: texts.length, height: root.scrollHeight, problems };
+  return { texts: texts.length, height: root.scrollHeight, problems: { ...problems, 'broken words': broken } };
 })()
 """
 
@@ -182,7 +193,7 @@ def main():
                     counts = ", ".join(f"{len(cases)} {kind}" for kind, cases in problems.items())
                     print(f"{width} px {scheme}: {layout['texts']} texts; {counts}")
                     for kind, cases in problems.items():
-                        failed = failed or (bool(cases) and not (args.long_names and kind == "truncated text"))
+                        failed = failed or (bool(cases) and not (args.long_names and kind in ("truncated text", "broken words")))
                         for case in cases[:5]:
                             print(f"  {kind}: {case}")
                     if args.shots:

@@ -97,7 +97,7 @@ impl AdviseArgs {
         let (mut waiter, mut applied) = (apply::ChangeWaiter::new(Instant::now()), Vec::new());
         for (namespace, alternative) in submitted {
             match waiter.await_setup(admin, &namespace.namespace, &alternative.setup).await {
-                Ok(()) => applied.push((namespace, alternative)),
+                Ok(_) => applied.push((namespace, alternative)),
                 Err(failure) if result.is_ok() => result = Err(failure),
                 Err(failure) => print_message(MessageKind::Warning, &failure.into_message()),
             }

@@ -5,7 +5,7 @@ use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, own_variable, write_stdout};
 use crate::text_file;
 use clap::{Args, ValueEnum};
-use concur::{Document, Quorums, Scenario};
+use concur::{Document, Objective, Quorums, Scenario};
 use concur_lab::{Comparison, EXAMPLE, FIGURES, LatencySummary, Progress, REGIONS_MAX, ResultRow, Search, SearchError, SearchResult};
 use serde_json::json;
 use std::io::{IsTerminal, Write};
@@ -63,7 +63,7 @@ enum Figure {
     RoundTrips,
     /// Candidates by mean latency when healthy and after a failure, and by traffic
     Front,
-    /// p99 latency by conflict rate, with the crossover
+    /// Latency around the first crossover, or p99 latency by conflict rate
     #[value(alias = "crossovers")]
     Flip,
     /// Latency by client region
@@ -86,9 +86,12 @@ enum Figure {
 
 #[derive(Debug, Args)]
 struct SearchArgs {
-    /// CSV file of round trips in milliseconds: a `site,A,B` header, then one row per site. Its sites may hold replicas
+    /// CSV file of round trips in milliseconds: a full or triangular matrix, or `from,to,rtt` rows. Its sites may hold replicas
     #[arg(long, env = "CONCUR_TOPOLOGY", value_name = "FILE")]
     topology: Option<PathBuf>,
+    /// Quantity to optimise: mean, median, p99, worst-region or throughput [default: the file's, or mean]
+    #[arg(long, env = "CONCUR_LAB_OBJECTIVE", value_name = "NAME")]
+    objective: Option<Objective>,
     /// Number of seeds for the two finalists, within the time limit
     #[arg(long, env = "CONCUR_LAB_SEEDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=10_000), value_name = "N")]
     seeds: u64,
@@ -146,7 +149,7 @@ impl LabArgs {
         let headers = ["", "STRATEGY", "REPLICAS", "LEADER", "MEDIAN", "P99", "MEAN", "MEAN AFTER FAILURE"];
         let mut table =
             Table::new(&[&headers[..], if is_wide { &["REGIONS", "PREDICTED", "BYTES", "SEEDS"][..] } else { &[][..] }].concat());
-        for row in &result.rows {
+        for row in result.rows.iter().chain(result.baseline.iter().filter(|baseline| !baseline.is_kept).map(|baseline| &baseline.row)) {
             let ResultRow { rank, param_strategy, param_replicas, param_leader, param_regions, seeds, .. } = row;
             let leader = param_leader.clone().unwrap_or_else(|| "-".into());
             let replicas = match row.quorum_rule() {
@@ -156,7 +159,7 @@ impl LabArgs {
             };
             // The two are equal if no failure was simulated.
             let mean_after_failure_ms = if row.after_ms == row.mean_ms { f64::NAN } else { row.after_ms };
-            let mut cells = vec![rank.to_string(), (*param_strategy).into(), replicas, leader];
+            let mut cells = vec![if *rank == 0 { "today".into() } else { rank.to_string() }, (*param_strategy).into(), replicas, leader];
             cells.extend([row.p50_ms, row.p99_ms, row.mean_ms, mean_after_failure_ms].map(format_millis));
             if is_wide {
                 cells.extend([
@@ -209,6 +212,7 @@ impl SearchArgs {
         if let Some(file) = &self.topology {
             concur_lab::add_topology(&mut scenario, &crate::check::topology::read_topology(file, REGIONS_MAX)?);
         }
+        scenario.candidates.objective = self.objective.unwrap_or(scenario.candidates.objective);
         let document = Document::read(&text);
         let states = |key: &str| document.place(key).is_some();
         Ok(ScenarioFile { scenario, states_volume: states("network.volume"), states_quorums: states("quorums.by") })
@@ -275,10 +279,10 @@ fn namespaces_text(result: &SearchResult) -> String {
     if result.recommendations.len() < 2 {
         return String::new();
     }
-    let mut table = Table::new(&["NAMESPACE", "STRATEGY", "ORDER", "API", "LEADER", "WRITE MEDIAN", "READ MEDIAN"]);
+    let mut table = Table::new(&["NAMESPACE", "STRATEGY", "ORDER", "ETCD CLIENTS", "LEADER", "WRITE MEDIAN", "READ MEDIAN"]);
     for namespace in &result.recommendations {
         let median = |summary: Option<LatencySummary>| format_millis(summary.map_or(f64::NAN, |summary| summary.median_ms));
-        let api = if namespace.serves_etcd_api { "etcd, native" } else { "native" };
+        let api = if namespace.serves_etcd_api { "by default" } else { "by name" };
         let (name, leader) = (namespace.namespace.clone(), namespace.leader.clone().unwrap_or_else(|| "-".into()));
         table.add_row([
             name,

@@ -24,6 +24,7 @@ mod advisor;
 mod alternatives;
 mod autopilot;
 mod baseline;
+mod endpoints;
 mod findings;
 mod model;
 mod profile;

@@ -1,7 +1,7 @@
 //! `Candidate` is a possible system: a strategy, its replicas' regions and its leader.
 
 use concur::{DecisionMaking, Order, Quorums};
-use concur_core::{Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
+use concur_core::{CommitPath, Phase, QuorumRule, QuorumSystem, ReplicaId, ReplicaSet};
 use serde::ser::{SerializeMap, Serializer};
 
 /// A possible system.
@@ -124,9 +124,10 @@ impl Candidate {
         self.leader.map(|leader| self.replicas[leader])
     }
 
-    /// How complex it is to operate. Of two equally good candidates, the less complex one is recommended.
-    pub(crate) fn complexity(&self) -> (usize, bool, bool, usize) {
-        let position = concur::strategies().iter().position(|strategy| strategy.traits.name == self.name());
-        (self.replicas.len(), self.quorums.is_some(), !self.strategy.0.traits.has_leader, position.unwrap_or(usize::MAX))
+    /// How complex it is to operate: by its protocol, then its size, then its quorums. A leader is simplest. Proposers that compete for
+    /// every slot come last, because their latency is the least predictable.
+    pub(crate) fn complexity(&self) -> (u8, usize, bool) {
+        let traits = self.strategy.0.traits;
+        (u8::from(!traits.has_leader) + u8::from(traits.delay == CommitPath::TwoRounds), self.replicas.len(), self.quorums.is_some())
     }
 }

@@ -9,6 +9,10 @@ use crate::trial::Trial;
 /// A score that is worse by less than this share, or by less than [`TIE_MS`], is a tie.
 const TIE_SHARE: f64 = 0.01;
 const TIE_MS: f64 = 1.0;
+/// A gain below this share may not appear on real machines, and does not justify a more complex system.
+pub(crate) const MODEL_ERROR: f64 = 0.1;
+/// The share of the score that a more complex protocol must gain if it is faster only during a failure.
+const FAILURE_GAIN_MIN: f64 = 0.25;
 
 /// A simulated candidate.
 #[derive(Debug, Clone, PartialEq, serde::Serialize)]
@@ -30,11 +34,11 @@ impl CandidateResult {
     pub fn scores(&self) -> Vec<f64> {
         let worst_fault = self.worst_fault();
         let under_fault_ms =
-            |seed: usize| worst_fault.and_then(|(_, trials)| trials.get(seed)).map(|trial| trial.mean_ms).filter(|ms| *ms > 0.0);
+            |seed: usize| worst_fault.and_then(|(_, trials)| trials.get(seed)).filter(|trial| trial.mean_ms > 0.0).map(Trial::scored_ms);
         self.now
             .iter()
             .enumerate()
-            .map(|(seed, healthy_trial)| score(healthy_trial.mean_ms, under_fault_ms(seed).unwrap_or(healthy_trial.mean_ms)))
+            .map(|(seed, healthy_trial)| score(healthy_trial.scored_ms(), under_fault_ms(seed).unwrap_or(healthy_trial.scored_ms())))
             .collect()
     }
 
@@ -81,6 +85,20 @@ impl CandidateResult {
     /// The distribution of some of the healthy samples.
     pub(crate) fn distribution(&self, is_included: impl Fn(&Sample) -> bool) -> Distribution {
         Distribution::new(self.now.iter().flat_map(|trial| &trial.samples).filter(|sample| is_included(sample)))
+    }
+
+    /// Whether `other` gains at most the model's error over it.
+    pub(crate) fn is_within_model_error_of(&self, other: &Self) -> bool {
+        self.score() * (1.0 - MODEL_ERROR) <= other.score() || self.is_as_good_as(other)
+    }
+
+    /// Whether it may be recommended in place of `best`, for being simpler.
+    pub(crate) fn can_replace(&self, best: &Self) -> bool {
+        let [healthy_ms, best_healthy_ms] = [self, best].map(|result| mean_of(&result.now, Trial::scored_ms));
+        self.is_within_model_error_of(best)
+            || (self.ranked.candidate.complexity().0 < best.ranked.candidate.complexity().0
+                && healthy_ms * (1.0 - MODEL_ERROR) <= best_healthy_ms
+                && self.score() * (1.0 - FAILURE_GAIN_MIN) <= best.score())
     }
 
     /// Whether it is worse than `other` by no more than a standard error or a tie, over the seeds that both ran with.

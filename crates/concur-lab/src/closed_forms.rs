@@ -1,20 +1,29 @@
 //! Latencies from network delay alone, computed from the strategy's [`CommitPath`] and the round trips.
 //!
-//! A client uses the nearest replica, its *entry replica*; the round trip to it is the *access* time. Evaluating a candidate takes about a
-//! microsecond, so every placement can be evaluated.
+//! A client uses the nearest replica, its *entry replica*; the round trip to it is the *access* time. If an observer is nearer, the client
+//! uses that, and its entry replica is the observer's source. Evaluating a candidate takes about a microsecond, so all placements can be.
 
 use crate::candidate::Candidate;
+use crate::distribution::Distribution;
 use crate::fault::Fault;
 use crate::search_space::SearchSpace;
 use crate::text::to_ms;
-use concur::{Execution, Fanout, Freshness, Order, Quorums};
+use crate::zones::ZONES_PER_REGION;
+use concur::{Execution, Fanout, Freshness, Objective, Order, Quorums};
 use concur_core::{CommitPath, Ordering, Phase, ReplicaId};
+
+/// The weight of the mean in a quantile's closed form. It breaks the ties between candidates that serve that one client alike.
+const TIE_BREAK_WEIGHT: f64 = 0.01;
 
 impl SearchSpace<'_> {
     /// Whether a candidate meets the constraints: the goals, and a quorum after every configured loss.
     pub fn allows(&self, candidate: &Candidate) -> bool {
-        let is_fast_enough = |goal| self.slowest_write_ms(candidate) <= to_ms(goal);
-        self.survives_losses(&candidate.replicas, QuorumShape::of(candidate)) && self.goals.write_latency.is_none_or(is_fast_enough)
+        self.survives_losses(&candidate.replicas, QuorumShape::of(candidate))
+            && self.meets_latency_goal(candidate, &self.observers(candidate))
+    }
+
+    pub(crate) fn meets_latency_goal(&self, candidate: &Candidate, observers: &[usize]) -> bool {
+        self.goals.write_latency.is_none_or(|goal| self.slowest_write_with_observers_ms(candidate, observers) <= to_ms(goal))
     }
 
     /// Whether quorums of this shape remain after each configured loss, and after the loss of any `regions_lost` regions.
@@ -29,6 +38,7 @@ impl SearchSpace<'_> {
         by_region.iter_mut().zip(replicas.chunk_by(PartialEq::eq)).for_each(|(count, group)| *count = group.len());
         by_region.sort_unstable();
         by_region.iter().rev().take(self.goals.regions_lost).sum::<usize>() <= tolerated_failures
+            && (!self.needs_only_zones() || by_region[REPLICAS_MAX - 1].div_ceil(ZONES_PER_REGION) <= tolerated_failures)
             && self
                 .losses
                 .iter()
@@ -37,21 +47,35 @@ impl SearchSpace<'_> {
 
     /// The latency of a write from the slowest region with clients or replicas, which `goals.write_latency` bounds.
     pub(crate) fn slowest_write_ms(&self, candidate: &Candidate) -> f64 {
-        ReplicaRtts::of(self, candidate, &[])
-            .map_or(f64::INFINITY, |rtts| rtts.slowest_write_ms(self, candidate, &ClientRouting::new(self, &candidate.replicas, &[])))
+        self.slowest_write_with_observers_ms(candidate, &self.observers(candidate))
+    }
+
+    fn slowest_write_with_observers_ms(&self, candidate: &Candidate, observers: &[usize]) -> f64 {
+        let routing = ClientRouting::new(self, &candidate.replicas, observers, &[]);
+        ReplicaRtts::of(self, candidate, &[]).map_or(f64::INFINITY, |rtts| rtts.slowest_write_ms(self, candidate, &routing))
     }
 
     /// The mean latency of all clients' operations in ms after these regions were lost, with their clients; infinite if writes stop.
     pub fn mean_ms(&self, candidate: &Candidate, lost_regions: &[usize]) -> f64 {
-        ReplicaRtts::of(self, candidate, lost_regions).map_or(f64::INFINITY, |rtts| {
-            let routing = ClientRouting::new(self, &candidate.replicas, lost_regions);
-            routing.mean_ms(|entry_replica| rtts.operation_ms(self, candidate, entry_replica))
-        })
+        self.predicted_ms(Objective::Mean, candidate, &self.observers(candidate), lost_regions)
     }
 
     /// The worst mean latency after a configured loss of regions.
     pub fn mean_after_loss_ms(&self, candidate: &Candidate) -> f64 {
-        self.losses.iter().map(|lost_regions| self.mean_ms(candidate, lost_regions)).fold(self.mean_ms(candidate, &[]), f64::max)
+        self.healthy_and_worst_ms(Objective::Mean, candidate).1
+    }
+
+    /// An objective's latency when healthy, and after the worst configured loss.
+    pub(crate) fn healthy_and_worst_ms(&self, objective: Objective, candidate: &Candidate) -> (f64, f64) {
+        let observers = self.observers(candidate);
+        let healthy_ms = self.predicted_ms(objective, candidate, &observers, &[]);
+        (healthy_ms, self.losses.iter().map(|lost| self.predicted_ms(objective, candidate, &observers, lost)).fold(healthy_ms, f64::max))
+    }
+
+    pub(crate) fn predicted_ms(&self, objective: Objective, candidate: &Candidate, observers: &[usize], lost_regions: &[usize]) -> f64 {
+        ReplicaRtts::of(self, candidate, lost_regions).map_or(f64::INFINITY, |rtts| {
+            rtts.objective_ms(self, objective, candidate, &ClientRouting::new(self, &candidate.replicas, observers, lost_regions))
+        })
     }
 
     /// The configured loss after which a candidate is slowest.
@@ -72,16 +96,17 @@ impl SearchSpace<'_> {
 
     /// The write latency of a client in `region`, in ms.
     pub fn write_ms(&self, candidate: &Candidate, region: usize, lost_regions: &[usize]) -> f64 {
-        let Some(rtts) = ReplicaRtts::of(self, candidate, lost_regions) else { return f64::INFINITY };
-        let (access_ms, entry_replica) = self.nearest_replica(&candidate.replicas, lost_regions, region);
-        access_ms + rtts.write_ms(candidate.strategy.0.traits.delay, entry_replica, self.conflict_rate(candidate))
+        self.write_and_read_ms(candidate, region, lost_regions).0
     }
 
     /// The read latency of a client in `region`, in ms.
     pub fn read_ms(&self, candidate: &Candidate, region: usize, lost_regions: &[usize]) -> f64 {
-        let Some(rtts) = ReplicaRtts::of(self, candidate, lost_regions) else { return f64::INFINITY };
-        let (access_ms, entry_replica) = self.nearest_replica(&candidate.replicas, lost_regions, region);
-        access_ms + rtts.read_ms(candidate.strategy.0.traits.delay, self.workload.read_level(), entry_replica)
+        self.write_and_read_ms(candidate, region, lost_regions).1
+    }
+
+    fn write_and_read_ms(&self, candidate: &Candidate, region: usize, lost_regions: &[usize]) -> (f64, f64) {
+        let route = Route::new(self, &candidate.replicas, &self.observers(candidate), lost_regions, region);
+        ReplicaRtts::of(self, candidate, lost_regions).map_or((f64::INFINITY, f64::INFINITY), |rtts| rtts.route_ms(self, candidate, &route))
     }
 
     /// The longest time after a write's acknowledgement during which a client in `region` can begin a read that misses it at the nearest
@@ -93,14 +118,15 @@ impl SearchSpace<'_> {
         if self.execution == Execution::Everywhere {
             return 0.0;
         }
-        let (access_ms, entry_replica) = self.nearest_replica(&candidate.replicas, &[], region);
+        let Route { access_ms, entry_replica, observer } = Route::new(self, &candidate.replicas, &self.observers(candidate), &[], region);
+        let feed_ms = observer.map_or(0.0, |observer| self.rtt_ms[observer][candidate.replicas[entry_replica]]);
         let notice_delay_ms = self.thrifty_notice_delay_ms(candidate, &rtts, entry_replica);
         let staleness_for = |&(writer, _): &(usize, f64)| {
             let (writer_access_ms, origin) = self.nearest_replica(&candidate.replicas, &[], writer);
             let committer = if candidate.strategy.0.traits.delay == CommitPath::Leader { rtts.leader } else { origin };
             let committer_rtts = &rtts.rtts_between[committer];
             let delay_ms = if origin == entry_replica { 0.0 } else { notice_delay_ms };
-            delay_ms + ((committer_rtts[entry_replica] - access_ms) - (committer_rtts[origin] + writer_access_ms)) / 2.0
+            delay_ms + ((committer_rtts[entry_replica] + feed_ms - access_ms) - (committer_rtts[origin] + writer_access_ms)) / 2.0
         };
         self.clients.iter().map(staleness_for).fold(0.0, f64::max)
     }
@@ -130,7 +156,7 @@ impl SearchSpace<'_> {
         match candidate.order {
             // In a total order, all commands conflict.
             Order::Total if candidate.strategy.0.traits.order != Ordering::Total => 1.0,
-            _ => self.workload.conflict_rate(),
+            _ => (self.workload.conflict_rate() + self.shared_key_conflicts).min(1.0),
         }
     }
 }
@@ -138,11 +164,37 @@ impl SearchSpace<'_> {
 /// The most replicas in a group.
 const REPLICAS_MAX: usize = 13;
 
-/// The replicas that the clients use and the round trips to them, which are the same for every strategy and leader.
+/// The way of one region's clients to the voters.
+struct Route {
+    /// The round trip to their nearest member.
+    access_ms: f64,
+    /// That member's region, if it is an observer.
+    observer: Option<usize>,
+    entry_replica: usize,
+}
+
+impl Route {
+    fn new(space: &SearchSpace<'_>, replicas: &[usize], observers: &[usize], lost_regions: &[usize], region: usize) -> Self {
+        let (access_ms, entry_replica) = space.nearest_replica(replicas, lost_regions, region);
+        match space.nearest_replica(observers, lost_regions, region) {
+            (observer_ms, index) if observer_ms < access_ms => {
+                let entry_replica = space.nearest_replica(replicas, lost_regions, observers[index]).1;
+                Self { access_ms: observer_ms, observer: Some(observers[index]), entry_replica }
+            }
+            _ => Self { access_ms, observer: None, entry_replica },
+        }
+    }
+}
+
+/// The members that the clients use and the round trips to them, which are the same for every strategy and leader.
+#[derive(Default)]
 pub(crate) struct ClientRouting {
+    /// Each region's share of the clients, and its route.
+    routes: Vec<(f64, Route)>,
+    has_observers: bool,
     /// The share of clients that use each replica.
     shares: [f64; REPLICAS_MAX],
-    /// The mean round trip between a client and its replica.
+    /// The mean round trip between a client and its member.
     access_ms: f64,
     /// The longest round trip of any client of each replica.
     longest_access_ms: [f64; REPLICAS_MAX],
@@ -150,20 +202,21 @@ pub(crate) struct ClientRouting {
 }
 
 impl ClientRouting {
-    pub(crate) fn new(space: &SearchSpace<'_>, replicas: &[usize], lost_regions: &[usize]) -> Self {
-        let mut routing = Self { shares: [0.0; REPLICAS_MAX], access_ms: 0.0, longest_access_ms: [0.0; REPLICAS_MAX], total_share: 0.0 };
+    pub(crate) fn new(space: &SearchSpace<'_>, replicas: &[usize], observers: &[usize], lost_regions: &[usize]) -> Self {
+        let mut routing = Self { routes: Vec::with_capacity(space.clients.len()), has_observers: !observers.is_empty(), ..Self::default() };
         for &(region, share) in space.clients.iter().filter(|(region, _)| !lost_regions.contains(region)) {
-            let (access_ms, entry_replica) = space.nearest_replica(replicas, lost_regions, region);
+            let route @ Route { access_ms, entry_replica, .. } = Route::new(space, replicas, observers, lost_regions, region);
             routing.shares[entry_replica] += share;
             routing.longest_access_ms[entry_replica] = routing.longest_access_ms[entry_replica].max(access_ms);
             routing.access_ms += share * access_ms;
             routing.total_share += share;
+            routing.routes.push((share, route));
         }
         routing
     }
 
     /// The mean client latency, given the latency of an operation at each replica.
-    pub(crate) fn mean_ms(&self, latency_at_ms: impl Fn(usize) -> f64) -> f64 {
+    fn mean_ms(&self, latency_at_ms: impl Fn(usize) -> f64) -> f64 {
         let used_replicas = self.shares.iter().enumerate().filter(|(_, share)| **share > 0.0);
         let sum: f64 = used_replicas.map(|(entry_replica, share)| share * latency_at_ms(entry_replica)).sum();
         if self.total_share > 0.0 { (self.access_ms + sum) / self.total_share } else { 0.0 }
@@ -192,6 +245,8 @@ impl QuorumShape {
 /// The round trips in ms among the surviving replicas, the round trip to each one's quorums, and the leader.
 pub(crate) struct ReplicaRtts {
     replica_count: usize,
+    regions: [usize; REPLICAS_MAX],
+    first_survivor: usize,
     rtts_between: [[f64; REPLICAS_MAX]; REPLICAS_MAX],
     /// The rows of `rtts_between`, each in ascending order.
     sorted_rtts: [[f64; REPLICAS_MAX]; REPLICAS_MAX],
@@ -216,7 +271,7 @@ impl ReplicaRtts {
         rtts.leader = candidate.leader.unwrap_or_default();
         if lost_regions.contains(&candidate.replicas[rtts.leader]) {
             // The replica that serves the remaining clients best becomes leader.
-            let routing = ClientRouting::new(space, &candidate.replicas, lost_regions);
+            let routing = ClientRouting::new(space, &candidate.replicas, &[], lost_regions);
             let mean_latency =
                 |leader: usize| routing.mean_ms(|entry_replica| rtts.rtts_between[entry_replica][leader]) + rtts.quorum_ms[1][leader];
             let survivors = (0..candidate.replicas.len()).filter(|replica| !lost_regions.contains(&candidate.replicas[*replica]));
@@ -230,6 +285,8 @@ impl ReplicaRtts {
         let replica_count = replicas.len().min(REPLICAS_MAX);
         let mut rtts = Self {
             replica_count,
+            regions: [0; REPLICAS_MAX],
+            first_survivor: replicas.iter().position(|region| !lost_regions.contains(region)).unwrap_or_default(),
             rtts_between: [[0.0; REPLICAS_MAX]; REPLICAS_MAX],
             sorted_rtts: [[0.0; REPLICAS_MAX]; REPLICAS_MAX],
             farthest_ms: [0.0; REPLICAS_MAX],
@@ -238,6 +295,7 @@ impl ReplicaRtts {
             leader: 0,
         };
         for a in 0..replica_count {
+            rtts.regions[a] = replicas[a];
             for b in 0..replica_count {
                 let is_lost = lost_regions.contains(&replicas[a]) || lost_regions.contains(&replicas[b]);
                 rtts.rtts_between[a][b] = match a == b {
@@ -283,11 +341,59 @@ impl ReplicaRtts {
         self.quorum_ms[PHASES.iter().position(|known| *known == phase).unwrap_or(0)][replica]
     }
 
+    /// The latency that an objective minimises. Throughput has no closed form, so the mean stands for it.
+    pub(crate) fn objective_ms(
+        &self,
+        space: &SearchSpace<'_>,
+        objective: Objective,
+        candidate: &Candidate,
+        routing: &ClientRouting,
+    ) -> f64 {
+        let is_mean = matches!(objective, Objective::Mean | Objective::Throughput);
+        if (is_mean && !routing.has_observers) || routing.routes.is_empty() {
+            return routing.mean_ms(|entry_replica| self.operation_ms(space, candidate, entry_replica));
+        }
+        let (reads, mut mean_ms, mut worst_ms, mut samples) = (space.workload.reads, 0.0, 0.0_f64, Vec::new());
+        for (share, route) in &routing.routes {
+            let (write_ms, read_ms) = self.route_ms(space, candidate, route);
+            let region_ms = (1.0 - reads) * write_ms + reads * read_ms;
+            (mean_ms, worst_ms) = (mean_ms + region_ms * share / routing.total_share, worst_ms.max(region_ms));
+            if !is_mean {
+                samples.extend([(write_ms, share * (1.0 - reads)), (read_ms, share * reads)]);
+            }
+        }
+        let latency_ms = match objective {
+            Objective::Median => Distribution::of_weighted(samples).quantile_ms(0.5),
+            Objective::P99 => Distribution::of_weighted(samples).quantile_ms(0.99),
+            Objective::WorstRegion => worst_ms,
+            _ => return mean_ms,
+        };
+        latency_ms + TIE_BREAK_WEIGHT * mean_ms
+    }
+
+    /// The latencies of a write and of a read on a route.
+    fn route_ms(&self, space: &SearchSpace<'_>, candidate: &Candidate, route: &Route) -> (f64, f64) {
+        let (delay, entry_replica) = (candidate.strategy.0.traits.delay, route.entry_replica);
+        let (committer, write_detour_ms, read_detour_ms) = route.observer.map_or((entry_replica, 0.0, 0.0), |observer| {
+            // An observer forwards to the first voter, which redirects it unless it can commit. The decision returns through the feed.
+            let round_trip_ms = |replica: usize| space.rtt_ms[observer][self.regions[replica]];
+            let committer = if delay == CommitPath::Leader { self.leader } else { self.first_survivor };
+            let redirect_ms = if committer == self.first_survivor { 0.0 } else { round_trip_ms(self.first_survivor) };
+            let circuit_ms = round_trip_ms(committer) + self.rtts_between[committer][entry_replica] + round_trip_ms(entry_replica);
+            // It asks the voters in turn for read barriers.
+            (committer, redirect_ms + circuit_ms / 2.0, (0..self.replica_count).map(round_trip_ms).sum::<f64>() / self.replica_count as f64)
+        });
+        (
+            route.access_ms + write_detour_ms + self.write_ms(delay, committer, space.conflict_rate(candidate)),
+            route.access_ms + self.read_ms(delay, space.workload.read_level(), entry_replica, read_detour_ms),
+        )
+    }
+
     /// The mean latency of an operation at the client's replica, without the client's round trip.
-    pub(crate) fn operation_ms(&self, space: &SearchSpace<'_>, candidate: &Candidate, entry_replica: usize) -> f64 {
+    fn operation_ms(&self, space: &SearchSpace<'_>, candidate: &Candidate, entry_replica: usize) -> f64 {
         let (delay, workload) = (candidate.strategy.0.traits.delay, &space.workload);
         let write = if workload.reads < 1.0 { self.write_ms(delay, entry_replica, space.conflict_rate(candidate)) } else { 0.0 };
-        let read = if workload.reads > 0.0 { self.read_ms(delay, workload.read_level(), entry_replica) } else { 0.0 };
+        let read = if workload.reads > 0.0 { self.read_ms(delay, workload.read_level(), entry_replica, 0.0) } else { 0.0 };
         (1.0 - workload.reads) * write + workload.reads * read
     }
 
@@ -295,6 +401,13 @@ impl ReplicaRtts {
         let (delay, conflict_rate) = (candidate.strategy.0.traits.delay, space.conflict_rate(candidate));
         (0..self.replica_count)
             .map(|entry_replica| routing.longest_access_ms[entry_replica] + self.write_ms(delay, entry_replica, conflict_rate))
+            .chain(
+                routing
+                    .routes
+                    .iter()
+                    .filter(|(_, route)| route.observer.is_some())
+                    .map(|(_, route)| self.route_ms(space, candidate, route).0),
+            )
             .fold(0.0, f64::max)
     }
 
@@ -325,12 +438,13 @@ impl ReplicaRtts {
         }
     }
 
-    fn read_ms(&self, delay: CommitPath, level: Freshness, entry_replica: usize) -> f64 {
-        let strong_ms = match delay {
-            // An accept quorum confirms that the leader still leads.
-            CommitPath::Leader => self.rtts_between[entry_replica][self.leader] + self.quorum_ms(Phase::Accept, self.leader),
-            _ => self.quorum_ms(Phase::Prepare, entry_replica),
-        };
+    fn read_ms(&self, delay: CommitPath, level: Freshness, entry_replica: usize, detour_ms: f64) -> f64 {
+        let strong_ms = detour_ms
+            + match delay {
+                // An accept quorum confirms that the leader still leads.
+                CommitPath::Leader => self.rtts_between[entry_replica][self.leader] + self.quorum_ms(Phase::Accept, self.leader),
+                _ => self.quorum_ms(Phase::Prepare, entry_replica),
+            };
         match level {
             Freshness::Strong => strong_ms,
             // The replica cannot renew its proof of freshness within so short a bound.

@@ -1,8 +1,9 @@
 //! The shell commands that apply recommendations to a running cluster.
 
+use crate::deployment::assign_roles;
 use crate::result::Recommendation;
 use crate::search_space::DEFAULT_NAMESPACE;
-use concur::System;
+use concur::{Design, NamespaceKind, System};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -38,7 +39,8 @@ impl ClusterCommands {
     ///
     /// A namespace with a jurisdiction gets that as its rule. Any other is restricted to its recommended regions.
     pub fn new(system: &System, recommendations: &[Recommendation]) -> Self {
-        let regions: BTreeSet<&String> = recommendations.iter().flat_map(|recommendation| &recommendation.regions).collect();
+        let regions: BTreeSet<&String> =
+            recommendations.iter().flat_map(|recommendation| recommendation.regions.iter().chain(&recommendation.observers)).collect();
         let add_region = |name: &String| {
             let declared = system.regions.get(name).filter(|region| !region.jurisdiction.is_empty());
             let flags = declared.map(|region| flag("jurisdiction", &region.jurisdiction)).unwrap_or_default();
@@ -58,7 +60,9 @@ impl NamespaceCommands {
         let set_quorums = quorum_flags(recommendation).map(|flags| format!("concur quorums set{flags}{selector}"));
         let mut create = Vec::new();
         if name != DEFAULT_NAMESPACE {
-            create.push(command("namespace create", name, &(flag("strategy", strategy) + &flag("order", order) + &specification)));
+            let is_tree = system.namespaces.iter().any(|namespace| namespace.name == *name && namespace.kind == NamespaceKind::Tree);
+            let kind = if is_tree { flag("kind", "tree") } else { String::new() };
+            create.push(command("namespace create", name, &(kind + &flag("strategy", strategy) + &flag("order", order) + &specification)));
             create.extend(set_quorums.clone());
         }
         // Custom quorums may suit neither the new strategy nor the new voters.
@@ -95,24 +99,25 @@ impl fmt::Display for ClusterCommands {
 
 /// The flags that `namespace create` and `namespace set` share.
 fn specification_flags(system: &System, recommendation: &Recommendation) -> String {
-    let Recommendation { namespace, regions, jurisdiction, leader, critical_regions, .. } = recommendation;
+    let Recommendation { namespace, regions, observers, jurisdiction, leader, critical_regions, .. } = recommendation;
     let counts = replica_counts(recommendation);
     // The planner judges survival by the strategy's own quorums.
     let survives_region = critical_regions.is_empty() && counts.iter().all(|(_, count)| count * 2 < regions.len());
     let rule = match jurisdiction {
         Some(jurisdiction) => flag("jurisdiction", jurisdiction),
-        None => flag("regions", &counts.iter().map(|(region, _)| *region).collect::<Vec<_>>().join(",")),
+        None => flag("regions", &Vec::from_iter(BTreeSet::from_iter(regions.iter().chain(observers).cloned())).join(",")),
     };
     let configured = system.namespaces.iter().find(|configured| configured.name == *namespace);
     let reads = configured.map(|configured| flag("reads", &configured.read_level().to_string()));
-    [
-        flag("replicas", &regions.len().to_string()),
-        flag("survive", if survives_region { "region" } else { "node" }),
-        rule,
-        flag("lead", leader.as_deref().unwrap_or_default()),
-        reads.unwrap_or_default(),
-    ]
-    .concat()
+    let placement = if observers.is_empty() {
+        flag("replicas", &regions.len().to_string()) + &flag("survive", if survives_region { "region" } else { "node" })
+    } else {
+        // The planner would also place voters in the observers' regions.
+        let (voters, observers) =
+            assign_roles(&system.members, &Design { regions: regions.clone(), observers: observers.clone(), ..Design::default() });
+        flag("members", &voters.join(",")) + &flag("observers", &observers.join(","))
+    };
+    [placement, rule, flag("lead", leader.as_deref().unwrap_or_default()), reads.unwrap_or_default()].concat()
 }
 
 /// The flags of `quorums set`, unless the quorums are the strategy's own.
@@ -128,7 +133,9 @@ fn limits(recommendation: &Recommendation) -> Vec<String> {
     let Recommendation { namespace, regions, jurisdiction, order, volume, execution, .. } = recommendation;
     let counts: BTreeSet<usize> = replica_counts(recommendation).into_iter().map(|(_, count)| count).collect();
     let mut limits = Vec::new();
-    if jurisdiction.is_some() || counts.len() > 1 {
+    if !recommendation.observers.is_empty() {
+        limits.push(format!("the nodes of {namespace} have their names from system.toml; substitute yours in the same regions"));
+    } else if jurisdiction.is_some() || counts.len() > 1 {
         limits.push(format!("the planner chooses the nodes of {namespace}; to get exactly {}, pass --members", regions.join(", ")));
     }
     if *order != "total" {

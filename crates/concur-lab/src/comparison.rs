@@ -1,5 +1,6 @@
 //! `Comparison` holds every run of a search.
 
+use crate::baseline::Baseline;
 use crate::candidate_result::CandidateResult;
 use crate::curve::{Crossover, Curve};
 use crate::deployment;
@@ -22,8 +23,7 @@ pub struct Comparison<'s> {
     /// The confirmed crossovers.
     pub flips: Vec<Crossover>,
     pub(crate) space: SearchSpace<'s>,
-    /// The default namespace's search space without the regions that other namespaces reserved.
-    pub(crate) unconstrained_space: SearchSpace<'s>,
+    pub(crate) baseline: Option<Baseline<'s>>,
     pub(crate) runner: Runner<'s>,
     /// The ranking by the closed forms.
     pub(crate) candidates: Vec<RankedCandidate>,

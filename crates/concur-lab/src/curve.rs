@@ -1,6 +1,6 @@
 //! Latency as one parameter of the workload changes, and the crossovers at which another strategy becomes better.
 
-use crate::candidate_result::{CandidateResult, mean_of, tie_margin_ms};
+use crate::candidate_result::{CandidateResult, MODEL_ERROR, mean_of, tie_margin_ms};
 use crate::distribution::Distribution;
 use crate::downscale::service_time_s;
 use crate::search_space::SearchSpace;
@@ -114,7 +114,8 @@ impl Axis {
         }
     }
 
-    fn conditions(self, space: &SearchSpace<'_>, value: f64) -> Conditions {
+    /// The scenario's conditions with this parameter at `value`, for [`run_trial`](crate::run_trial).
+    pub fn conditions(self, space: &SearchSpace<'_>, value: f64) -> Conditions {
         match self {
             Self::Conflicts => Conditions { conflicts: value.min(1.0), ..Conditions::of(space) },
             Self::Reads => Conditions { reads: value.min(1.0), ..Conditions::of(space) },
@@ -171,10 +172,14 @@ impl Curve {
         let Some(((own, own_line), others)) = self.lines.split_first() else { return Ok(None) };
         let scenario_value = self.axis.scenario_value(&Conditions::of(space));
         let current_index = self.values.partition_point(|value| *value <= scenario_value).saturating_sub(1);
+        // A more complex candidate changes the answer only once it gains more than the model's error.
+        let is_more_complex = |other: usize| results[other].ranked.candidate.complexity() > results[*own].ranked.candidate.complexity();
+        let handicap = |other: usize| if is_more_complex(other) { 1.0 / (1.0 - MODEL_ERROR) } else { 1.0 };
         let mut crossings = Vec::new();
         for (other_index, line) in others {
             // Positive where the recommended candidate is better.
-            let advantage_ms: Vec<f64> = line.iter().zip(own_line).map(|(other, own)| metric.of(other) - metric.of(own)).collect();
+            let advantage_ms: Vec<f64> =
+                line.iter().zip(own_line).map(|(other, own)| metric.of(other) * handicap(*other_index) - metric.of(own)).collect();
             let interpolate = |at: usize| {
                 self.values[at - 1]
                     + (self.values[at] - self.values[at - 1]) * advantage_ms[at - 1] / (advantage_ms[at - 1] - advantage_ms[at])
@@ -198,7 +203,7 @@ impl Curve {
                 100..100 + CONFIRMING_SEEDS,
             )?;
             let other_wins = |side: usize| {
-                let (own_ms, other_ms) = (metric.of(&points[side]), metric.of(&points[2 + side]));
+                let (own_ms, other_ms) = (metric.of(&points[side]), metric.of(&points[2 + side]) * handicap(other_index));
                 other_ms + tie_margin_ms(other_ms) < own_ms
             };
             if other_wins(0) != above && other_wins(1) == above {

@@ -2,10 +2,10 @@
 
 use crate::candidate::Candidate;
 use crate::candidate_result::CandidateResult;
-use crate::namespaces::{Assignment, assign_namespaces, etcd_namespace};
+use crate::namespaces::{Assignment, assign_namespaces, etcd_namespace, node_regions};
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use concur::regions::canonical_name;
-use concur::{Link, Member, Namespace, Network, Quorums, RoundTripSource, Scenario, System};
+use concur::{Design, Link, Member, Namespace, Network, Quorums, RoundTripSource, Scenario, System, Timeouts};
 
 /// The comment at the top of `system.toml`.
 const FILE_HEADER: &str = "\
@@ -25,7 +25,7 @@ const FILE_HEADER: &str = "\
 
 impl Candidate {
     /// The scenario's system with this candidate as its default namespace. Members that the scenario does not list get addresses on this
-    /// machine. The other namespaces are placed by the closed forms; if one cannot be placed on these members, it keeps its constraints,
+    /// machine. The other namespaces are placed by the closed forms; if one cannot be placed, it keeps its constraints,
     /// and the system does not validate.
     pub fn system(&self, space: &SearchSpace<'_>) -> System {
         let assignments = assign_namespaces(space, self, |_, ranked| Ok(CandidateResult::new(ranked[0].clone())));
@@ -35,33 +35,37 @@ impl Candidate {
 
 pub(crate) fn build_system(space: &SearchSpace<'_>, default_candidate: &Candidate, assignments: &[Assignment<'_>]) -> System {
     let (names, mut system) = (&space.places.names, space.scenario.system.clone());
-    system.members = choose_members(space, default_candidate);
+    let nodes = node_regions(space, default_candidate, assignments);
+    system.members = choose_members(space, &nodes);
+    let (default_voters, _) = assign_roles(&system.members, &space.design(default_candidate));
+    // Every member of a file holds the default namespace.
+    system.observers = system.members.iter().map(|member| member.name.clone()).filter(|name| !default_voters.contains(name)).collect();
     system.quorum_size = system.members.len();
     (system.decision_making, system.order) = (default_candidate.strategy, default_candidate.order);
     system.quorums = default_candidate.quorum_rule();
     if let Network::Stream { volume, .. } = &mut system.network {
         *volume = space.volume.fanout();
     }
-    system.timeouts.election = space.election_timeout(default_candidate);
-    system.timeouts.heartbeat = space.heartbeat_interval(default_candidate, system.timeouts.election);
+    let other_groups = assignments.iter().map(|assignment| (&assignment.space, &assignment.result.ranked.candidate));
+    let groups: Vec<_> = std::iter::once((space, default_candidate)).chain(other_groups).collect();
+    let cluster_space = SearchSpace { cluster_diameter: space.places.diameter(&nodes), ..space.clone() };
+    let election = cluster_space.election_timeout(default_candidate);
+    let heartbeat = groups.iter().map(|(space, candidate)| space.heartbeat_interval(candidate, election)).max().unwrap_or_default();
+    system.timeouts = Timeouts { heartbeat, election, request: cluster_space.request_timeout(default_candidate), ..system.timeouts };
     if system.data_dir.as_os_str().is_empty() {
         system.data_dir = "concur-data".into();
     }
-    for region in default_candidate.regions() {
+    for &region in &nodes {
         system.regions.entry(names[region].clone()).or_default();
     }
     // Estimates are not written as links, so that they stay marked as estimates.
     for (a, b, source) in space.places.sources(&space.scenario.system.links) {
-        if a < b
-            && default_candidate.replicas.contains(&a)
-            && default_candidate.replicas.contains(&b)
-            && matches!(source, RoundTripSource::Measured { .. })
-        {
+        if a < b && nodes.contains(&a) && nodes.contains(&b) && matches!(source, RoundTripSource::Measured { .. }) {
             system.links.push(Link { between: (names[a].clone(), names[b].clone()), round_trip: space.places.round_trips[a][b] });
         }
     }
-    let other_namespaces = assignments.iter().map(|assignment| (&assignment.space, &assignment.result.ranked.candidate));
-    system.lead = preferred_leader_regions(&std::iter::once((space, default_candidate)).chain(other_namespaces).collect::<Vec<_>>());
+    let mut leads = groups.iter().map(|(space, candidate)| preferred_leader_regions(space, candidate));
+    system.lead = leads.find(|lead| !lead.is_empty()).unwrap_or_default();
     if etcd_namespace(space.scenario) != DEFAULT_NAMESPACE {
         system.etcd_namespace = etcd_namespace(space.scenario).into();
     }
@@ -75,12 +79,12 @@ pub(crate) fn build_system(space: &SearchSpace<'_>, default_candidate: &Candidat
         let lists_voters = candidate.replicas != default_candidate.replicas
             || default_candidate.quorums.is_some()
             || !assignment.space.jurisdiction.is_empty();
-        let voters = candidate.replicas.chunk_by(PartialEq::eq).flat_map(|group| {
-            system.members.iter().filter(|member| member.region == names[group[0]]).take(group.len()).map(|member| member.name.clone())
-        });
-        let voters = voters.filter(|_| lists_voters).collect();
+        let (mut voters, observers) = assign_roles(&system.members, &assignment.space.design(candidate));
+        voters.retain(|_| lists_voters);
+        let lead = Some(preferred_leader_regions(&assignment.space, candidate)).filter(|lead| *lead != system.lead).unwrap_or_default();
         if let Some(namespace) = system.namespaces.iter_mut().find(|namespace| namespace.name == *name) {
             (namespace.decision_making, namespace.order, namespace.members) = (Some(candidate.strategy), candidate.order, voters);
+            (namespace.observers, namespace.lead) = (observers, lead);
             let (volume, quorums) = (assignment.space.volume.fanout(), candidate.quorum_rule());
             namespace.volume = namespace.volume.or((volume != space.volume.fanout()).then_some(volume));
             namespace.quorums = namespace.quorums.or((quorums != Quorums::Majority).then_some(quorums));
@@ -94,15 +98,22 @@ pub(crate) fn system_file(scenario: &Scenario, system: System) -> String {
     FILE_HEADER.to_owned() + &Scenario { system, ..scenario.clone() }.to_toml()
 }
 
-/// One member for each replica: one of the scenario's in that region, or else a new one.
-fn choose_members(space: &SearchSpace<'_>, candidate: &Candidate) -> Vec<Member> {
+/// The names of a design's voters and of its observers. The first members of a region vote.
+pub(crate) fn assign_roles(members: &[Member], design: &Design) -> (Vec<String>, Vec<String>) {
+    let mut unused_members = members.to_vec();
+    let mut take = |region: &String| Some(unused_members.remove(unused_members.iter().position(|member| member.region == *region)?).name);
+    (design.regions.iter().filter_map(&mut take).collect(), design.observers.iter().filter_map(take).collect())
+}
+
+/// One member for each node: one of the scenario's in that region, or else a new one.
+fn choose_members(space: &SearchSpace<'_>, nodes: &[usize]) -> Vec<Member> {
     let scenario_members = &space.scenario.system.members;
     let (mut unused_members, mut members) = (scenario_members.clone(), Vec::<Member>::new());
-    for &region_index in &candidate.replicas {
+    for &region_index in nodes {
         let region = &space.places.names[region_index];
         let member = match unused_members.iter().position(|member| canonical_name(&member.region) == canonical_name(region)) {
             Some(index) => unused_members.remove(index),
-            None => new_member(region, members.len(), &[&scenario_members[..], &members[..]].concat()),
+            None => new_member(region, members.len(), nodes.len().to_string().len(), &[&scenario_members[..], &members[..]].concat()),
         };
         members.push(Member { region: region.clone(), weight: 1, ..member });
     }
@@ -110,12 +121,13 @@ fn choose_members(space: &SearchSpace<'_>, candidate: &Candidate) -> Vec<Member>
 }
 
 /// A member on this machine whose name and ports differ from those of all `existing_members`.
-fn new_member(region: &str, first_index: usize, existing_members: &[Member]) -> Member {
+/// Its number has `digits` digits, so that replica ids follow the order in which the members were simulated.
+fn new_member(region: &str, first_index: usize, digits: usize, existing_members: &[Member]) -> Member {
     let region: String = region.chars().take(40).map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' }).collect();
     let numbered_member = |index: usize| {
         // 2379, 12379 and 22379, then the ports above them: higher ones may be in use as the source ports of connections.
         let port = 2379 + index % 3 * 10_000 + index / 3 * 2;
-        let name = format!("n{}-{}", index + 1, region.trim_matches('-'));
+        let name = format!("n{:0digits$}-{}", index + 1, region.trim_matches('-'));
         Member::new(name.trim_end_matches('-'), format!("127.0.0.1:{}", port + 1), format!("127.0.0.1:{port}"))
     };
     let clashes = |new: &Member, old: &Member| {
@@ -129,15 +141,13 @@ fn new_member(region: &str, first_index: usize, existing_members: &[Member]) -> 
     numbered_member(index)
 }
 
-/// The preferred regions of leaders: that of each namespace in turn, then their successors, the fastest first.
-fn preferred_leader_regions(groups: &[(&SearchSpace<'_>, &Candidate)]) -> Vec<String> {
-    let mut regions: Vec<usize> = groups.iter().filter_map(|(_, candidate)| candidate.leader_region()).collect();
-    for (space, candidate) in groups.iter().filter(|(_, candidate)| candidate.leader.is_some()) {
-        let latency_ms = |leader: usize| space.mean_ms(&Candidate { leader: Some(leader), ..(*candidate).clone() }, &[]);
-        let mut successors: Vec<usize> = (0..candidate.replicas.len()).collect();
-        successors.sort_by(|a, b| latency_ms(*a).total_cmp(&latency_ms(*b)));
-        regions.extend(successors.into_iter().map(|replica| candidate.replicas[replica]));
-    }
-    let distinct_regions = regions.iter().enumerate().filter(|(index, region)| !regions[..*index].contains(region));
-    distinct_regions.map(|(_, region)| groups[0].0.places.names[*region].clone()).collect()
+/// The leader's region, and then those of its successors, the fastest first. Empty without a leader.
+fn preferred_leader_regions(space: &SearchSpace<'_>, candidate: &Candidate) -> Vec<String> {
+    let Some(first) = candidate.leader_region() else { return Vec::new() };
+    let latency_ms = |region: &usize| {
+        space.mean_ms(&Candidate { leader: candidate.replicas.iter().position(|other| other == region), ..candidate.clone() }, &[])
+    };
+    let mut regions = candidate.regions();
+    regions.sort_by(|a, b| (*a != first).cmp(&(*b != first)).then(latency_ms(a).total_cmp(&latency_ms(b))));
+    regions.into_iter().map(|region| space.places.names[region].clone()).collect()
 }

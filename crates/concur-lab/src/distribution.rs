@@ -26,7 +26,11 @@ pub(crate) struct Distribution {
 
 impl Distribution {
     pub(crate) fn new<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Self {
-        let mut cumulative: Vec<(f64, f64)> = samples.into_iter().map(|sample| (sample.latency_ms, sample.weight)).collect();
+        Self::of_weighted(samples.into_iter().map(|sample| (sample.latency_ms, sample.weight)).collect())
+    }
+
+    /// The distribution of latencies, each with its weight.
+    pub(crate) fn of_weighted(mut cumulative: Vec<(f64, f64)>) -> Self {
         cumulative.sort_by(|a, b| a.0.total_cmp(&b.0));
         let weighted_sum_ms = cumulative.iter().map(|(latency_ms, weight)| latency_ms * weight).sum();
         let mut total = 0.0;

@@ -6,7 +6,7 @@
 
 use crate::candidate::Candidate;
 use crate::search_space::SearchSpace;
-use concur_sim::load::Cost;
+use concur_sim::load::{Cost, Keys};
 use std::sync::LazyLock;
 
 /// The most operations in flight, with three replicas. With more, each operation takes more messages, so fewer are in flight, down to
@@ -118,9 +118,13 @@ impl ScaledWorkload {
         (bits_per_second as f64 / 8.0 / self.operation_factor / self.value_factor).ceil() as u64
     }
 
-    /// The share of simulated operations on the hot key.
-    pub(crate) fn conflict_rate(&self, share: f64) -> f64 {
-        1.0 - (1.0 - share.clamp(0.0, 1.0)).powf(self.operation_factor)
+    /// The keys of simulated operations, with this conflict rate. A batch has many shared keys, so the hot key stands for them.
+    pub(crate) fn keys(&self, space: &SearchSpace<'_>, conflict_rate: f64) -> Keys {
+        let hot_per_million = |share: f64| ((1.0 - (1.0 - share.clamp(0.0, 1.0)).powf(self.operation_factor)) * 1e6).round() as u32;
+        if self.operation_factor > 1.0 {
+            return Keys { hot_per_million: hot_per_million(conflict_rate.hypot(space.shared_key_conflicts)), ..Keys::default() };
+        }
+        Keys { hot_per_million: hot_per_million(conflict_rate), shared: space.workload.shared_keys(), skew: space.workload.skew }
     }
 }
 
@@ -132,7 +136,7 @@ pub(crate) fn service_time_s(space: &SearchSpace<'_>, candidate: &Candidate, rea
         0 => 0.0,
         bits_per_second => bytes * 8.0 / bits_per_second as f64,
     };
-    let replicas = &candidate.replicas;
+    let replicas = &space.member_regions(candidate);
     let replication = replicas.iter().flat_map(|&from| replicas.iter().map(move |&to| transfer_s(from, to) * (1.0 - read_share)));
     let access =
         space.clients.iter().map(|&(region, share)| share * transfer_s(region, replicas[space.nearest_replica(replicas, &[], region).1]));

@@ -16,12 +16,12 @@
 //!
 //! 1. **Closed forms** ([`rank_candidates`]) evaluate every placement, strategy, quorum and leader from network latency alone.
 //! 2. **The simulator** runs the real protocols for the best candidates of each protocol family: healthy, and under their worst configured
-//!    fault. In successive halving, the top half is rerun with more seeds. Thrifty fan-out is tried last. Each other namespace then gets
-//!    a strategy and voters among the chosen members.
+//!    fault. In successive halving, the top half is rerun with more seeds. Thrifty fan-out is tried last. Each other namespace is then
+//!    placed in the same way.
 //! 3. **Curves** ([`Curve`]) vary one parameter. A [`Crossover`] is reported only if runs at half and at twice its value confirm it.
 //!
-//! Candidates are ranked by their [`score()`]. Among candidates within one standard error, the lab prefers fewer replicas, then default
-//! quorums, then a leader-based strategy. The same seed gives the same results.
+//! Candidates are ranked by the [`score()`] of the scenario's [objective](concur::Objective). Within the model's error, the lab prefers
+//! today's system, then a strategy with a leader, fewer replicas and default quorums. The same seed gives the same results.
 //!
 //! A namespace keeps the execution, the volume and the quorums that the scenario states, and its candidates are ranked with them.
 //!
@@ -31,17 +31,22 @@
 
 pub mod advice;
 mod aliases;
+mod baseline;
 mod candidate;
 mod candidate_result;
+mod captioned;
 mod closed_forms;
 mod commands;
 mod comparison;
 mod curve;
 mod deployment;
+mod design;
 mod distribution;
 mod downscale;
 mod fault;
 mod namespaces;
+mod objective;
+mod observers;
 mod parallel;
 mod placements;
 mod quorum_choices;
@@ -52,11 +57,13 @@ mod search;
 mod search_space;
 mod successive_halving;
 mod text;
+mod timeouts;
 mod trial;
 mod verdict;
 mod volume;
 mod volume_choice;
 mod warnings;
+mod zones;
 
 pub use aliases::*;
 pub use candidate::Candidate;
@@ -66,11 +73,12 @@ pub use comparison::Comparison;
 pub use curve::{Axis, Crossover, Curve, Metric};
 pub use distribution::Sample;
 pub use fault::Fault;
+pub use objective::objective_value;
 pub use parallel::Progress;
 pub use placements::{RankedCandidate, rank_candidates};
 pub use region_table::{REGIONS_MAX, RegionTable, add_topology};
 pub use report::{FIGURES, PICTURES};
-pub use result::{LatencySummary, Recommendation, RegionLatency, ResultRow, SearchResult};
+pub use result::{BaselineGain, LatencySummary, Recommendation, RecommendedTimeouts, RegionLatency, ResultRow, SearchResult};
 pub use search::Search;
 pub use search_space::{SearchSpace, score};
 pub use successive_halving::SearchError;

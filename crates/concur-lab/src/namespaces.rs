@@ -1,23 +1,17 @@
-//! Places several namespaces on one set of members.
+//! Places the namespaces other than the default one.
 //!
-//! Every member votes in the default namespace, and all namespaces share one list of preferred leaders (`lead`). So the choices depend on
-//! each other, and are made in three steps:
-//!
-//! 1. Each namespace with a jurisdiction, clients or quorum sizes of its own reserves the regions that are best for it ([`reserve_regions`]).
-//! 2. The default namespace chooses the members, including the reserved ones.
-//! 3. Each other namespace chooses its strategy and its voters among those members ([`assign_namespaces`]).
+//! A namespace with needs of its own gets its own search, and new nodes if they gain more than the model's error. Any other has the voters
+//! of the default namespace.
 
 use crate::candidate::Candidate;
-use crate::candidate_result::CandidateResult;
-use crate::placements::{PLACEMENTS_MAX, RankedCandidate, explain_infeasible, placement_count, rank_candidates};
-use crate::search_space::{DEFAULT_NAMESPACE, MEMBERS_MAX, SearchSpace, client_shares};
+use crate::candidate_result::{CandidateResult, MODEL_ERROR};
+use crate::observers::OBSERVERS_MAX;
+use crate::placements::{RankedCandidate, explain_infeasible, rank_candidates};
+use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace, client_shares, shared_key_conflict_rate};
 use crate::successive_halving::SearchError;
-use crate::text::{infeasible_error, join_list};
+use crate::text::{infeasible_error, join_list, limit_error};
 use crate::volume_choice::VolumeChoice;
-use concur::{Api, Goals, Namespace, NamespaceScenario, Order, Quorums, Scenario, ValidationError};
-
-/// Namespaces without a jurisdiction reserve regions only up to this many members.
-const OPTIONAL_MEMBERS_MAX: usize = 7;
+use concur::{Api, Goals, Namespace, NamespaceKind, NamespaceScenario, Order, Quorums, Scenario, ValidationError};
 
 /// A namespace other than the default one, and the candidate chosen for it.
 #[derive(Debug, Clone)]
@@ -28,112 +22,64 @@ pub(crate) struct Assignment<'s> {
     pub(crate) is_implicit: bool,
 }
 
-/// The namespaces whose needs restrict the choice of members, those with a jurisdiction first.
-pub(crate) fn constrained_namespaces(scenario: &Scenario) -> Vec<&Namespace> {
-    let has_own_clients =
-        |namespace: &Namespace| namespace_scenario(scenario, namespace).is_some_and(|own_scenario| !own_scenario.clients.is_empty());
-    let is_constrained =
-        |namespace: &&Namespace| !namespace.jurisdiction.is_empty() || has_own_clients(namespace) || has_own_sizes(namespace);
-    let mut namespaces: Vec<&Namespace> = scenario.system.namespaces.iter().filter(is_constrained).collect();
-    namespaces.sort_by_key(|namespace| namespace.jurisdiction.is_empty());
-    namespaces
+/// Whether a namespace has a jurisdiction, clients or quorum sizes of its own. The search fails unless it meets the constraints.
+pub(crate) fn is_constrained(scenario: &Scenario, namespace: &Namespace) -> bool {
+    let has_own_clients = namespace_scenario(scenario, namespace).is_some_and(|own_scenario| !own_scenario.clients.is_empty());
+    !namespace.jurisdiction.is_empty() || has_own_clients || has_own_sizes(namespace)
 }
 
-/// The search space of the default namespace, restricted to members that include the regions which other namespaces need.
-pub(crate) fn reserve_regions<'s>(base_space: &SearchSpace<'s>) -> Result<SearchSpace<'s>, ValidationError> {
-    let mut default_space = base_space.clone();
-    for namespace in constrained_namespaces(base_space.scenario) {
+/// Fails if a constrained namespace has no candidate, before anything is simulated.
+pub(crate) fn check_feasible(base_space: &SearchSpace<'_>) -> Result<(), ValidationError> {
+    for namespace in base_space.scenario.system.namespaces.iter().filter(|namespace| is_constrained(base_space.scenario, namespace)) {
         let space = namespace_space(base_space, namespace)?;
-        let (mut candidates, _) = rank_candidates(&space);
-        // Every reserved member also votes in the default namespace, so the smallest size is reserved.
-        let smallest_size =
-            candidates.iter().map(|ranked| ranked.candidate.replicas.len()).min().ok_or_else(|| explain_infeasible(&space))?;
-        candidates.retain(|ranked| ranked.candidate.replicas.len() == smallest_size);
-        let union = |ranked: &RankedCandidate| -> Vec<usize> {
-            default_space
-                .required_replicas
-                .iter()
-                .zip(replicas_by_region(base_space, &ranked.candidate))
-                .map(|(reserved, needed)| needed.max(*reserved))
-                .collect()
-        };
-        let members_max = if namespace.jurisdiction.is_empty() && !has_own_sizes(namespace) { OPTIONAL_MEMBERS_MAX } else { MEMBERS_MAX };
-        match candidates.iter().map(union).find(|union| union.iter().sum::<usize>() <= members_max) {
-            Some(union) => default_space.required_replicas = union,
-            None if namespace.jurisdiction.is_empty() => {}
-            None => {
-                let problem =
-                    format!("with `{}`, the jurisdictions need more than the {MEMBERS_MAX} members that a system can have", namespace.name);
-                return Err(infeasible_error("namespace", problem, "run a separate system for some of the jurisdictions"));
-            }
-        }
+        rank_candidates(&space).0.first().ok_or_else(|| explain_infeasible(&space))?;
     }
-    let reserved: usize = default_space.required_replicas.iter().sum();
-    default_space.counts.retain(|count| *count >= reserved);
-    let is_feasible = |space: &SearchSpace<'_>| placement_count(space) <= PLACEMENTS_MAX && !rank_candidates(space).0.is_empty();
-    if reserved > 0 && !is_feasible(&default_space) {
-        let mut larger_space = (reserved..=MEMBERS_MAX)
-            .filter(|count| count % 2 == 1)
-            .map(|count| SearchSpace { counts: vec![count], ..default_space.clone() });
-        if let Some(larger_space) = larger_space.find(is_feasible) {
-            return Ok(larger_space);
-        }
-        let mut error = explain_infeasible(&SearchSpace {
-            counts: vec![default_space.counts.last().copied().unwrap_or(reserved)],
-            ..default_space.clone()
-        });
-        let regions: Vec<usize> =
-            (0..default_space.required_replicas.len()).filter(|region| default_space.required_replicas[*region] > 0).collect();
-        let names = join_list(constrained_namespaces(base_space.scenario).iter().map(|namespace| format!("`{}`", namespace.name)), "and");
-        error.findings[0].why = format!(
-            "{reserved} members must be in {} for {names}, and all members vote in the default namespace",
-            base_space.places.join_names(&regions, "and")
-        );
-        return Err(error);
-    }
-    Ok(default_space)
+    Ok(())
 }
 
-/// Chooses a candidate for each other namespace, among the replicas of `members`. `choose` picks from a ranking that is not empty, and may
-/// change the volume.
+/// Chooses a candidate for each other namespace. `choose` picks from a ranking that is not empty, and may change the volume.
 pub(crate) fn assign_namespaces<'s>(
     base_space: &SearchSpace<'s>,
-    members: &Candidate,
+    default_candidate: &Candidate,
     choose: impl Fn(&mut SearchSpace<'s>, &[RankedCandidate]) -> Result<CandidateResult, SearchError>,
 ) -> Result<Vec<Assignment<'s>>, SearchError> {
-    let (scenario, members_by_region) = (base_space.scenario, replicas_by_region(base_space, members));
+    let (scenario, voters, mut assignments) = (base_space.scenario, &default_candidate.replicas, Vec::new());
     let implicit_namespace =
-        (members.order == Order::PerKey && needs_implicit_namespace(scenario)).then(|| implicit_etcd_namespace(scenario));
-    let (mut leader_regions, mut assignments): (Vec<usize>, _) = (members.leader_region().into_iter().collect(), Vec::new());
-    for (namespace, is_implicit) in implicit_namespace
-        .iter()
-        .map(|implicit_namespace| (implicit_namespace, true))
-        .chain(scenario.system.namespaces.iter().map(|configured| (configured, false)))
-    {
+        (default_candidate.order == Order::PerKey && needs_implicit_namespace(scenario)).then(|| implicit_etcd_namespace(scenario));
+    let configured_namespaces = scenario.system.namespaces.iter().map(|namespace| (namespace, false));
+    for (namespace, is_implicit) in implicit_namespace.iter().map(|namespace| (namespace, true)).chain(configured_namespaces) {
         let mut space = namespace_space(base_space, namespace)?;
-        space.set_regions(space.regions.iter().copied().filter(|region| members_by_region[*region] > 0).collect());
-        let voters_max: usize = space.regions.iter().map(|region| members_by_region[*region]).sum();
-        let may_choose_voters = !namespace.jurisdiction.is_empty()
-            || !namespace.members.is_empty()
-            || has_own_sizes(namespace)
-            || namespace_scenario(scenario, namespace).is_some();
-        space.counts.retain(|count| may_choose_voters && *count <= voters_max);
-        if space.counts.is_empty() {
-            space.counts.push(voters_max);
-        }
         if is_implicit {
             // The system's sizes are those of a leaderless strategy.
             space.stated_quorums = space.stated_quorums.filter(|quorums| *quorums == Quorums::Majority);
             space.strategies.retain(|strategy| strategy.0.traits.has_leader);
             space.strategies.push(concur::System::default().decision_making);
         }
-        (space.member_counts, space.preferred_leader_regions) = (Some(members_by_region.clone()), leader_regions.clone());
-        let ranked = relax_until_feasible(&space, voters_max)?;
+        let ranked =
+            if is_constrained(scenario, namespace) || !namespace.members.is_empty() || namespace_scenario(scenario, namespace).is_some() {
+                rank_independently(&space, &node_regions(base_space, default_candidate, &assignments))?
+            } else {
+                let mut restricted_space = restrict_to_nodes(&space, voters);
+                restricted_space.counts = vec![voters.len()];
+                relax_until_feasible(&restricted_space).or_else(|_| relax_until_feasible(&space))?
+            };
         let result = choose(&mut space, &ranked)?;
-        leader_regions.extend(result.ranked.candidate.leader_region());
         assignments.push(Assignment { space, result, is_implicit });
     }
+    let (node_count, nodes_max) = (node_regions(base_space, default_candidate, &assignments).len(), voters.len() + OBSERVERS_MAX);
+    if node_count > nodes_max {
+        let problem = format!("the namespaces need {node_count} nodes, and the limit is {nodes_max}");
+        return Err(limit_error("namespace", problem, "allow fewer `regions` or `observers` under `[candidates]`").into());
+    }
     Ok(assignments)
+}
+
+/// The region of each node that the namespaces need, in ascending order. Namespaces share the nodes of a region.
+pub(crate) fn node_regions(space: &SearchSpace<'_>, default_candidate: &Candidate, assignments: &[Assignment<'_>]) -> Vec<usize> {
+    let others = assignments.iter().map(|assignment| assignment.space.member_regions(&assignment.result.ranked.candidate));
+    let groups: Vec<Vec<usize>> = others.chain([space.member_regions(default_candidate)]).collect();
+    let node_count = |region: usize| groups.iter().map(|members| count_in(members, region)).max().unwrap_or_default();
+    (0..space.places.names.len()).flat_map(|region| std::iter::repeat_n(region, node_count(region))).collect()
 }
 
 /// The namespace that the etcd API serves, unless the lab has to add one.
@@ -161,22 +107,30 @@ pub(crate) fn jurisdiction_cost_ms(base_space: &SearchSpace<'_>, assignment: &As
     rank_candidates(&unrestricted_space).0.first().map(|best| (assignment.result.ranked.now_ms - best.now_ms).max(0.0))
 }
 
-/// Ranks a namespace's candidates among the chosen members. If none meets the constraints, it tries all members as voters, then drops the
-/// latency goal and then the losses; the verdict reports the unmet constraints.
-fn relax_until_feasible(space: &SearchSpace<'_>, voters_max: usize) -> Result<Vec<RankedCandidate>, ValidationError> {
-    let larger_space = SearchSpace {
-        counts: (1..=voters_max).filter(|count| space.counts.contains(count) || *count == voters_max).collect(),
-        ..space.clone()
-    };
-    let without_latency_goal = SearchSpace { goals: Goals { write_latency: None, ..space.goals }, ..larger_space.clone() };
+/// Ranks a namespace's candidates on the existing nodes, or in all its regions if that gains more than the model's error.
+fn rank_independently(space: &SearchSpace<'_>, nodes: &[usize]) -> Result<Vec<RankedCandidate>, ValidationError> {
+    let (anywhere, on_nodes) = (relax_until_feasible(space)?, rank_candidates(&restrict_to_nodes(space, nodes)).0);
+    let is_close =
+        |best: &RankedCandidate| best.rounded_score(space) as f64 * (1.0 - MODEL_ERROR) <= anywhere[0].rounded_score(space) as f64;
+    Ok(if on_nodes.first().is_some_and(is_close) { on_nodes } else { anywhere })
+}
+
+fn restrict_to_nodes<'s>(space: &SearchSpace<'s>, nodes: &[usize]) -> SearchSpace<'s> {
+    SearchSpace { member_counts: Some((0..space.places.names.len()).map(|region| count_in(nodes, region)).collect()), ..space.clone() }
+}
+
+/// Ranks a namespace's candidates. If none meets the constraints, it drops the latency goal and then the losses; the verdict reports the
+/// unmet constraints.
+fn relax_until_feasible(space: &SearchSpace<'_>) -> Result<Vec<RankedCandidate>, ValidationError> {
+    let without_latency_goal = SearchSpace { goals: Goals { write_latency: None, ..space.goals }, ..space.clone() };
     // Without losses to survive, the search would trade further fault tolerance for latency.
     let stated_quorums = space.stated_quorums.or(Some(Quorums::Majority));
-    let without_losses = SearchSpace { goals: Goals::default(), losses: Vec::new(), stated_quorums, ..larger_space.clone() };
-    let mut rankings = [space, &larger_space, &without_latency_goal, &without_losses].into_iter().map(|space| rank_candidates(space).0);
+    let without_losses = SearchSpace { goals: Goals::default(), losses: Vec::new(), stated_quorums, ..space.clone() };
+    let mut rankings = [space, &without_latency_goal, &without_losses].into_iter().map(|space| rank_candidates(space).0);
     rankings.find(|ranked| !ranked.is_empty()).ok_or_else(|| explain_infeasible(space))
 }
 
-/// The search space of a namespace, before the members are chosen.
+/// The search space of a namespace.
 fn namespace_space<'s>(base_space: &SearchSpace<'s>, namespace: &Namespace) -> Result<SearchSpace<'s>, ValidationError> {
     let (scenario, own_scenario) = (base_space.scenario, namespace_scenario(base_space.scenario, namespace));
     let workload = own_scenario.and_then(|own_scenario| own_scenario.workload.as_ref());
@@ -194,7 +148,8 @@ fn namespace_space<'s>(base_space: &SearchSpace<'s>, namespace: &Namespace) -> R
             (None, VolumeChoice::Default | VolumeChoice::Measured { .. }) => VolumeChoice::Default,
         },
         stated_quorums: namespace.quorums.or(base_space.stated_quorums.filter(|quorums| inherits_quorums(scenario, namespace, *quorums))),
-        required_replicas: vec![0; base_space.places.names.len()],
+        stated_observers: None,
+        shared_key_conflicts: workload.map_or(base_space.shared_key_conflicts, shared_key_conflict_rate),
         ..base_space.clone()
     };
     if has_own_sizes(namespace) {
@@ -207,7 +162,11 @@ fn namespace_space<'s>(base_space: &SearchSpace<'s>, namespace: &Namespace) -> R
         // The needs of the default namespace's clients do not bind a namespace that keeps its own order.
         (space.workload.api, space.workload.required_features) = (None, Vec::new());
     }
-    let order = if workload.is_some() { own_scenario.and_then(|own_scenario| own_scenario.order) } else { Some(namespace.order) };
+    let order = if workload.is_some() && namespace.kind == NamespaceKind::Store {
+        own_scenario.and_then(|own_scenario| own_scenario.order)
+    } else {
+        Some(namespace.order)
+    };
     space.set_order(order, etcd_namespace(scenario) == namespace.name)?;
     let is_allowed = |region: &usize| {
         namespace.jurisdiction.is_empty() || scenario.system.is_in_jurisdiction(&base_space.places.names[*region], &namespace.jurisdiction)
@@ -247,9 +206,8 @@ fn implicit_etcd_namespace(scenario: &Scenario) -> Namespace {
     Namespace::new(name)
 }
 
-/// The number of a candidate's replicas in each region.
-fn replicas_by_region(space: &SearchSpace<'_>, candidate: &Candidate) -> Vec<usize> {
-    (0..space.places.names.len()).map(|place| candidate.replicas.iter().filter(|region| **region == place).count()).collect()
+fn count_in(members: &[usize], region: usize) -> usize {
+    members.iter().filter(|member| **member == region).count()
 }
 
 fn jurisdiction_error(namespace: &Namespace) -> ValidationError {

@@ -7,11 +7,13 @@ use crate::candidate::Candidate;
 use crate::closed_forms::{ClientRouting, QuorumShape, ReplicaRtts};
 use crate::search_space::{DEFAULT_NAMESPACE, MEMBERS_MAX, SearchSpace, describe_quorums, score};
 use crate::text::{format_latency, infeasible_error, join_list, to_ms};
-use concur::{Execution, Quorums, ValidationError};
+use concur::{Execution, Objective, Quorums, ValidationError};
 use concur_core::internal::pluralise;
 
 /// The most placements that a search evaluates.
 pub(crate) const PLACEMENTS_MAX: f64 = 400_000.0;
+/// Uneven placements are tried only if there are then at most this many placements.
+const UNEVEN_PLACEMENTS_MAX: f64 = 10_000.0;
 /// How many candidates of each strategy, quorum and number of replicas are kept.
 const SHORTLIST_MAX: usize = 400;
 
@@ -27,22 +29,31 @@ pub struct RankedCandidate {
 }
 
 impl RankedCandidate {
-    /// Its [`score`](crate::score()).
+    pub(crate) fn new(space: &SearchSpace<'_>, candidate: Candidate) -> Self {
+        let (now_ms, after_ms) = space.healthy_and_worst_ms(Objective::Mean, &candidate);
+        Self { candidate, now_ms, after_ms }
+    }
+
+    /// The [`score`](crate::score()) of its mean latencies.
     pub fn score(&self) -> f64 {
         score(self.now_ms, self.after_ms)
     }
 
-    /// Its score in whole microseconds, so that rounding errors break no tie.
-    pub(crate) fn rounded_score(&self) -> u64 {
-        (self.score() * 1e3).round() as u64
+    /// The score of the scenario's objective in whole microseconds, so that rounding errors break no tie.
+    pub(crate) fn rounded_score(&self, space: &SearchSpace<'_>) -> u64 {
+        let (healthy_ms, worst_ms) = match space.objective() {
+            Objective::Mean | Objective::Throughput => (self.now_ms, self.after_ms),
+            objective => space.healthy_and_worst_ms(objective, &self.candidate),
+        };
+        (score(healthy_ms, worst_ms) * 1e3).round() as u64
     }
 }
 
 /// The quantity that the first pass minimises.
 #[derive(Clone, Copy, PartialEq)]
-enum Objective {
-    /// The mean latency, within the latency goal.
-    Mean,
+enum Criterion {
+    /// The scenario's objective, within the latency goal.
+    Objective,
     /// The write latency of the slowest region.
     SlowestWrite,
 }
@@ -50,36 +61,37 @@ enum Objective {
 /// Returns the best candidates of each strategy and number of replicas that meet the constraints, the best first, and how many
 /// candidates were evaluated.
 pub fn rank_candidates(space: &SearchSpace<'_>) -> (Vec<RankedCandidate>, usize) {
-    let (candidates, evaluated_count) = shortlist(space, Objective::Mean);
-    let rank = |candidate: Candidate| RankedCandidate {
-        now_ms: space.mean_ms(&candidate, &[]),
-        after_ms: space.mean_after_loss_ms(&candidate),
-        candidate,
-    };
-    let mut ranked: Vec<RankedCandidate> = candidates.into_iter().map(rank).collect();
-    // Ties go to the less complex candidate, then to the lower region indexes.
+    let (candidates, evaluated_count) = shortlist(space, Criterion::Objective);
+    let mut ranked: Vec<RankedCandidate> = candidates.into_iter().map(|candidate| RankedCandidate::new(space, candidate)).collect();
+    // Ties go to the less complex candidate, then to more regions, then to the lower region indexes.
     ranked.sort_by_cached_key(|ranked| {
         let candidate = &ranked.candidate;
-        (ranked.rounded_score(), candidate.complexity(), candidate.replicas.clone(), candidate.leader)
+        let position = concur::strategies().iter().position(|strategy| strategy.traits.name == candidate.name());
+        (
+            ranked.rounded_score(space),
+            candidate.complexity(),
+            position,
+            std::cmp::Reverse(candidate.regions().len()),
+            candidate.replicas.clone(),
+            candidate.leader,
+        )
     });
     (ranked, evaluated_count)
 }
 
 /// How many placements [`rank_candidates`] evaluates.
 pub(crate) fn placement_count(space: &SearchSpace<'_>) -> f64 {
-    let count = |&replicas: &usize| {
-        let mut ways = vec![0.0; replicas + 1];
-        ways[0] = 1.0;
-        for (_, replicas_min, replicas_max) in region_bounds(space, replicas) {
-            ways = (0..=replicas)
-                .map(|placed_count| {
-                    (replicas_min..=replicas_max.min(placed_count)).map(|region_count| ways[placed_count - region_count]).sum()
-                })
-                .collect();
-        }
-        ways[replicas]
-    };
-    valid_replica_counts(space).iter().map(count).sum()
+    valid_replica_counts(space).into_iter().map(|count| count_within(&region_bounds(space, count), count)).sum()
+}
+
+/// The number of placements of `replicas` within the [bounds](region_bounds).
+fn count_within(bounds: &[(usize, usize)], replicas: usize) -> f64 {
+    let mut ways = vec![0.0; replicas + 1];
+    ways[0] = 1.0;
+    for &(_, replicas_max) in bounds {
+        ways = (0..=replicas).map(|placed_count| ways[placed_count.saturating_sub(replicas_max)..=placed_count].iter().sum()).collect();
+    }
+    ways[replicas]
 }
 
 /// Explains why [`rank_candidates`] found no candidate, with the best reachable value.
@@ -102,7 +114,7 @@ pub(crate) fn explain_infeasible(space: &SearchSpace<'_>) -> ValidationError {
         return infeasible_error("quorums", problem, "allow other `strategies` or `replicas` under `[candidates]`, or remove the quorums");
     }
     let feasible_candidates =
-        shortlist(space, Objective::SlowestWrite).0.into_iter().map(|candidate| (space.slowest_write_ms(&candidate), candidate));
+        shortlist(space, Criterion::SlowestWrite).0.into_iter().map(|candidate| (space.slowest_write_ms(&candidate), candidate));
     if let Some(((best_ms, best), goal)) = feasible_candidates.min_by(|a, b| a.0.total_cmp(&b.0)).zip(space.goals.write_latency) {
         let (goal, best_ms, title) = (format_latency(to_ms(goal)), best_ms.ceil(), best.strategy.0.traits.title);
         let extent = if space.execution == Execution::Everywhere { " on every member" } else { "" };
@@ -137,6 +149,7 @@ pub(crate) fn explain_infeasible(space: &SearchSpace<'_>) -> ValidationError {
     let losses = join_list(space.losses.iter().map(|lost_regions| space.places.join_names(lost_regions, "and")), "or");
     let problem = match losses.as_str() {
         "" if goal > 0 => format!("{subject} survives the loss of any {}", pluralise(goal, "region")),
+        "" if space.needs_only_zones() => format!("{subject} survives the loss of a zone"),
         "" => format!("{subject} has 1 to {MEMBERS_MAX} replicas and an allowed strategy"),
         losses => format!("{subject} with at most {} keeps a quorum after the loss of {losses}", pluralise(replicas, "replica")),
     };
@@ -147,7 +160,7 @@ fn valid_replica_counts(space: &SearchSpace<'_>) -> Vec<usize> {
     space.counts.iter().copied().filter(|count| (1..=MEMBERS_MAX).contains(count)).collect()
 }
 
-fn shortlist(space: &SearchSpace<'_>, objective: Objective) -> (Vec<Candidate>, usize) {
+fn shortlist(space: &SearchSpace<'_>, criterion: Criterion) -> (Vec<Candidate>, usize) {
     let (mut shortlist, mut evaluated_count) = (Vec::new(), 0);
     for count in valid_replica_counts(space) {
         let mut placements = Vec::new();
@@ -161,16 +174,29 @@ fn shortlist(space: &SearchSpace<'_>, objective: Objective) -> (Vec<Candidate>, 
                     continue;
                 }
                 evaluated_count += pass.templates.len() * if pass.has_leader() { count } else { 1 };
-                if space.survives_losses(replicas, pass.shape) {
-                    let (routing, rtts) =
-                        distances.get_or_insert_with(|| (ClientRouting::new(space, replicas, &[]), ReplicaRtts::new(space, replicas, &[])));
-                    pass.evaluate(space, (index, replicas), routing, rtts, objective);
+                if space.survives_losses(replicas, pass.shape) && !concentrates_risk(space, replicas, pass.shape) {
+                    let (routings, rtts) =
+                        distances.get_or_insert_with(|| (routings(space, replicas), ReplicaRtts::new(space, replicas, &[])));
+                    pass.evaluate(space, (index, replicas), routings, rtts, criterion);
                 }
             }
         }
         shortlist.extend(passes.into_iter().flat_map(|pass| pass.into_candidates(&placements)));
     }
     (shortlist, evaluated_count)
+}
+
+/// Whether an uneven placement stops with its largest region, although the scenario does not settle for zones.
+fn concentrates_risk(space: &SearchSpace<'_>, replicas: &[usize], shape: QuorumShape) -> bool {
+    let QuorumShape::Sizes([prepare, accept, _]) = shape else { return false };
+    let replicas_max = replicas.len().div_ceil(space.regions.len()).max(replicas.len().saturating_sub(prepare.max(accept)));
+    !space.needs_only_zones() && replicas.chunk_by(PartialEq::eq).any(|region| region.len() > replicas_max)
+}
+
+/// The clients' routes to a placement without observers, and with them if some would be nearer.
+fn routings(space: &SearchSpace<'_>, replicas: &[usize]) -> Vec<ClientRouting> {
+    let observers = Some(space.possible_observers(replicas)).filter(|observers| !observers.is_empty());
+    std::iter::once(Vec::new()).chain(observers).map(|observers| ClientRouting::new(space, replicas, &observers, &[])).collect()
 }
 
 /// The first pass for the strategies and quorums that have the same closed form.
@@ -212,27 +238,24 @@ impl FirstPass {
         &mut self,
         space: &SearchSpace<'_>,
         (index, replicas): (usize, &[usize]),
-        routing: &ClientRouting,
+        routings: &[ClientRouting],
         rtts: &mut ReplicaRtts,
-        objective: Objective,
+        criterion: Criterion,
     ) {
         let (template, has_leader) = (&self.templates[0], self.has_leader());
         rtts.set_quorums(replicas, self.shape);
-        // One `lead` list serves all namespaces: each takes the first region in which it has a voter.
-        let preferred_region = space.preferred_leader_regions.iter().find(|region| replicas.contains(region));
-        let may_lead = |&replica: &usize| {
-            let is_first_of_region = replica == 0 || replicas[replica - 1] != replicas[replica];
-            if has_leader { is_first_of_region && preferred_region.is_none_or(|region| *region == replicas[replica]) } else { replica == 0 }
-        };
+        let may_lead = |&replica: &usize| replica == 0 || (has_leader && replicas[replica - 1] != replicas[replica]);
         for leader in (0..replicas.len()).filter(may_lead) {
             rtts.leader = leader;
-            let slowest_ms = || rtts.slowest_write_ms(space, template, routing);
-            let latency_ms = match objective {
-                Objective::SlowestWrite => slowest_ms(),
-                Objective::Mean if space.goals.write_latency.is_some_and(|goal| slowest_ms() > to_ms(goal)) => continue,
-                Objective::Mean => routing.mean_ms(|entry_replica| rtts.operation_ms(space, template, entry_replica)),
+            let latency_ms = |routing: &ClientRouting| {
+                let slowest_ms = || rtts.slowest_write_ms(space, template, routing);
+                match criterion {
+                    Criterion::SlowestWrite => Some(slowest_ms()),
+                    Criterion::Objective if space.goals.write_latency.is_some_and(|goal| slowest_ms() > to_ms(goal)) => None,
+                    Criterion::Objective => Some(rtts.objective_ms(space, space.objective(), template, routing)),
+                }
             };
-            self.shortlisted.push((latency_ms, index, leader));
+            self.shortlisted.extend(routings.iter().filter_map(latency_ms).reduce(f64::min).map(|latency_ms| (latency_ms, index, leader)));
         }
         if self.shortlisted.len() > 10 * SHORTLIST_MAX {
             self.trim();
@@ -255,21 +278,26 @@ impl FirstPass {
     }
 }
 
-/// Each region with the fewest and the most replicas that it may hold. Regions hold several only if there are fewer regions than replicas.
-fn region_bounds(space: &SearchSpace<'_>, count: usize) -> Vec<(usize, usize, usize)> {
+/// Each region with the most replicas that it may hold, in separate zones: a minority, or all if the loss of a zone is the goal. If that
+/// gives too many placements, they are spread evenly.
+fn region_bounds(space: &SearchSpace<'_>, count: usize) -> Vec<(usize, usize)> {
+    let bounds = |replicas_max: usize| -> Vec<(usize, usize)> {
+        space.regions.iter().map(|&region| (region, space.member_counts.as_ref().map_or(replicas_max, |members| members[region]))).collect()
+    };
+    if space.needs_only_zones() {
+        return bounds(count);
+    }
     let even_share = count.div_ceil(space.regions.len().max(1));
-    let replicas_max =
-        |region: usize| space.member_counts.as_ref().map_or(even_share.max(space.required_replicas[region]), |members| members[region]);
-    space.regions.iter().map(|&region| (region, space.required_replicas[region], replicas_max(region))).collect()
+    let uneven_bounds = bounds(even_share.max((count - 1) / 2));
+    if count_within(&uneven_bounds, count) <= UNEVEN_PLACEMENTS_MAX { uneven_bounds } else { bounds(even_share) }
 }
 
-fn enumerate_placements(bounds: &[(usize, usize, usize)], remaining: usize, placement: &mut Vec<usize>, placements: &mut Vec<Vec<usize>>) {
-    let required: usize = bounds.iter().map(|(_, replicas_min, _)| replicas_min).sum();
-    if remaining == 0 && required == 0 {
+fn enumerate_placements(bounds: &[(usize, usize)], remaining: usize, placement: &mut Vec<usize>, placements: &mut Vec<Vec<usize>>) {
+    if remaining == 0 {
         return placements.push(placement.clone());
     }
-    let Some((&(region, replicas_min, replicas_max), rest)) = bounds.split_first().filter(|_| required <= remaining) else { return };
-    for region_count in (replicas_min..=replicas_max.min(remaining)).rev() {
+    let Some((&(region, replicas_max), rest)) = bounds.split_first() else { return };
+    for region_count in (0..=replicas_max.min(remaining)).rev() {
         placement.extend(std::iter::repeat_n(region, region_count));
         enumerate_placements(rest, remaining - region_count, placement, placements);
         placement.truncate(placement.len() - region_count);

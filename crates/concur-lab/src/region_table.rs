@@ -58,6 +58,16 @@ impl RegionTable {
         self.names.iter().position(|known| canonical_name(known) == wanted_identity)
     }
 
+    /// The longest round trip between these regions.
+    pub(crate) fn diameter(&self, regions: &[usize]) -> Duration {
+        regions.iter().flat_map(|&a| regions.iter().map(move |&b| self.round_trips[a][b])).max().unwrap_or_default()
+    }
+
+    /// The cloud region that has this index, or that contains the zone with it.
+    pub(crate) fn cloud_region(&self, index: usize) -> Option<&'static regions::CloudRegion> {
+        regions::find(&self.names[index]).or_else(|| regions::find_by_zone(&self.names[index]))
+    }
+
     /// The weight of each region among these clients.
     pub(crate) fn weights(&self, clients: &[(String, f64)]) -> Vec<f64> {
         let mut weights = vec![0.0; self.names.len()];

@@ -7,7 +7,7 @@ mod operations;
 
 use crate::comparison::Comparison;
 use crate::successive_halving::SearchError;
-use concur_viz::{Annotated, ConfirmedCrossovers, Page, Picture, Section};
+use concur_viz::{Annotated, Page, Picture, Section};
 
 /// Builds one figure of a comparison.
 type FigureBuilder = fn(&Comparison<'_>) -> Result<Box<dyn Picture>, SearchError>;
@@ -40,7 +40,7 @@ pub const FIGURES: &[(&str, FigureBuilder)] = &{
 #[doc(hidden)]
 pub const PICTURES: [(&str, FigureBuilder); 10] = [
     ("front", |comparison| Ok(Box::new(comparison.pareto_front()))),
-    ("flip", |comparison| Ok(Box::new(ConfirmedCrossovers(comparison.conflict_crossovers())))),
+    ("flip", |comparison| Ok(Box::new(comparison.crossover_figure()))),
     ("who-pays", |comparison| Ok(Box::new(Annotated { picture: comparison.region_latencies(), note: "These are mean latencies.".into() }))),
     ("tail", |comparison| Ok(Box::new(Annotated { picture: comparison.tail_latency(), note: comparison.tail_note() }))),
     ("fault", |comparison| Ok(Box::new(Annotated { picture: comparison.fault_timeline()?, note: failures::PROBE_NOTE.into() }))),
@@ -78,7 +78,7 @@ impl Comparison<'_> {
                     format!("{} by closed forms, {} in the simulator with the real protocols", self.seen, self.standings.len()),
                 ),
                 ("Seeds".into(), format!("{} for the recommended candidate, from {}", self.best().now.len(), self.runner.first_seed)),
-                ("Latencies".into(), "weighted by each region's share of the clients, who use the nearest replica".into()),
+                ("Latencies".into(), "weighted by each region's share of the clients, who use the nearest member".into()),
                 ("Figures".into(), "of the default namespace".into()),
                 ("Made by".into(), concat!("concur lab ", env!("CARGO_PKG_VERSION")).into()),
             ],

@@ -6,7 +6,8 @@ use crate::commands::ClusterCommands;
 use crate::comparison::Comparison;
 use crate::curve::Crossover;
 use crate::distribution::Distribution;
-use crate::namespaces::jurisdiction_cost_ms;
+use crate::namespaces::{etcd_namespace, jurisdiction_cost_ms};
+use crate::objective::{objective_value, relative_gain};
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use concur::{Execution, Fanout, Order, Quorums};
 use serde::{Serialize, Serializer};
@@ -31,6 +32,42 @@ pub struct SearchResult {
     pub system_toml: String,
     /// The commands that apply the recommendations to a running cluster.
     pub commands: ClusterCommands,
+    /// The name of the objective by which candidates were ranked.
+    pub objective: &'static str,
+    /// The gain over today's system, if the scenario names one.
+    pub baseline: Option<BaselineGain>,
+    /// The timeouts of the recommended system.
+    pub timeouts: RecommendedTimeouts,
+}
+
+/// Today's system beside the recommendation for the default namespace.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct BaselineGain {
+    /// Today's system and its latencies.
+    pub system: Recommendation,
+    /// The same as a row, with the rank 0.
+    pub row: ResultRow,
+    /// Its healthy value of the objective: ms, or operations per second.
+    pub value: f64,
+    /// The recommendation's value.
+    pub recommended_value: f64,
+    /// The share of `value` by which the recommendation is better. It may be negative if today's system misses a constraint.
+    pub gain: f64,
+    /// Whether today's system is the recommendation.
+    pub is_kept: bool,
+}
+
+/// The timeouts that suit the distances between all nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct RecommendedTimeouts {
+    /// The heartbeat interval.
+    pub heartbeat_ms: f64,
+    /// The election timeout.
+    pub election_ms: f64,
+    /// The timeout of requests.
+    pub request_ms: f64,
 }
 
 /// The recommendation for one namespace.
@@ -41,8 +78,12 @@ pub struct Recommendation {
     pub namespace: String,
     /// The strategy's name.
     pub strategy: &'static str,
-    /// The region of each replica.
+    /// The region of each voter.
     pub regions: Vec<String>,
+    /// The region of each observer.
+    pub observers: Vec<String>,
+    /// The healthy value of the objective: ms, or operations per second.
+    pub objective_value: f64,
     /// The leader's region.
     pub leader: Option<String>,
     /// The sizes of the prepare, accept and fast quorums, unless they are the strategy's own.
@@ -79,7 +120,7 @@ pub struct RegionLatency {
     pub region: String,
     /// Its share of the clients.
     pub share: f64,
-    /// The region of the replica to which they connect.
+    /// The region of the voter or observer to which they connect.
     pub nearest_replica: String,
     /// The latency of their writes.
     pub writes: Option<LatencySummary>,
@@ -132,7 +173,7 @@ pub struct ResultRow {
     pub p99_ms: f64,
     /// The bytes between regions for each operation.
     pub far_bytes: f64,
-    /// The [`score`](crate::score()).
+    /// The [`score`](crate::score()) of the objective; for throughput, of the ms that 100,000 operations take.
     pub score: f64,
     /// Its standard error.
     pub error: f64,
@@ -152,7 +193,7 @@ impl Comparison<'_> {
     pub fn recommendations(&self) -> Vec<Recommendation> {
         let etcd_namespace = Some(self.system().etcd_namespace).filter(|name| !name.is_empty()).unwrap_or(DEFAULT_NAMESPACE.into());
         let others = self.assignments.iter().map(|assignment| Recommendation {
-            jurisdiction_cost_ms: jurisdiction_cost_ms(&self.unconstrained_space, assignment),
+            jurisdiction_cost_ms: jurisdiction_cost_ms(&self.space, assignment),
             ..Recommendation::new(&assignment.space, &assignment.result, &etcd_namespace)
         });
         std::iter::once(Recommendation::new(&self.space, self.best(), &etcd_namespace)).chain(others).collect()
@@ -161,6 +202,20 @@ impl Comparison<'_> {
     /// The commands that apply the recommendations to a running cluster.
     pub fn commands(&self) -> ClusterCommands {
         ClusterCommands::new(&self.system(), &self.recommendations())
+    }
+
+    /// The gain over today's system, if the scenario names one.
+    pub fn baseline(&self) -> Option<BaselineGain> {
+        let (baseline, objective) = (self.baseline.as_ref()?, self.space.objective());
+        let [value, recommended_value] = [&baseline.result, self.best()].map(|result| objective_value(objective, &result.now));
+        Some(BaselineGain {
+            system: Recommendation::new(&baseline.space, &baseline.result, etcd_namespace(self.space.scenario)),
+            row: ResultRow::new(&baseline.space, 0, &baseline.result),
+            value,
+            recommended_value,
+            gain: relative_gain(objective, value, recommended_value),
+            is_kept: baseline.is_kept,
+        })
     }
 
     /// One row for each simulated candidate of the default namespace.
@@ -187,10 +242,11 @@ impl Recommendation {
                     sample.is_read == is_read && region_index.is_none_or(|region_index| sample.place == region_index)
                 }))
             };
+        let members = space.member_regions(candidate);
         let region = |&(region_index, share): &(usize, f64)| RegionLatency {
             region: name(region_index),
             share,
-            nearest_replica: name(candidate.replicas[space.nearest_replica(&candidate.replicas, &[], region_index).1]),
+            nearest_replica: name(members[space.nearest_replica(&members, &[], region_index).1]),
             writes: summary(false, Some(region_index)),
             reads: summary(true, Some(region_index)),
         };
@@ -198,6 +254,8 @@ impl Recommendation {
             namespace: space.namespace.clone(),
             strategy: candidate.name(),
             regions: candidate.replicas.iter().copied().map(name).collect(),
+            observers: space.observers(candidate).into_iter().map(name).collect(),
+            objective_value: objective_value(space.objective(), &result.now),
             leader: candidate.leader_region().map(name),
             quorums: candidate.custom_sizes(),
             quorums_by_region: candidate.quorum_rule() == Quorums::ByRegion,

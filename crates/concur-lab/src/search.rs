@@ -1,8 +1,9 @@
 //! `Search` runs the steps of the lab in order.
 
+use crate::baseline::Baseline;
 use crate::comparison::Comparison;
 use crate::curve::{AXES, Curve, RUNS_PER_STRATEGY, contenders_within_budget};
-use crate::namespaces::{assign_namespaces, constrained_namespaces, reserve_regions};
+use crate::namespaces::{assign_namespaces, check_feasible, is_constrained, node_regions};
 use crate::parallel::Progress;
 use crate::placements::{PLACEMENTS_MAX, RankedCandidate, explain_infeasible, placement_count, rank_candidates};
 use crate::search_space::SearchSpace;
@@ -21,13 +22,12 @@ pub struct Search<'s> {
     space: SearchSpace<'s>,
     runner: Runner<'s>,
     crossovers: bool,
-    ranking: OnceLock<Result<Ranking<'s>, ValidationError>>,
+    ranking: OnceLock<Result<Ranking, ValidationError>>,
 }
 
 /// The result of the closed forms for the default namespace.
 #[derive(Debug, Clone)]
-struct Ranking<'s> {
-    space: SearchSpace<'s>,
+struct Ranking {
     /// The ranked candidates; never empty.
     candidates: Vec<RankedCandidate>,
     evaluated_count: usize,
@@ -132,16 +132,30 @@ impl<'s> Search<'s> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn run(self) -> Result<Comparison<'s>, SearchError> {
-        let Ranking { mut space, candidates, evaluated_count } = self.ranking()?.clone();
-        let Self { space: unconstrained_space, runner, crossovers, .. } = self;
+        let Ranking { candidates, evaluated_count } = self.ranking()?.clone();
+        let Self { mut space, runner, crossovers, .. } = self;
         let curve_runs = if crossovers { RUNS_PER_STRATEGY } else { 0 };
         runner.expect_runs(
             ESTIMATED_RUNS.0 + ESTIMATED_RUNS.1 * space.scenario.system.namespaces.len() + curve_runs * space.strategies.len(),
         );
-        let results = runner.run_with_best_volume(&mut space, &candidates)?;
-        let assignments = assign_namespaces(&unconstrained_space, &results[0].ranked.candidate, |space, ranked| {
+        let stated_space = space.clone();
+        let mut results = runner.run_with_best_volume(&mut space, &candidates)?;
+        let baseline =
+            space.scenario.baseline.as_ref().map(|design| Baseline::simulate(&runner, &stated_space, design, &results[0])).transpose()?;
+        if let Some(kept) = baseline.as_ref().filter(|baseline| baseline.is_kept) {
+            if space.volume != stated_space.volume {
+                // All rows have the recommendation's volume.
+                results = runner.run_successive_halving(&stated_space, &candidates).unwrap_or_default();
+            }
+            results.retain(|result| result.ranked.candidate != kept.result.ranked.candidate);
+            results.insert(0, kept.result.clone());
+            space = kept.space.clone();
+        }
+        let mut assignments = assign_namespaces(&space, &results[0].ranked.candidate, |space, ranked| {
             Ok(runner.run_with_best_volume(space, ranked)?.swap_remove(0))
         })?;
+        space.cluster_diameter = space.places.diameter(&node_regions(&space, &results[0].ranked.candidate, &assignments));
+        assignments.iter_mut().for_each(|assignment| assignment.space.cluster_diameter = space.cluster_diameter);
         let is_tie = results[1..].iter().any(|other| other.is_as_good_as(&results[0]));
         let (curves, confirmed_crossovers) = Default::default();
         let mut comparison = Comparison {
@@ -151,7 +165,7 @@ impl<'s> Search<'s> {
             curves,
             flips: confirmed_crossovers,
             space,
-            unconstrained_space,
+            baseline,
             runner,
             candidates,
             assignments,
@@ -169,10 +183,12 @@ impl<'s> Search<'s> {
         Ok(comparison)
     }
 
-    fn ranking(&self) -> Result<&Ranking<'s>, ValidationError> {
+    fn ranking(&self) -> Result<&Ranking, ValidationError> {
         let rank = || {
+            let (space, scenario) = (&self.space, self.space.scenario);
             // A constrained namespace is ranked with and without its constraint.
-            let placements = placement_count(&self.space) * (1 + 2 * constrained_namespaces(self.space.scenario).len()) as f64;
+            let constrained_count = scenario.system.namespaces.iter().filter(|namespace| is_constrained(scenario, namespace)).count();
+            let placements = placement_count(space) * (1 + 2 * constrained_count) as f64;
             if placements > PLACEMENTS_MAX {
                 let problem = format!(
                     "there are about {} placements, and the limit is {}",
@@ -181,9 +197,10 @@ impl<'s> Search<'s> {
                 );
                 return Err(limit_error("candidates", problem, "name fewer `regions` or `replicas` under `[candidates]`"));
             }
-            let space = reserve_regions(&self.space)?;
-            let (candidates, evaluated_count) = rank_candidates(&space);
-            if candidates.is_empty() { Err(explain_infeasible(&space)) } else { Ok(Ranking { space, candidates, evaluated_count }) }
+            scenario.baseline.iter().try_for_each(|design| space.resolve(design).map(drop))?;
+            check_feasible(space)?;
+            let (candidates, evaluated_count) = rank_candidates(space);
+            if candidates.is_empty() { Err(explain_infeasible(space)) } else { Ok(Ranking { candidates, evaluated_count }) }
         };
         self.ranking.get_or_init(rank).as_ref().map_err(Clone::clone)
     }

@@ -6,17 +6,19 @@ use crate::region_table::RegionTable;
 use crate::text::{infeasible_error, join_list, limit_error, to_ms};
 use crate::volume_choice::VolumeChoice;
 use concur::{
-    Api, DecisionMaking, Execution, FailureScenario, Fanout, Goals, Network, Order, Quorums, Scenario, Timeouts, ValidationError, Workload,
+    Api, DecisionMaking, Execution, FailureDomain, FailureScenario, Fanout, Goals, Network, Objective, Order, Quorums, Scenario,
+    ValidationError, Workload,
 };
+use concur_core::Ordering;
 use concur_core::internal::pluralise;
-use concur_core::{Ordering, Phase, nearest_quorum_rtt};
 use std::time::Duration;
 
 /// The numbers of replicas that are tried if the file names none.
 const DEFAULT_REPLICA_COUNTS: [usize; 2] = [3, 5];
-/// The most members of a system.
+/// The most voters of a namespace.
 pub(crate) const MEMBERS_MAX: usize = 9;
 const FAILURES_MAX: usize = 8;
+const KEYS_MAX: usize = 1_000_000;
 const NAMESPACES_MAX: usize = 12;
 pub(crate) const DEFAULT_NAMESPACE: &str = "default";
 /// The weight of the healthy latency in a [`score`].
@@ -52,19 +54,21 @@ pub struct SearchSpace<'s> {
     pub(crate) volume: VolumeChoice,
     /// The quorums, unless the search chooses them.
     pub(crate) stated_quorums: Option<Quorums>,
-    /// By region, how many replicas other namespaces need there.
-    pub(crate) required_replicas: Vec<usize>,
-    /// By region, how many members there are, once the default namespace has decided that.
+    /// By region, how many nodes there are, if the namespace must use existing ones.
     pub(crate) member_counts: Option<Vec<usize>>,
-    /// The preferred regions of leaders that earlier namespaces have decided.
-    pub(crate) preferred_leader_regions: Vec<usize>,
+    /// A candidate whose observers are given, and their regions.
+    pub(crate) stated_observers: Option<(Candidate, Vec<usize>)>,
+    /// The longest round trip between the nodes of all namespaces, once they are placed. They share their timeouts.
+    pub(crate) cluster_diameter: Duration,
+    /// The workload's [`shared_key_conflict_rate`].
+    pub(crate) shared_key_conflicts: f64,
     /// The bandwidth between regions in bits per second; 0 is unlimited.
     pub(crate) bandwidth_table: Vec<Vec<u64>>,
     /// The round trips in ms.
     pub(crate) rtt_ms: Vec<Vec<f64>>,
 }
 
-/// The number by which candidates are ranked: three quarters of the healthy mean latency and one quarter of that under the worst fault.
+/// The number by which candidates are ranked: three quarters of the healthy latency and one quarter of that under the worst fault.
 /// The healthy latency alone would put a spare voter into the farthest region.
 pub fn score(healthy_ms: f64, under_fault_ms: f64) -> f64 {
     healthy_ms * HEALTHY_WEIGHT + under_fault_ms * (1.0 - HEALTHY_WEIGHT)
@@ -118,13 +122,16 @@ impl<'s> SearchSpace<'s> {
                 Network::InProcess => VolumeChoice::Stated(Fanout::Broadcast),
             },
             stated_quorums,
-            required_replicas: vec![0; all_regions.len()],
+
             member_counts: None,
-            preferred_leader_regions: Vec::new(),
+            stated_observers: None,
+            cluster_diameter: Duration::ZERO,
+            shared_key_conflicts: shared_key_conflict_rate(&scenario.workload),
             bandwidth_table: bandwidth_table(scenario, &region_table)?,
             rtt_ms: region_table.round_trips.iter().map(|row| row.iter().copied().map(to_ms).collect()).collect(),
             places: region_table.clone(),
         };
+        space.goals.regions_lost = space.goals.regions_lost.max(usize::from(candidates.survive == Some(FailureDomain::Region)));
         space.set_regions(if candidates.regions.is_empty() { all_regions } else { candidates.regions.iter().map(region_index).collect() });
         space.set_order(candidates.order, scenario.system.etcd_namespace == DEFAULT_NAMESPACE)?;
         Ok(space)
@@ -133,14 +140,11 @@ impl<'s> SearchSpace<'s> {
     /// Sets the regions that may hold replicas, and the losses that follow from them.
     pub(crate) fn set_regions(&mut self, regions: Vec<usize>) {
         self.regions = sorted_unique(regions);
-        let lost_regions = |failure: &FailureScenario| match failure {
-            FailureScenario::Lose(names) => Some(sorted_unique(names.iter().filter_map(|name| self.places.find(name)).collect())),
-            _ => None,
-        };
-        let losses: Vec<Vec<usize>> = self.scenario.fears.iter().filter_map(lost_regions).collect();
-        // Fewer than three regions cannot survive the loss of each.
-        let is_any_loss = losses.is_empty() && self.regions.len() >= 3;
-        self.losses = if is_any_loss { self.regions.iter().map(|&region| vec![region]).collect() } else { losses };
+        self.losses = self.required_losses();
+    }
+
+    pub(crate) fn objective(&self) -> Objective {
+        self.scenario.candidates.objective
     }
 
     /// Sets the order that the file states, or else a total one if the clients need it. Clients of the etcd API are assumed to.
@@ -159,49 +163,19 @@ impl<'s> SearchSpace<'s> {
         self.order.unwrap_or(if strategy.0.traits.order == Ordering::Total { Order::Total } else { Order::PerKey })
     }
 
-    /// The longest round trip between a candidate's replicas.
-    pub(crate) fn diameter(&self, candidate: &Candidate) -> Duration {
-        let row = |&a: &usize| candidate.replicas.iter().map(move |&b| self.places.round_trips[a][b]);
-        candidate.replicas.iter().flat_map(row).max().unwrap_or_default()
-    }
-
-    /// The election timeout of a candidate: the file's own if the distances allow it, or else ten round trips.
-    pub(crate) fn election_timeout(&self, candidate: &Candidate) -> Duration {
-        let (configured, diameter) = (self.scenario.system.timeouts.election, self.diameter(candidate));
-        let is_configured_usable = configured != Timeouts::default().election && configured >= diameter * 5;
-        if is_configured_usable {
-            configured
-        } else {
-            configured.max(Duration::from_millis((diameter * 10).as_micros().div_ceil(100_000) as u64 * 100))
-        }
-    }
-
-    /// The heartbeat interval that goes with an election timeout: the file's own, or else a tenth of the timeout. A protocol with a fast
-    /// path waits half an interval for its fast quorum after the slow one has replied, so the interval is at least twice that wait.
-    pub(crate) fn heartbeat_interval(&self, candidate: &Candidate, election_timeout: Duration) -> Duration {
-        let (configured, quorums) = (self.scenario.system.timeouts.heartbeat, candidate.quorum_system());
-        let wait = |&from: &usize| {
-            let row: Vec<Duration> = candidate.replicas.iter().map(|&to| self.places.round_trips[from][to]).collect();
-            nearest_quorum_rtt(&quorums, Phase::Fast, &row).saturating_sub(nearest_quorum_rtt(&quorums, Phase::Accept, &row))
-        };
-        let has_fast_path = candidate.strategy.0.traits.delay == concur_core::CommitPath::Fast;
-        let wait = candidate.replicas.iter().map(wait).max().filter(|_| has_fast_path).unwrap_or_default();
-        let derived_interval =
-            (election_timeout / 10).max(Duration::from_millis((wait.as_millis() as u64).saturating_mul(2).saturating_add(10)));
-        if configured == Timeouts::default().heartbeat { derived_interval } else { configured }.min(election_timeout / 3)
-    }
-
-    /// A candidate's regions, leader and quorums: "in ohio, virginia and oregon, led from ohio".
+    /// A candidate's regions, leader, quorums and observers: "in ohio, virginia and oregon, led from ohio".
     pub(crate) fn describe_placement(&self, candidate: &Candidate) -> String {
         let region = |group: &[usize]| match (group.len(), &self.places.names[group[0]]) {
             (1, name) => name.clone(),
             (count, name) => format!("{name} ({count} replicas)"),
         };
-        format!(
-            "in {}{}",
-            join_list(candidate.replicas.chunk_by(PartialEq::eq).map(region), "and"),
-            candidate.describe_leader_and_quorums(self)
-        )
+        let observers = match &self.observers(candidate)[..] {
+            [] => String::new(),
+            [region] => format!(", plus an observer in {}", self.places.names[*region]),
+            regions => format!(", plus observers in {}", self.places.join_names(regions, "and")),
+        };
+        let voters = join_list(candidate.replicas.chunk_by(PartialEq::eq).map(region), "and");
+        format!("in {voters}{}{observers}", candidate.describe_leader_and_quorums(self))
     }
 }
 
@@ -236,6 +210,13 @@ pub(crate) fn client_shares(region_table: &RegionTable, clients: &[(String, f64)
         .then(|| weights.iter().enumerate().filter(|(_, weight)| **weight > 0.0).map(|(region, weight)| (region, weight / total)).collect())
 }
 
+/// The share of operations on one hot key at which two operations collide as often as they do on a workload's shared keys.
+pub(crate) fn shared_key_conflict_rate(workload: &Workload) -> f64 {
+    let weights = (1..=workload.shared_keys()).map(|rank| (rank as f64).powf(-workload.skew));
+    let (sum, square_sum) = weights.fold((0.0, 0.0), |(sum, square_sum), weight| (sum + weight, square_sum + weight * weight));
+    if sum > 0.0 { f64::sqrt(square_sum) / sum } else { 0.0 }
+}
+
 fn sorted_unique(mut numbers: Vec<usize>) -> Vec<usize> {
     numbers.sort_unstable();
     numbers.dedup();
@@ -261,6 +242,7 @@ fn bandwidth_table(scenario: &Scenario, region_table: &RegionTable) -> Result<Ve
 fn check_limits(scenario: &Scenario) -> Result<(), ValidationError> {
     let workloads =
         std::iter::once(&scenario.workload).chain(scenario.namespaces.iter().filter_map(|namespace| namespace.workload.as_ref()));
+    let keys = workloads.clone().map(Workload::shared_keys).max().unwrap_or_default();
     let value_bytes = workloads.map(|workload| workload.value_bytes).max().unwrap_or_default();
     let request_bytes_max = scenario.system.limits.request_bytes_max;
     if value_bytes > request_bytes_max {
@@ -268,6 +250,7 @@ fn check_limits(scenario: &Scenario) -> Result<(), ValidationError> {
         return Err(infeasible_error("workload.value_bytes", problem, "raise `limits.request_bytes_max`"));
     }
     let limits = [
+        ("workload.keys", keys, KEYS_MAX, "shared keys", "use the limit; further keys hardly change the conflicts"),
         ("failure", scenario.fears.len(), FAILURES_MAX, "failure scenarios", "keep the most likely ones"),
         ("namespace", scenario.system.namespaces.len(), NAMESPACES_MAX, "namespaces", "keep one namespace for each kind of data"),
     ];

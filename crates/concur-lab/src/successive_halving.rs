@@ -4,12 +4,13 @@
 use crate::candidate::Candidate;
 use crate::candidate_result::CandidateResult;
 use crate::downscale::{ScaledWorkload, service_time_s};
+use crate::objective::{convert_score, objective_value};
 use crate::parallel::{Progress, parallel_map};
 use crate::placements::RankedCandidate;
 use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use crate::text::{error_finding, format_approximate};
 use crate::trial::{Conditions, Trial, run_trial};
-use concur::{Order, ValidationError};
+use concur::{Objective, Order, ValidationError};
 use concur_sim::load::LoadError;
 use std::fmt;
 use std::ops::Range;
@@ -22,6 +23,8 @@ const NAMESPACE_ROUNDS: [(usize, u64); 2] = [(4, 1), (2, 2)];
 const ROUND_EVENTS_MAX: f64 = 500_000.0;
 /// The multiple of the scenario's rate that is offered to measure a capacity.
 const OVERLOAD_FACTOR: f64 = 1.5;
+/// The multiple of one replica's capacity that is offered to measure the peak throughput.
+const SATURATION_FACTOR: f64 = 8.0;
 /// A closed loop whose operations would queue for longer is not simulated.
 const QUEUEING_MAX_S: f64 = 600.0;
 
@@ -78,7 +81,7 @@ impl Runner<'_> {
     ) -> Result<Vec<CandidateResult>, SearchError> {
         let rounds: &[_] = if space.namespace == DEFAULT_NAMESPACE { &DEFAULT_ROUNDS } else { &NAMESPACE_ROUNDS };
         let mut remaining: Vec<CandidateResult> =
-            self.filter_by_capacity(space, select_candidates(ranked))?.into_iter().map(CandidateResult::new).collect();
+            self.filter_by_capacity(space, select_candidates(space, ranked))?.into_iter().map(CandidateResult::new).collect();
         let (mut eliminated, mut seeds_start) = (Vec::new(), 0_u64);
         for &(count, seeds) in rounds {
             eliminated.splice(0..0, remaining.split_off(count.min(remaining.len())));
@@ -93,11 +96,38 @@ impl Runner<'_> {
             seeds_start = seeds_end;
         }
         remaining.extend(eliminated.into_iter().filter(|result| !result.now.is_empty()));
-        // Of those within a standard error of the best, the least complex is recommended.
-        let tied_results = remaining.iter().enumerate().filter(|(rank, result)| *rank == 0 || result.is_as_good_as(&remaining[0]));
-        let simplest_rank = tied_results.min_by_key(|(_, result)| result.ranked.candidate.complexity()).map_or(0, |(rank, _)| rank);
-        remaining[..=simplest_rank].rotate_right(1);
-        Ok(remaining)
+        // Of those that are close to the best, the least complex is recommended. It must still be close with all seeds.
+        loop {
+            let close_results = remaining.iter().enumerate().filter(|(rank, result)| *rank == 0 || result.can_replace(&remaining[0]));
+            let rank = close_results.min_by_key(|(_, result)| result.ranked.candidate.complexity()).map_or(0, |(rank, _)| rank);
+            let missing_seeds = remaining[rank].now.len() as u64..seeds_start;
+            if missing_seeds.is_empty() {
+                remaining[..=rank].rotate_right(1);
+                return Ok(remaining);
+            }
+            self.run_round(space, &mut remaining[rank..=rank], missing_seeds)?;
+        }
+    }
+
+    /// Runs trials, and scores them by the scenario's objective.
+    fn run_scored(&self, space: &SearchSpace<'_>, mut runs: Vec<TrialSpec<'_>>) -> Result<Vec<Trial>, LoadError> {
+        let (objective, mut trials) = (space.objective(), self.run(space, &runs)?);
+        if objective == Objective::Throughput {
+            let mut closed_loop = space.clone();
+            (closed_loop.workload.clients, closed_loop.workload.rate) = (1, None);
+            for (candidate, conditions, _) in &mut runs {
+                let latency_s = ScaledWorkload::new(&closed_loop, candidate, 1.0, conditions.reads, &conditions.lost).slowest_s;
+                conditions.load = SATURATION_FACTOR * latency_s / service_time_s(space, candidate, conditions.reads);
+            }
+            trials
+                .iter_mut()
+                .zip(self.run(&closed_loop, &runs)?)
+                .for_each(|(trial, saturated)| trial.capacity = Some(saturated.throughput));
+        }
+        for trial in &mut trials {
+            trial.objective_ms = Some(convert_score(objective, objective_value(objective, std::slice::from_ref(trial))));
+        }
+        Ok(trials)
     }
 
     pub(crate) fn run_round(&self, space: &SearchSpace<'_>, remaining: &mut [CandidateResult], seeds: Range<u64>) -> Result<(), LoadError> {
@@ -112,7 +142,7 @@ impl Runner<'_> {
                 labels.extend(seeds.clone().map(|_| (index, fault.clone())));
             }
         }
-        let trials = self.run(space, &runs)?;
+        let trials = self.run_scored(space, runs)?;
         for ((index, fault), trial) in labels.into_iter().zip(trials) {
             let result = &mut remaining[index];
             match fault.map(|fault| (result.after.iter().position(|(known, _)| *known == fault), fault)) {
@@ -161,7 +191,7 @@ impl Runner<'_> {
 
 /// The candidates to simulate: first the best of each protocol family (same commit path and order), then the best of each other size and
 /// quorum. Custom quorums are left out if their best candidate only ties with one of the same family and size.
-fn select_candidates(ranked: &[RankedCandidate]) -> Vec<RankedCandidate> {
+fn select_candidates(space: &SearchSpace<'_>, ranked: &[RankedCandidate]) -> Vec<RankedCandidate> {
     let family = |ranked: &RankedCandidate| (ranked.candidate.strategy.0.traits.delay, ranked.candidate.order == Order::Total);
     let size = |ranked: &RankedCandidate| (family(ranked), ranked.candidate.replicas.len());
     let (mut family_leaders, mut variants, mut ties): (Vec<&RankedCandidate>, Vec<&RankedCandidate>, Vec<&RankedCandidate>) =
@@ -171,7 +201,7 @@ fn select_candidates(ranked: &[RankedCandidate]) -> Vec<RankedCandidate> {
         if same_size().any(|other| other.candidate.quorums == candidate.candidate.quorums) {
             continue;
         }
-        if candidate.candidate.quorums.is_some() && same_size().any(|other| other.rounded_score() == candidate.rounded_score()) {
+        if candidate.candidate.quorums.is_some() && same_size().any(|other| other.rounded_score(space) == candidate.rounded_score(space)) {
             ties.push(candidate);
         } else if family_leaders.iter().any(|other| family(other) == family(candidate)) {
             variants.push(candidate);
@@ -179,6 +209,9 @@ fn select_candidates(ranked: &[RankedCandidate]) -> Vec<RankedCandidate> {
             family_leaders.push(candidate);
         }
     }
+    // The simplest candidate may be recommended, so it is always simulated.
+    let least_complexity = ranked.iter().map(|ranked| ranked.candidate.complexity()).min();
+    variants.sort_by_key(|ranked| Some(ranked.candidate.complexity()) != least_complexity);
     family_leaders.into_iter().chain(variants).take(DEFAULT_ROUNDS[0].0).cloned().collect()
 }
 

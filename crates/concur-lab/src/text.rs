@@ -24,8 +24,12 @@ pub(crate) fn format_percent(share: f64) -> String {
 
 /// A number to two significant digits.
 pub(crate) fn format_approximate(number: f64) -> String {
+    Unit::Count.text(round_approximately(number))
+}
+
+pub(crate) fn round_approximately(number: f64) -> f64 {
     let unit = 10f64.powf(number.max(1.0).log10().floor() - 1.0);
-    Unit::Count.text(if number < 10.0 { number } else { (number / unit).round() * unit })
+    if number < 10.0 { number } else { (number / unit).round() * unit }
 }
 
 /// Joins items as "a", "a and b" or "a, b and c", with the given conjunction.

@@ -8,7 +8,7 @@ use crate::search_space::SearchSpace;
 use crate::text::to_ms;
 use concur::{Execution, Fanout, Freshness, Level, Limits, Order, Quorums};
 use concur_kv::Ordering;
-use concur_sim::load::{Clients, Keys, Load, LoadError, LoadFault, LoadResult};
+use concur_sim::load::{Clients, Load, LoadError, LoadFault, LoadResult};
 use std::time::Duration;
 
 /// The parameters in which a run may differ from the scenario.
@@ -79,9 +79,17 @@ pub struct Trial {
     pub samples: Vec<Sample>,
     /// The number of simulated events, which measures the cost of the run.
     pub events: u64,
+    /// The operations per second at saturation, if a search measured them for its objective.
+    pub capacity: Option<f64>,
+    /// The time in ms by which a search scored the run, according to its objective. If `None`, the mean counts.
+    pub objective_ms: Option<f64>,
 }
 
 impl Trial {
+    pub(crate) fn scored_ms(&self) -> f64 {
+        self.objective_ms.unwrap_or(self.mean_ms)
+    }
+
     /// A quantile of the latency in ms, with each region counted by its share of clients.
     pub fn quantile_ms(&self, share: f64) -> f64 {
         if !self.samples.is_empty() {
@@ -132,6 +140,7 @@ pub fn run_trial(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &Co
         unanswered: (load_result.unanswered as f64 * scale.operation_factor) as usize,
         samples,
         events: load_result.events,
+        ..Trial::default()
     })
 }
 
@@ -140,8 +149,8 @@ pub fn build_load(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &C
     let (workload, system, scale) = (&space.workload, &space.scenario.system, scale_workload(space, candidate, conditions));
     let seconds = |seconds: f64| Duration::try_from_secs_f64(seconds).unwrap_or(FOREVER).min(FOREVER * 100);
     let diameter = space.diameter(candidate);
-    let lost_replicas: Vec<usize> =
-        (0..candidate.replicas.len()).filter(|&replica| conditions.lost.contains(&candidate.replicas[replica])).collect();
+    let members = space.member_regions(candidate);
+    let lost_replicas: Vec<usize> = (0..members.len()).filter(|&member| conditions.lost.contains(&members[member])).collect();
     let is_cut = conditions.troubles.iter().any(|fault| matches!(fault, LoadFault::Cut { from: Duration::ZERO, .. }));
     let is_healthy = lost_replicas.is_empty() && !is_cut;
     // A fault from the beginning only has to be detected, which a short timeout does with fewer events.
@@ -175,6 +184,7 @@ pub fn build_load(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &C
     };
     Load {
         replicas: candidate.replicas.clone(),
+        observers: members[candidate.replicas.len()..].to_vec(),
         quorums: candidate.custom_sizes(),
         quorums_by_region: candidate.quorum_rule() == Quorums::ByRegion,
         leader,
@@ -182,7 +192,7 @@ pub fn build_load(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &C
         thrifty: space.volume.fanout() == Fanout::Thrifty,
         executes_everywhere: space.execution == Execution::Everywhere,
         clients: scale.clients.iter().map(clients).collect(),
-        keys: Keys { hot_per_million: (scale.conflict_rate(conflicts) * 1e6).round() as u32, ..Keys::default() },
+        keys: scale.keys(space, conflicts),
         conflicting_clients,
         staleness_bound,
         value_bytes: scale.value_bytes,

@@ -1,14 +1,16 @@
-//! The verdict in sentences: warnings, the recommended system, its latencies and costs, the runner-up, and the crossovers.
+//! The verdict in sentences: the gain, warnings, the recommended system, its latencies and costs, the runner-up, and the crossovers.
+
+mod tradeoffs;
 
 use crate::candidate_result::CandidateResult;
 use crate::comparison::Comparison;
 use crate::curve::{Axis, Crossover};
-use crate::placements::rank_candidates;
-use crate::result::{LatencySummary, Recommendation, SearchResult};
+use crate::objective::{convert_score, format_objective, objective_noun};
+use crate::result::{LatencySummary, Recommendation, RecommendedTimeouts, SearchResult};
 use crate::search_space::SearchSpace;
-use crate::text::{capitalise, format_approximate, format_latency, format_percent, join_list};
+use crate::text::{capitalise, format_approximate, format_latency, format_percent, join_list, to_ms};
 use crate::volume_choice::VolumeChoice;
-use concur::{Execution, Fanout, Member, Order, Quorums, RoundTripSource};
+use concur::{Execution, Fanout, Member, Objective, Order, Quorums, RoundTripSource};
 use concur_core::internal::pluralise;
 
 /// The most regions that a sentence lists as estimated.
@@ -27,23 +29,27 @@ impl Comparison<'_> {
             close: self.close,
             commands: self.commands(),
             system_toml: self.system_toml(),
+            objective: self.space.objective().name(),
+            baseline: self.baseline(),
+            timeouts: self.timeouts(),
         }
     }
 
-    /// The verdict, one topic in each string. Warnings that the recommendation defeats the scenario's purpose come first.
+    /// The verdict, one topic in each string. The gain over today's system comes first, and then the warnings.
     pub fn verdict(&self) -> Vec<String> {
         self.sentences(&self.recommendations())
     }
 
     fn sentences(&self, recommendations: &[Recommendation]) -> Vec<String> {
-        let mut verdict = self.warnings(recommendations);
+        let mut verdict = Vec::from_iter(self.baseline_sentence());
+        verdict.extend(self.warnings(recommendations));
         verdict.push(self.recommendation_sentence(recommendations));
         verdict.extend(self.member_changes_sentence());
         verdict.push(self.latency_sentences(&recommendations[0]));
         verdict.extend(setting_sentences(&self.space, self.best()));
         if self.best().ranked.candidate.order == Order::PerKey {
             verdict.push(
-                "It orders writes per key: there are no watches, no history and no common revision, and only the native API serves it."
+                "It orders writes per key: both APIs read and write it, but there are no watches, no locks, no history and no common revision."
                     .into(),
             );
         }
@@ -51,9 +57,12 @@ impl Comparison<'_> {
             verdict.push(namespace_sentence(&assignment.space, &assignment.result, recommendation));
         }
         verdict.extend(self.system().predict().notes.iter().map(|note| format!("Note: {}.", note.trim_end_matches('.'))));
-        verdict.extend(self.reserved_regions_sentence());
+        verdict.extend(self.nodes_sentence(&recommendations[0]));
+        verdict.push(self.timeouts_sentence());
+        verdict.extend(self.simplicity_sentence());
         verdict.extend(self.runner_up_sentence());
         verdict.extend(self.etcd_api_sentence());
+        verdict.extend(self.zone_sentence());
         verdict.extend(self.crossover_sentence());
         verdict.extend(self.round_trip_sources());
         verdict
@@ -84,6 +93,11 @@ impl Comparison<'_> {
         let candidate = &self.best().ranked.candidate;
         let tolerance_phrase = match candidate.quorum_system().tolerated_failures() {
             0 => "tolerates no failed replica".into(),
+            _ if self.space.depends_on_a_region(candidate)
+                && (self.space.needs_only_zones() || candidate.critical_regions().is_empty()) =>
+            {
+                "survives the loss of any one availability zone, but not of every region".into()
+            }
             count if !candidate.critical_regions().is_empty() => format!("tolerates {}", pluralise(count, "failed replica")),
             count if self.space.goals.regions_lost > 1 => {
                 format!("survives the loss of any {} regions, or of any {count} replicas", self.space.goals.regions_lost)
@@ -100,6 +114,13 @@ impl Comparison<'_> {
             recommendation.by_region.iter().filter_map(|region| Some((region.writes.or(region.reads)?.median_ms, &region.region)));
         if let Some((median_ms, region)) = medians.max_by(|a, b| a.0.total_cmp(&b.0)).filter(|_| recommendation.by_region.len() > 1) {
             text += &format!(" The slowest region is {region}, with a median of {}.", format_latency(median_ms));
+        }
+        if let objective @ (Objective::Median | Objective::P99 | Objective::WorstRegion | Objective::Throughput) = self.space.objective() {
+            text += &format!(
+                " The objective, the {}, is {}.",
+                objective_noun(objective),
+                format_objective(objective, recommendation.objective_value)
+            );
         }
         if let Some((fault, _)) = self.best().worst_fault().filter(|(_, trials)| trials.iter().any(|trial| trial.mean_ms > 0.0)) {
             let (before, after) = (format_latency(self.best().mean_ms()), format_latency(self.best().mean_under_fault_ms()));
@@ -127,20 +148,41 @@ impl Comparison<'_> {
         })
     }
 
-    fn reserved_regions_sentence(&self) -> Option<String> {
-        self.space.required_replicas.iter().any(|count| *count > 0).then_some(())?;
-        let cost_ms = self.candidates.first()?.now_ms - rank_candidates(&self.unconstrained_space).0.first()?.now_ms;
-        (cost_ms >= 0.5).then(|| {
-            format!(
-                "Every member votes in the default namespace, so the members that other namespaces need add {} to its mean.",
-                format_latency(cost_ms.round())
-            )
-        })
+    /// The size of the cluster, if other namespaces add nodes to those of the default one.
+    fn nodes_sentence(&self, default: &Recommendation) -> Option<String> {
+        let node_count = self.system().members.len();
+        let added_count = node_count - default.regions.len() - default.observers.len();
+        let effect = match self.space.execution {
+            Execution::OnCommit => "",
+            Execution::Everywhere => " Its writes wait for them too, until you remove them with the commands for a running cluster.",
+        };
+        (added_count > 0).then(|| format!("The cluster has {node_count} nodes, {added_count} of them for other namespaces. In system.toml those observe `default` without voting.{effect}"))
+    }
+
+    fn timeouts(&self) -> RecommendedTimeouts {
+        let timeouts = self.system().timeouts;
+        RecommendedTimeouts {
+            heartbeat_ms: to_ms(timeouts.heartbeat),
+            election_ms: to_ms(timeouts.election),
+            request_ms: to_ms(timeouts.request),
+        }
+    }
+
+    fn timeouts_sentence(&self) -> String {
+        let RecommendedTimeouts { heartbeat_ms, election_ms, request_ms } = self.timeouts();
+        let [heartbeat, election, request, diameter] =
+            [heartbeat_ms, election_ms, request_ms, to_ms(self.space.cluster_diameter)].map(format_latency);
+        format!(
+            "Use a heartbeat interval of {heartbeat}, an election timeout of {election} and a request timeout of {request}; the longest \
+             round trip between nodes is {diameter}."
+        )
     }
 
     fn runner_up_sentence(&self) -> Option<String> {
         let runner_up = self.runner_up()?;
-        let tie = if runner_up.is_as_good_as(self.best()) { " It is about as fast, and more complex to operate." } else { "" };
+        let is_more_complex = runner_up.ranked.candidate.complexity() > self.best().ranked.candidate.complexity();
+        let is_tie = runner_up.is_as_good_as(self.best()) && self.best().is_as_good_as(runner_up);
+        let tie = if is_tie && is_more_complex { " It is about as fast, and more complex to operate." } else { "" };
         Some(format!("The runner-up is {}.{tie}", self.alternative_phrase(runner_up)))
     }
 
@@ -148,7 +190,7 @@ impl Comparison<'_> {
         format!("{}: {}", system_phrase(&self.space, result), latency_phrase(&Recommendation::new(&self.space, result, "")))
     }
 
-    fn crossover_sentence(&self) -> Option<String> {
+    pub(crate) fn crossover_sentence(&self) -> Option<String> {
         let title = |index: usize| self.standings[index].ranked.candidate.strategy.0.traits.title;
         let is_varied = |index: &usize| self.curves.iter().flat_map(|curve| &curve.lines).any(|(varied_index, _)| varied_index == index);
         let (others, omitted): (Vec<usize>, Vec<usize>) = self.contenders().into_iter().skip(1).partition(is_varied);
@@ -224,9 +266,30 @@ fn latency_phrase(recommendation: &Recommendation) -> String {
     if phrases.is_empty() { "no operation completed in the simulation".into() } else { phrases.join("; ") }
 }
 
-/// The effects of a namespace's execution, volume and quorums, where they are not the defaults.
+/// The effects of a namespace's zones, observers, execution, volume and quorums, where they are not the defaults.
 fn setting_sentences(space: &SearchSpace<'_>, result: &CandidateResult) -> Vec<String> {
     let (candidate, mut sentences) = (&result.ranked.candidate, Vec::new());
+    let crowded_regions: Vec<usize> = candidate
+        .replicas
+        .chunk_by(PartialEq::eq)
+        .filter(|group| group.len() > 1 && !space.is_zone(group[0]))
+        .map(|group| group[0])
+        .collect();
+    if !crowded_regions.is_empty() {
+        sentences
+            .push(format!("Spread the replicas in {} over separate availability zones.", space.places.join_names(&crowded_regions, "and")));
+    }
+    let farthest_ms =
+        space.observers(candidate).into_iter().map(|region| space.nearest_replica(&candidate.replicas, &[], region).0).reduce(f64::max);
+    if let Some(farthest_ms) =
+        farthest_ms.filter(|_| space.workload.reads > 0.0 && space.workload.read_level() != concur::Freshness::Strong)
+    {
+        sentences.push(format!(
+            "Observers do not vote. Clients that connect to one save up to {} on each {} read.",
+            format_latency(farthest_ms),
+            space.workload.read_level().name()
+        ));
+    }
     if space.execution == Execution::Everywhere {
         let on_commit = SearchSpace { execution: Execution::OnCommit, ..space.clone() };
         let added_ms =
@@ -236,6 +299,7 @@ fn setting_sentences(space: &SearchSpace<'_>, result: &CandidateResult) -> Vec<S
             format_latency(space.clients.iter().map(added_ms).sum())
         ));
     }
+    let objective = space.objective();
     let thrifty = "Proposals go to the nearest quorum first (`thrifty`)";
     sentences.extend(match space.volume {
         VolumeChoice::Default | VolumeChoice::Stated(Fanout::Broadcast) => None,
@@ -244,9 +308,11 @@ fn setting_sentences(space: &SearchSpace<'_>, result: &CandidateResult) -> Vec<S
             Some(format!("{thrifty}: with `broadcast`, no candidate sustains the workload."))
         }
         VolumeChoice::Measured { broadcast_score: Some(broadcast_ms) } => Some(format!(
-            "{thrifty}, which lowers the mean latency, weighted with that under failure, from {} to {}.",
-            format_latency(broadcast_ms),
-            format_latency(result.score())
+            "{thrifty}, which {} the {}, weighted with that under failure, from {} to {}.",
+            if objective == Objective::Throughput { "raises" } else { "lowers" },
+            objective_noun(objective),
+            format_objective(objective, convert_score(objective, broadcast_ms)),
+            format_objective(objective, convert_score(objective, result.score()))
         )),
     });
     let with_majorities = candidate.clone().with_quorum_rule(Quorums::Majority);

@@ -53,7 +53,7 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
     let subject = if space.namespace == DEFAULT_NAMESPACE { "the system".into() } else { format!("`{}`", space.namespace) };
     let mut warnings = Vec::new();
     let critical_regions = candidate.critical_regions();
-    if !critical_regions.is_empty() {
+    if !critical_regions.is_empty() && !space.needs_only_zones() {
         warnings.push(format!(
             "Losing {} stops {subject}: {}",
             space.places.join_names(&critical_regions, "or"),
@@ -67,11 +67,11 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
     {
         warnings.push(format!("Losing {} together stops {subject}.", space.places.join_names(lost_regions, "and")));
     }
-    let region = |region_index: usize| regions::find(&space.places.names[region_index]);
+    let region = |region_index: usize| space.places.cloud_region(region_index);
     let are_neighbours = |a: usize, b: usize| region(a).zip(region(b)).is_some_and(|(a, b)| a.distance_km(b) < NEIGHBOURHOOD_KM);
     let mut areas =
         candidate.regions().into_iter().map(|a| candidate.regions().into_iter().filter(|b| are_neighbours(a, *b)).collect::<Vec<_>>());
-    if let Some(area) = areas.find(|area| critical_regions.is_empty() && !candidate.survives(area)) {
+    if let Some(area) = areas.find(|area| critical_regions.is_empty() && !space.needs_only_zones() && !candidate.survives(area)) {
         let names = space.places.join_names(&area, "and");
         warnings.push(format!("One disaster can stop {subject}: {names} lie within {NEIGHBOURHOOD_KM} km. List them under `lose` in a `[[failure]]` to rule that out."));
     }
@@ -90,7 +90,7 @@ fn warnings(space: &SearchSpace<'_>, result: &CandidateResult, recommendation: &
             _ => {}
         }
     }
-    let timeout_ms = to_ms(space.scenario.system.timeouts.request);
+    let timeout_ms = to_ms(space.request_timeout(candidate));
     if result.quantile_ms(0.99) > timeout_ms {
         warnings.push(format!("This workload overloads {subject}: its p99 exceeds the request timeout of {}.", format_latency(timeout_ms)));
     } else if let Some((fault, _)) =
@@ -143,7 +143,13 @@ fn best_third_region(space: &SearchSpace<'_>, result: &CandidateResult, used_reg
         let scenario = Scenario {
             system: System { links: links.clone(), execution: space.execution, ..System::default() },
             clients: space.clients.iter().map(|&(region_index, share)| (names[region_index].clone(), share)).collect(),
-            candidates: Candidates { regions, replicas: vec![3], strategies: vec![candidate.strategy], order: Some(candidate.order) },
+            candidates: Candidates {
+                regions,
+                replicas: vec![3],
+                strategies: vec![candidate.strategy],
+                order: Some(candidate.order),
+                ..Candidates::default()
+            },
             workload: space.workload.clone(),
             ..Scenario::default()
         };

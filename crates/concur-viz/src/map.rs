@@ -25,6 +25,8 @@ pub struct Site {
     pub client_share: f64,
     /// Its number of replicas.
     pub replica_count: usize,
+    /// Whether it has an observer, which does not count as a replica.
+    pub has_observer: bool,
     /// Whether it hosts the leader.
     pub is_leader: bool,
     /// The site that commits its clients' writes: the leader's, or the nearest replica's.
@@ -51,7 +53,11 @@ impl Picture for Map {
         }
         let leader = leaders.first().map_or("without a leader".into(), |leader| format!("with the leader in {leader}"));
         let mut answer = format!("The replicas are in {}, {leader}.", join_with_and(&replicas));
-        let remote_client_sites = names_where(|site| site.replica_count == 0 && site.client_share > 0.0);
+        let observers = names_where(|site| site.has_observer);
+        if !observers.is_empty() {
+            answer += &format!(" Observers, drawn as hollow dots, are in {}.", join_with_and(&observers));
+        }
+        let remote_client_sites = names_where(|site| site.replica_count == 0 && !site.has_observer && site.client_share > 0.0);
         match remote_client_sites.len() {
             0 => {}
             1..=4 => answer += &format!(" Clients in {} connect to another region.", join_with_and(&remote_client_sites)),
@@ -137,6 +143,9 @@ fn draw_sites(canvas: &mut Canvas, sites: &[Site], points: &[Point], class: &str
         if site.client_share > 0.0 {
             let tooltip = format!("{}: {} of the clients", site.name, Unit::Share.text(site.client_share));
             canvas.circle("clients ink", (x, y), 4.0 + 16.0 * site.client_share.min(1.0).sqrt(), &tooltip);
+        }
+        if site.has_observer {
+            canvas.circle(&format!("ring {class}"), (x, y), 4.0, &format!("{}: an observer", site.name));
         }
         canvas.reserve(Rect(x - 6.0, y - 6.0, x + 6.0, y + 6.0));
     }

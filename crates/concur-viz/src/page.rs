@@ -51,12 +51,12 @@ impl Page {
         if !self.title.is_empty() {
             body += &format!("<p class=\"title\">{}</p>\n", escape(&self.title));
         }
-        body += &format!("<h1>{}</h1>\n", prose_html(if self.verdict.is_empty() { &self.title } else { &self.verdict }));
+        body += &format!("<h1>{}</h1>\n", verdict_html(if self.verdict.is_empty() { &self.title } else { &self.verdict }));
+        body.extend(self.summary.iter().map(|text| format!("<p>{}</p>\n", verdict_html(text))));
         if !self.run.is_empty() {
             let lines: Vec<String> = self.run.iter().map(|line| escape(line)).collect();
             body += &format!("<pre><code>{}</code></pre>\n", lines.join("\n"));
         }
-        body.extend(self.summary.iter().map(|text| format!("<p>{}</p>\n", prose_html(text))));
         body.extend(self.sections.iter().map(|section| section.html(&palette)));
         if !self.made.is_empty() {
             let provenance = self.made.iter().map(|(name, value)| format!("<dt>{}</dt><dd>{}</dd>\n", escape(name), prose_html(value)));
@@ -110,6 +110,16 @@ pub fn svg(picture: &dyn Picture) -> String {
         escape(&picture.question()),
         stylesheet::drawing_css()
     )
+}
+
+/// Renders prose in which a name such as `eu-west-1` stays on one line, if it is short enough for a phone.
+fn verdict_html(text: &str) -> String {
+    const NAME_BYTES_MAX: usize = 25;
+    let protect = |word: &str| {
+        let is_name = word.contains('-') && !word.contains('<') && word.len() <= NAME_BYTES_MAX;
+        if is_name { format!("<span class=\"name\">{word}</span>") } else { word.into() }
+    };
+    prose_html(text).split(' ').map(protect).collect::<Vec<_>>().join(" ")
 }
 
 /// Wraps a body in an HTML document whose content security policy blocks all external resources.

@@ -38,13 +38,12 @@ impl Table {
         if self.rows.is_empty() || self.columns.is_empty() {
             return draw_placeholder(NARROW_WIDTH_PX, picture);
         }
-        if self.should_transpose(WIDE_WIDTH_PX) == self.should_transpose(NARROW_WIDTH_PX) {
-            return self.oriented_for(WIDE_WIDTH_PX).render_html(palette, picture);
+        let [wide, narrow] = [WIDE_WIDTH_PX, NARROW_WIDTH_PX].map(|width| {
+            self.oriented_for(width).split_for(width).iter().map(|part| part.render_html(palette, picture)).collect::<String>()
+        });
+        if wide == narrow {
+            return wide;
         }
-        let (wide, narrow) = (
-            self.oriented_for(WIDE_WIDTH_PX).render_html(palette, picture),
-            self.oriented_for(NARROW_WIDTH_PX).render_html(palette, picture),
-        );
         format!("<div class=\"wide\">{wide}</div>\n<div class=\"narrow\">{narrow}</div>\n")
     }
 
@@ -61,6 +60,29 @@ impl Table {
             return self.clone();
         }
         self.transposed()
+    }
+
+    /// Splits the columns over as few tables as fit the width without breaking a word. The last has the caption.
+    fn split_for(&self, width: u32) -> Vec<Table> {
+        let (column_count, rows) = (self.columns.len().min(COLUMNS_MAX), &self.rows[..self.rows.len().min(ROWS_MAX)]);
+        // The style sheet's font sizes, relative to those of the estimates, and its spacing.
+        let (header_scale, cell_scale, swatch, padding) =
+            if width == NARROW_WIDTH_PX { (0.85, 1.08, 0.0, 4.5) } else { (1.08, 1.08, 48.0, 11.0) };
+        let headers = self.columns[..column_count].iter().map(|name| longest_word_width(name, TextStyle::Muted) * header_scale);
+        let cells = rows.iter().flat_map(|(_, cells)| cells).map(|cell| longest_word_width(&cell.text, TextStyle::Bold) * cell_scale);
+        let column_width = headers.chain(cells).fold(0.0, f64::max) + padding;
+        let fitting_count = (((f64::from(width) - self.first_column_width(width) - swatch) / column_width) as usize).max(2);
+        let step = column_count.div_ceil(column_count.div_ceil(fitting_count));
+        let part = |start: usize| {
+            let end = (start + step).min(column_count);
+            Table {
+                corner_header: self.corner_header.clone(),
+                columns: self.columns[start..end].to_vec(),
+                rows: rows.iter().map(|(name, cells)| (name.clone(), cells.iter().take(end).skip(start).cloned().collect())).collect(),
+                caption: if end == column_count { self.caption() } else { String::new() },
+            }
+        };
+        (0..column_count).step_by(step).map(part).collect()
     }
 
     fn should_transpose(&self, width: u32) -> bool {

@@ -1,6 +1,6 @@
 //! Carries out advice, if it is still valid.
 
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use concur_client::admin::{Admin, ClusterMeasurements, QuorumSetting, Reconfiguration};
 use concur_client::directory::{DirectoryRequest, NamespaceUpdate};
 use concur_lab::advice::{NamespaceAdvice, Scope, Setup, Step, advise};
@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a wait states its reason.
+const NOTE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a change may take to come into effect.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a change is awaited while one of its voters is unreachable.
@@ -33,6 +35,11 @@ pub(super) async fn perform(admin: &Admin, basis: &ClusterMeasurements, advice: 
     }
     let mut epoch = advice.epoch;
     for step in steps {
+        if let (Step::MoveLeader(_), Some(Step::Members(voters))) = (step, steps.first()) {
+            // The directory changes the members in the background, and only a voter can take over.
+            let setup = Setup { voters: voters.clone(), leader: None, ..advice.present.clone().unwrap_or_default() };
+            epoch = ChangeWaiter::new(Instant::now()).await_setup(admin, name, &setup).await?;
+        }
         let mut update = NamespaceUpdate::default();
         let change = match step {
             Step::Switch(strategy) => Some(Reconfiguration::SwitchStrategy(strategy.clone())),
@@ -69,6 +76,23 @@ fn new_leader(step: &Step) -> Option<&String> {
     }
 }
 
+/// Why a namespace does not have a setup yet. Fails if waiting cannot help.
+fn find_obstacle(state: &NamespaceAdvice, setup: &Setup) -> CliResult<Option<String>> {
+    let Some(present) = &state.present else { return Ok(Some(state.summary.trim_start_matches("no advice: ").into())) };
+    if *present != (Setup { leader: present.leader.clone(), ..setup.clone() }) {
+        return Ok(Some(format!("it runs {} on {}", present.strategy, present.voters.join(", "))));
+    }
+    let Some((leader, wanted)) = present.leader.as_ref().zip(setup.leader.as_ref()).filter(|(leader, wanted)| leader != wanted) else {
+        return Ok(None);
+    };
+    let transfer = Step::MoveLeader(wanted.clone()).command(&state.namespace);
+    if state.is_leader_chosen {
+        let message = format!("{} keeps its leader {leader}, which an operator chose; to override that, run `{transfer}`", state.namespace);
+        return Err(Failure::new(ExitStatus::Unreachable, message));
+    }
+    Ok(Some(format!("{leader} leads until all voters have been healthy for the hold-down period; `{transfer}` does not wait")))
+}
+
 /// The wait for submitted changes. Its limits are shared by all namespaces.
 pub(super) struct ChangeWaiter {
     deadline: Instant,
@@ -81,17 +105,25 @@ impl ChangeWaiter {
         Self { deadline: now + SETTLE_TIMEOUT, absences: BTreeMap::new() }
     }
 
-    /// Waits until a namespace runs with a setup.
-    pub(super) async fn await_setup(&mut self, admin: &Admin, namespace: &str, setup: &Setup) -> CliResult {
+    /// Waits until a namespace runs with a setup, under any leader if it names none. Returns the epoch.
+    pub(super) async fn await_setup(&mut self, admin: &Admin, namespace: &str, setup: &Setup) -> CliResult<u64> {
+        let mut note_at = Instant::now() + NOTE_INTERVAL;
         loop {
-            let unreachable = match inspect(admin, namespace, POLL_INTERVAL).await {
-                Ok((_, state)) if state.present.as_ref() == Some(setup) => return Ok(()),
-                Ok((measurements, _)) => measurements.unreachable.into_iter().map(|node| node.name).collect(),
-                Err(_) => setup.voters.clone(),
+            let (unreachable, obstacle) = match inspect(admin, namespace, POLL_INTERVAL).await {
+                Ok((measurements, state)) => match find_obstacle(&state, setup)? {
+                    Some(obstacle) => (measurements.unreachable.into_iter().map(|node| node.name).collect(), obstacle),
+                    None => return Ok(state.epoch),
+                },
+                Err(failure) => (setup.voters.clone(), failure.into_message()),
             };
+            if Instant::now() >= note_at {
+                print_message(MessageKind::Note, &format!("{namespace}: waiting: {obstacle}"));
+                note_at = Instant::now() + NOTE_INTERVAL;
+            }
             if let Some(reason) = self.reason_to_stop(Instant::now(), unreachable, setup) {
-                let message =
-                    format!("the change of {namespace} is submitted and may still take effect, but {reason}; see `concur status`");
+                let message = format!(
+                    "the change of {namespace} is submitted and may still take effect, but {reason} ({obstacle}); see `concur status`"
+                );
                 return Err(Failure::new(ExitStatus::Unreachable, message));
             }
             tokio::time::sleep(POLL_INTERVAL).await;

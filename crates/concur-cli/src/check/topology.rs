@@ -5,6 +5,7 @@ use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::escape_bytes;
 use crate::text_file;
 use concur_sim::latency::{self, Topology};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The maximum number of sites for `concur check --latency`, which places one replica at each.
@@ -47,6 +48,13 @@ pub(super) fn from_regions(names: &[String]) -> CliResult<(String, Topology)> {
 
 fn parse_topology(text: &str, sites_max: usize) -> Result<Topology, String> {
     let table = csv_table::parse(text)?;
+    let number_format = |rows: &[Row]| NumberFormat {
+        decimal_mark: rows.iter().flat_map(|row| &row.cells).find_map(|cell| decimal_mark(split_unit(cell).0)),
+        separator: table.separator,
+    };
+    if let Some((rows, columns)) = find_pair_list(&table.rows) {
+        return parse_pair_list(rows, columns, &number_format(rows), sites_max);
+    }
     let (header, name_column) = find_header(&table.rows);
     let Some((header, rows)) = table.rows[header..].split_first() else {
         return Err("it is empty: expected a `site,A,B` header, then one row of milliseconds per site".into());
@@ -59,22 +67,27 @@ fn parse_topology(text: &str, sites_max: usize) -> Result<Topology, String> {
     };
     let named_columns = (0..header.cells.len()).filter(|column| *column != name_column && !header.cells[*column].is_empty());
     let columns: Vec<usize> = named_columns.take(COLUMNS_MAX).filter(is_site).collect();
+    if let Some(pairs) = pairs_of_strict_triangle(header, rows, name_column, &columns) {
+        return parse_pair_list(&pairs, [0, 1, 2], &number_format(rows), sites_max);
+    }
     let sites: Vec<String> = columns.iter().map(|column| header.cells[*column].clone()).collect();
     if sites.len() > sites_max {
         return Err(format!("line {} has more than {sites_max} sites, which is the simulation limit", header.line));
     }
-    let mark = rows.iter().flat_map(|row| &row.cells).find_map(|cell| decimal_mark(split_unit(cell).0));
-    let number_format = NumberFormat { decimal_mark: mark, separator: table.separator };
+    let number_format = number_format(rows);
     let row = |row: &Row| {
         let site = row.cells.get(name_column).cloned().unwrap_or_default();
         let site = sites.iter().find(|entry| eq_ignore_case(Some(&site), entry)).cloned().unwrap_or(site);
         let cell = |(column, to): (&usize, &String)| {
-            let cell = row.cells.get(*column).map_or("", String::as_str);
-            match cell {
-                // The diagonal may be left blank.
-                "" | "-" | "–" | "—" | "x" | "X" if *to == site => Ok(0.0),
-                "" => Err(format!("line {}: the round trip from `{site}` to `{to}` is missing", row.line)),
-                _ => number_format.parse_millis(cell).map_err(|reason| format!("line {}: {reason}", row.line)),
+            // A triangular table gives each round trip in one direction.
+            let opposite = || {
+                let column = columns[sites.iter().position(|other| *other == site)?];
+                filled_cell(rows.iter().find(|other| eq_ignore_case(other.cells.get(name_column), to))?, column)
+            };
+            match filled_cell(row, *column).or_else(opposite) {
+                Some((line, cell)) => number_format.parse_millis(cell).map_err(|reason| format!("line {line}: {reason}")),
+                None if *to == site => Ok(0.0),
+                None => Err(format!("line {}: the round trip from `{site}` to `{to}` is missing", row.line)),
             }
         };
         let is_known_site = sites.contains(&site) || site.is_empty();
@@ -82,6 +95,76 @@ fn parse_topology(text: &str, sites_max: usize) -> Result<Topology, String> {
         Ok(latency::Row { line: row.line, site, rtt_ms })
     };
     Topology::from_rows(sites.clone(), rows.iter().map(row).collect::<Result<_, String>>()?)
+}
+
+/// A cell with its line, unless it is blank or struck out.
+fn filled_cell(row: &Row, column: usize) -> Option<(usize, &str)> {
+    row.cells.get(column).map(|cell| (row.line, cell.as_str())).filter(|(_, cell)| !["", "-", "–", "—", "x", "X"].contains(cell))
+}
+
+/// The `from,to,rtt` rows of a triangle without a diagonal, in which one site has no row and another no column.
+fn pairs_of_strict_triangle(header: &Row, rows: &[Row], name_column: usize, columns: &[usize]) -> Option<Vec<Row>> {
+    (rows.len() == columns.len() && rows.len() > 1).then_some(())?;
+    let mut pairs = Vec::new();
+    for row in rows {
+        let from = row.cells.get(name_column)?;
+        for (column, (line, cell)) in columns.iter().filter_map(|&column| Some((column, filled_cell(row, column)?))) {
+            (!eq_ignore_case(Some(from), &header.cells[column])).then_some(())?;
+            pairs.push(Row { line, cells: vec![from.clone(), header.cells[column].clone(), cell.into()] });
+        }
+    }
+    let lacks_column = |row: &Row| !header.cells.iter().any(|site| eq_ignore_case(row.cells.get(name_column), site));
+    (pairs.len() == rows.len() * (rows.len() + 1) / 2 && rows.iter().any(lacks_column)).then_some(pairs)
+}
+
+/// The rows of a table that has one for each pair of sites, and the columns of the two sites and of their round trip.
+fn find_pair_list(rows: &[Row]) -> Option<(&[Row], [usize; 3])> {
+    const HEADINGS: [&[&str]; 3] =
+        [&["from", "source", "src"], &["to", "destination", "dest", "dst", "target"], &["rtt", "round", "latency", "ping", "ms", "avg"]];
+    let by_header = |(index, header): (usize, &Row)| {
+        let has_word =
+            |cell: &String, words: &[&str]| cell.to_lowercase().split(|c: char| !c.is_alphabetic()).any(|word| words.contains(&word));
+        let [from, to, rtt] = HEADINGS.map(|words| header.cells.iter().position(|cell| has_word(cell, words)));
+        (from != to).then_some((&rows[index + 1..], [from?, to?, rtt?]))
+    };
+    let is_name = |row: &Row, column| filled_cell(row, column).is_some_and(|(_, cell)| cell.starts_with(char::is_alphabetic));
+    let is_pair = |row: &Row| row.cells.len() == 3 && is_name(row, 0) && is_name(row, 1) && !is_name(row, 2);
+    let by_shape = || Some((&rows[usize::from(!is_pair(rows.first()?))..], [0, 1, 2])).filter(|(rows, _)| rows.iter().all(is_pair));
+    rows.iter().take(HEADER_SEARCH_ROWS_MAX).enumerate().find_map(by_header).or_else(by_shape).filter(|(rows, _)| !rows.is_empty())
+}
+
+/// Parses `from,to,rtt` rows. One direction stands for both, and repeated measurements are averaged.
+fn parse_pair_list(rows: &[Row], [from, to, rtt]: [usize; 3], format: &NumberFormat, sites_max: usize) -> Result<Topology, String> {
+    let (mut sites, mut lines, mut samples) = (Vec::<String>::new(), Vec::new(), BTreeMap::<_, Vec<f64>>::new());
+    for row in rows {
+        let cell = |column: usize| {
+            row.cells
+                .get(column)
+                .filter(|cell| !cell.is_empty())
+                .ok_or_else(|| format!("line {}: expected two sites and a round trip", row.line))
+        };
+        let pair = [cell(from)?, cell(to)?].map(|name| {
+            sites.iter().position(|site| eq_ignore_case(Some(site), name)).unwrap_or_else(|| {
+                sites.push(name.clone());
+                lines.push(row.line);
+                sites.len() - 1
+            })
+        });
+        if sites.len() > sites_max {
+            return Err(format!("line {} brings the table to more than {sites_max} sites, which is the simulation limit", row.line));
+        }
+        samples.entry(pair).or_default().push(format.parse_millis(cell(rtt)?).map_err(|reason| format!("line {}: {reason}", row.line))?);
+    }
+    let round_trip_ms = |a: usize, b: usize| match samples.get(&[a, b]).or(samples.get(&[b, a])) {
+        Some(samples) => Ok(samples.iter().sum::<f64>() / samples.len() as f64),
+        None if a == b => Ok(0.0),
+        None => Err(format!("the round trip between `{}` and `{}` is missing", sites[a], sites[b])),
+    };
+    let row = |a: usize| {
+        let rtt_ms = (0..sites.len()).map(|b| round_trip_ms(a, b)).collect::<Result<_, _>>()?;
+        Ok(latency::Row { line: lines[a], site: sites[a].clone(), rtt_ms })
+    };
+    Topology::from_rows(sites.clone(), (0..sites.len()).map(row).collect::<Result<_, String>>()?)
 }
 
 /// Returns the index of the header row and of the site-name column, in which a later row repeats a site from the header.

@@ -2,18 +2,19 @@
 
 use super::alternatives::ChangeKind;
 use super::baseline::Baseline;
+use super::endpoints::access_findings;
 use super::findings::{Finding, saturation, unsuitable_uses};
 use super::model::Model;
-use super::profile::{Means, Profile, Views};
+use super::profile::{Means, Profile, REQUESTS_MIN, Views};
 use super::result::{Advice, Alternative, ClientLatency, NamespaceAdvice, Verdict};
 use super::steps::Setup;
 use super::topology::Topology;
 use crate::SearchSpace;
 use crate::commands::command;
 use concur::Execution;
+use concur_core::CommitPath;
 use concur_measure::ClusterMeasurements;
 
-const REQUESTS_MIN: u64 = 30;
 /// The fewest sampled writes with which a leaderless strategy is proposed.
 const SAMPLES_MIN: u64 = 20;
 /// The largest error of the model, as a share of the measured latency.
@@ -57,6 +58,7 @@ pub fn advise(measurements: &ClusterMeasurements, scope: Scope) -> Advice {
     let advise_namespace = |(rank, (name, views)): (usize, (&str, Vec<_>))| {
         let mut advice = NamespaceAdvice { namespace: name.into(), findings: unsuitable_uses(&views), ..NamespaceAdvice::default() };
         let result = Profile::of(&topology, &views, measurements.rules.get(name)).and_then(|profile| {
+            advice.findings.extend(access_findings(&topology, &profile, measurements));
             if !describe_present(&mut advice, &profile, &views) {
                 return Ok(());
             }
@@ -68,6 +70,10 @@ pub fn advise(measurements: &ClusterMeasurements, scope: Scope) -> Advice {
         });
         if let Err(reason) = result {
             advice.conclude(Verdict::Declined, format!("no advice: {reason}"));
+        }
+        let has_distant_clients = advice.findings.iter().any(|finding| ["observer", "distant-endpoints"].contains(&finding.kind));
+        if has_distant_clients && matches!(advice.verdict, Verdict::NothingToGain | Verdict::TooFewRequests) {
+            advice.summary += "; but some clients could use a nearer member";
         }
         advice
     };
@@ -145,6 +151,13 @@ fn compare(
             None => advice.notes.push(format!("not compared, because the lab has no result for it: {}", setup.describe_change(present))),
         }
     }
+    // The autopilot can only move leaders.
+    if scope.searched_namespaces_max > 0 {
+        advice.alternatives.extend(baseline.evaluate_endpoints(measurements));
+    }
+    advice
+        .notes
+        .extend(baseline.skew.map(|skew| format!("the model attributes the latency to skewed keys, with a Zipf exponent of {skew:.1}")));
     recommend(advice, profile.measured_ms());
     if let Some(alternative) = advice.recommendation() {
         advice.regions = by_region(profile, Some(&baseline.modelled_ms), Some(&alternative.latencies_ms));
@@ -173,8 +186,12 @@ fn recommend(advice: &mut NamespaceAdvice, measured_ms: Means) {
         alternative.gain_ms >= margin_ms(by_requests).max(alternative.uncertainty_ms)
             && alternative.gain_by_clients_ms >= margin_ms(by_clients)
     };
-    // Each further degree of disruption must save another twentieth of the latency.
-    let merit = |alternative: &Alternative| alternative.gain_ms - f64::from(alternative.kind as u8) * 0.05 * by_requests;
+    // Each further degree of disruption must save another twentieth of the latency, and competing proposers count as two more.
+    let merit = |alternative: &Alternative| {
+        let new_strategy = concur::find(&alternative.setup.strategy).filter(|_| alternative.kind == ChangeKind::Strategy);
+        let competes = new_strategy.is_some_and(|strategy| strategy.traits.delay == CommitPath::TwoRounds);
+        alternative.gain_ms - f64::from(alternative.kind.disruption() + 2 * u8::from(competes)) * 0.05 * by_requests
+    };
     let worthwhile = advice.alternatives.iter().enumerate().filter(|(_, alternative)| is_worthwhile(alternative));
     let Some((index, _)) = worthwhile.max_by(|a, b| merit(a.1).total_cmp(&merit(b.1))) else {
         advice.conclude(Verdict::NothingToGain, format!("nothing to gain: no change reliably saves a tenth of its {by_requests:.0} ms"));

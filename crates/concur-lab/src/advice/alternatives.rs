@@ -7,7 +7,7 @@ use concur::System;
 use concur_measure::{ClusterMeasurements, NamespaceRules};
 use serde::Serialize;
 
-/// What an alternative changes, from the least disruptive to the most.
+/// What an alternative changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -20,6 +20,20 @@ pub enum ChangeKind {
     Strategy,
     /// Other nodes vote.
     Placement,
+    /// The clients connect to their nearest members. The setup stays.
+    Endpoints,
+}
+
+impl ChangeKind {
+    /// How disruptive the change is, from 0.
+    pub(super) fn disruption(self) -> u8 {
+        match self {
+            Self::Leader => 0,
+            Self::Quorums | Self::Endpoints => 1,
+            Self::Strategy => 2,
+            Self::Placement => 3,
+        }
+    }
 }
 
 impl Model<'_> {
@@ -86,7 +100,7 @@ impl Model<'_> {
             better.retain(|(score, _)| *score < best_score - 1.0);
             better.sort_by(|a, b| a.0.total_cmp(&b.0));
             let keeps_weak_readers = |setup: &Setup| {
-                let mut readers = self.profile.demands.iter().filter(|demand| demand.has_weak_reads);
+                let mut readers = self.profile.demands.iter().filter(|demand| demand.weak_read_count > 0);
                 readers.all(|demand| demand.access_ms[self.entry_site(demand, setup)] <= demand.access_ms[demand.site] + 1.0)
             };
             match better.into_iter().find(|(_, setup)| keeps_weak_readers(setup) && self.survives_as_much(setup)) {

@@ -5,10 +5,19 @@
 //! none gains by being modelled in another way.
 
 use super::alternatives::ChangeKind;
-use super::model::Model;
+use super::endpoints::describe_nearest_endpoints;
+use super::model::{KeyDistribution, Model};
 use super::result::Alternative;
 use super::steps::Setup;
 use concur_measure::ClusterMeasurements;
+
+/// A skew is fitted if one hot key misses the measured latency by more than this share.
+const HOT_KEY_ERROR_MAX: f64 = 0.1;
+/// The share of the sampled writes that must conflict before conflicts may explain the latency.
+const CONFLICT_SHARE_MIN: f64 = 0.02;
+/// The range of Zipf exponents, and the number of bisections within it.
+const SKEW_RANGE: (f64, f64) = (0.4, 2.8);
+const SKEW_STEPS: usize = 5;
 
 pub(super) struct Baseline<'a> {
     model: &'a Model<'a>,
@@ -18,15 +27,60 @@ pub(super) struct Baseline<'a> {
     pub(super) modelled_ms: Vec<f64>,
     /// The mean deviation of `modelled_ms` from the measurements.
     pub(super) error_ms: f64,
+    /// The Zipf exponent of the keys, if that explains the measurements better than one hot key.
+    pub(super) skew: Option<f64>,
 }
 
 impl<'a> Baseline<'a> {
     /// Returns `None` if the simulator cannot sustain the workload.
     pub(super) fn new(model: &'a Model<'a>, closed_form_ms: Vec<f64>) -> Option<Self> {
         let present = &model.profile.setup;
-        let modelled_ms = if present.leader.is_some() { closed_form_ms.clone() } else { simulate_twice(model, present)?.0 };
-        let error_ms = model.profile.means(|index, demand| (modelled_ms[index] - demand.measured_ms()).abs()).by_requests;
-        Some(Self { model, closed_form_ms, modelled_ms, error_ms })
+        let modelled_ms = if present.leader.is_some() {
+            closed_form_ms.clone()
+        } else {
+            model.simulated_ms(
+                present,
+                KeyDistribution::HotKey(model.profile.hot_key_share(model.profile.counters.conflicting_writes)),
+                1,
+            )?
+        };
+        let mut baseline = Self { model, closed_form_ms, error_ms: error_ms(model, &modelled_ms), modelled_ms, skew: None };
+        let (profile, counters) = (model.profile, &model.profile.counters);
+        let has_conflicts = counters.conflicting_writes as f64 > CONFLICT_SHARE_MIN * counters.sampled_writes as f64;
+        if present.leader.is_none()
+            && profile.view.is_per_key
+            && has_conflicts
+            && baseline.error_ms > HOT_KEY_ERROR_MAX * profile.measured_ms().by_requests
+        {
+            baseline.fit_skew();
+        }
+        Some(baseline)
+    }
+
+    /// Samples tell how often writes conflict, but not on how many keys. Skewed keys form longer chains of dependencies than one hot key.
+    fn fit_skew(&mut self) {
+        let (profile, (mut low, mut high)) = (self.model.profile, SKEW_RANGE);
+        for _ in 0..SKEW_STEPS {
+            let skew = f64::midpoint(low, high);
+            let Some(modelled_ms) = self.model.simulated_ms(&profile.setup, KeyDistribution::Zipf(skew), 1) else { return };
+            let is_too_fast = profile.means(|index, demand| demand.measured_ms() - modelled_ms[index]).by_requests > 0.0;
+            (low, high) = if is_too_fast { (skew, high) } else { (low, skew) };
+            let error_ms = error_ms(self.model, &modelled_ms);
+            if error_ms < self.error_ms {
+                (self.modelled_ms, self.error_ms, self.skew) = (modelled_ms, error_ms, Some(skew));
+            }
+        }
+    }
+
+    /// The present setup with all clients at their nearest members, unless they already are.
+    pub(super) fn evaluate_endpoints(&self, measurements: &ClusterMeasurements) -> Option<Alternative> {
+        Some(Alternative {
+            description: describe_nearest_endpoints(self.model.topology, self.model.profile)?,
+            manual_reason: Some("only the clients can change their endpoints".into()),
+            commands: Vec::new(),
+            steps: Vec::new(),
+            ..self.evaluate(ChangeKind::Endpoints, &self.model.profile.setup, measurements)?
+        })
     }
 
     /// Returns `None` if the lab has no result for the setup.
@@ -66,7 +120,14 @@ impl<'a> Baseline<'a> {
     fn predict(&self, kind: ChangeKind, setup: &Setup) -> Option<(Vec<f64>, f64)> {
         // No closed form bounds a leaderless strategy: under contention, Fast Paxos falls back to a leader, which may be faster.
         let ((mut latencies_ms, spread_ms), baseline_ms) = match kind {
-            ChangeKind::Strategy => (simulate_twice(self.model, setup)?, &self.modelled_ms),
+            ChangeKind::Strategy => (simulate_twice(self.model, setup, self.skew)?, &self.modelled_ms),
+            ChangeKind::Endpoints => {
+                let Model { profile, topology, .. } = self.model;
+                let latencies_ms = self
+                    .model
+                    .closed_form_via_ms(setup, |demand| profile.nearer_member(topology, demand).map_or(demand.site, |(_, site)| site))?;
+                ((latencies_ms, 0.0), &self.closed_form_ms)
+            }
             _ => ((self.model.closed_form_ms(setup)?, 0.0), &self.closed_form_ms),
         };
         for ((ms, demand), baseline_ms) in latencies_ms.iter_mut().zip(&self.model.profile.demands).zip(baseline_ms) {
@@ -83,10 +144,15 @@ impl<'a> Baseline<'a> {
 }
 
 /// Each demand's latency, and the spread to a second run with another seed and as many more conflicts as the samples leave plausible.
-fn simulate_twice(model: &Model<'_>, setup: &Setup) -> Option<(Vec<f64>, f64)> {
+fn simulate_twice(model: &Model<'_>, setup: &Setup, skew: Option<f64>) -> Option<(Vec<f64>, f64)> {
     let (profile, conflicts) = (model.profile, model.profile.counters.conflicting_writes);
-    let first = model.simulated_ms(setup, profile.hot_key_share(conflicts), 1)?;
-    let second = model.simulated_ms(setup, profile.hot_key_share(conflicts.saturating_add(1 + conflicts.isqrt())), 2)?;
+    let keys = |conflicts| skew.map_or_else(|| KeyDistribution::HotKey(profile.hot_key_share(conflicts)), KeyDistribution::Zipf);
+    let first = model.simulated_ms(setup, keys(conflicts), 1)?;
+    let second = model.simulated_ms(setup, keys(conflicts.saturating_add(1 + conflicts.isqrt())), 2)?;
     let spread_ms = profile.means(|index, _| first[index] - second[index]).by_requests.abs();
     Some((first, spread_ms))
+}
+
+fn error_ms(model: &Model<'_>, modelled_ms: &[f64]) -> f64 {
+    model.profile.means(|index, demand| (modelled_ms[index] - demand.measured_ms()).abs()).by_requests
 }

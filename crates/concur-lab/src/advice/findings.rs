@@ -11,7 +11,7 @@ const SATURATED_PERCENT: u64 = 85;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Finding {
-    /// `saturation`, `hot-key`, `queue`, `large-values`, `polling` or `read-level`.
+    /// `saturation`, `hot-key`, `queue`, `large-values`, `polling`, `read-level`, `distant-endpoints` or `observer`.
     pub kind: &'static str,
     /// The observation and its remedy.
     pub text: String,

@@ -1,14 +1,24 @@
 //! [`Model`] predicts a namespace's latencies under any setup, with the lab's closed forms or its simulator.
 
-use super::profile::{Demand, Profile};
+use super::profile::{Demand, NEAREST_MARGIN_MS, Profile};
 use super::steps::Setup;
 use super::topology::Topology;
 use crate::{Candidate, Conditions, SearchSpace, build_load};
 use concur::{Order, Quorums};
 use concur_core::{Phase, ReplicaId, ReplicaSet};
+use concur_sim::load::{Keys, Load};
 
-/// Clients within this distance of the nearest member count as using it.
-const NEAREST_MARGIN_MS: f64 = 2.0;
+/// The number of keys over which a skew is fitted.
+const SKEWED_KEYS: usize = 1_000;
+
+/// The way in which simulated clients conflict.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum KeyDistribution {
+    /// This share of the operations uses one key, and the others never conflict.
+    HotKey(f64),
+    /// All operations use shared keys, with this Zipf exponent.
+    Zipf(f64),
+}
 
 pub(super) struct Model<'a> {
     pub(super) topology: &'a Topology,
@@ -56,9 +66,14 @@ impl<'a> Model<'a> {
 
     /// Each demand's latency, from the round trips and one sync.
     pub(super) fn closed_form_ms(&self, setup: &Setup) -> Option<Vec<f64>> {
+        self.closed_form_via_ms(setup, |demand| self.entry_site(demand, setup))
+    }
+
+    /// The same, if each demand's clients send through the given site.
+    pub(super) fn closed_form_via_ms(&self, setup: &Setup, entry_site: impl Fn(&Demand) -> usize) -> Option<Vec<f64>> {
         let candidate = self.candidate(setup)?;
         let latency_ms = |demand: &Demand| {
-            let site = self.entry_site(demand, setup);
+            let site = entry_site(demand);
             let write_ms = self.space.write_ms(&candidate, self.places[site], &[]) + self.profile.sync_ms;
             let read_ms = if demand.read_share > 0.0 { self.space.read_ms(&candidate, self.places[site], &[]) } else { 0.0 };
             self.with_access(demand, site, write_ms, read_ms)
@@ -67,9 +82,13 @@ impl<'a> Model<'a> {
     }
 
     /// Each demand's latency when the real protocol runs in the simulator, with the measured syncs. The setup must keep the voters.
-    pub(super) fn simulated_ms(&self, setup: &Setup, hot_key_share: f64, seed: u64) -> Option<Vec<f64>> {
+    pub(super) fn simulated_ms(&self, setup: &Setup, keys: KeyDistribution, seed: u64) -> Option<Vec<f64>> {
         let (candidate, closed_form_ms) = (self.candidate(setup)?, self.closed_form_ms(setup)?);
-        let mut load = build_load(self.space, &candidate, &Conditions { conflicts: hot_key_share, ..Conditions::of(self.space) }, seed);
+        let load_with = |conflicts| build_load(self.space, &candidate, &Conditions { conflicts, ..Conditions::of(self.space) }, seed);
+        let mut load = match keys {
+            KeyDistribution::HotKey(share) => load_with(share),
+            KeyDistribution::Zipf(skew) => Load { keys: Keys { hot_per_million: 0, shared: SKEWED_KEYS, skew }, ..load_with(0.0) },
+        };
         (load.thrifty, load.heartbeat) = (self.profile.view.is_thrifty, self.profile.heartbeat.min(load.election / 3));
         if setup.leader.is_none() {
             // The order of the ids decides the turns of Mencius, and the first voter coordinates Fast Paxos.

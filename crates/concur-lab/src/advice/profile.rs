@@ -7,6 +7,11 @@ use concur_core::MemberState;
 use concur_measure::{Merge, NamespaceMeasurements, NamespaceRules, NodeMeasurements, WorkloadCounters, describe_alarm};
 use std::time::Duration;
 
+/// The fewest requests on which advice is based.
+pub(super) const REQUESTS_MIN: u64 = 30;
+/// Clients within this distance of the nearest member count as using it.
+pub(super) const NEAREST_MARGIN_MS: f64 = 2.0;
+
 /// The views of a namespace's reachable members.
 pub(super) type Views<'a> = [(&'a NodeMeasurements, &'a NamespaceMeasurements)];
 
@@ -38,7 +43,7 @@ pub(super) struct Demand {
     pub(super) rate: f64,
     /// The share of strong reads among them.
     pub(super) read_share: f64,
-    pub(super) has_weak_reads: bool,
+    pub(super) weak_read_count: u64,
     /// The mean latency of quorum requests at the member, and its standard error.
     pub(super) service_ms: f64,
     pub(super) error_ms: f64,
@@ -110,13 +115,25 @@ impl Profile {
                 quorum_sizes: view.quorum_sizes,
                 quorums_by_region: view.quorums_by_region,
             },
-            view: (*view).clone(),
+            // In later epochs, only the leader knows that an operator chose it.
+            view: NamespaceMeasurements {
+                is_leader_chosen: views.iter().any(|(node, own_view)| node.name == view.leader && own_view.is_leader_chosen),
+                ..(*view).clone()
+            },
             demands: views.iter().flat_map(|(node, view)| demands_at(topology, node, view)).collect(),
             counters,
             write_count: views.iter().flat_map(|(_, view)| &view.traffic.regions).map(|row| row.writes.count).sum(),
             sync_ms: syncs.mean_ms(),
             heartbeat: Duration::from_millis(node.heartbeat_ms.max(1)),
         })
+    }
+
+    /// The member nearest to a demand's clients and its site, if they use a more distant one.
+    pub(super) fn nearer_member(&self, topology: &Topology, demand: &Demand) -> Option<(&str, usize)> {
+        let usable = self.view.members.iter().filter(|member| member.is_connected && !topology.draining_nodes.contains(&member.name));
+        let sites = usable.filter_map(|member| Some((member.name.as_str(), topology.site_of(&member.name)?)));
+        let nearest = sites.min_by(|a, b| demand.access_ms[a.1].total_cmp(&demand.access_ms[b.1]));
+        nearest.filter(|(_, site)| demand.access_ms[*site] + NEAREST_MARGIN_MS < demand.access_ms[demand.site])
     }
 
     pub(super) fn request_count(&self) -> u64 {
@@ -186,7 +203,7 @@ fn demands_at(topology: &Topology, node: &NodeMeasurements, view: &NamespaceMeas
             count,
             rate: count as f64 * 1e3 / view.window_ms as f64,
             read_share: strong_reads as f64 / count.max(1) as f64,
-            has_weak_reads: row.reads.count > strong_reads,
+            weak_read_count: row.reads.count.saturating_sub(strong_reads),
             service_ms: (row.writes.total_us as f64 + row.strong_read_total_us as f64) / 1e3 / count.max(1) as f64,
             error_ms: if row.writes.count >= strong_reads { &row.writes } else { &row.reads }.standard_error_ms(),
             strong_read_ms: row.strong_read_total_us as f64 / 1e3 / strong_reads.max(1) as f64,

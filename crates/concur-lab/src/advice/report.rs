@@ -4,41 +4,13 @@ use super::model::Model;
 use super::profile::Profile;
 use super::result::{ClientLatency, NamespaceAdvice};
 use super::topology::Topology;
+use crate::captioned::Captioned;
 use crate::{CandidateResult, Conditions, FIGURES, RankedCandidate, Search, SearchSpace, run_trial};
 use concur_measure::ClusterMeasurements;
-use concur_viz::{Page, Palette, Picture, RegionLatencies, Row, Section};
+use concur_viz::{Page, RegionLatencies, Row, Section};
 
 /// The lab's figures that depend only on the chosen setup.
 const LAB_FIGURES: [&str; 4] = ["map", "round-trips", "losses", "lanes"];
-
-/// A table of latencies with its own question and answer.
-struct LatencyTable {
-    question: &'static str,
-    answer: String,
-    table: RegionLatencies,
-}
-
-impl Picture for LatencyTable {
-    fn question(&self) -> String {
-        self.question.into()
-    }
-
-    fn answer(&self) -> String {
-        self.answer.clone()
-    }
-
-    fn names(&self) -> Vec<String> {
-        self.table.names()
-    }
-
-    fn draw(&self, width: u32, palette: &Palette) -> String {
-        self.table.draw(width, palette)
-    }
-
-    fn fragment(&self, palette: &Palette) -> String {
-        self.table.fragment(palette)
-    }
-}
 
 impl NamespaceAdvice {
     /// The report on this advice, from the same `measurements`. `after` is the advice from a window after the change, if it was made.
@@ -59,7 +31,7 @@ impl NamespaceAdvice {
             let regions = self.regions.iter().map(|region| region.region.clone()).collect();
             let table = RegionLatencies { regions, rows: rows.into_iter().flatten().collect() };
             let answer = format!("Writes and strong reads take {measured_ms:.0} ms on average{model}.");
-            sections.push(LatencyTable { question: "Does the model match the measurements?", answer, table }.into());
+            sections.push(Captioned { question: "Does the model match the measurements?".into(), answer, picture: table }.into());
             sections.extend(lab_sections(measurements, self).unwrap_or_default());
         }
         let sentence =

@@ -47,8 +47,8 @@ impl Setup {
             steps.push(Step::Members(next.voters.clone()));
         }
         if let Some(leader) = &next.leader {
-            // Any other change ends an operator's choice.
-            let needs_transfer = lead.is_none() || (is_leader_chosen && steps.is_empty());
+            // An operator's choice lasts through other changes, for as long as that member leads.
+            let needs_transfer = lead.is_none() || (is_leader_chosen && next.leader != self.leader);
             steps.extend(lead.map(|lead| Step::prefer_leader(leader, lead)));
             steps.extend(needs_transfer.then(|| Step::MoveLeader(leader.clone())));
         }

@@ -83,7 +83,7 @@ impl<'s> OutageProbe<'s> {
 
     fn throughput(&self, candidate: &Candidate, fault: &Fault) -> Result<Line, LoadError> {
         let [from, to, end] = OUTAGE_STEPS.map(|steps| self.step * steps);
-        let faults = fault.load_faults(&candidate.replicas, from, to - from);
+        let faults = fault.load_faults(&self.space.member_regions(candidate), from, to - from);
         let conditions =
             Conditions { troubles: faults, warm_up: Duration::ZERO, lasts: end, answers_max: usize::MAX, ..Conditions::of(&self.space) };
         let load_result = run(&Load { cycle_min: self.step / PROBES.1, ..build_load(&self.space, candidate, &conditions, self.seed) })?;

@@ -2,6 +2,7 @@
 
 use crate::candidate::Candidate;
 use crate::comparison::Comparison;
+use crate::objective::objective_noun;
 use crate::search_space::{SearchSpace, describe_quorums};
 use crate::text::{format_latency, format_percent, join_list, to_ms};
 use concur::{Execution, Fanout, Quorums, RoundTripSource, regions};
@@ -13,7 +14,7 @@ impl Comparison<'_> {
     /// The clients, the replicas, the leader and the nearest quorum of each region.
     pub fn map(&self) -> Map {
         let (space, candidate) = (&self.space, &self.best().ranked.candidate);
-        let replicas = &candidate.replicas;
+        let (replicas, observers) = (&candidate.replicas, space.observers(candidate));
         let is_by_region = candidate.quorum_rule() == Quorums::ByRegion;
         // The number of regions or replicas in a quorum.
         let quorum_size = match candidate.strategy.0.traits.delay {
@@ -25,16 +26,19 @@ impl Comparison<'_> {
             let client_share =
                 space.clients.iter().find(|(client_region, _)| *client_region == region_index).map_or(0.0, |(_, share)| *share);
             let leader = candidate.leader_region().filter(|_| candidate.strategy.0.traits.delay == CommitPath::Leader);
-            let coordinator = leader.unwrap_or(replicas[space.nearest_replica(replicas, &[], region_index).1]);
+            let coordinator = leader.unwrap_or(
+                replicas[if observers.contains(&region_index) { 0 } else { space.nearest_replica(replicas, &[], region_index).1 }],
+            );
             let mut quorum = if is_by_region { candidate.regions() } else { replicas.clone() };
             quorum.sort_by_key(|&region| (region != coordinator, space.places.round_trips[coordinator][region]));
             quorum.truncate(quorum_size);
             quorum.dedup();
             Site {
                 name: name.clone(),
-                position: regions::find(name).map(|region| (region.latitude, region.longitude)),
+                position: space.places.cloud_region(region_index).map(|region| (region.latitude, region.longitude)),
                 client_share,
                 replica_count: replicas.iter().filter(|region| **region == region_index).count(),
+                has_observer: observers.contains(&region_index),
                 is_leader: candidate.leader_region() == Some(region_index),
                 coordinator: (client_share > 0.0).then_some(coordinator),
                 quorum,
@@ -63,6 +67,7 @@ impl Comparison<'_> {
                 losses.collect()
             };
         let goals = [
+            space.needs_only_zones().then(|| "survive the loss of an availability zone".into()),
             space.goals.write_latency.map(|goal| format!("writes within {} in every region", format_latency(to_ms(goal)))),
             (space.goals.regions_lost > 0).then(|| format!("survive the loss of {}", pluralise(space.goals.regions_lost, "region"))),
         ];
@@ -80,6 +85,7 @@ impl Comparison<'_> {
                 "Failures".into(),
                 join_or(losses.into_iter().chain(space.harms.iter().map(|fault| fault.describe(region_table))).collect(), "none"),
             ),
+            ("Objective".into(), format!("the {}", objective_noun(space.objective()))),
             ("Goals".into(), join_or(goals.into_iter().flatten().collect(), "none")),
             ("Bandwidth".into(), join_or(bandwidths.collect(), "unlimited")),
             ("Consensus".into(), describe_consensus(space, &self.best().ranked.candidate)),
@@ -158,6 +164,10 @@ fn describe_workload(space: &SearchSpace<'_>) -> String {
         format!("values of {}", Unit::Bytes.text(workload.value_bytes as f64)),
         workload.api.map_or("either API".into(), |api| format!("the {} API", api.name())),
     ];
+    parts.extend(
+        (workload.shared_keys() > 0)
+            .then(|| format!("{} with a skew of {}", pluralise(workload.shared_keys(), "shared key"), workload.skew)),
+    );
     parts.extend(workload.required_features.iter().map(|feature| format!("needs {}", feature.name())));
     parts.join(", ")
 }

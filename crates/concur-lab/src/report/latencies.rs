@@ -1,15 +1,16 @@
 //! The figures for the simulated latencies: by candidate, region, quantile, conflict rate, load and number of replicas.
 
 use crate::candidate_result::{CandidateResult, mean_of};
+use crate::captioned::Captioned;
 use crate::comparison::Comparison;
-use crate::curve::{Axis, Crossover, Curve, Metric};
+use crate::curve::{Axis, Curve, Metric};
 use crate::placements::{placement_count, rank_candidates};
 use crate::search_space::SearchSpace;
-use crate::text::{join_list, to_ms};
+use crate::text::{join_list, round_approximately, to_ms};
 use crate::trial::Trial;
-use concur_core::internal::pluralise;
 use concur_viz::{
-    Axis as Label, Crossing, Crossovers, Line, LoadCurve, ParetoFront, RegionLatencies, Row, TailLatency, Unit, ValidationCurve,
+    Axis as Label, ConfirmedCrossovers, Crossing, Crossovers, Line, LoadCurve, ParetoFront, Picture, RegionLatencies, Row, TailLatency,
+    Unit, ValidationCurve,
 };
 
 pub(super) const MACHINE_NOTE: &str = "The simulated machines have two cores; `concur bench` measures your own.";
@@ -45,19 +46,38 @@ impl Comparison<'_> {
 
     /// The p99 latency by the conflict rate, with its confirmed crossover.
     pub fn conflict_crossovers(&self) -> Crossovers {
-        let Some(curve) = self.curves.iter().find(|curve| curve.axis == Axis::Conflicts) else { return Crossovers::default() };
-        let is_shown = |crossover: &&Crossover| crossover.axis == Axis::Conflicts && crossover.measure == Metric::P99;
+        self.crossover_chart(Axis::Conflicts, Metric::P99)
+    }
+
+    /// The curve on which the first confirmed crossover lies, or else the p99 latency by the conflict rate.
+    pub fn first_crossover(&self) -> Crossovers {
+        self.flips.first().map_or_else(|| self.conflict_crossovers(), |first| self.crossover_chart(first.axis, first.measure))
+    }
+
+    /// That curve, with the verdict's sentence on all crossovers.
+    pub(super) fn crossover_figure(&self) -> Captioned<ConfirmedCrossovers> {
+        let picture = ConfirmedCrossovers(self.first_crossover());
+        Captioned { question: picture.question(), answer: self.crossover_sentence().unwrap_or_else(|| picture.answer()), picture }
+    }
+
+    fn crossover_chart(&self, axis: Axis, metric: Metric) -> Crossovers {
+        let Some(curve) = self.curves.iter().find(|curve| curve.axis == axis) else { return Crossovers::default() };
+        let workload = &self.space.workload;
+        let (label, today) = match (axis, workload.rate) {
+            (Axis::Conflicts, _) => (Label::new("conflict rate", Unit::Share), workload.conflict_rate()),
+            (Axis::Reads, _) => (Label::new("share of reads", Unit::Share), workload.reads),
+            (Axis::Load, None) => (Label::new("number of clients", Unit::Count), workload.clients as f64),
+            (Axis::Load, Some(rate)) => (Label::new("operations a second", Unit::Count), rate),
+        };
+        let scale = if axis == Axis::Load { today } else { 1.0 };
+        let position = |at: f64| if axis == Axis::Load { round_approximately(at * scale) } else { at };
+        let shown_crossovers = self.flips.iter().filter(|crossover| (crossover.axis, crossover.measure) == (axis, metric));
         Crossovers {
-            axis: Label::new("conflict rate", Unit::Share),
-            measure: Label::new("p99 latency", Unit::Milliseconds),
-            lines: self.curve_lines(curve, |value, trials| (value, Metric::P99.of(trials))),
-            flips: self
-                .flips
-                .iter()
-                .filter(is_shown)
-                .map(|crossover| Crossing { at: crossover.at, winner: crossover.winner.into() })
-                .collect(),
-            today: Some(self.space.workload.conflict_rate()),
+            axis: label,
+            measure: Label::new(format!("{} latency", metric.name()), Unit::Milliseconds),
+            lines: self.curve_lines(curve, |value, trials| (value * scale, metric.of(trials))),
+            flips: shown_crossovers.map(|crossover| Crossing { at: position(crossover.at), winner: crossover.winner.into() }).collect(),
+            today: Some(today),
         }
     }
 
@@ -72,7 +92,7 @@ impl Comparison<'_> {
         };
         RegionLatencies {
             regions: client_regions().map(|region| self.space.places.names[region].clone()).collect(),
-            rows: self.contender_results().into_iter().map(row).collect(),
+            rows: self.rows_with_baseline(row),
         }
     }
 
@@ -86,10 +106,7 @@ impl Comparison<'_> {
                 (1..=TAIL_QUANTILES).map(|rank| distribution.quantile_ms(rank as f64 / TAIL_QUANTILES as f64)),
             )
         };
-        TailLatency {
-            rows: self.contender_results().into_iter().map(row).collect(),
-            goal_ms: self.space.goals.write_latency.filter(|_| !is_read).map(to_ms),
-        }
+        TailLatency { rows: self.rows_with_baseline(row), goal_ms: self.space.goals.write_latency.filter(|_| !is_read).map(to_ms) }
     }
 
     pub(super) fn tail_note(&self) -> String {
@@ -132,12 +149,15 @@ impl Comparison<'_> {
     }
 
     pub(super) fn replicas_note(&self) -> String {
-        let (counts, regions) = (join_list(self.space.counts.iter().map(usize::to_string), "or"), self.space.regions.len());
-        let mut note = format!("The recommendation is among {counts} replicas, and also weighs the latency after a failure.");
-        if regions < CURVE_REPLICA_COUNTS[2] {
-            note += &format!(" Above {}, a region holds several, which can bring a quorum nearer.", pluralise(regions, "replica"));
-        }
-        note
+        let counts = join_list(self.space.counts.iter().map(usize::to_string), "or");
+        format!("The recommendation is among {counts} replicas, and also weighs simplicity and the latency after a failure.")
+    }
+
+    /// A row for each contender, and one for today's system.
+    fn rows_with_baseline(&self, row: impl Fn(&CandidateResult) -> Row) -> Vec<Row> {
+        let today =
+            self.baseline.iter().filter(|baseline| !baseline.is_kept).map(|baseline| Row { name: "today".into(), ..row(&baseline.result) });
+        self.contender_results().into_iter().map(&row).chain(today).collect()
     }
 
     fn curve_lines(&self, curve: &Curve, point: impl Fn(f64, &[Trial]) -> (f64, f64)) -> Vec<Line> {

@@ -23,6 +23,7 @@ impl Comparison<'_> {
         let client_region = space.clients.iter().rev().max_by(|a, b| a.1.total_cmp(&b.1)).map_or(0, |(client_region, _)| *client_region);
         let load_result = run(&Load {
             clients: vec![Clients::at(client_region, 1)],
+            observers: Vec::new(),
             cost: Cost::default(),
             bandwidths: Vec::new(),
             jitter: Duration::ZERO,

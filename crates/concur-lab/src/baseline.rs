@@ -1,0 +1,55 @@
+//! `Baseline` is today's system, simulated with the same seeds as the candidates.
+
+use crate::candidate::Candidate;
+use crate::candidate_result::CandidateResult;
+use crate::placements::RankedCandidate;
+use crate::search_space::SearchSpace;
+use crate::successive_halving::{Runner, SearchError};
+use crate::text::{format_latency, to_ms};
+use concur::{Design, Order};
+
+#[derive(Debug)]
+pub(crate) struct Baseline<'s> {
+    pub(crate) space: SearchSpace<'s>,
+    pub(crate) result: CandidateResult,
+    /// Whether it is recommended, because no candidate gains more than the model's error.
+    pub(crate) is_kept: bool,
+}
+
+impl<'s> Baseline<'s> {
+    /// Simulates a design with the seeds of the `best` candidate.
+    pub(crate) fn simulate(
+        runner: &Runner<'_>,
+        space: &SearchSpace<'s>,
+        design: &Design,
+        best: &CandidateResult,
+    ) -> Result<Self, SearchError> {
+        let (space, candidate) = space.resolve(design)?;
+        let mut result = CandidateResult::new(RankedCandidate::new(&space, candidate));
+        runner.run_round(&space, std::slice::from_mut(&mut result), 0..best.now.len() as u64)?;
+        let baseline = Self { space, result, is_kept: false };
+        Ok(Self { is_kept: baseline.unmet_constraint().is_none() && baseline.result.is_within_model_error_of(best), ..baseline })
+    }
+
+    /// The first constraint of the scenario that it misses, as a predicate.
+    pub(crate) fn unmet_constraint(&self) -> Option<String> {
+        let (space, candidate): (_, &Candidate) = (&self.space, &self.result.ranked.candidate);
+        if let Some(lost_regions) = space.losses.iter().find(|lost_regions| !candidate.survives(lost_regions)) {
+            return Some(format!("does not survive the loss of {}", space.places.join_names(lost_regions, "and")));
+        }
+        if let Some(goal_ms) = space.goals.write_latency.map(to_ms).filter(|goal_ms| space.slowest_write_ms(candidate) > *goal_ms) {
+            return Some(format!("misses the write latency of {}", format_latency(goal_ms)));
+        }
+        let is_searched = space.strategies.contains(&candidate.strategy)
+            && space.counts.contains(&candidate.replicas.len())
+            && space.stated_quorums.is_none_or(|quorums| quorums == candidate.quorum_rule())
+            && space.scenario.candidates.observers_max.is_none_or(|count| space.observers(candidate).len() <= count)
+            && space.member_regions(candidate).iter().all(|region| space.regions.contains(region));
+        let constraints = [
+            (space.allows(candidate), "does not survive the required losses"),
+            (space.order != Some(Order::Total) || candidate.order == Order::Total, "lacks the total order that the clients need"),
+            (is_searched, "is outside the search space"),
+        ];
+        constraints.into_iter().find(|(is_met, _)| !is_met).map(|(_, predicate)| predicate.into())
+    }
+}

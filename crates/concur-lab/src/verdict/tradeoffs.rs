@@ -1,0 +1,82 @@
+//! The sentences that weigh the recommendation against today's system, a faster but more complex one, and a single region.
+
+use super::system_phrase;
+use crate::candidate::Candidate;
+use crate::candidate_result::{CandidateResult, MODEL_ERROR};
+use crate::comparison::Comparison;
+use crate::objective::{format_objective, objective_noun, objective_value};
+use crate::text::{format_latency, format_percent};
+use crate::zones::ZONES_PER_REGION;
+use concur::{Objective, Order, System};
+
+impl Comparison<'_> {
+    pub(super) fn baseline_sentence(&self) -> Option<String> {
+        let (baseline, gain, objective) = (self.baseline.as_ref()?, self.baseline()?.gain, self.space.objective());
+        let (noun, [before, before_fault], [after, after_fault]) =
+            (objective_noun(objective), self.format_values(&baseline.result), self.format_values(self.best()));
+        if baseline.is_kept {
+            return Some(format!(
+                "Keep today's system: a change would gain no more than the model's error of {}. Its {noun} is {before}.",
+                format_percent(MODEL_ERROR)
+            ));
+        }
+        let verb = if (gain > 0.0) == (objective == Objective::Throughput) { "raises" } else { "lowers" };
+        let change = match (gain.abs() * 100.0).round() / 100.0 {
+            share if before == after || share == 0.0 => format!("keeps the {noun} at about {after}"),
+            share if share.is_finite() => format!("{verb} the {noun} by {}, from {before} to {after}", format_percent(share)),
+            _ => format!("{verb} the {noun} from {before} to {after}"),
+        };
+        let reason = match baseline.unmet_constraint() {
+            Some(predicate) => format!(" It {predicate}."),
+            None if gain < MODEL_ERROR => format!(" Under its worst failure it has {before_fault}, and the recommendation {after_fault}."),
+            None => String::new(),
+        };
+        Some(format!("The recommendation {change}. Today's system is {}.{reason}", system_phrase(&baseline.space, &baseline.result)))
+    }
+
+    /// The best-scoring candidate, if it lost to a simpler one.
+    pub(super) fn simplicity_sentence(&self) -> Option<String> {
+        let best = self.best();
+        let more_complex = self.standings.iter().filter(|other| other.ranked.candidate.complexity() > best.ranked.candidate.complexity());
+        let faster = more_complex
+            .filter(|other| !best.is_as_good_as(other) && best.can_replace(other))
+            .min_by(|a, b| a.score().total_cmp(&b.score()))?;
+        let ([own, own_fault], [other, other_fault]) = (self.format_values(best), self.format_values(faster));
+        let under_fault =
+            if faster.after.is_empty() { String::new() } else { format!(", and {other_fault} instead of {own_fault} under failure") };
+        let extent = if best.is_within_model_error_of(faster) { "Overall" } else { "While nothing fails" };
+        Some(format!(
+            "The {} would be {other} instead of {own}{under_fault}, with {}. {extent}, that gains less than the model's error of {}, so the \
+             simpler system is recommended.",
+            objective_noun(self.space.objective()),
+            system_phrase(&self.space, faster),
+            format_percent(MODEL_ERROR)
+        ))
+    }
+
+    /// The gain of giving up the survival of a region, if the scenario does not ask for it and a third of the latency is at stake.
+    pub(super) fn zone_sentence(&self) -> Option<String> {
+        let (space, scenario, now_ms) = (&self.space, self.space.scenario, self.best().ranked.now_ms);
+        (scenario.candidates.survive.is_none() && space.goals.regions_lost == 0 && scenario.fears.is_empty()).then_some(())?;
+        let gain_ms = |&region: &usize| {
+            let (strategy, replicas) = (System::default().decision_making, vec![region; ZONES_PER_REGION]);
+            (now_ms - space.mean_ms(&Candidate { strategy, replicas, leader: Some(0), quorums: None, order: Order::Total }, &[]), region)
+        };
+        let (gain_ms, region) =
+            space.regions.iter().filter(|&&region| !space.is_zone(region)).map(gain_ms).max_by(|a, b| a.0.total_cmp(&b.0))?;
+        (gain_ms >= self.best().mean_ms() / 3.0).then(|| {
+            format!(
+                "If it is enough to survive the loss of a zone (`survive = \"zone\"` under `[candidates]`), three zones of {} save about {} on the mean.",
+                space.places.names[region],
+                format_latency(gain_ms)
+            )
+        })
+    }
+
+    /// A candidate's value of the objective when healthy, and under its worst fault.
+    fn format_values(&self, result: &CandidateResult) -> [String; 2] {
+        let under_fault = result.worst_fault().map(|(_, trials)| trials).filter(|trials| trials.iter().any(|trial| trial.mean_ms > 0.0));
+        let objective = self.space.objective();
+        [&result.now, under_fault.unwrap_or(&result.now)].map(|trials| format_objective(objective, objective_value(objective, trials)))
+    }
+}
