@@ -33,7 +33,8 @@ impl NativeFrontend {
         let (name, namespaces) = (or_default(name), &self.shared.access.namespaces);
         let (directory, hosted) = (self.shared.directory.newest_copy().await, namespaces.groups.get(name));
         let hosted = if name == PRIMARY_ALIAS { namespaces.primary() } else { hosted };
-        let location = match hosted.filter(|_| directory.is_none()) {
+        let is_direct = hosted.is_some() && directory.is_none();
+        let location = match hosted.filter(|_| is_direct) {
             Some(group) => {
                 let mut members: Vec<_> = status_of(&group).await?.members.iter().map(member_location).collect();
                 members.sort_by_key(|member| !member.is_voter);
@@ -41,7 +42,12 @@ impl NativeFrontend {
             }
             None => namespaces.locate(directory.as_deref(), name).ok_or_else(|| unknown_namespace(name))?,
         };
-        Ok(namespace_response(GroupId(location.namespace_id), location))
+        let mut response = namespace_response(GroupId(location.namespace_id), location);
+        if is_direct {
+            // The client may keep the address that it has dialled: behind a port mapping, the advertised one is unreachable.
+            response.metadata_mut().insert("concur-direct", tonic::metadata::MetadataValue::from_static("true"));
+        }
+        Ok(response)
     }
 
     pub(super) async fn handle_list_members(&self, request: &Request<pb::ListMembersRequest>) -> CallResult<pb::Configuration> {
