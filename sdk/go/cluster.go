@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"concur/adminpb"
@@ -113,7 +114,7 @@ func (c *Cluster) connectAny(ctx context.Context, endpoints []string) (string, *
 			return endpoint, connection, nil
 		}
 		// Only a call reveals why a connection fails.
-		_, err = requestLocation(ctx, connection, "")
+		_, err = requestLocation(ctx, connection, "", new(metadata.MD))
 		if connection.GetState() == connectivity.Ready {
 			return endpoint, connection, nil
 		}

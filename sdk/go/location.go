@@ -9,7 +9,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/emptypb"
 
 	"concur/adminpb"
 )
@@ -32,10 +31,11 @@ func (c *Cluster) locate(ctx context.Context, name string, id uint64, endpoints 
 		if err != nil {
 			return nil, err
 		}
-		response, err := requestLocation(ctx, connection, name)
+		var header metadata.MD
+		response, err := requestLocation(ctx, connection, name, &header)
 		switch code := status.Code(err); {
 		case err == nil && (id == 0 || id == response.NamespaceId):
-			return c.resolveLocation(ctx, connection, response)
+			return c.resolveLocation(response, len(header["concur-direct"]) > 0)
 		case id != 0 && (err == nil || reasonOf(err) == adminpb.Rejection_NOT_FOUND):
 			// This node's copy of the directory may be outdated, so the others are asked too.
 			absence = replacedError(name)
@@ -54,15 +54,17 @@ func (c *Cluster) locate(ctx context.Context, name string, id uint64, endpoints 
 	return nil, failure
 }
 
-func requestLocation(ctx context.Context, connection *grpc.ClientConn, name string) (*adminpb.LocateResponse, error) {
-	ctx, cancel := anonymousContext(ctx)
+func requestLocation(ctx context.Context, connection *grpc.ClientConn, name string, header *metadata.MD) (*adminpb.LocateResponse, error) {
+	// The caller's metadata may hold credentials.
+	ctx, cancel := context.WithTimeout(metadata.NewOutgoingContext(ctx, metadata.MD{}), nodeTimeout)
 	defer cancel()
 	var trailer metadata.MD
-	response, err := adminpb.NewAdminClient(connection).Locate(ctx, &adminpb.LocateRequest{Namespace: name}, grpc.Trailer(&trailer))
+	response, err := adminpb.NewAdminClient(connection).Locate(ctx, &adminpb.LocateRequest{Namespace: name}, grpc.Header(header), grpc.Trailer(&trailer))
 	return response, withRejection(err, trailer)
 }
 
-func (c *Cluster) resolveLocation(ctx context.Context, connection *grpc.ClientConn, response *adminpb.LocateResponse) (*location, error) {
+// resolveLocation chooses the addresses to dial. isDirect means that a member has responded, in a cluster without a directory.
+func (c *Cluster) resolveLocation(response *adminpb.LocateResponse, isDirect bool) (*location, error) {
 	found := &location{name: response.Namespace, id: response.NamespaceId}
 	preferredIndex := len(c.config.Endpoints)
 	for _, member := range response.Members {
@@ -77,7 +79,7 @@ func (c *Cluster) resolveLocation(ctx context.Context, connection *grpc.ClientCo
 			preferredIndex, found.preferred = index, member.ClientUrl
 		}
 	}
-	if found.preferred == "" && hostsWithoutDirectory(ctx, connection, found.name) {
+	if found.preferred == "" && isDirect {
 		// The advertised addresses may be unreachable, as behind a container's port mapping.
 		found.voters, found.preferred = slices.Clone(c.config.Endpoints), c.config.Endpoints[0]
 	}
@@ -86,27 +88,6 @@ func (c *Cluster) resolveLocation(ctx context.Context, connection *grpc.ClientCo
 	}
 	slices.Sort(found.voters)
 	return found, nil
-}
-
-// hostsWithoutDirectory reports whether a node is a member of a namespace in a cluster without a directory.
-func hostsWithoutDirectory(ctx context.Context, connection *grpc.ClientConn, name string) bool {
-	ctx, cancel := anonymousContext(ctx)
-	defer cancel()
-	// The native call has the same request. It needs a directory, unless it probes a member.
-	locate := func(ctx context.Context) codes.Code {
-		return status.Code(connection.Invoke(ctx, "/concur.v1.Directory/Locate", &adminpb.LocateRequest{Namespace: name}, &emptypb.Empty{}))
-	}
-	if locate(ctx) != codes.FailedPrecondition {
-		return false
-	}
-	code := locate(metadata.AppendToOutgoingContext(ctx, "concur-probe", "true"))
-	// A member without a quorum is unavailable.
-	return code == codes.OK || code == codes.Unavailable
-}
-
-// anonymousContext is for a call to any one node. It drops the caller's metadata, which may hold credentials.
-func anonymousContext(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(metadata.NewOutgoingContext(ctx, metadata.MD{}), nodeTimeout)
 }
 
 func hostPort(endpoint string) string {
