@@ -86,3 +86,17 @@ def test_offline_restore_ends_watches_and_tokens(connect, tmp_path):
         for call in (lambda: next(events), lambda: store.get("k", level="causal"), lambda: store.put("k", "")):
             with pytest.raises(concurdb.NamespaceReplaced):
                 call()
+
+
+def test_reading_a_backlog_lets_other_tasks_run(node, direct):
+    async def main():
+        async with concurdb.aio.connect(node.client, timeout=60, endpoints_only=True) as cluster:
+            events = await (await cluster.namespace()).watch("k")
+            for _ in range(5):
+                direct.put("k", "")
+            other = asyncio.Event()
+            asyncio.get_running_loop().call_soon(other.set)
+            await anext(events)
+            assert other.is_set()
+
+    asyncio.run(main())

@@ -35,13 +35,17 @@ class ClusterRouter(Router):
         responder, listed = reply.connection.address, reply.message.get("members", [])
         if "namespace_id" not in reply.message:
             raise Rejected(f"{responder} is not a node of Concur")
-        members = {Address.parse(member["client_url"], responder.is_tls): member["is_voter"] for member in listed if member["client_url"]}
+        members: dict[Address, bool] = {}
+        for member in listed:
+            # A URL may be unknown, or name a Unix socket.
+            with contextlib.suppress(ValueError):
+                members[Address.parse(member["client_url"], responder.is_tls)] = member["is_voter"]
         if self._uses_only_endpoints:
             members = dict.fromkeys(self.orders, True)
         elif reply.response.metadata(b"direct") and (responder not in members or len(members) < len(listed)):
             members = {address: True for address in (responder, *self.orders) if address == responder or await self._is_direct(address, request)}
         if not members:
-            raise Unavailable(f"no member of the namespace {namespace!r} has advertised a client URL")
+            raise Unavailable(f"no member of the namespace {namespace!r} has advertised an HTTP URL")
         self._members[namespace] = members
         known = {node.address: node for node in self.nodes}
         self.nodes = [known.get(address) or Node(address) for address in set(self.orders).union(*self._members.values())]

@@ -36,8 +36,8 @@ class TokenTracker:
             raise Unavailable(f"the request timed out behind {_CALLS_MAX} concurrent calls of this store; make fewer at once")
         try:
             sent, is_local = self._tokens.copy(), level != "strong"
-            headers = "".join([f"concur-token: {token}\r\n" for token in {*sent, self._first_token, other_token} if token])
-            headers += f"concur-level: {level}\r\n{'' if is_local else REQUIRE_LEADER}"
+            headers = "\r\nconcur-token: ".join([f"concur-level: {level}", *({*sent, self._first_token, other_token} - {""})])
+            headers += "\r\n" if is_local else f"\r\n{REQUIRE_LEADER}"
             reply = await self._router.call(Request(path, message, effect, headers, is_local), deadline)
             if token := reply.response.metadata(b"token"):
                 self._first_token = self._first_token or token
