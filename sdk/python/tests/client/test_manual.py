@@ -1,0 +1,71 @@
+"""Runs the manual's examples. The comment after a print statement is its expected output."""
+
+import json
+import os
+import re
+import shlex
+import sys
+import textwrap
+
+import pytest
+from client_support import BINARY, ROOT, run, running_nodes
+
+from testkit import TIMEOUT_SECONDS
+
+PAGES = ["clients.md", "consistency.md", "locks.md"]
+GO_PROGRAM = """package main
+import ("concur"; "concur/adminpb"; "context"; "fmt"; "os"; clientv3 "go.etcd.io/etcd/client/v3"; "go.etcd.io/etcd/client/v3/concurrency")
+func check(err error) { if err != nil { panic(err) } }
+func main() {
+ctx, endpoints := context.Background(), os.Args[1:]
+%s}
+"""
+
+
+def read_program(language):
+    blocks = [re.findall(rf"(?ms)^```{language}\n(.*?)^```", (ROOT / "docs" / page).read_text()) for page in PAGES]
+    assert all(blocks), f"a page has no example in {language}"
+    return "\n".join(block for page in blocks for block in page)
+
+
+def check_output(program, *command):
+    expected = re.findall(r"(?im)print.* (?:#|//) (.*)$", program)
+    assert expected and run(*command, timeout=TIMEOUT_SECONDS).splitlines() == expected
+
+
+@pytest.fixture
+def endpoints(tmp_path):
+    with running_nodes(tmp_path, 3) as nodes:
+        yield [node.address for node in nodes]
+
+
+def test_rust_examples_print_their_results():
+    program = read_program("rust")
+    assert textwrap.indent(program, "    ") in (ROOT / "crates/concur-client/examples/manual.rs").read_text()
+    check_output(program, BINARY.parent / "examples/manual")
+
+
+def test_python_examples_print_their_results(endpoints):
+    program = read_program("python")
+    check_output(program, sys.executable, "-c", f"endpoints = {endpoints}\n{program}")
+
+
+def test_go_examples_print_their_results(tmp_path, request):
+    program = read_program("go")
+    (tmp_path / "main.go").write_text(GO_PROGRAM % program)
+    for arguments in (["mod", "init", "manual"], ["mod", "edit", "-require=concur@v0.0.0", f"-replace=concur={ROOT}/sdk/go"], ["mod", "tidy"], ["build"]):
+        run("go", *arguments, cwd=tmp_path, env={**os.environ, "CGO_ENABLED": "0"})
+    check_output(program, tmp_path / "manual", *request.getfixturevalue("endpoints"))
+
+
+def shorten(actual, shown):
+    if isinstance(shown, dict):
+        return {name: shorten(actual[name], value) for name, value in shown.items()}
+    return [shorten(*pair) for pair in zip(actual, shown, strict=True)] if isinstance(shown, list) else actual
+
+
+def test_json_examples_get_their_responses(node):
+    calls = re.findall(r"(?m)^\$ (curl .*)\n(.*)", (ROOT / "docs/json-api.md").read_text().replace("127.0.0.1:2379", node.address))
+    assert calls
+    for command, shown in calls:
+        assert shorten(json.loads(run(*shlex.split(command), "--noproxy", "*")), json.loads(shown)) == json.loads(shown)
