@@ -204,22 +204,36 @@ impl fmt::Display for ReadToken {
     }
 }
 
+/// Parses a token, or merges several of one history that are separated by commas. Clients that treat tokens as opaque produce such lists.
 impl FromStr for ReadToken {
     type Err = Malformed;
 
     fn from_str(text: &str) -> Result<Self, Malformed> {
-        let error = Malformed { what: "token" };
-        let digits = text.trim().as_bytes();
-        if digits.is_empty() {
-            return Ok(Self::default());
-        }
-        if digits.len() / 2 > BYTES_MAX || !digits.len().is_multiple_of(2) {
+        let (text, error) = (text.trim(), Malformed { what: "token" });
+        if text.len() / 2 > BYTES_MAX {
             return Err(error);
         }
-        let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
-        let bytes: Option<Vec<u8>> = digits.chunks_exact(2).map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect();
-        Self::from_bytes(&bytes.ok_or(error)?.into())
+        let mut parts = text.split(',');
+        let mut token = parse_hex(parts.next().unwrap_or_default())?;
+        for part in parts {
+            token.merge_response(&parse_hex(part)?).map_err(|_| error)?;
+        }
+        Ok(token)
     }
+}
+
+fn parse_hex(text: &str) -> Result<ReadToken, Malformed> {
+    let error = Malformed { what: "token" };
+    let digits = text.trim().as_bytes();
+    if digits.is_empty() {
+        return Ok(ReadToken::default());
+    }
+    if !digits.len().is_multiple_of(2) {
+        return Err(error);
+    }
+    let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
+    let bytes: Option<Vec<u8>> = digits.chunks_exact(2).map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect();
+    ReadToken::from_bytes(&bytes.ok_or(error)?.into())
 }
 
 #[cfg(test)]
@@ -274,6 +288,20 @@ mod tests {
         assert!(is_accepted(&token, 7, 1000));
         token.record(position(1, 2000, 1), false);
         assert!(is_accepted(&token, 7, 2000) && !is_accepted(&token, 7, 1000), "the later history replaces the earlier one");
+    }
+
+    #[test]
+    fn list_of_tokens_is_merged() {
+        let [mut read, mut written, mut restored] = <[ReadToken; 3]>::default();
+        read.record(position(1, 0, 5), false);
+        written.record(position(1, 0, 3), true);
+        restored.record(position(1, 1000, 1), true);
+        let merged: ReadToken = format!("{read}, {written}").parse().unwrap();
+        let levels = [Freshness::Monotonic, Freshness::ReadYourWrites];
+        assert_eq!(levels.map(|level| required_count(&merged, level, 1)), [Ok(Some(5)), Ok(Some(3))]);
+        for text in [format!("{read},{restored}"), format!("{read},00"), format!("{read},").repeat(BYTES_MAX / 8)] {
+            assert!(text.parse::<ReadToken>().is_err());
+        }
     }
 
     #[test]
