@@ -232,6 +232,13 @@ impl Watcher {
             let read = async { node.member_client().await?.read(history_request).await };
             let open = self.open_stream(node.clone());
             let status = match tokio::join!(with_timeout(timeout, open), with_timeout(timeout, read)) {
+                // The membership check has failed, so the node has not seen the namespace's id.
+                (Err(status), _) if self.namespace_id != 0 && status.message().starts_with(NO_NAMESPACE_PREFIX) => {
+                    let name = &client.inner.options.namespace;
+                    Status::not_found(format!(
+                        "the namespace `{name}` was removed during the watch, or replaced; read the keys again, and start a new watch"
+                    ))
+                }
                 (Err(status), _) => status,
                 (Ok((reply, _)), _) if self.should_try_elsewhere(&reply) => Status::unavailable(reply.ended),
                 (Ok((reply, _)), _) if reply.ended.starts_with(NO_NAMESPACE_PREFIX) => Status::not_found(reply.ended),
