@@ -98,6 +98,30 @@ func TestUnmarkedFailureIsUnknownAndNeverRepeated(t *testing.T) {
 	}
 }
 
+func TestLeaseAndMaintenanceWritesAreNotRepeatedAfterALostReply(t *testing.T) {
+	for _, loss := range []error{status.Error(codes.Unavailable, "lost"), status.Error(codes.Canceled, "lost"), rpctypes.ErrGRPCTimeout} {
+		member := startNode(t, func(stream grpc.ServerStream, call int32) error {
+			if call%2 == 1 {
+				return reject(stream, status.Error(codes.Unavailable, "starting"))
+			}
+			if call > 8 {
+				return succeed(stream, call)
+			}
+			return loss
+		})
+		ctx, _, client := open(t, member)
+		_, grantError := client.Grant(ctx, 10)
+		_, revokeError := client.Revoke(ctx, 1)
+		_, moveError := client.MoveLeader(ctx, 1)
+		_, alarmError := client.AlarmDisarm(ctx, &clientv3.AlarmMember{MemberID: 1})
+		for _, err := range []error{grantError, revokeError, moveError, alarmError} {
+			if !concur.IsOutcomeUnknown(err) || member.calls.Load() != 8 {
+				t.Errorf("%v: %v, after %d calls", loss, err, member.calls.Load())
+			}
+		}
+	}
+}
+
 func TestOverloadIsRetriedAfterPushbackButFullQuotaIsNot(t *testing.T) {
 	member := startNode(t, func(stream grpc.ServerStream, call int32) error {
 		if call == 1 {
@@ -202,6 +226,17 @@ func TestRepeatedCreationKeepsItsID(t *testing.T) {
 	}
 }
 
+func TestErasureGoesOnlyToMembers(t *testing.T) {
+	seed, member := startNode(t, succeed), startNode(t, succeed)
+	seed.place(1, member)
+	ctx, cluster, _ := open(t, seed)
+	_, eraseError := cluster.Admin.Erase(ctx, &adminpb.EraseRequest{Namespace: "orders"})
+	_, scrubError := cluster.Admin.Scrub(ctx, &adminpb.ScrubRequest{Namespace: "orders"})
+	if eraseError != nil || scrubError != nil || seed.calls.Load() != 0 {
+		t.Fatal(eraseError, scrubError, seed.calls.Load())
+	}
+}
+
 func TestSnapshotGoesOnlyToTheChosenNode(t *testing.T) {
 	seed, chosen := startNode(t, succeed), startNode(t, succeed)
 	ctx, cluster, _ := open(t, seed)
@@ -216,7 +251,14 @@ func TestSnapshotGoesOnlyToTheChosenNode(t *testing.T) {
 }
 
 func TestClosingTheClusterEndsWatches(t *testing.T) {
-	ctx, cluster, client := open(t, startNode(t, func(stream grpc.ServerStream, _ int32) error {
+	ctx, cluster, client := open(t, startNode(t, func(stream grpc.ServerStream, call int32) error {
+		if method, _ := grpc.MethodFromServerStream(stream); method == pb.KV_Txn_FullMethodName {
+			// The check of the history must outlast a failure.
+			if call == 1 {
+				return rpctypes.ErrGRPCTimeout
+			}
+			return succeed(stream, call)
+		}
 		stream.RecvMsg(&pb.WatchRequest{})
 		stream.SendMsg(&pb.WatchResponse{Header: &pb.ResponseHeader{}, Created: true})
 		<-stream.Context().Done()

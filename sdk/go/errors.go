@@ -105,3 +105,9 @@ func isTokenRejection(message string) bool {
 	}
 	return false
 }
+
+// isHistoryMismatch reports whether a member has rejected a read token from before a restore, or from another cluster.
+func isHistoryMismatch(err error) bool {
+	failure := status.Convert(err)
+	return failure.Code() == codes.DataLoss && strings.HasPrefix(failure.Message(), "the token belongs to another history")
+}

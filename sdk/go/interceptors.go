@@ -61,9 +61,24 @@ func (r *namespaceRouter) interceptCall(ctx context.Context, method string, requ
 		// A caller gets this rejection only if it has asked for it, with WithRequireLeader.
 		lacksLeader := rejectionOf(err) != nil && errors.Is(err, rpctypes.ErrGRPCNoLeader)
 		if !isRouted || lacksLeader || !retry.awaitRetry(ctx, err) {
+			if retry.mayBeApplied && status.Code(err) == codes.Unavailable && isWriteThatEtcdRepeats(request) {
+				return status.Error(codes.Unknown, status.Convert(err).Message())
+			}
 			return retry.finalError(err)
 		}
 	}
+}
+
+// isWriteThatEtcdRepeats reports whether clientv3 would send a write again after any UNAVAILABLE. The second attempt could then report
+// a refusal, such as "lease not found", although the first was applied.
+func isWriteThatEtcdRepeats(request any) bool {
+	switch request := request.(type) {
+	case *etcdserverpb.LeaseGrantRequest, *etcdserverpb.LeaseRevokeRequest, *etcdserverpb.MoveLeaderRequest:
+		return true
+	case *etcdserverpb.AlarmRequest:
+		return request.GetAction() != etcdserverpb.AlarmRequest_GET
+	}
+	return false
 }
 
 // isIdempotent reports whether a call may be repeated, although clientv3 does not know that.
@@ -112,17 +127,26 @@ func isWrongNode(err error) bool {
 }
 
 func (r *namespaceRouter) interceptStream(ctx context.Context, desc *grpc.StreamDesc, connection *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
-	ctx, read, err := prepareRead(r.withNamespace(ctx), method)
+	var checkHistory func() error
+	if method == etcdserverpb.Watch_Watch_FullMethodName {
+		checkHistory = func() error { return r.checkHistory(ctx, connection) }
+		if r.firstToken.Load() == nil {
+			if err := checkHistory(); err != nil {
+				return nil, err
+			}
+		}
+	}
+	streamContext, read, err := prepareRead(r.withNamespace(ctx), method)
 	if err != nil {
 		return nil, err
 	}
-	streamContext, cancel := context.WithCancel(ctx)
+	streamContext, cancel := context.WithCancel(streamContext)
 	stream, err := open(streamContext, desc, connection, method, options...)
 	if err != nil {
 		cancel()
 		return nil, err
 	}
-	return &routedStream{ClientStream: stream, router: r, ctx: ctx, cancel: cancel, read: read}, nil
+	return &routedStream{ClientStream: stream, router: r, ctx: ctx, cancel: cancel, read: read, checkHistory: checkHistory}, nil
 }
 
 // A routedStream ends with UNAVAILABLE whenever a new stream may succeed. clientv3 then resumes its watches and renewals.
@@ -132,6 +156,8 @@ type routedStream struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	read   readState
+	// checkHistory is set until the first response of a watch stream. A later restore ends the stream.
+	checkHistory func() error
 }
 
 // SendMsg leaves the end of the stream to RecvMsg, which knows its cause. KeepAliveOnce would return the bare io.EOF.
@@ -150,6 +176,13 @@ func (s *routedStream) RecvMsg(message any) error {
 			return err
 		}
 		return s.router.handleFailure(s.ctx, withRejection(err, s.Trailer()))
+	}
+	if check := s.checkHistory; check != nil {
+		s.checkHistory = nil
+		if err := check(); err != nil {
+			s.cancel()
+			return err
+		}
 	}
 	if s.read.token != nil {
 		header, _ := s.Header()

@@ -55,7 +55,7 @@ type ReadToken struct {
 	parts map[string]struct{}
 }
 
-// String returns text for [ReadToken.Merge]. After concurrent calls or a merge, it lists several tokens, separated by commas.
+// String returns text for any client to merge. After concurrent calls or a merge, it lists several tokens, separated by commas.
 func (t *ReadToken) String() string {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()

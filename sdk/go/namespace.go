@@ -42,6 +42,8 @@ type namespaceRouter struct {
 	preferred atomic.Pointer[grpc.ClientConn]
 	// preferredFailedAt starts a period in which the voters serve them.
 	preferredFailedAt atomic.Pointer[time.Time]
+	// firstToken is a read token from before the first watch.
+	firstToken atomic.Pointer[string]
 
 	// wake asks follow for a lookup.
 	wake       chan struct{}

@@ -1,5 +1,6 @@
 """The behaviour that the clients of all languages share. Each scenario starts its own cluster."""
 
+import shutil
 import signal
 import subprocess
 import threading
@@ -7,7 +8,7 @@ import threading
 from cluster import encode
 from fixture import Driver, Fixture, in_background
 from lock_rounds import locks_exclude_each_other
-from testkit import wait_for
+from testkit import initial_cluster, wait_for
 
 LEVELS = ["strong", "bounded=2s", "causal", "monotonic", "read-your-writes", "eventual"]
 FAILED = {"error": "failed"}
@@ -181,6 +182,35 @@ def watch_fails_after_compaction_or_replacement(fixture: Fixture) -> None:
             driver.expect(FAILED, "next")
             driver.expect(FAILED, "put", key="stale", value="")
         assert cluster.version("orders", "stale") == 0
+    drivers = fixture.connect_all("orders", "n1")
+    for driver in drivers:
+        driver.call("watch", prefix="k", revision=0)
+    cluster.change("namespace/remove", name="orders")
+    for driver in drivers:
+        assert "was removed" in (message := driver.expect(FAILED, "next")["message"]), (driver.language, message)
+
+
+def watch_survives_a_restart_but_not_an_offline_restore(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster(1)
+    node, snapshot = cluster.nodes["n1"], fixture.directory / "snapshot"
+    subprocess.run([fixture.program, "snapshot", "save", snapshot, "--endpoints", node.client], check=True, capture_output=True)
+    drivers = fixture.connect_all("default", "n1")
+    for driver in drivers:
+        driver.call("watch", prefix="k", revision=0)
+    cluster.kill("n1")
+    cluster.start("n1")
+    revision = cluster.put("default", "k", "lost")
+    for driver in drivers:
+        driver.expect({"revision": revision}, "next")
+    cluster.kill("n1")
+    shutil.rmtree(node.data_dir)
+    flags = ["--name", "n1", "--data-dir", node.data_dir, "--initial-cluster", initial_cluster([node])]
+    subprocess.run([fixture.program, "snapshot", "restore", snapshot, *flags], check=True, capture_output=True)
+    cluster.start("n1")
+    for _ in range(3):
+        cluster.put("default", "k", "new")
+    for driver in drivers:
+        driver.expect(FAILED, "next")
 
 
 def read_tokens_pass_between_languages(fixture: Fixture) -> None:
@@ -259,6 +289,7 @@ SCENARIOS = [
     counter_and_watch_survive_a_move_and_a_killed_leader,
     dropped_reply_has_an_unknown_outcome,
     watch_fails_after_compaction_or_replacement,
+    watch_survives_a_restart_but_not_an_offline_restore,
     read_tokens_pass_between_languages,
     paused_holder_loses_its_lock,
     forked_python_child_owns_no_lock,
