@@ -8,6 +8,7 @@ from ._client.blocking import Store as Store
 from ._client.blocking import Stream as Stream
 from ._client.blocking import connect as connect
 from ._client.cluster import NamespaceInfo as NamespaceInfo
+from ._client.cluster import NamespaceOptions as NamespaceOptions
 from ._client.cluster import NodeInfo as NodeInfo
 from ._client.errors import Closed as Closed
 from ._client.errors import Compacted as Compacted

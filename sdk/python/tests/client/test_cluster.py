@@ -7,7 +7,7 @@ import time
 
 import concurdb
 import pytest
-from client_support import BINARY, run, running_nodes
+from client_support import BINARY, error_response, in_background, run, running_nodes
 
 from testkit import Member, wait_for
 
@@ -28,6 +28,7 @@ def test_tenant_reaches_only_members_through_its_lifecycle(connect, tmp_path):
         orders.call("auth/user/grant", user="alice", role="app")
 
         store = connect(outsider.address, user="alice", password="alice-password").namespace("orders")
+        assert admin.admin("login", namespace="orders", name="alice", password="alice-password")["token"]
         events = store.watch("secret")
         orders.put("secret", "1")
         store.merge_token(orders.read_token())
@@ -39,6 +40,8 @@ def test_tenant_reaches_only_members_through_its_lifecycle(connect, tmp_path):
             (concurdb.Unauthenticated, lambda: connect(outsider.address).create_namespace("other")),
             (concurdb.Unauthenticated, lambda: connect(outsider.address, user="alice", password="wrong").namespace("orders").put("secret", "")),
             (concurdb.Rejected, lambda: admin.create_namespace("orders")),
+            (concurdb.Rejected, lambda: admin.create_namespace("orders", jurisdiction="eu", exist_ok=True)),
+            (concurdb.Rejected, lambda: admin.create_namespace("orders", regions=["paris"], exist_ok=True)),
             (concurdb.Rejected, lambda: admin.switch_strategy("orders", "unknown")),
         ]:
             with pytest.raises(error):
@@ -73,6 +76,27 @@ def test_client_prefers_the_nearest_member_until_it_hangs(connect, tmp_path):
             near.process.send_signal(signal.SIGSTOP)
             wait_for("a renewal elsewhere", lambda: any(node.times(b"keepalive") for node in distant))
             assert store.get("k", level="read-your-writes").value == b"v" and store.check(lock.sequencer)
+
+
+def test_login_skips_a_member_of_an_earlier_release(connect, tmp_path):
+    with running_nodes(tmp_path, 2) as nodes:
+        replies = iter([error_response(404, 5, "Not Found")])
+        for node in nodes:
+            node.on_request = lambda request: next(replies, None) if b"admin/login" in request else None
+        connect(nodes[0].address, user="alice", password="password").namespace().put("k", "")
+        assert all(node.times(b"admin/login") for node in nodes)
+
+
+def test_writes_back_off_at_the_connection_limit(connect, tmp_path):
+    node = Member("n1", str(tmp_path / "n1"))
+    flags = ["--listen-client-urls", f"http://{node.client}", "--listen-peer-urls", node.peer_url, "--max-connections", "4"]
+    node.spawn([BINARY, "serve", "--name", "n1", "--data-dir", node.data_dir, *flags])
+    store = connect(node.client).namespace()
+    store.get("ready")
+    for join in [in_background(store.put, "k", "") for _ in range(16)]:
+        join()
+    assert store.get("k").version == 16
+    node.stop()
 
 
 def test_both_certificates_are_verified(connect, tmp_path):

@@ -40,6 +40,14 @@ def test_lock_admits_its_number_of_holders(store, options, count):
     assert concurdb.FencingToken.parse(str(store.lock("lock").token)) > locks[-1].token
 
 
+def test_bytes_and_text_name_the_same_lock(store):
+    with store.campaign(b"lock", "a") as leadership, store.observe(b"lock") as leaders:
+        for name in ("lock", b"lock"):
+            with pytest.raises(concurdb.LockBusy):
+                store.lock(name, wait=0)
+        assert next(leaders).value == store.leader(b"lock").value == b"a" and store.check(leadership.sequencer.encode())
+
+
 def test_lock_counts_from_the_sending_of_its_renewal(store, node, monkeypatch):
     lock = store.lock("lock", ttl=600, lock_delay=300)
     clock, skipped = lease_module.now, [0]

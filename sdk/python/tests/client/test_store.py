@@ -75,8 +75,16 @@ def test_bad_input_is_refused(store, connect, node):
         (ValueError, lambda: store.delete("k", prefix="")),
         (TypeError, lambda: store.put("k", 3)),
         (ValueError, lambda: store.get("k", level="strong\r\nx: y")),
-        (ValueError, lambda: store.merge_token("\r\n")),
+        (ValueError, lambda: store.merge_token("01\r\n23")),
+        (TypeError, lambda: store.put("k", "v", lease="7")),
+        (TypeError, lambda: connect(node.address).admin("erase", key="user")),
+        (TypeError, lambda: connect(node.address).update_namespace("default", lead="n1")),
         (ValueError, lambda: store.lease(2.5)),
+        (ValueError, lambda: store.lock("k", wait=None)),
+        (ValueError, lambda: store.watch("")),
+        (ValueError, lambda: store.watch("k", revision=-1)),
+        (TypeError, lambda: store.txn([Put("k", "")])),
+        (TypeError, lambda: store.txn([], [Compare.version("k", "==", 0)])),
         (concurdb.Rejected, lambda: store.merge_token("0123")),
         (concurdb.Rejected, lambda: store.put("", "v")),
         (concurdb.Rejected, lambda: store.lock("k", limit=0)),
@@ -99,6 +107,13 @@ def test_unconfirmed_write_is_unknown_and_not_repeated(store, node, direct, repl
     with pytest.raises(concurdb.OutcomeUnknown):
         store.put("k", "v")
     assert direct.get("k").version == len(node.times(b"kv/put")) == 1
+
+
+def test_node_without_the_api_is_not_a_missing_namespace(connect, node):
+    node.on_request = lambda _: error_response(404, 5, "Not Found")
+    with pytest.raises(concurdb.Rejected, match="upgrade the node") as caught:
+        connect(node.address).namespace()
+    assert not isinstance(caught.value, concurdb.NotFound)
 
 
 def test_read_and_unsent_write_are_repeated(store, node):

@@ -54,6 +54,16 @@ def test_closing_ends_a_waiting_reader(connect, node):
         cluster.namespace()
 
 
+def test_read_that_times_out_loses_nothing(store, direct):
+    with store.watch("k") as events:
+        for timeout in (0, 0.01, 0.01):
+            with pytest.raises(TimeoutError):
+                events.next(timeout)
+        assert direct.put("k", "").revision == events.next(60).revision
+    with pytest.raises(concurdb.Closed):
+        events.next(60)
+
+
 def test_cancelled_read_loses_nothing(node, direct):
     async def main():
         async with concurdb.aio.connect(node.address, timeout=60) as cluster, await (await cluster.namespace()).watch("k") as events:

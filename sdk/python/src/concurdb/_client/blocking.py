@@ -1,6 +1,7 @@
 """The synchronous classes. Each method takes its signature, documentation and behaviour from the coroutine of the same name."""
 
 import functools
+import math
 import ssl
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
@@ -76,6 +77,10 @@ class Stream(_ContextManager, Generic[T]):
         except StopAsyncIteration:
             raise StopIteration from None
 
+    def next(self, timeout: float = math.inf) -> T:
+        return run_blocking(self._inner.next(timeout))
+
+    next.__doc__ = _streams.Stream.next.__doc__
     close = _blocking(_streams.Stream.close)
 
 

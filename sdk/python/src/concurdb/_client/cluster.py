@@ -79,7 +79,7 @@ class Cluster:
         texts = [text.strip() for text in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
         if not texts:
             raise ValueError("pass at least one endpoint")
-        if not 0 < timeout < math.inf:
+        if not isinstance(timeout, int | float) or not 0 < timeout < math.inf:
             raise ValueError(f"timeout is {timeout}, but must be a positive number of seconds")
         if (user is None) != (password is None):
             raise ValueError("pass both a user and a password, or neither")
@@ -105,15 +105,19 @@ class Cluster:
         wait: float = _WAIT_SECONDS,
         **options: Unpack[NamespaceOptions],
     ) -> Store:
-        """Creates a key-value namespace and opens it. With `exist_ok`, an existing one is opened as it is."""
+        """Creates a key-value namespace and opens it. With `exist_ok`, an existing one is opened as it is, unless it lacks the requested residency rule."""
         message = {"name": name, "id": str(secrets.randbits(63) or 1), "strategy": strategy, "per_key": per_key, **_encode_options(options)}
         try:
             await self._change("namespace/create", message, Effect.IDEMPOTENT, wait)
         except Rejected as error:
             if not exist_ok or error.reason != "ALREADY_EXISTS":
                 raise
+            existing = await self._describe(name)
+            if not _has_residency(existing, options):
+                rule = existing.get("jurisdiction") or existing["regions"] or "any region"
+                raise Rejected(f"the namespace {name!r} exists with another residency rule: {rule}", error.code, error.reason) from None
             # With the existing id, the call returns the operation of a creation that is still running.
-            if (existing := await self._describe(name))["state"] == "CREATING":
+            if existing["state"] == "CREATING":
                 await self._change("namespace/create", {**message, "id": existing["id"]}, Effect.IDEMPOTENT, wait)
         return await self.namespace(name)
 
@@ -143,7 +147,9 @@ class Cluster:
         """Makes any call of the administration API, such as `admin("node/drain", name="n1")`, at a node that serves it. Pass keys as bytes."""
         effect = Effect.NONE if path.endswith(_READ_PATHS) or fields.get("dry_run") is True else Effect.WRITE
         router: Router = self._router
-        if check_path(path).startswith(_MEMBER_PATHS):
+        if any(isinstance(fields.get(name), str) for name in ("key", "range_end")):
+            raise TypeError("pass `key` and `range_end` as bytes: the node would read text as base64, and select other keys")
+        if check_path(path).startswith(_MEMBER_PATHS) or (path == "login" and fields.get("namespace")):
             router = await MemberRouter.open(self._router, str(fields.get("namespace") or "default"))
         return (await router.call(Request(f"concur/admin/{path}", fields, effect))).message
 
@@ -192,11 +198,19 @@ class Cluster:
             await self.wait(operation["name"], wait)
 
 
+def _has_residency(namespace: Json, options: NamespaceOptions) -> bool:
+    if jurisdiction := options.get("jurisdiction"):
+        return jurisdiction.lower() == namespace.get("jurisdiction")
+    return not options.get("regions") or set(options["regions"]) == set(namespace["regions"])
+
+
 def _encode_options(options: NamespaceOptions) -> Json:
     message: Json = {}
     for name, value in options.items():
         if name not in NamespaceOptions.__annotations__:
             raise TypeError(f"{name!r} is not an option of a namespace; use {', '.join(NamespaceOptions.__annotations__)}")
+        if name in ("members", "regions", "observers", "lead") and isinstance(value, str):
+            raise TypeError(f"{name} must be a list of names, such as [{value!r}]")
         fields = message.setdefault("settings", {}) if name in ("quota_bytes", "share", "lead", "reads", "etcd_port") else message
         fields[name] = {"names": value} if name in ("observers", "lead") else str(value).upper() if name == "survive" else value
     return message

@@ -19,7 +19,7 @@ _log = logging.getLogger("concurdb")
 
 
 class Lease:
-    """A lease. Its keys are deleted when it ends, and a `with` block revokes it. In a forked child it counts as lost."""
+    """A lease. The keys that are put with its `id` are deleted when it ends, and a `with` block revokes it. In a forked child it counts as lost."""
 
     def __init__(self, router: Router, lease_id: int, ttl: int, lock_delay: int, sent_at: float) -> None:
         self.id = lease_id
@@ -30,8 +30,9 @@ class Lease:
 
     @classmethod
     async def _grant(cls, router: Router, ttl: int, lock_delay: int = 0, *, keep_alive: bool = True, is_waiter: bool = False) -> Self:
-        if not (1 <= ttl < 2**32 and 0 <= lock_delay < 2**32) or ttl % 1 or lock_delay % 1:
-            raise ValueError(f"ttl is {ttl} and lock_delay is {lock_delay}, but they must be whole seconds, from 1 and from 0")
+        for name, seconds, minimum in (("ttl", ttl, 1), ("lock_delay", lock_delay, 0)):
+            if not isinstance(seconds, int | float) or not minimum <= seconds < 2**32 or seconds % 1:
+                raise ValueError(f"{name} is {seconds!r}, but must be whole seconds, from {minimum} to {2**32 - 1}")
         # A lost reply leaves only a lease without keys, which expires.
         reply = await router.call(Request("concur/locks/session/open", {"ttl_s": int(ttl), "lock_delay_s": int(lock_delay)}))
         router.context.require_open()

@@ -36,10 +36,7 @@ class FencingToken(NamedTuple):
 
 
 class LockView:
-    """The state of an acquisition. Reading it makes no request.
-
-    A resource is fenced by comparing `token`, by passing `sequencer` to `Store.check`, or by adding `guard` to a transaction's comparisons.
-    """
+    """The state of an acquisition. Reading it makes no request."""
 
     def __init__(self, name: str, lease: Lease, grant: Json) -> None:
         self.name, self.lease_id, self._lease, self._grant = name, lease.id, lease, grant
@@ -64,7 +61,15 @@ class LockView:
 
 
 class Lock(LockView):
-    """An acquired lock. A `with` block releases it, and raises `LockLost` if it was lost before. A forked child does not hold it."""
+    """An acquired lock. A `with` block releases it, and raises `LockLost` if it was lost before. A forked child does not hold it.
+
+    Attributes:
+        name: The lock's name.
+        token: The `FencingToken`, for a resource that compares tokens.
+        sequencer: Text for a resource that calls `Store.check`.
+        guard: The comparisons with which a transaction succeeds only while the lock is held.
+        lease_id: The id of the lock's lease.
+    """
 
     _is_released = False
 
@@ -116,8 +121,8 @@ class Lock(LockView):
 
 
 async def acquire(router: Router, call: str, claim: Json, ttl: int, lock_delay: int, wait: float) -> Lock:
-    if not wait >= 0:
-        raise ValueError(f"wait is {wait}, but must be at least 0 seconds")
+    if not isinstance(wait, int | float) or not wait >= 0:
+        raise ValueError(f"wait is {wait}, but must be at least 0 seconds; omit it to wait without a limit")
     deadline = now() + wait
     while True:
         lease = await Lease._grant(router, ttl, lock_delay, is_waiter=True)

@@ -106,6 +106,8 @@ class Put:
     previous: bool = False
 
     def encode(self) -> Json:
+        if not isinstance(self.lease, int):
+            raise TypeError(f"lease must be a number, such as `lease.id`, not {type(self.lease).__name__}")
         return _omit_defaults(key=encode_data(self.key), value=encode_data(self.value), lease=self.lease, prev_kv=self.previous)
 
     def decode(self, message: Json) -> PutResult:
@@ -176,6 +178,10 @@ class Txn:
         # Each is read several times, which would exhaust an iterator.
         for name in ("compare", "success", "failure"):
             object.__setattr__(self, name, tuple(getattr(self, name)))
+        if not all(isinstance(step, Compare) for step in self.compare):
+            raise TypeError("`compare` takes only Compare objects; pass operations as `success` or `failure`")
+        if not all(isinstance(step, Operation) for step in (*self.success, *self.failure)):
+            raise TypeError("`success` and `failure` take only Range, Put, Delete and Txn objects")
 
     def is_read_only(self) -> bool:
         return all(isinstance(step, Range) or (isinstance(step, Txn) and step.is_read_only()) for step in (*self.success, *self.failure))
@@ -195,6 +201,11 @@ Operation = Range | Put | Delete | Txn
 
 def encode_data(data: Data) -> str:
     return b2a_base64(_to_bytes(data), newline=False).decode()
+
+
+def encode_name(name: Data) -> str:
+    """For a text field. Bytes would be sent as base64, and so name another lock."""
+    return _to_bytes(name).decode()
 
 
 def encode_range(key: Data | None, end: Data | None, prefix: Data | None) -> Json:

@@ -73,6 +73,10 @@ class Request:
     # Receives the connection of the first waiting call that is given up. Closing that would cost a lock's waiter its place.
     abandoned: list[Connection] | None = None
 
+    def is_referral(self, failure: Failure) -> bool:
+        # During an upgrade, only some nodes serve the path.
+        return self.referral_code is not None and (failure.code == self.referral_code or failure.lacks_path)
+
 
 class Reply(NamedTuple):
     # For a stream, the first message.
@@ -122,7 +126,7 @@ class Router:
                     break
                 if failure.needs_login and can_log_in:
                     rejected_login = login
-                elif not failure.is_transient and failure.code != request.referral_code:
+                elif not failure.is_transient and not request.is_referral(failure):
                     raise failure.to_error()
                 elif not failure.pushback_seconds:
                     node.failed_at = now()
@@ -224,7 +228,7 @@ class Router:
 
 
 def _raise_refusal(failures: dict[Node, Failure]) -> None:
-    for failure in failures.values():
+    for failure in sorted(failures.values(), key=lambda failure: failure.lacks_path):
         if not failure.is_transient:
             raise failure.to_error()
     if all(isinstance(failure.__cause__, ssl.SSLCertVerificationError) for failure in failures.values()):

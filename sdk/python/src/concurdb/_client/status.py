@@ -28,6 +28,8 @@ class Code(enum.IntEnum):
     UNAUTHENTICATED = 16
 
 
+# For an overloaded member that names no delay.
+_PUSHBACK_MS = 200
 _TRANSIENT_CODES = (Code.CANCELLED, Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE)
 _REFUSAL_CODES = (Code.INVALID_ARGUMENT, Code.PERMISSION_DENIED, Code.FAILED_PRECONDITION, Code.OUT_OF_RANGE, Code.UNAUTHENTICATED)
 _REFUSAL_TEXTS = ("etcdserver: ", "concur: the sequencer is not that of the current leader")
@@ -40,9 +42,10 @@ class Failure(Exception):
         super().__init__(message)
         self.message, self.code, self.reason = message, code, reason
         # Streams have no metadata.
-        self.pushback_seconds = (pushback_ms or (200 if message == "etcdserver: too many requests" else 0)) / 1000
+        self.pushback_seconds = (pushback_ms or (_PUSHBACK_MS if message == "etcdserver: too many requests" else 0)) / 1000
         self.is_misdirected = reason == "NOT_MEMBER" or message.startswith("concur: there is no namespace")
         self.is_replaced = reason == "NAMESPACE_REPLACED" or (code == Code.DATA_LOSS and message.startswith("the token belongs to another history"))
+        self.lacks_path = code == Code.NOT_FOUND and message == "Not Found"
         self.needs_login = code == Code.UNAUTHENTICATED or message in _TOKEN_REJECTIONS
         self.is_transient = code in _TRANSIENT_CODES or self.is_misdirected or self.pushback_seconds > 0
         # A proxy can send any code, so only the server's marker or its own text proves a refusal.
@@ -57,6 +60,8 @@ class Failure(Exception):
             return cls(str(error["message"]), int(error["code"]), is_not_applied=is_not_applied, reason=response.metadata(b"reason"), pushback_ms=pushback_ms)
         except (OSError, ValueError, KeyError, TypeError):
             message = f"HTTP {status} {response.body[:200].decode(errors='replace').strip()!r}"
+            if status == 503 and response.body.startswith(b"too many connections to this server"):
+                return cls(message, is_not_applied=True, pushback_ms=_PUSHBACK_MS)
             return cls(message) if status >= 500 or status in (408, 429) else cls(f"{message}; the client needs Concur's JSON gateway", Code.UNKNOWN)
 
     def to_error(self) -> Rejected:
@@ -67,6 +72,8 @@ class Failure(Exception):
             kind, message = Unauthenticated, f"{message}; check `user` and `password`"
         elif message.endswith("required revision has been compacted"):
             kind = Compacted
+        elif self.lacks_path:
+            message = "the node does not serve this path of the JSON API; check the path and the client port, or upgrade the node"
         elif self.code in (Code.NOT_FOUND, Code.PERMISSION_DENIED):
             kind = NotFound if self.code == Code.NOT_FOUND else PermissionDenied
         return kind(message, self.code, self.reason)

@@ -22,6 +22,7 @@ from .messages import (
     TxnResult,
     decode_key_value,
     encode_data,
+    encode_name,
     encode_range,
 )
 from .read_tokens import TokenTracker
@@ -82,6 +83,10 @@ class Store:
         self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, revision: int = 0, previous: bool = False
     ) -> Stream[Event]:
         """Returns every change from `revision`, or from now, once and in order. Reading raises `Compacted` or `NamespaceReplaced` instead of skipping any."""
+        if revision < 0:
+            raise ValueError(f"revision is {revision}, but must be at least 0")
+        if not key and end is None and prefix is None:
+            raise ValueError('pass a key that is not empty, or prefix="" for all keys')
         return await Watch(self._router, self._tokens, {**encode_range(key, end, prefix), "prev_kv": previous}, revision)._connect()
 
     async def read_token(self) -> str:
@@ -90,32 +95,32 @@ class Store:
 
     async def merge_token(self, token: str) -> None:
         """Makes later `causal` reads include all that another client's token covers. A member validates the token."""
-        await self._tokens.merge(token)
+        await self._tokens.merge(token.strip())
 
     async def lease(self, ttl: int, *, keep_alive: bool = True) -> Lease:
         """Grants a lease. With `keep_alive`, it is renewed in the background, and revoked when the cluster is closed."""
         return await Lease._grant(self._router, ttl, keep_alive=keep_alive)
 
-    async def lock(self, name: str, *, ttl: int = 15, lock_delay: int = 0, wait: float = math.inf, shared: bool = False, limit: int | None = None) -> Lock:
+    async def lock(self, name: Data, *, ttl: int = 15, lock_delay: int = 0, wait: float = math.inf, shared: bool = False, limit: int | None = None) -> Lock:
         """Acquires an exclusive lock, a `shared` one, or one for `limit` holders. Raises `LockBusy` after `wait`; 0 only tries."""
         mode = "SHARED" if shared else "EXCLUSIVE" if limit is None else "COUNTED"
-        return await acquire(self._router, "acquire", {"name": name, "mode": mode, "limit": limit or 0}, ttl, lock_delay, wait)
+        return await acquire(self._router, "acquire", {"name": encode_name(name), "mode": mode, "limit": limit or 0}, ttl, lock_delay, wait)
 
-    async def check(self, sequencer: str) -> bool:
+    async def check(self, sequencer: Data) -> bool:
         """Returns whether the acquisition with this sequencer still holds its lock."""
-        return bool((await self._router.call(Request("concur/locks/check", {"sequencer": sequencer}))).message.get("held"))
+        return bool((await self._router.call(Request("concur/locks/check", {"sequencer": encode_name(sequencer)}))).message.get("held"))
 
-    async def campaign(self, name: str, value: Data, *, ttl: int = 15, lock_delay: int = 0, wait: float = math.inf) -> Lock:
+    async def campaign(self, name: Data, value: Data, *, ttl: int = 15, lock_delay: int = 0, wait: float = math.inf) -> Lock:
         """Waits to become an election's leader. Releasing the lock resigns."""
-        return await acquire(self._router, "campaign", {"name": name, "value": encode_data(value)}, ttl, lock_delay, wait)
+        return await acquire(self._router, "campaign", {"name": encode_name(name), "value": encode_data(value)}, ttl, lock_delay, wait)
 
-    async def leader(self, name: str) -> Leader | None:
+    async def leader(self, name: Data) -> Leader | None:
         """Returns an election's current leader."""
-        return decode_leader((await self._router.call(Request("concur/locks/leader", {"name": name}))).message)
+        return decode_leader((await self._router.call(Request("concur/locks/leader", {"name": encode_name(name)}))).message)
 
-    async def observe(self, name: str) -> Stream[Leader | None]:
+    async def observe(self, name: Data) -> Stream[Leader | None]:
         """Returns an election's current leader and its changes. Short tenures may be skipped."""
-        return await LeaderObserver(self._router, name)._connect()
+        return await LeaderObserver(self._router, encode_name(name))._connect()
 
     async def call(self, path: str, /, **fields: object) -> Json:
         """Makes another call of the JSON API at a member, such as `call("auth/role/add", name="app")`. It counts as a write."""

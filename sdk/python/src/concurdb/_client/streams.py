@@ -2,6 +2,7 @@
 
 import abc
 import contextlib
+import math
 from binascii import a2b_base64
 from collections import deque
 from dataclasses import dataclass
@@ -71,6 +72,14 @@ class Stream(abc.ABC, Generic[T]):
         return self
 
     async def __anext__(self) -> T:
+        try:
+            return await self.next()
+        except Closed:
+            raise StopAsyncIteration from None
+
+    async def next(self, timeout: float = math.inf) -> T:
+        """Returns the next item, or raises `TimeoutError` and loses nothing. A reconnection can delay that. Raises `Closed` at the end."""
+        deadline = now() + timeout
         if self._is_reading:
             raise RuntimeError("another thread or task is reading this stream")
         self._is_reading = True
@@ -79,9 +88,11 @@ class Stream(abc.ABC, Generic[T]):
                 while not self._is_closed:
                     if self._items:
                         return self._items.popleft()
-                    await self._advance()
+                    await self._advance(deadline)
+                    if not self._items and now() >= deadline:
+                        raise TimeoutError(f"the stream had no item within {timeout} s")
             self._disconnect()
-            raise StopAsyncIteration
+            raise Closed("the stream is closed")
         finally:
             self._is_reading = False
 
@@ -91,10 +102,10 @@ class Stream(abc.ABC, Generic[T]):
         self._accept(reply.message)
         return self
 
-    async def _advance(self) -> None:
+    async def _advance(self, deadline: float) -> None:
         try:
             if connection := self._connection:
-                await self._read(connection)
+                await self._read(connection, deadline)
             else:
                 await self._connect()
         except Exception as error:
@@ -105,13 +116,15 @@ class Stream(abc.ABC, Generic[T]):
                 raise
             await self._router.context.sleep(_REOPEN_DELAY_SECONDS)
 
-    async def _read(self, connection: Connection) -> None:
+    async def _read(self, connection: Connection, deadline: float) -> None:
         # The silence counts across reads, because a reader with a short timeout cancels each of them.
         buffered_bytes = len(connection.response.body)
         try:
-            self._accept(parse_stream_line(await connection.read_line(self._silent_since + _SILENCE_SECONDS)))
+            self._accept(parse_stream_line(await connection.read_line(min(deadline, self._silent_since + _SILENCE_SECONDS))))
         except TimeoutError:
             if len(connection.response.body) == buffered_bytes:
+                if now() < self._silent_since + _SILENCE_SECONDS:
+                    return
                 if self._is_probed:
                     raise
                 self._is_probed = True
