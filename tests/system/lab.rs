@@ -3,7 +3,7 @@
 //! The lab's costs are those of an optimised build, which `CONCUR_LAB_BINARY` names. A step of the debug build takes several times as long.
 
 use concur::{RoundTrips, System};
-use concur_client::{Options, Store};
+use concur_client::{Freshness, Options, Store};
 use concur_proto::etcdserverpb::PutRequest;
 use concur_sim::load::{self, Bench, Cost, Load};
 use concur_testkit::grpc::kv_client;
@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 
 /// The largest allowed relative error of the measurement against the prediction.
 const TOLERANCE: f64 = 0.15;
+/// A local read takes about a millisecond, so its error is absolute.
+const LOCAL_READ_TOLERANCE_MS: f64 = 2.0;
 const WARM_UP_WRITES: usize = 10;
 const MEASURED_WRITES: usize = 41;
 
@@ -68,6 +70,20 @@ async fn median_write_latency(address: String, namespace: String, is_etcd: bool,
     latencies[MEASURED_WRITES / 2]
 }
 
+/// The median latency of eventual reads of a key that was written through this member.
+async fn median_read_latency(address: &str, namespace: String, key: String) -> Duration {
+    let (store, mut latencies) =
+        (Store::open(Options { namespace, prefer_nearest: false, ..Options::new([address]) }).unwrap(), Vec::new());
+    let query = concur_client::kv::RangeQuery { key: key.into(), ..Default::default() };
+    for _ in 0..101 {
+        let started_at = Instant::now();
+        assert_eq!(store.range(Freshness::Eventual, query.clone()).await.unwrap().value.kvs.len(), 1);
+        latencies.push(started_at.elapsed());
+    }
+    latencies.sort_unstable();
+    latencies[latencies.len() / 2]
+}
+
 async fn check_recommendation(cluster: &Cluster, system: &System, recommendation: &Value) {
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let member_in = |region: &Value| system.members.iter().position(|member| *region == member.region).unwrap();
@@ -105,11 +121,20 @@ async fn check_recommendation(cluster: &Cluster, system: &System, recommendation
         );
         println!("{line}");
         mispredictions.extend(((measured_ms / predicted_ms - 1.0).abs() > TOLERANCE).then_some(line));
+        if let Some(predicted_ms) = region["reads"]["median_ms"].as_f64() {
+            let (address, key) = (cluster.client_address(member_in(&region["nearest_replica"])), text(&region["region"]) + "/0");
+            let measured_ms = (median_read_latency(address, namespace.clone(), key).await + client_round_trip).as_secs_f64() * 1e3;
+            let line = format!("{namespace}, reads in {}: predicted {predicted_ms:.1} ms, measured {measured_ms:.1} ms", region["region"]);
+            println!("{line}");
+            mispredictions
+                .extend(((measured_ms - predicted_ms).abs() > (TOLERANCE * predicted_ms).max(LOCAL_READ_TOLERANCE_MS)).then_some(line));
+        }
     }
     assert!(mispredictions.is_empty(), "{mispredictions:#?}");
 }
 
-async fn check_scenario(scenario: &str) {
+/// Returns the recommended system.
+async fn check_scenario(scenario: &str) -> System {
     let mut cluster = cluster(9);
     std::fs::write(cluster.dir().join("scenario.toml"), scenario).unwrap();
     let result = concur().args(["lab", "scenario.toml", "--seeds", "2"]).current_dir(&**cluster.dir()).json_output();
@@ -118,6 +143,7 @@ async fn check_scenario(scenario: &str) {
     for recommendation in result["recommendations"].as_array().unwrap() {
         check_recommendation(&cluster, &system, recommendation).await;
     }
+    system
 }
 
 #[tokio::test]
@@ -145,6 +171,30 @@ async fn jurisdiction_scenario_matches_predicted_latency() {
         namespace = [{ name = "customers", jurisdiction = "EU", clients = { ireland = 1, stockholm = 1, virginia = 1 } }]
     "#;
     check_scenario(scenario).await;
+}
+
+#[tokio::test]
+#[ignore = "measures latency: cargo xtask full lab"]
+async fn observers_match_predicted_latency() {
+    let scenario = r#"
+        clients = { virginia = 3, oregon = 2, ireland = 2, sydney = 1, sao-paulo = 1 }
+        workload = { clients = 5, api = "etcd", reads = 0.8, level = "eventual" }
+        candidates = { strategies = "raft", replicas = 3 }
+    "#;
+    assert_eq!(check_scenario(scenario).await.observers.len(), 2);
+}
+
+#[tokio::test]
+#[ignore = "measures latency: cargo xtask full lab"]
+async fn separate_namespaces_match_predicted_latency() {
+    let scenario = r#"
+        clients = { virginia = 3, ireland = 2, sao-paulo = 1 }
+        workload = { clients = 3, api = "etcd" }
+        candidates = { strategies = "raft", replicas = 3 }
+        namespace = [{ name = "asia", clients = { singapore = 3, tokyo = 1, sydney = 1 } }]
+    "#;
+    let system = check_scenario(scenario).await;
+    assert_eq!(system.namespaces[0].members, system.observers, "the namespaces share no voter");
 }
 
 /// A leader bundles batches only if the members are near and busy, and then the machine determines the throughput. So this fits the lab's

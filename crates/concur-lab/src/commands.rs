@@ -3,9 +3,10 @@
 use crate::deployment::assign_roles;
 use crate::result::Recommendation;
 use crate::search_space::DEFAULT_NAMESPACE;
-use concur::{Design, NamespaceKind, System};
+use concur::regions::canonical_name;
+use concur::{Design, Member, NamespaceKind, System};
 use serde::Serialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The commands that apply recommendations to a running cluster, quoted for a POSIX shell. Its text form is a commented list.
@@ -18,6 +19,8 @@ pub struct ClusterCommands {
     pub regions: Vec<String>,
     /// The commands of each namespace.
     pub namespaces: Vec<NamespaceCommands>,
+    /// The regions whose names `concur region add` refuses, each with its name in the commands.
+    pub renamed_regions: BTreeMap<String, String>,
 }
 
 /// The two ways to apply the recommendation for one namespace.
@@ -39,24 +42,39 @@ impl ClusterCommands {
     ///
     /// A namespace with a jurisdiction gets that as its rule. Any other is restricted to its recommended regions.
     pub fn new(system: &System, recommendations: &[Recommendation]) -> Self {
+        Self::for_members(system, recommendations, &[])
+    }
+
+    /// The same, for a cluster that already has these members. Their regions came from a file, and keep any name.
+    pub(crate) fn for_members(system: &System, recommendations: &[Recommendation], members: &[Member]) -> Self {
         let regions: BTreeSet<&String> =
             recommendations.iter().flat_map(|recommendation| recommendation.regions.iter().chain(&recommendation.observers)).collect();
+        let is_refused = |name: &str| to_valid_name(name) != name;
+        let new_regions = regions.iter().filter(|name| is_refused(name) && members.iter().all(|member| member.region != ***name));
+        let renamed_regions: BTreeMap<String, String> =
+            new_regions.map(|&name| (name.clone(), to_valid_name(canonical_name(name)))).collect();
         let add_region = |name: &String| {
             let declared = system.regions.get(name).filter(|region| !region.jurisdiction.is_empty());
             let flags = declared.map(|region| flag("jurisdiction", &region.jurisdiction)).unwrap_or_default();
-            command("region add", name, &flags)
+            let name = renamed_regions.get(name).unwrap_or(name);
+            (!is_refused(name)).then(|| command("region add", name, &flags))
         };
         Self {
-            regions: regions.into_iter().map(add_region).collect(),
-            namespaces: recommendations.iter().map(|recommendation| NamespaceCommands::new(system, recommendation)).collect(),
+            regions: regions.into_iter().filter_map(add_region).collect(),
+            namespaces: recommendations
+                .iter()
+                .map(|recommendation| NamespaceCommands::new(system, recommendation, &renamed_regions))
+                .collect(),
+            renamed_regions,
         }
     }
 }
 
 impl NamespaceCommands {
-    fn new(system: &System, recommendation: &Recommendation) -> Self {
+    fn new(system: &System, recommendation: &Recommendation, renamed_regions: &BTreeMap<String, String>) -> Self {
         let Recommendation { namespace: name, strategy, order, .. } = recommendation;
-        let (specification, selector) = (specification_flags(system, recommendation), flag("namespace", name) + " --if-different");
+        let (specification, selector) =
+            (specification_flags(system, recommendation, renamed_regions), flag("namespace", name) + " --if-different");
         let set_quorums = quorum_flags(recommendation).map(|flags| format!("concur quorums set{flags}{selector}"));
         let mut create = Vec::new();
         if name != DEFAULT_NAMESPACE {
@@ -83,6 +101,7 @@ impl fmt::Display for ClusterCommands {
             lines.iter().try_for_each(|line| writeln!(f, "{line}"))
         };
         write_block("On a running cluster, declare the regions, and add nodes in them with `concur node add`:".into(), &self.regions)?;
+        self.renamed_regions.iter().try_for_each(|(old, new)| write_block(format!("Note: {new} stands for {old}."), &[]))?;
         for NamespaceCommands { namespace, create, change, limits } in &self.namespaces {
             if !create.is_empty() {
                 write_block(format!("Create {namespace}:"), create)?;
@@ -98,14 +117,15 @@ impl fmt::Display for ClusterCommands {
 }
 
 /// The flags that `namespace create` and `namespace set` share.
-fn specification_flags(system: &System, recommendation: &Recommendation) -> String {
+fn specification_flags(system: &System, recommendation: &Recommendation, renamed_regions: &BTreeMap<String, String>) -> String {
+    let rename = |region: &String| renamed_regions.get(region).unwrap_or(region).clone();
     let Recommendation { namespace, regions, observers, jurisdiction, leader, critical_regions, .. } = recommendation;
     let counts = replica_counts(recommendation);
     // The planner judges survival by the strategy's own quorums.
     let survives_region = critical_regions.is_empty() && counts.iter().all(|(_, count)| count * 2 < regions.len());
     let rule = match jurisdiction {
         Some(jurisdiction) => flag("jurisdiction", jurisdiction),
-        None => flag("regions", &Vec::from_iter(BTreeSet::from_iter(regions.iter().chain(observers).cloned())).join(",")),
+        None => flag("regions", &Vec::from_iter(BTreeSet::from_iter(regions.iter().chain(observers).map(rename))).join(",")),
     };
     let configured = system.namespaces.iter().find(|configured| configured.name == *namespace);
     let reads = configured.map(|configured| flag("reads", &configured.read_level().to_string()));
@@ -117,7 +137,21 @@ fn specification_flags(system: &System, recommendation: &Recommendation) -> Stri
             assign_roles(&system.members, &Design { regions: regions.clone(), observers: observers.clone(), ..Design::default() });
         flag("members", &voters.join(",")) + &flag("observers", &observers.join(","))
     };
-    [placement, rule, flag("lead", leader.as_deref().unwrap_or_default()), reads.unwrap_or_default()].concat()
+    [placement, rule, flag("lead", &leader.as_ref().map(rename).unwrap_or_default()), reads.unwrap_or_default()].concat()
+}
+
+/// A name that the directory accepts. Characters outside ASCII become their codes, so that different names stay different.
+fn to_valid_name(name: &str) -> String {
+    const NAME_BYTES_MAX: usize = 64;
+    let convert = |(index, character): (usize, char)| match character {
+        '.' if index == 0 => "_".to_owned(),
+        _ if character.is_ascii_alphanumeric() || "-_.".contains(character) => character.to_string(),
+        _ if character.is_ascii() => "-".to_owned(),
+        _ => format!("{:x}", u32::from(character)),
+    };
+    let mut name: String = name.char_indices().map(convert).collect();
+    name.truncate(NAME_BYTES_MAX);
+    name
 }
 
 /// The flags of `quorums set`, unless the quorums are the strategy's own.

@@ -47,5 +47,5 @@ pub(crate) fn objective_noun(objective: Objective) -> &'static str {
 }
 
 pub(crate) fn format_objective(objective: Objective, value: f64) -> String {
-    if objective == Objective::Throughput { format!("{} operations a second", format_approximate(value)) } else { format_latency(value) }
+    if objective == Objective::Throughput { format!("{} ops/s", format_approximate(value)) } else { format_latency(value) }
 }

@@ -201,16 +201,21 @@ impl Comparison<'_> {
 
     /// The commands that apply the recommendations to a running cluster.
     pub fn commands(&self) -> ClusterCommands {
-        ClusterCommands::new(&self.system(), &self.recommendations())
+        ClusterCommands::for_members(&self.system(), &self.recommendations(), &self.space.scenario.system.members)
     }
 
     /// The gain over today's system, if the scenario names one.
     pub fn baseline(&self) -> Option<BaselineGain> {
         let (baseline, objective) = (self.baseline.as_ref()?, self.space.objective());
         let [value, recommended_value] = [&baseline.result, self.best()].map(|result| objective_value(objective, &result.now));
+        let mut row = ResultRow::new(&baseline.space, 0, &baseline.result);
+        if row.predicted_after_ms.is_infinite() {
+            // Only the losses that it survives were simulated.
+            row.after_ms = f64::INFINITY;
+        }
         Some(BaselineGain {
             system: Recommendation::new(&baseline.space, &baseline.result, etcd_namespace(self.space.scenario)),
-            row: ResultRow::new(&baseline.space, 0, &baseline.result),
+            row,
             value,
             recommended_value,
             gain: relative_gain(objective, value, recommended_value),

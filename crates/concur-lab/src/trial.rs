@@ -46,7 +46,12 @@ impl Conditions {
             troubles: Vec::new(),
             warm_up: Duration::from_secs(2),
             lasts: Duration::from_secs(20),
-            answers_max: 600,
+            // Weak reads are cheap to simulate, and rare writes need samples too.
+            answers_max: if workload.read_level() == Freshness::Strong {
+                600
+            } else {
+                (60.0 / (1.0 - workload.reads)).clamp(600.0, 3_000.0) as usize
+            },
             record: false,
         }
     }
@@ -152,10 +157,15 @@ pub fn build_load(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &C
     let members = space.member_regions(candidate);
     let lost_replicas: Vec<usize> = (0..members.len()).filter(|&member| conditions.lost.contains(&members[member])).collect();
     let is_cut = conditions.troubles.iter().any(|fault| matches!(fault, LoadFault::Cut { from: Duration::ZERO, .. }));
+    let has_observers = members.len() > candidate.replicas.len();
     let is_healthy = lost_replicas.is_empty() && !is_cut;
     // A fault from the beginning only has to be detected, which a short timeout does with fewer events.
     let election_timeout = if is_healthy { space.election_timeout(candidate).min(ELECTION_TIMEOUT_MAX) } else { WARM_UP_MIN };
-    let election_timeout = election_timeout.max(diameter * if is_healthy { 5 } else { 10 }).max(seconds(5.0 * scale.queueing_s));
+    let election_timeout =
+        election_timeout.max(diameter * if is_healthy || has_observers { 5 } else { 10 }).max(seconds(5.0 * scale.queueing_s));
+    let heartbeat = space.heartbeat_interval(candidate, election_timeout).max(election_timeout / 50);
+    // An observer tries a silent voter until the replica's liveness timeout, and the last attempt takes another election timeout.
+    let detection_time = if has_observers { election_timeout * 5 + heartbeat * 32 } else { election_timeout * 2 };
     let warm_up = conditions.warm_up.min((diameter * 10).max(WARM_UP_MIN)).min(seconds(WARM_UP_OPERATIONS_MAX / scale.expected_rate));
     let warm_up = if conditions.warm_up.is_zero() { warm_up } else { warm_up.max(seconds(2.0 * scale.slowest_s)) };
     let duration_min_s =
@@ -199,16 +209,16 @@ pub fn build_load(space: &SearchSpace<'_>, candidate: &Candidate, conditions: &C
         cost: scale.cost(),
         bandwidths: space.bandwidth_table.iter().map(|row| row.iter().map(|bits| scale.bandwidth(*bits)).collect()).collect(),
         troubles: conditions.troubles.iter().cloned().chain(outage).collect(),
-        warm_up: if is_healthy { warm_up } else { warm_up + election_timeout * 2 },
+        warm_up: if is_healthy { warm_up } else { warm_up + detection_time },
         lasts: conditions.lasts.max(seconds(duration_min_s)),
         answers_max: conditions.answers_max.max((4.0 * scale.slowest_s * scale.expected_rate) as usize),
         cycle_min: seconds(scale.cycle_min_s),
         outstanding_max: scale.outstanding_max,
-        events_max: EVENTS_MAX,
+        events_max: if has_observers && !is_healthy { 3 * EVENTS_MAX } else { EVENTS_MAX },
         batches_in_flight_max: Some(system.limits.batches_in_flight_max)
             .filter(|configured| *configured != Limits::default().batches_in_flight_max),
         election: election_timeout,
-        heartbeat: space.heartbeat_interval(candidate, election_timeout).max(election_timeout / 50),
+        heartbeat,
         jitter: (diameter / 20).min(Duration::from_millis(1)),
         seed,
         record: conditions.record,
@@ -243,5 +253,22 @@ fn weighted_samples(space: &SearchSpace<'_>, load: &Load, load_result: &LoadResu
         place: region,
         is_read,
     });
-    completed_samples.chain(starved_samples).collect()
+    let mut samples: Vec<Sample> = completed_samples.chain(starved_samples).collect();
+    load.clients.iter().for_each(|clients| restore_read_share(&mut samples, clients));
+    samples
+}
+
+/// Gives a region's reads and writes their configured shares of its weight. A write may take a hundred times as long as a read, so the
+/// random mix of a short run would decide the mean.
+fn restore_read_share(samples: &mut [Sample], clients: &Clients) {
+    let weight_of = |is_read: bool| -> f64 {
+        samples.iter().filter(|sample| (sample.place, sample.is_read) == (clients.place, is_read)).map(|sample| sample.weight).sum()
+    };
+    let (read_weight, write_weight) = (weight_of(true), weight_of(false));
+    if read_weight > 0.0 && write_weight > 0.0 {
+        for sample in samples.iter_mut().filter(|sample| sample.place == clients.place) {
+            let factor = if sample.is_read { clients.reads / read_weight } else { (1.0 - clients.reads) / write_weight };
+            sample.weight *= factor * (read_weight + write_weight);
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 mod tradeoffs;
 
-use crate::candidate_result::CandidateResult;
+use crate::candidate_result::{CandidateResult, MODEL_ERROR};
 use crate::comparison::Comparison;
 use crate::curve::{Axis, Crossover};
 use crate::objective::{convert_score, format_objective, objective_noun};
@@ -96,7 +96,7 @@ impl Comparison<'_> {
             _ if self.space.depends_on_a_region(candidate)
                 && (self.space.needs_only_zones() || candidate.critical_regions().is_empty()) =>
             {
-                "survives the loss of any one availability zone, but not of every region".into()
+                "survives the loss of any one availability zone, but not that of a whole region".into()
             }
             count if !candidate.critical_regions().is_empty() => format!("tolerates {}", pluralise(count, "failed replica")),
             count if self.space.goals.regions_lost > 1 => {
@@ -200,7 +200,11 @@ impl Comparison<'_> {
         let advantage = |crossover: &Crossover| format!("the lower {} {}", crossover.measure.name(), self.condition_phrase(crossover));
         let sentence = |&other: &usize| {
             let advantages = join_list(self.flips.iter().filter(|crossover| crossover.place == other).map(advantage), "and");
-            (!advantages.is_empty()).then(|| format!("{} has {advantages}.", title(other)))
+            if !advantages.is_empty() {
+                return Some(format!("{} has {advantages}.", title(other)));
+            }
+            let is_ahead = self.standings[other].mean_ms() < self.best().mean_ms() * (1.0 - MODEL_ERROR);
+            is_ahead.then(|| format!("{} already has the lower mean while nothing fails.", title(other)))
         };
         let mut sentences: Vec<String> = others.iter().filter_map(sentence).collect();
         if sentences.is_empty() {

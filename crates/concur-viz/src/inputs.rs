@@ -52,7 +52,7 @@ impl Picture for Inputs {
 
     fn fragment(&self, _palette: &Palette) -> String {
         let entry = |(topic, value): &(String, String)| format!("<dt>{}</dt><dd>{}</dd>\n", escape(topic), prose_html(value));
-        format!("<dl>\n{}</dl>\n", self.entries.iter().map(entry).collect::<String>())
+        format!("<dl class=\"facts\">\n{}</dl>\n", self.entries.iter().map(entry).collect::<String>())
     }
 }
 

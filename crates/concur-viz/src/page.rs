@@ -70,7 +70,7 @@ impl Page {
 impl Section {
     fn html(&self, palette: &Palette) -> String {
         let note = if self.note.is_empty() { String::new() } else { format!("<p class=\"note\">{}</p>\n", prose_html(&self.note)) };
-        let (question, answer) = (prose_html(&self.picture.question()), prose_html(&self.picture.answer()));
+        let (question, answer) = (prose_html(&self.picture.question()), verdict_html(&self.picture.answer()));
         format!(
             "<section>\n<h2>{question}</h2>\n<p>{answer}</p>\n<figure>\n{}</figure>\n{note}</section>\n",
             self.picture.fragment(palette)

@@ -110,8 +110,9 @@ impl Table {
     fn first_column_width(&self, width: u32) -> f64 {
         let width = f64::from(width);
         let lines = if width < 500.0 { 3.0 } else { 2.0 };
-        let name_width =
-            |name_width: &str| longest_word_width(name_width, TextStyle::Bold).max(text::width(name_width, TextStyle::Bold) / lines);
+        let name_width = |name: &str| {
+            name.split(' ').map(|word| text::width(word, TextStyle::Bold) * 1.08).fold(text::width(name, TextStyle::Bold) / lines, f64::max)
+        };
         let name_width_max = self.rows.iter().take(ROWS_MAX).map(|(row, _)| name_width(row)).fold(0.0, f64::max);
         (name_width_max + 6.0).clamp(40.0, width * 0.34).round()
     }

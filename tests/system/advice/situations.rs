@@ -120,6 +120,15 @@ async fn misplaced_leader_is_reported_and_moves_only_with_apply() {
         .wait_for("advice", || Some(advise("advise --window 4s")["namespaces"][0].clone()).filter(|advice| advice["verdict"] == "change"));
     assert_eq!(advice["alternatives"][0]["commands"], serde_json::json!(["concur member move-leader n0 --namespace orders"]));
     assert_eq!(advise("advise")["namespaces"][0]["present"]["leader"], "n2");
+    // The operator's choice outlasts this epoch, and would override `lead`.
+    cluster.wait_for("the directory", || {
+        concur()
+            .args(["region", "add", "paris", "--endpoints", cluster.client_address(0)])
+            .output()
+            .ok()
+            .filter(|output| output.status.success())
+    });
+    command(&cluster, "quorums set --prepare 2 --accept 2 --fast 2").json_output();
     let apply = || advise("advise --window 4s --apply --verify-time 2s")["applied"].get(0).cloned();
     assert_eq!(cluster.wait_for("applied advice", apply)["namespace"], "orders");
     assert_eq!(advise("advise")["namespaces"][0]["present"]["leader"], "n0");

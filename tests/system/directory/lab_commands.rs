@@ -2,6 +2,7 @@
 
 use super::{Fleet, names};
 use crate::concur;
+use concur_core::Rng;
 use concur_testkit::{CommandExt, TempDir};
 use serde_json::Value;
 
@@ -36,6 +37,7 @@ fn assert_realised(fleet: &Fleet, recommendation: &Value) {
     let namespace = fleet.json(&format!("namespace describe {}", recommendation["namespace"].as_str().unwrap()));
     assert_eq!((&namespace["strategy"], &namespace["order"]), (&recommendation["strategy"], &recommendation["order"]), "{namespace}");
     assert_eq!(names(&namespace["voters"]).len(), names(&recommendation["regions"]).len(), "{namespace}");
+    assert_eq!(names(&namespace["learners"]).len(), names(&recommendation["observers"]).len(), "{namespace}");
     assert_eq!(namespace["lead"][0], recommendation["leader"], "{namespace}");
     assert_eq!(namespace["jurisdiction"], recommendation["jurisdiction"], "{namespace}");
 }
@@ -65,4 +67,76 @@ fn printed_commands_create_and_change_the_recommended_namespaces() {
         assert_realised(&fleet, &recommendations[index]);
     }
     assert_eq!(fleet.json("namespace describe orders")["reads"], "eventual");
+}
+
+fn generate_scenario(seed: u64) -> String {
+    let mut rng = Rng::new(seed);
+    let mut pick = |choices: &[&'static str]| choices[rng.below(choices.len() as u64) as usize];
+    format!(
+        "clients = {{ {} }}\ncandidates = {{ strategies = {:?}, {} }}\nworkload = {{ clients = 4, {} }}\nnamespace = [{}]",
+        pick(&[
+            "frankfurt = 2, paris = 1",
+            "frankfurt = 5, ireland = 2, paris = 1, 'São Paulo' = 1",
+            "eu-west-1 = 3, 'US East (N. Virginia)' = 3, ohio = 2, oregon = 1, tokyo = 1",
+        ]),
+        pick(&Vec::from_iter(concur::strategies().iter().map(|strategy| strategy.traits.name))),
+        pick(&["replicas = 3", "replicas = 4", "replicas = 5", "replicas = 3, survive = 'zone'"]),
+        pick(&["api = 'etcd'", "reads = 0.9", "reads = 0.9, level = 'eventual'", "reads = 0.9, level = 'bounded=2s'"]),
+        pick(&[
+            "",
+            "{ name = 'orders', jurisdiction = 'eu', reads = 'causal' }",
+            "{ name = 'carts', clients = { sydney = 1 }, workload = { api = 'native' } }",
+            "{ name = 'zk', kind = 'tree', workload = { reads = 0 } }",
+        ]),
+    )
+}
+
+/// Runs the commands on a cluster that has the recommended nodes, and otherwise only defaults.
+fn check_generated_commands(seed: u64) {
+    let text = generate_scenario(seed);
+    println!("seed {seed}:\n{text}");
+    let scenario = concur::Scenario::from_toml(&text).unwrap();
+    let comparison = concur_lab::Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap();
+    let mut system = comparison.system();
+    system.members.iter_mut().enumerate().for_each(|(i, member)| member.name = format!("n{i}"));
+    let commands = serde_json::json!(concur_lab::ClusterCommands::new(&system, &comparison.recommendations()));
+    let rename = |region: &String| commands["renamed_regions"][region].as_str().unwrap_or(region).to_owned();
+    let regions: Vec<String> = system.members.iter().map(|member| rename(&member.region)).collect();
+    let mut fleet = Fleet::in_regions("lab-generated", &Vec::from_iter(regions.iter().map(String::as_str)), "");
+    (0..regions.len()).for_each(|i| fleet.cluster.start(i));
+    fleet.retry("put key value");
+    run_script(&fleet, &commands["regions"]);
+    for (index, mut recommendation) in comparison.recommendations().into_iter().enumerate() {
+        recommendation.leader = recommendation.leader.as_ref().map(rename);
+        if index == 0 {
+            // The output notes that `default` keeps its order.
+            recommendation.order = "total";
+        }
+        ["create", "change"].into_iter().for_each(|way| run_script(&fleet, &commands["namespaces"][index][way]));
+        assert_realised(&fleet, &serde_json::json!(recommendation));
+    }
+}
+
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn commands_of_generated_scenarios_are_accepted_matrix() {
+    (concur_testkit::env_number("CONCUR_SEED", 0)..).take(16).for_each(check_generated_commands);
+}
+
+#[test]
+fn observers_and_leaders_of_the_file_take_effect_and_enter_the_directory() {
+    let sections =
+        "[system]\nobservers = ['n3']\nlead = 'n0'\n[[namespace]]\nname = 'far'\nmembers = ['n2', 'n3']\nobservers = ['n1']\nlead = 'n3'\n";
+    let mut fleet = Fleet::in_regions("file-observers", &["frankfurt"; 4], sections);
+    (0..4).for_each(|i| fleet.cluster.start(i));
+    for (namespace, observer) in [("default", 3), ("far", 1)] {
+        fleet.retry(&format!("put key value -n {namespace} --endpoints {}", fleet.cluster.client_address(observer)));
+    }
+    fleet.retry("region add paris");
+    fleet.run("node list --settled");
+    for (namespace, observer, leader) in [("default", "n3", "n0"), ("far", "n1", "n3")] {
+        assert_eq!(names(&fleet.json(&format!("namespace describe {namespace}"))["learners"]), [observer]);
+        let is_led = || fleet.json(&format!("advise -n {namespace}"))["namespaces"][0]["present"]["leader"] == leader;
+        fleet.cluster.wait_for("the preferred leader", || is_led().then_some(()));
+    }
 }

@@ -52,7 +52,7 @@ fn load_topologies(file: Option<&Path>, regions: &[String]) -> CliResult<Vec<(St
         return Ok(vec![topology::from_regions(regions)?]);
     }
     if let Some(path) = file {
-        return Ok(vec![(path.display().to_string(), topology::read_topology(path, topology::SITES_MAX)?)]);
+        return Ok(vec![(path.display().to_string(), topology::read_complete_topology(path)?)]);
     }
     let topologies = |(name, csv): &(&str, &str)| Ok(((*name).to_owned(), Topology::parse(csv)?));
     let topologies = PUBLISHED_TOPOLOGIES.iter().map(topologies).collect::<Result<_, String>>();

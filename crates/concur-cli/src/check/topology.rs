@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The maximum number of sites for `concur check --latency`, which places one replica at each.
-pub(super) const SITES_MAX: usize = 7;
+const SITES_MAX: usize = 7;
 /// The longest measurable round trip, in milliseconds. Beyond it, clients time out.
 const RTT_MS_MAX: f64 = 4_000.0;
 /// The number of rows searched for the header. Titles and comments may precede it.
@@ -17,10 +17,19 @@ const HEADER_SEARCH_ROWS_MAX: usize = 20;
 /// The number of columns inspected, which allows for columns that are not sites.
 const COLUMNS_MAX: usize = 50;
 
-/// Reads a table of round trips.
+/// Reads a table of round trips. A pair that a `from,to,rtt` table omits is 0, which the lab takes for not measured.
 pub(crate) fn read_topology(file: &Path, sites_max: usize) -> CliResult<Topology> {
+    read_table(file, |text| parse_topology(text, sites_max))
+}
+
+/// Reads a table that has every pair of its sites.
+pub(super) fn read_complete_topology(file: &Path) -> CliResult<Topology> {
+    read_table(file, |text| parse_table(text, SITES_MAX, true))
+}
+
+fn read_table(file: &Path, parse: impl Fn(&str) -> Result<Topology, String>) -> CliResult<Topology> {
     let text = text_file::read(file)?;
-    parse_topology(&text, sites_max).map_err(|reason| {
+    parse(&text).map_err(|reason| {
         let reason = escape_bytes(reason.as_bytes());
         Failure::new(ExitStatus::InvalidInput, format!("{} is not a valid round-trip table: {reason}", file.display()))
     })
@@ -46,14 +55,18 @@ pub(super) fn from_regions(names: &[String]) -> CliResult<(String, Topology)> {
     Ok((source.map_or("one region".into(), |source| format!("round trips {source}")), Topology { sites: names.to_vec(), rtt }))
 }
 
-fn parse_topology(text: &str, sites_max: usize) -> Result<Topology, String> {
+pub(crate) fn parse_topology(text: &str, sites_max: usize) -> Result<Topology, String> {
+    parse_table(text, sites_max, false)
+}
+
+fn parse_table(text: &str, sites_max: usize, needs_all_pairs: bool) -> Result<Topology, String> {
     let table = csv_table::parse(text)?;
     let number_format = |rows: &[Row]| NumberFormat {
         decimal_mark: rows.iter().flat_map(|row| &row.cells).find_map(|cell| decimal_mark(split_unit(cell).0)),
         separator: table.separator,
     };
     if let Some((rows, columns)) = find_pair_list(&table.rows) {
-        return parse_pair_list(rows, columns, &number_format(rows), sites_max);
+        return parse_pair_list(rows, columns, &number_format(rows), sites_max, needs_all_pairs);
     }
     let (header, name_column) = find_header(&table.rows);
     let Some((header, rows)) = table.rows[header..].split_first() else {
@@ -68,7 +81,7 @@ fn parse_topology(text: &str, sites_max: usize) -> Result<Topology, String> {
     let named_columns = (0..header.cells.len()).filter(|column| *column != name_column && !header.cells[*column].is_empty());
     let columns: Vec<usize> = named_columns.take(COLUMNS_MAX).filter(is_site).collect();
     if let Some(pairs) = pairs_of_strict_triangle(header, rows, name_column, &columns) {
-        return parse_pair_list(&pairs, [0, 1, 2], &number_format(rows), sites_max);
+        return parse_pair_list(&pairs, [0, 1, 2], &number_format(rows), sites_max, needs_all_pairs);
     }
     let sites: Vec<String> = columns.iter().map(|column| header.cells[*column].clone()).collect();
     if sites.len() > sites_max {
@@ -134,7 +147,13 @@ fn find_pair_list(rows: &[Row]) -> Option<(&[Row], [usize; 3])> {
 }
 
 /// Parses `from,to,rtt` rows. One direction stands for both, and repeated measurements are averaged.
-fn parse_pair_list(rows: &[Row], [from, to, rtt]: [usize; 3], format: &NumberFormat, sites_max: usize) -> Result<Topology, String> {
+fn parse_pair_list(
+    rows: &[Row],
+    [from, to, rtt]: [usize; 3],
+    format: &NumberFormat,
+    sites_max: usize,
+    needs_all_pairs: bool,
+) -> Result<Topology, String> {
     let (mut sites, mut lines, mut samples) = (Vec::<String>::new(), Vec::new(), BTreeMap::<_, Vec<f64>>::new());
     for row in rows {
         let cell = |column: usize| {
@@ -157,7 +176,7 @@ fn parse_pair_list(rows: &[Row], [from, to, rtt]: [usize; 3], format: &NumberFor
     }
     let round_trip_ms = |a: usize, b: usize| match samples.get(&[a, b]).or(samples.get(&[b, a])) {
         Some(samples) => Ok(samples.iter().sum::<f64>() / samples.len() as f64),
-        None if a == b => Ok(0.0),
+        None if a == b || !needs_all_pairs => Ok(0.0),
         None => Err(format!("the round trip between `{}` and `{}` is missing", sites[a], sites[b])),
     };
     let row = |a: usize| {

@@ -8,13 +8,14 @@ use crate::parallel::parallel_map;
 use crate::search_space::SearchSpace;
 use crate::successive_halving::SearchError;
 use crate::trial::{Conditions, build_load};
-use concur::Workload;
+use concur::{Freshness, Workload};
 use concur_sim::load::{Load, LoadError, run};
 use concur_viz::{Line, Loss, LossMatrix, Outcome, Span};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-pub(super) const PROBE_NOTE: &str = "This shows availability under a light load; the verdict gives the latency under your workload.";
+pub(super) const PROBE_NOTE: &str =
+    "This shows writes and strong reads under a light load; the verdict gives the latency under your workload.";
 /// The steps at which the fault begins and ends, and at which the run ends. A step is half a second, or longer for slow systems.
 const OUTAGE_STEPS: [u32; 3] = [8, 28, 40];
 /// The probing clients, and the most operations of each in a step.
@@ -65,7 +66,8 @@ impl Comparison<'_> {
 
 impl<'s> OutageProbe<'s> {
     fn new(comparison: &Comparison<'s>) -> Self {
-        let workload = Workload { clients: PROBES.0, rate: None, ..comparison.space.workload.clone() };
+        // Weak reads need no quorum, and would hide its outage.
+        let workload = Workload { clients: PROBES.0, rate: None, freshness: Some(Freshness::Strong), ..comparison.space.workload.clone() };
         let space = SearchSpace { workload, ..comparison.space.clone() };
         // A step outlasts an operation, and the fault outlasts an election and the clients' retries.
         let step_s = |candidate: &Candidate| {

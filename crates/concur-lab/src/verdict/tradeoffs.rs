@@ -16,7 +16,7 @@ impl Comparison<'_> {
             (objective_noun(objective), self.format_values(&baseline.result), self.format_values(self.best()));
         if baseline.is_kept {
             return Some(format!(
-                "Keep today's system: a change would gain no more than the model's error of {}. Its {noun} is {before}.",
+                "Keep today's system: no change gains more than the model's error of {}. Its {noun} is {before}.",
                 format_percent(MODEL_ERROR)
             ));
         }
@@ -44,9 +44,9 @@ impl Comparison<'_> {
         let ([own, own_fault], [other, other_fault]) = (self.format_values(best), self.format_values(faster));
         let under_fault =
             if faster.after.is_empty() { String::new() } else { format!(", and {other_fault} instead of {own_fault} under failure") };
-        let extent = if best.is_within_model_error_of(faster) { "Overall" } else { "While nothing fails" };
+        let extent = match best.is_within_model_error_of(faster) { true if faster.after.is_empty() => "That", true => "With failures weighted by a quarter, that", false => "While nothing fails, that" };
         Some(format!(
-            "The {} would be {other} instead of {own}{under_fault}, with {}. {extent}, that gains less than the model's error of {}, so the \
+            "The {} would be {other} instead of {own}{under_fault}, with {}. {extent} gains less than the model's error of {}, so the \
              simpler system is recommended.",
             objective_noun(self.space.objective()),
             system_phrase(&self.space, faster),
@@ -64,7 +64,7 @@ impl Comparison<'_> {
         };
         let (gain_ms, region) =
             space.regions.iter().filter(|&&region| !space.is_zone(region)).map(gain_ms).max_by(|a, b| a.0.total_cmp(&b.0))?;
-        (gain_ms >= self.best().mean_ms() / 3.0).then(|| {
+        (space.objective() == Objective::Mean && gain_ms >= self.best().mean_ms() / 3.0).then(|| {
             format!(
                 "If it is enough to survive the loss of a zone (`survive = \"zone\"` under `[candidates]`), three zones of {} save about {} on the mean.",
                 space.places.names[region],

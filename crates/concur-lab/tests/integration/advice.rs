@@ -320,3 +320,55 @@ fn each_of_a_thousand_namespaces_gets_advice_and_the_busiest_get_the_full_search
     assert_eq!(advice.namespaces.iter().map(recommended).collect::<Vec<_>>(), expected.concat());
     assert_eq!(advice.namespaces[0].namespace, "s999");
 }
+
+#[test]
+fn clients_that_use_distant_members_are_sent_to_the_nearest() {
+    let mut measurements = busy_cluster(&["virginia", "ireland", "tokyo"], 3, "n0", 80);
+    for (node, latency_ms) in [(1, 160), (2, 230)] {
+        let row = measurements.nodes[node].namespaces[0].traffic.row(b"virginia");
+        (0..600).for_each(|_| row.writes.record(Duration::from_millis(latency_ms)));
+    }
+    let advice = advice_for(&measurements);
+    assert_eq!((recommended(&advice), finding_kinds(&advice)), (Some((ChangeKind::Endpoints, 153.0)), vec!["distant-endpoints"]));
+    assert!(advice.summary.starts_with("connect the clients in virginia to n0") && advice.alternatives[0].manual_reason.is_some());
+    assert_eq!(advise(&measurements, Scope::LEADERS).namespaces[0].verdict, Verdict::NothingToGain);
+}
+
+#[test]
+fn distant_weak_reads_get_an_observer_within_the_allowed_regions() {
+    let mut measurements = cluster(&["virginia", "ohio", "montreal", "tokyo"], 3, "n0");
+    let row = traffic(&mut measurements).row(b"tokyo");
+    (0..500).for_each(|_| row.reads.record(Duration::from_millis(1)));
+    row.reads_by_level = vec![0, 500];
+    let finding = advice_for(&measurements).findings.remove(0);
+    assert!(finding.text.contains("150 ms in tokyo"), "{finding:?}");
+    assert_eq!(finding.command.unwrap(), "concur namespace set orders --observers n3");
+    rules(&mut measurements).allowed_regions = Some(["virginia", "ohio", "montreal"].map(String::from).into());
+    assert_eq!(advice_for(&measurements).findings, []);
+}
+
+#[test]
+fn leader_that_an_operator_chose_is_moved_by_a_transfer() {
+    let mut measurements = busy_cluster(&["virginia", "ireland", "tokyo", "ohio"], 3, "n1", 160);
+    measurements.nodes[1].namespaces[0].is_leader_chosen = true;
+    let alternatives = advice_for(&measurements).alternatives;
+    assert!(alternatives.iter().any(|alternative| alternative.kind == ChangeKind::Placement));
+    assert!(alternatives.iter().all(|alternative| matches!(alternative.steps.last(), Some(Step::MoveLeader(_)))), "{alternatives:#?}");
+}
+
+#[test]
+fn skewed_keys_explain_a_slow_leaderless_namespace_only_if_writes_conflict() {
+    let advice_with = |conflicting_writes| {
+        let mut measurements = cluster(&["virginia", "ireland", "tokyo"], 3, "n0");
+        for (node, latency_ms) in [(0, 170), (1, 190), (2, 240)] {
+            add_writes(&mut measurements, node, 6 * WINDOW_MS / latency_ms, latency_ms);
+            let view = &mut measurements.nodes[node].namespaces[0];
+            (view.strategy, view.is_per_key) = ("epaxos".into(), true);
+        }
+        traffic(&mut measurements).counters = WorkloadCounters { sampled_writes: 19, conflicting_writes, ..WorkloadCounters::default() };
+        advice_for(&measurements)
+    };
+    let advice = advice_with(2);
+    assert!(advice.verdict != Verdict::Declined && advice.notes.iter().any(|note| note.contains("skewed keys")), "{advice:#?}");
+    assert_eq!(advice_with(0).verdict, Verdict::Declined);
+}

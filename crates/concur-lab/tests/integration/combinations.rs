@@ -164,9 +164,7 @@ fn mispredictions(system: &System, prediction: &Prediction, measured: &Measureme
     let quorum_rtt = |phase, voter| nearest_quorum_rtt(&quorums, phase, &(0..PLACES.len()).map(|b| rtt(voter, b)).collect::<Vec<_>>());
     let mut problems = Vec::new();
     for (index, voter) in ENTRY_VOTERS.into_iter().enumerate() {
-        let latency = &prediction.latencies[voter];
-        // Where voters take turns, a lone writer waits until the idle ones have skipped theirs.
-        let write = if commit_path == CommitPath::Turns { latency.collided } else { latency.usual };
+        let write = prediction.latencies[voter].usual;
         let read = if commit_path == CommitPath::Leader {
             rtt(voter, 0) + quorum_rtt(Phase::Accept, 0)
         } else {

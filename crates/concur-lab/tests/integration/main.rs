@@ -4,6 +4,8 @@ mod advice;
 mod closed_forms;
 mod combinations;
 mod failures;
+mod objectives;
+mod placement;
 mod properties;
 mod read_levels;
 mod settings;

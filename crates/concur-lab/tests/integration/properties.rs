@@ -45,7 +45,10 @@ fn generate_scenario(seed: u64, respelt: bool) -> String {
         1 => write!(text, "[[namespace]]\nname = \"carts\"\n[namespace.clients]\n{} = 1\n", name(regions[regions.len() - 1])).unwrap(),
         _ => {}
     }
-    match pick(8) {
+    let setting = pick(8);
+    let objective = ["mean", "mean", "median", "p99", "worst-region"][pick(5)];
+    let text = text.replace("[candidates]\n", &format!("[candidates]\nobjective = {objective:?}\n"));
+    match setting {
         0 => text.replace("[system]\n", "[system]\nexecution = \"everywhere\"\n"),
         1 => text + "[network]\nvolume = \"thrifty\"\n",
         _ => text,

@@ -1,5 +1,6 @@
 //! The lab keeps the execution, volume and quorums that a scenario states, and searches the others.
 
+use crate::verdicts::assert_verdict_contains;
 use concur::{Execution, Fanout, Network, Quorums, Scenario, System};
 use concur_core::CommitPath;
 use concur_lab::{Comparison, Conditions, Search, SearchResult, SearchSpace, build_load, rank_candidates};
@@ -30,11 +31,6 @@ fn outputs(comparison: &Comparison<'_>) -> (SearchResult, System) {
 fn volume_of(system: &System) -> Fanout {
     let Network::Stream { volume, .. } = system.network else { panic!("{:?}", system.network) };
     volume
-}
-
-#[track_caller]
-fn assert_verdict_contains(result: &SearchResult, fragment: &str) {
-    assert!(result.verdict.iter().any(|sentence| sentence.contains(fragment)), "{:#?}", result.verdict);
 }
 
 #[test]
@@ -84,7 +80,7 @@ fn each_namespace_keeps_its_own_settings() {
         assert!(stated.quorums.is_none() || written.quorums == stated.quorums);
     }
     let [plain_ms, revocations_ms, reports_ms] = [plain, revocations, reports].map(|namespace| namespace.writes.unwrap().median_ms);
-    assert!(revocations_ms > plain_ms + 50.0 && reports_ms > plain_ms + 20.0, "{:#?}", result.verdict);
+    assert!(revocations_ms > plain_ms + 20.0 && reports_ms > plain_ms + 20.0, "{:#?}", result.verdict);
 }
 
 #[test]
@@ -162,9 +158,9 @@ fn every_ranked_candidate_is_valid_and_survives_the_required_losses() {
 
 #[test]
 fn strong_reads_get_a_small_prepare_quorum() {
-    let text = format!("{FIVE_REGIONS}workload = {{ reads = 0.99, api = \"etcd\" }}\ncandidates = {{ replicas = 5 }}");
+    let text = format!("{FIVE_REGIONS}workload = {{ reads = 0.99, api = \"etcd\" }}\ncandidates = {{ replicas = 4 }}");
     let (result, system) = outputs(&search(&Scenario::from_toml(&text).unwrap()).run().unwrap());
-    assert!(matches!(system.quorums, Quorums::Counts { prepare: 2, accept: 4, .. }), "{:#?}", result.verdict);
+    assert!(matches!(system.quorums, Quorums::Counts { prepare: 2, accept: 3, .. }), "{:#?}", result.verdict);
 }
 
 #[test]

@@ -5,19 +5,24 @@ use concur_lab::{Search, SearchError, SearchResult, add_topology};
 use concur_sim::latency::Topology;
 use concur_viz::Picture;
 
-const RAFT: &str = "candidates = { strategies = [\"raft\"], replicas = [3] }\n";
-const THREE_REGIONS: &str = "clients = { virginia = 1, ireland = 1, oregon = 1 }\n";
+pub(crate) const RAFT: &str = "candidates = { strategies = [\"raft\"], replicas = [3] }\n";
+pub(crate) const THREE_REGIONS: &str = "clients = { virginia = 1, ireland = 1, oregon = 1 }\n";
 
 fn try_search(scenario: &Scenario) -> Result<SearchResult, SearchError> {
     Ok(Search::new(scenario)?.seeds(1).crossovers(false).run()?.result())
 }
 
-fn search(text: &str) -> SearchResult {
+pub(crate) fn search(text: &str) -> SearchResult {
     try_search(&Scenario::from_toml(text).unwrap()).unwrap()
 }
 
-fn rejection(text: &str) -> String {
+pub(crate) fn rejection(text: &str) -> String {
     try_search(&Scenario::from_toml(text).unwrap()).unwrap_err().to_string()
+}
+
+#[track_caller]
+pub(crate) fn assert_verdict_contains(result: &SearchResult, fragment: &str) {
+    assert!(result.verdict.iter().any(|sentence| sentence.contains(fragment)), "{:#?}", result.verdict);
 }
 
 fn write_median_ms(text: &str) -> f64 {
@@ -45,6 +50,7 @@ fn etcd_clients_get_a_named_strategy_and_a_preferred_leader() {
     assert_eq!((system.order, &*system.etcd_namespace, etcd.strategy, etcd.serves_etcd_api), (Order::PerKey, "etcd", "raft", true));
     assert_eq!(etcd.leader.as_ref(), system.lead.first());
     assert!(result.verdict.iter().any(|sentence| sentence.contains("the namespace `etcd`, with Raft")), "{:#?}", result.verdict);
+    assert_verdict_contains(&result, "both APIs read and write it");
     for need in ["api = \"etcd\"", "needs = [\"watch\"]"] {
         let result = search(&format!(
             "{THREE_REGIONS}workload = {{ {need} }}\ncandidates = {{ strategies = [\"epaxos\", \"raft\"], replicas = 3 }}"
@@ -72,6 +78,7 @@ fn each_namespace_gets_its_own_strategy_within_its_jurisdiction() {
         jurisdiction = "EU"
         [[namespace]]
         name = "carts"
+        clients = { virginia = 1, ohio = 1, montreal = 1 }
         workload = { api = "native" }
         [[namespace]]
         name = "stock"
@@ -198,10 +205,7 @@ fn figures_agree_with_the_verdict_and_with_each_other() {
 
 #[test]
 fn correlated_regions_removed_members_and_combined_load_are_reported() {
-    let assert_verdict_contains = |text: &str, fragment: &str| {
-        let verdict = search(&format!("{RAFT}{text}")).verdict;
-        assert!(verdict.iter().any(|sentence| sentence.contains(fragment)), "{verdict:#?}");
-    };
+    let assert_verdict_contains = |text: &str, fragment: &str| assert_verdict_contains(&search(&format!("{RAFT}{text}")), fragment);
     assert_verdict_contains(
         "clients = { frankfurt = 1, \"gcp:frankfurt\" = 1, \"azure:frankfurt\" = 1 }",
         "One disaster can stop the system",

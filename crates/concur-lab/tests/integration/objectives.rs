@@ -1,0 +1,99 @@
+//! The objective, today's system, the preference for simplicity, and key skew.
+
+use crate::verdicts::{RAFT, THREE_REGIONS, assert_verdict_contains, rejection, search};
+use concur::{Scenario, System};
+use concur_lab::{Axis, Crossover, Curve, FIGURES, Metric, Search};
+
+#[test]
+fn objective_decides_the_leader() {
+    let [median, worst, p99] = ["median", "worst-region", "p99"].map(|objective| {
+        let candidates = format!("candidates = {{ strategies = 'raft', replicas = 3, objective = '{objective}' }}");
+        search(&format!("clients = {{ ireland = 8, virginia = 1, oregon = 1 }}\n{candidates}")).recommendations.remove(0)
+    });
+    assert_eq!([&median, &worst, &p99].map(|it| it.leader.as_deref().unwrap()), ["ireland", "virginia", "virginia"]);
+    assert_eq!((median.objective_value, p99.objective_value), (median.writes.unwrap().median_ms, p99.writes.unwrap().p99_ms));
+}
+
+#[test]
+fn throughput_is_measured_at_saturation() {
+    // 100 Mbit/s carry 125 values of 100 kB a second, and one client sends fewer than 15.
+    let result = search(&format!(
+        "{THREE_REGIONS}candidates = {{ strategies = 'raft', replicas = 3, objective = 'throughput' }}\nnetwork = {{ volume = 'thrifty' }}\n\
+         link = [{{ bandwidth = '100 Mbit/s' }}]\nworkload = {{ clients = 1, value_bytes = 100000 }}"
+    ));
+    assert!((90.0..=260.0).contains(&result.recommendations[0].objective_value), "{:#?}", result.verdict);
+}
+
+#[test]
+fn verdict_begins_with_the_gain_over_the_baseline() {
+    let with_baseline = |keys: &str| format!("{RAFT}clients = {{ virginia = 8, ohio = 1, tokyo = 1 }}\nbaseline = {{ {keys} }}");
+    let result = search(&with_baseline("regions = ['tokyo', 'ohio', 'virginia']"));
+    assert!(result.verdict[0].starts_with("The recommendation lowers the mean latency by"), "{:#?}", result.verdict);
+    assert!(result.baseline.is_some_and(|today| today.gain > 0.7 && today.recommended_value == result.rows[0].mean_ms));
+
+    let result = search(&with_baseline("regions = ['virginia', 'ohio', 'tokyo']"));
+    assert!(result.verdict[0].starts_with("Keep today's system"), "{:#?}", result.verdict);
+    assert_eq!(result.baseline.unwrap().system, result.recommendations[0]);
+
+    let result = search(&with_baseline("regions = ['virginia', 'virginia', 'ohio']"));
+    assert!(
+        result.verdict[0].contains("raises") && result.verdict[0].ends_with("does not survive the loss of virginia."),
+        "{:#?}",
+        result.verdict
+    );
+
+    let disjoint_quorums = "regions = ['ohio', 'ohio', 'ohio'], quorums = { accept = 1 }";
+    for (keys, code) in [("regions = []", "C021"), ("regions = ['ohio'], leader = 'tokyo'", "C018"), (disjoint_quorums, "C020")] {
+        assert!(rejection(&with_baseline(keys)).contains(code), "{keys}");
+    }
+}
+
+#[test]
+fn simpler_system_wins_within_the_error_of_the_model() {
+    let result =
+        search("clients = { virginia = 30, ireland = 1, oregon = 1 }\ncandidates = { strategies = ['raft', 'epaxos'], replicas = 3 }");
+    assert!(result.rows[0].param_strategy == "raft" && result.rows[1].score < result.rows[0].score, "{:#?}", result.rows);
+    assert_verdict_contains(&result, "so the simpler system is recommended");
+}
+
+#[test]
+fn skewed_keys_slow_a_leaderless_protocol() {
+    let [uniform_ms, skewed_ms] = [0.0, 1.2].map(|skew| {
+        search(&format!(
+            "{THREE_REGIONS}candidates = {{ strategies = 'epaxos', replicas = 3 }}\nworkload = {{ keys = 100000, skew = {skew} }}"
+        ))
+        .rows[0]
+            .p99_ms
+    });
+    assert!(skewed_ms > 1.3 * uniform_ms, "{skewed_ms} and {uniform_ms}");
+    assert!(rejection(&format!("{THREE_REGIONS}workload = {{ keys = 1000000000000 }}")).contains("C083"));
+}
+
+#[test]
+fn verdict_and_file_have_the_same_timeouts() {
+    let result = search(&format!("{RAFT}clients = {{ virginia = 1, ireland = 1, sydney = 1 }}"));
+    let timeouts = System::from_toml(&result.system_toml).unwrap().timeouts;
+    assert!(timeouts.election.as_secs() >= 2 && timeouts.request == timeouts.election * 3, "{timeouts:?}");
+    assert_verdict_contains(&result, &format!("an election timeout of {} s", timeouts.election.as_secs_f64()));
+}
+
+#[test]
+fn crossover_figure_names_the_crossovers_of_the_verdict() {
+    let scenario =
+        Scenario::from_toml(&format!("{THREE_REGIONS}candidates = {{ strategies = ['raft', 'epaxos'], replicas = 3 }}")).unwrap();
+    let mut comparison = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap();
+    let lines = comparison.standings.iter().map(|result| vec![result.now.clone(); 2]).enumerate().collect();
+    comparison.curves.push(Curve { axis: Axis::Reads, values: vec![0.0, 1.0], lines });
+    comparison.flips.push(Crossover { axis: Axis::Reads, above: true, measure: Metric::Mean, at: 0.5, place: 1, winner: "raft" });
+    let answer = FIGURES.iter().find(|(name, _)| *name == "flip").unwrap().1(&comparison).unwrap().answer();
+    assert!(answer.contains("above 50 % reads") && comparison.verdict().contains(&answer), "{answer}");
+    assert_eq!(comparison.first_crossover().flips.len(), 1);
+}
+
+#[test]
+fn scenario_keys_round_trip() {
+    let text = "candidates = { objective = 'p99', survive = 'zone', observers = 0 }\nworkload = { keys = 7, skew = 0.5 }\n[baseline]\n\
+                strategy = 'zab'\nregions = ['a', 'b', 'c']\nleader = 'b'\nobservers = ['d']\norder = 'total'\nquorums = { prepare = 3 }";
+    let scenario = Scenario::from_toml(text).unwrap();
+    assert_eq!(Scenario::from_toml(&scenario.to_toml()).unwrap(), scenario);
+}
