@@ -124,7 +124,7 @@ def check_controls(tab: Tab, page: pathlib.Path, settings: dict[str, Any]) -> No
     tab.expect("a click on the slider's middle goes there", abs(middle - (first + last) / 2) <= 1 + (last - first) / 50)
     tab.expect_step("the slider sets the fragment", middle)
     shown = tab.panels()
-    tab.expect("replicas show a ballot", "ballot" in shown)
+    tab.expect("replicas show a ballot", any(word in shown for word in ("ballot", "term", "round", "ZAB epoch")))
     tab.click("step")
     tab.expect_step("Step", middle + 1)
     tab.click("back")

@@ -5,6 +5,8 @@
 
 const { settings, strings, rows } = JSON.parse(document.getElementById("run").textContent);
 const hasMultiplePanels = settings.panels.length > 1;
+// In a notebook's cell, the page has no URL of its own.
+const isEmbedded = location.protocol === "about:";
 const LOG_ROWS = hasMultiplePanels ? 4 : 8;
 const FLIGHTS_LISTED = 24;
 const MESSAGES_DRAWN = 300;
@@ -144,7 +146,7 @@ function describe(panel, event) {
       const { from, to, kind, detail } = event.message;
       return event.dropped ? `${kind} from r${from} to r${to} is dropped: ${event.dropped}` : `r${to} receives from r${from} ${kind}${detail}`;
     }
-    case "state": return `${replica}: ${event.role}, ballot ${event.ballot}, ${event.undecided} undecided, ${appliedCount(event)} applied`;
+    case "state": return `${replica}: ${event.role}, ${event.ballot}, ${event.undecided} undecided, ${appliedCount(event)} applied`;
     case "committed": return `${replica} commits ${event.value} at ${instanceName(panel, event)}`;
     case "applied": return `${replica} applies ${event.value}`;
     case "transition": return `${replica} reports “${event.name}”`;
@@ -217,7 +219,7 @@ function drawReplicas(panel, index) {
     card.append(element("p", "role", `r${node}`), element("p", "role", status === "up" ? (state?.role ?? "not a member") : status));
     if (!state) return card;
     card.classList.toggle("leader", status === "up" && ["leader", "coordinator"].includes(state.role));
-    card.append(element("p", "", `ballot ${state.ballot}`));
+    card.append(element("p", "", state.ballot));
     if (showsStrategy) card.append(element("p", "", state.strategy), element("p", "", `epoch ${state.epoch}`));
     if (panel.hasLeaders) card.append(element("p", "", state.leader < 0 ? "no leader" : `leader r${state.leader}`));
     card.append(element("p", "", `${count(appliedCount(state))} applied`), drawLog(panel, replica, state, entries, index));
@@ -366,7 +368,7 @@ function drawPanel(panel, index, time) {
   const steps = recent(panel.events, index, hasMultiplePanels ? 4 : 10).reverse();
   panel.steps?.replaceChildren(...steps.map((event) => element("li", "", `${clock(event.time)} · ${describe(panel, event)}`)));
   // The runs of a comparison end at different times; a finished one keeps its last picture.
-  drawDiagram(panel, index, panel.caption ? Math.min(time, panel.events.at(-1).time) : time);
+  drawDiagram(panel, index, panel.caption ? Math.min(time, panel.events.at(-1)?.time ?? time) : time);
 }
 
 // ---- Controls
@@ -402,7 +404,7 @@ function show(index) {
 }
 
 // Browsers rate-limit URL changes, so playback and dragging update the fragment only when they stop.
-const updateFragment = () => history.replaceState(null, "", `#step=${stepOf(player.index)}`);
+const updateFragment = () => isEmbedded || history.replaceState(null, "", `#step=${stepOf(player.index)}`);
 
 function goTo(index) {
   show(index);
@@ -446,12 +448,18 @@ function openFragment() {
   show(indexOf(step === undefined ? settings.opening : Number(step)));
 }
 
+if (isEmbedded) document.querySelector("nav")?.remove();
 control("panels").classList.toggle("several", hasMultiplePanels);
 control("panels").style.setProperty("--panel-width", panels[0].replicas.length > 3 ? "540px" : "330px");
 control("panels").append(...panels.map(mountPanel));
 for (const caption of transcript) {
   const link = element("a", "", clock(caption.time));
   link.href = `#step=${stepOf(caption.index)}`;
+  if (isEmbedded) link.addEventListener("click", (event) => {
+    event.preventDefault();
+    show(caption.index);
+    scrollTo(0, 0);
+  });
   caption.item = element("li");
   caption.item.append(link, caption.text);
   control("transcript").append(caption.item);

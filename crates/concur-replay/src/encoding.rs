@@ -3,6 +3,7 @@
 //! An observation is a row `[code, microseconds since the previous row, panel, fields…]`. The panel is -1 for an event of every panel.
 //! Text is an index into a table of strings, and an arrival names its message by the distance back to that message's row.
 
+use crate::explanations::ballot_name;
 use crate::format::message_kind;
 use concur_core::Frontier;
 use concur_sim::{MachineStatus, Observation, ObservationKind};
@@ -48,8 +49,7 @@ impl Encoder {
                 let (strategy, role) = (self.intern(view.strategy), self.intern(view.role));
                 let leader = view.leader.map_or(-1, |leader| leader as i64);
                 let (epoch, lanes) = (view.applied_frontier.epoch.0, encode_lanes(&view.applied_frontier));
-                // A ballot may exceed the integers that JavaScript represents exactly.
-                let ballot = self.intern(&view.ballot.to_string());
+                let ballot = self.intern(&format!("{} {}", ballot_name(view.strategy), view.ballot));
                 (2, format!("{node},{strategy},{role},{ballot},{leader},{},{epoch},{lanes}", view.undecided_count))
             }
             ObservationKind::Committed { node, epoch, instances, value } => {

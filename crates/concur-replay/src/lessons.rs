@@ -1,19 +1,20 @@
 //! Lessons: short scripts that run on the real protocols under every checker, with captions written from their observations.
 //!
 //! A strategy's traits select its scripts and introductions, so a new protocol of the registry gets its lessons without a change here.
+//! `assets/explanations.txt` adds the reasons for its steps.
 
 mod comparison;
+mod custom;
+mod message_text;
 mod narration;
 mod script;
 mod strategy;
 
 use crate::format::escape_html;
-use crate::page::{Page, Panel, html_document, paragraph};
-use crate::window::Window;
+use crate::page::{html_document, paragraph};
 use concur_core::Strategy;
-use concur_sim::Observation;
-use script::{Recording, WARM_UP};
 
+pub use custom::{Attempt, CustomScript, Playback, Request, Step};
 pub use script::LessonError;
 
 /// One page of a course.
@@ -54,27 +55,9 @@ pub fn course(strategies: &[Strategy]) -> Result<Vec<Lesson>, LessonError> {
     Ok([index_page(&sections)].into_iter().chain(sections.into_iter().flat_map(|(_, lessons)| lessons)).collect())
 }
 
-/// Merges a lesson's runs into one timeline, with a panel for each.
 fn render_lesson(draft: script::Draft) -> Lesson {
-    let script::Draft { file_name, title, introduction, summary, table_html, runs } = draft;
-    let (mut panels, mut timeline) = (Vec::new(), Vec::new());
-    for (panel, Recording { title, replicas, observations, captions }) in runs.into_iter().enumerate() {
-        timeline.extend(observations.into_iter().map(|observation| Observation { group: Some(panel), ..observation }));
-        panels.push(Panel { title, machines: replicas, captions });
-    }
-    timeline.sort_by_key(|observation| observation.at);
-    let shown_count = timeline.iter().filter(|observation| observation.at >= WARM_UP).count();
-    let mut window = Window::default();
-    timeline.into_iter().for_each(|observation| window.push(observation));
-    window.keep_last(shown_count);
-    let page = Page {
-        title: title.clone(),
-        header_html: format!("<nav><a href=\"index.html\">All lessons</a></nav>\n{}{table_html}", paragraph("intro", &introduction)),
-        panels,
-        time_origin: WARM_UP,
-        ..Page::default()
-    };
-    Lesson { file_name, title, summary, html: page.render(&window) }
+    let (file_name, title, summary) = (draft.file_name.clone(), draft.title.clone(), draft.summary.clone());
+    Lesson { file_name, title, summary, html: draft.render("<nav><a href=\"index.html\">All lessons</a></nav>\n") }
 }
 
 fn index_page(sections: &[(&str, Vec<Lesson>)]) -> Lesson {

@@ -3,7 +3,7 @@
 //! Internal: only what the public crates, such as `concur`, re-export from here is stable.
 //!
 //! [`Replay`] records any schedule of the simulator and opens a failing one at its violation. [`course`] runs short scripts on the real
-//! protocols and writes their captions from the observations.
+//! protocols and writes their captions from the observations. A [`CustomScript`] does the same for a user's own steps.
 //!
 //! ```
 //! use concur_sim::{Options, Schedule};
@@ -14,14 +14,15 @@
 //! ```
 //!
 //! Both kinds of page hold the simulator's observations as JSON (`encode`), and one script (`assets/player.js`) renders any moment from them.
-//! The crate is protocol-independent: message kinds, roles and transitions come from the run.
+//! The code is protocol-independent: message kinds, roles and transitions come from the run, and their reasons from a text file.
 
 mod encoding;
+mod explanations;
 mod format;
 mod lessons;
 mod page;
 mod replay;
 mod window;
 
-pub use lessons::{Lesson, LessonError, course};
+pub use lessons::{Attempt, CustomScript, Lesson, LessonError, Playback, Request, Step, course};
 pub use replay::{Limits, Replay};

@@ -1,5 +1,7 @@
-//! Turns observations into captions. Repetitions and the periodic messages of an idle cluster are left out.
+//! Turns observations into captions. Repetitions and the periodic messages of an idle cluster are left out, and each reason is
+//! given once.
 
+use crate::explanations::{ballot_name, explanation};
 use crate::format::{format_millis, format_replicas, message_kind};
 use crate::page::Caption;
 use concur_sim::{MachineStatus, Observation, ObservationKind};
@@ -8,10 +10,11 @@ use std::time::Duration;
 
 /// Message kinds that are sent within this time before a lesson count as periodic.
 const IDLE_SAMPLE: Duration = Duration::from_secs(3);
+const STEP_DOWN_REASON: &str = "A leader that is no longer sure of its quorum steps down, because the others may have replaced it.";
 
 /// Captions for the observations from `start` on, each with the index of its observation.
-pub(super) fn narrate(observations: &[Observation], start: Duration) -> Vec<(usize, Caption)> {
-    let mut narrator = Narrator { periodic_kinds: periodic_kinds(observations, start), ..Narrator::default() };
+pub(super) fn narrate(strategy: &'static str, observations: &[Observation], start: Duration) -> Vec<(usize, Caption)> {
+    let mut narrator = Narrator { strategy, periodic_kinds: periodic_kinds(observations, start), ..Narrator::default() };
     let mut captions = Vec::new();
     for (index, observation) in observations.iter().enumerate() {
         if observation.at >= start {
@@ -39,9 +42,11 @@ pub(super) fn sent_message(observation: &Observation) -> Option<(usize, usize, &
 
 #[derive(Default)]
 struct Narrator<'a> {
+    strategy: &'static str,
+    given_reasons: BTreeSet<&'static str>,
     periodic_kinds: BTreeSet<&'a str>,
     roles: BTreeMap<usize, &'static str>,
-    /// Each replica's message kinds and transitions that were mentioned since the last request or restart.
+    /// Each replica's message kinds and transitions that were mentioned since the last request, restart or partition.
     mentioned_events: BTreeSet<(usize, &'a str)>,
     committed_values: BTreeSet<&'a str>,
     /// When each operation was last requested.
@@ -62,37 +67,54 @@ impl<'a> Narrator<'a> {
             }
             ObservationKind::Sent { from, message, .. } => {
                 let kind = message_kind(message);
-                if self.periodic_kinds.contains(kind) || !self.mentioned_events.insert((*from, kind)) {
+                let reason = explanation(self.strategy, &format!("send {kind}"));
+                if reason == Some("") || self.periodic_kinds.contains(kind) || !self.mentioned_events.insert((*from, kind)) {
                     return None;
                 }
                 let simultaneous_sends = remaining.iter().take_while(|next| next.at == at).filter_map(sent_message);
                 let receivers: BTreeSet<usize> =
                     simultaneous_sends.filter(|copy| (copy.0, copy.2) == (*from, kind)).map(|copy| copy.1).collect();
-                Some(format!("r{from} sends {kind} to {}.", format_replicas(receivers)))
+                Some(self.with_reason(format!("r{from} sends {kind} to {}.", format_replicas(receivers)), reason))
             }
-            ObservationKind::Transition { node, name } => {
-                self.mentioned_events.insert((*node, name)).then(|| format!("r{node} reports “{name}”."))
+            ObservationKind::Transition { node, name } if self.mentioned_events.insert((*node, name)) => {
+                let Some(text) = explanation(self.strategy, &format!("note {name}")) else {
+                    return Some(format!("r{node} reports “{name}”."));
+                };
+                let (action, reason) = text.split_once('.')?;
+                Some(self.with_reason(format!("r{node} {action}."), reason.strip_prefix(' ')))
             }
             ObservationKind::State { node, view } if self.roles.get(node) != Some(&view.role) => {
-                Some(format!("r{node} becomes {} at ballot {}.", view.role, view.ballot))
+                let reason = (self.roles.get(node) == Some(&"leader")).then_some(STEP_DOWN_REASON);
+                Some(self.with_reason(format!("r{node} becomes {} in {} {}.", view.role, ballot_name(self.strategy), view.ballot), reason))
             }
             ObservationKind::Committed { node, value: Some(value), .. } if self.committed_values.insert(value) => {
                 let elapsed = format_millis(at - *self.request_times.get(value.as_str())?);
-                Some(format!("r{node} is the first to know that {value} is committed, {elapsed} after the request."))
+                let sentence = format!("r{node} is the first to know that {value} is committed, {elapsed} after the request.");
+                Some(self.with_reason(sentence, explanation(self.strategy, "commit")))
             }
             ObservationKind::Reply { node, operation, result } => {
                 let elapsed = format_millis(at - *self.request_times.get(operation.as_str())?);
                 Some(match result {
                     Ok(None) => format!("r{node} replies to {operation} after {elapsed}."),
                     Ok(Some(value)) => format!("r{node} replies to {operation} with the value {value} after {elapsed}."),
-                    Err(reason) => format!("r{node} fails {operation} after {elapsed}: {reason}."),
+                    Err(error) => {
+                        let reason = explanation(self.strategy, &format!("error {error}"));
+                        self.with_reason(format!("r{node} fails {operation} after {elapsed}: {error}."), reason)
+                    }
                 })
             }
-            ObservationKind::Machine { status: MachineStatus::Up, .. } => {
+            ObservationKind::Machine { status: MachineStatus::Up, .. } | ObservationKind::Partition { .. } => {
                 self.mentioned_events.clear();
                 None
             }
             _ => None,
+        }
+    }
+
+    fn with_reason(&mut self, sentence: String, reason: Option<&'static str>) -> String {
+        match reason {
+            Some(reason) if self.given_reasons.insert(reason) => format!("{sentence} {reason}"),
+            _ => sentence,
         }
     }
 }

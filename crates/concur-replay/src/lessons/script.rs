@@ -1,9 +1,11 @@
 //! `Script` is the common base of all lessons: a small cluster that has warmed up, ways to wait for an event, and the captions.
 
+use super::message_text::simplify_message;
 use super::narration::narrate;
 use crate::format::{format_millis, join_list};
-use crate::page::Caption;
-use concur_core::Strategy;
+use crate::page::{Caption, Page, Panel, paragraph};
+use crate::window::Window;
+use concur_core::{Freshness, Strategy};
 use concur_sim::{Observation, ObservationKind, ReplicaView, Schedule, ScriptedRun, Violation};
 use std::time::Duration;
 
@@ -20,6 +22,9 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Why a lesson could not be written.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum LessonError {
+    /// A custom script has an impossible step, or exceeds a limit.
+    #[error("{0}")]
+    Invalid(String),
     /// A checker found a violation.
     #[error("a lesson on {strategy} failed a check ({violation}); `concur check --strategy {strategy}` tests the protocol")]
     Violation {
@@ -46,6 +51,31 @@ pub(super) struct Draft {
     pub(super) summary: String,
     pub(super) table_html: String,
     pub(super) runs: Vec<Recording>,
+}
+
+impl Draft {
+    /// Merges the runs into one timeline, with a panel for each.
+    pub(super) fn render(self, navigation_html: &str) -> String {
+        let Self { title, introduction, table_html, runs, .. } = self;
+        let (mut panels, mut timeline) = (Vec::new(), Vec::new());
+        for (panel, Recording { title, replicas, observations, captions }) in runs.into_iter().enumerate() {
+            timeline.extend(observations.into_iter().map(|observation| Observation { group: Some(panel), ..observation }));
+            panels.push(Panel { title, machines: replicas, captions });
+        }
+        timeline.sort_by_key(|observation| observation.at);
+        let shown_count = timeline.iter().filter(|observation| observation.at >= WARM_UP).count();
+        let mut window = Window::default();
+        timeline.into_iter().for_each(|observation| window.push(observation));
+        window.keep_last(shown_count);
+        let page = Page {
+            title,
+            header_html: format!("{navigation_html}{}{table_html}", paragraph("intro", &introduction)),
+            panels,
+            time_origin: WARM_UP,
+            ..Page::default()
+        };
+        page.render(&window)
+    }
 }
 
 /// A finished script.
@@ -76,9 +106,19 @@ pub(super) fn cluster_schedule(strategy: Strategy, replicas: usize, seed: u64) -
 /// Three replicas, of which r0 leads if the strategy has a leader. Seeds are tried until r0 wins the first election, because a preferred
 /// leader would add an epoch change to the logs.
 pub(super) fn cluster_led_by_first(strategy: Strategy) -> Result<Schedule, LessonError> {
-    for seed in 1..=SEEDS_MAX {
-        let schedule = cluster_schedule(strategy, 3, seed);
-        if !strategy.traits.has_leader || Script::start(&schedule)?.leader()? == 0 {
+    cluster_led_by_first_of(strategy, 3, 1..=SEEDS_MAX, |schedule| Script::start(schedule))
+}
+
+/// Like [`cluster_led_by_first`], with any number of replicas, seeds and warm-up.
+pub(super) fn cluster_led_by_first_of(
+    strategy: Strategy,
+    replicas: usize,
+    seeds: impl Iterator<Item = u64>,
+    start: fn(&Schedule) -> Result<Script<'_>, LessonError>,
+) -> Result<Schedule, LessonError> {
+    for seed in seeds {
+        let schedule = cluster_schedule(strategy, replicas, seed);
+        if !strategy.traits.has_leader || start(&schedule)?.leader()? == 0 {
             return Ok(schedule);
         }
     }
@@ -105,6 +145,23 @@ impl<'a> Script<'a> {
         let mut script = Self { schedule, run, captions: Vec::new() };
         script.run_for(WARM_UP)?;
         Ok(script)
+    }
+
+    /// Like [`start`](Self::start), with one read at every replica during the warm-up. A replica's first read after startup waits for a
+    /// quorum at every level, which is not what a cluster in use does.
+    pub(super) fn start_with_reads(schedule: &'a Schedule) -> Result<Self, LessonError> {
+        let warm_up = || -> Result<ScriptedRun<'a>, Violation> {
+            let mut run = ScriptedRun::start(schedule)?;
+            run.run_for(WARM_UP / 4)?;
+            let client = run.add_client();
+            for node in 0..schedule.replicas {
+                run.get(client, node, 0, Freshness::Eventual)?;
+                run.run_until(EVENT_TIMEOUT, |observation| matches!(observation.kind, ObservationKind::Reply { result: Ok(_), .. }))?;
+            }
+            run.run_for(WARM_UP.saturating_sub(run.now()))?;
+            Ok(run)
+        };
+        Ok(Self { schedule, run: warm_up().map_err(|violation| violation_error(schedule, violation))?, captions: Vec::new() })
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -180,9 +237,20 @@ impl<'a> Script<'a> {
 
     /// Checks the run, and merges the script's captions with a narration of the replicas' actions.
     pub(super) fn finish(self, title: &str) -> Result<Recording, LessonError> {
+        self.finish_with(title, |_| ())
+    }
+
+    /// Like [`finish`](Self::finish), and lets `relabel` change each observation before it is narrated.
+    pub(super) fn finish_with(self, title: &str, relabel: impl Fn(&mut Observation)) -> Result<Recording, LessonError> {
         let Self { schedule, run, captions: script_captions } = self;
-        let observations = run.finish().map_err(|violation| violation_error(schedule, violation))?;
-        let mut sentences = [script_captions, narrate(&observations, WARM_UP)].concat();
+        let mut observations = run.finish().map_err(|violation| violation_error(schedule, violation))?;
+        for observation in &mut observations {
+            if let ObservationKind::Sent { message, .. } = &mut observation.kind {
+                *message = simplify_message(message);
+            }
+            relabel(observation);
+        }
+        let mut sentences = [script_captions, narrate(schedule.strategy.traits.name, &observations, WARM_UP)].concat();
         sentences.sort_by_key(|(index, _)| *index);
         let sentences: Vec<Caption> = sentences.into_iter().map(|(_, caption)| caption).collect();
         let merge_captions = |moment: &[Caption]| {

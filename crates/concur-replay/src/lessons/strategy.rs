@@ -4,6 +4,7 @@ use super::narration::{periodic_kinds, sent_message};
 use super::script::{
     Draft, ELECTION_TIMEOUT, LessonError, Recording, SEEDS_MAX, Script, WARM_UP, cluster_led_by_first, cluster_schedule, describe_delays,
 };
+use crate::explanations::ballot_name;
 use crate::format::{format_millis, format_replicas, join_list};
 use concur_core::{CommitPath, Ordering, Strategy};
 use concur_sim::{Observation, ObservationKind, Schedule};
@@ -140,10 +141,13 @@ fn run_election(strategy: Strategy, seed: u64) -> Result<(Draft, usize), LessonE
         }
     }
     script.add_caption(format!("Every running replica now follows r{winner}."));
-    let introduction = "When several followers time out at nearly the same moment, they compete for the same voters. Any two quorums share a \
-                        voter, so each ballot has at most one leader.";
+    let introduction = format!(
+        "When several followers time out at nearly the same moment, they compete for the same voters. Any two quorums share a \
+         voter, so each {} has at most one leader.",
+        ballot_name(strategy.traits.name)
+    );
     let name = if candidates.len() > 1 { "a contested election" } else { "an election" };
-    Ok((draft(strategy, ("election", name), introduction.to_owned(), summary, script.finish("")?), candidates.len()))
+    Ok((draft(strategy, ("election", name), introduction, summary, script.finish("")?), candidates.len()))
 }
 
 /// Two replicas propose writes to one key at the same moment.

@@ -1,13 +1,14 @@
 //! Replays and lessons, checked through the pages that they produce. `tests/browser/check_replay.py` tests the player.
 
 use bytes::Bytes;
-use concur_core::{AnyEffect, AnyInput, AnyProtocol, Frontier, Inspection, Strategy, Ticket, Time, Traits};
+use concur_core::{AnyEffect, AnyInput, AnyProtocol, Freshness, Frontier, Inspection, Strategy, Ticket, Time, Traits};
 use concur_decision::registry;
-use concur_replay::{Lesson, Limits, Replay, course};
+use concur_replay::{CustomScript, Lesson, Limits, Replay, Request, Step, course};
 use concur_sim::{CheckMode, Fault, ObservationKind, Operation, Options, Schedule, Verdict};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 static COURSE: LazyLock<Vec<Lesson>> = LazyLock::new(|| course(registry()).unwrap());
 
@@ -210,5 +211,52 @@ fn only_levels_that_allow_it_read_a_stale_value() {
     for &strategy in registry() {
         let summary = course(&[strategy]).unwrap().pop().unwrap().summary;
         assert!(summary.contains("stale value at monotonic and eventual."), "{}: {summary}", strategy.traits.name);
+    }
+}
+
+#[test]
+fn lessons_give_reasons_in_each_protocols_terms() {
+    for Lesson { file_name, html, .. } in &COURSE[1..] {
+        let data = embedded_data(html);
+        let (captions, strings) = (data["settings"]["panels"].to_string(), data["strings"].to_string());
+        assert_eq!(captions.split("reports “").nth(1), None, "{file_name} has a transition that assets/explanations.txt lacks");
+        assert!(!strings.contains(['{', '_']), "{file_name} shows debug output: {strings}");
+        assert!(!file_name.starts_with("raft") || !(captions + &strings).contains("ballot"), "{file_name}");
+    }
+    assert_eq!(lesson("raft-election.html").html.matches("so a term cannot have two leaders").count(), 1);
+}
+
+fn request(via: usize) -> Request {
+    Request { key: "x".into(), via, client: None, waits: true }
+}
+
+#[test]
+fn scripted_minority_is_stale_until_the_partition_heals() {
+    let put = |via, value: &str| Step::Put(request(via), Some(value.into()));
+    let (read, pause) = (Step::Get(request(1), Freshness::Eventual), Step::Run(Duration::from_secs(3)));
+    let partition = [put(0, "old"), pause.clone(), Step::Isolate(vec![0, 1]), pause.clone(), put(2, "new"), read.clone()];
+    let steps = [&partition[..], &[Step::Heal, pause, read]].concat();
+    for &strategy in registry() {
+        let attempts = CustomScript { strategy, replicas: 5, seed: 1, steps: steps.clone() }.play().unwrap().attempts;
+        let values: Vec<String> = attempts.iter().filter_map(|attempt| attempt.result.clone().ok()?).collect();
+        assert_eq!(values, ["old", "new"], "{}: {attempts:?}", strategy.traits.name);
+    }
+}
+
+#[test]
+fn impossible_steps_are_rejected() {
+    let unawaited = Step::Put(Request { client: Some("a".into()), waits: false, ..request(0) }, None);
+    for (steps, problem) in [
+        (vec![], "1 to 200 steps"),
+        (vec![Step::Crash(3)], "step 1: there is no replica 3"),
+        (vec![Step::Crash(0), Step::Put(request(0), None)], "step 2: r0 has crashed"),
+        (vec![Step::Restart(0)], "has not crashed"),
+        (vec![Step::Isolate(vec![0, 1, 2])], "on each side"),
+        (vec![Step::Run(Duration::MAX)], "the limit is 120s"),
+        (vec![unawaited; 2], "still waits"),
+        ((0..8).map(|key| Step::Put(Request { key: key.to_string(), ..request(0) }, None)).collect(), "at most 7 keys"),
+    ] {
+        let error = CustomScript { strategy: registry()[0], replicas: 3, seed: 1, steps }.play().unwrap_err().to_string();
+        assert!(error.contains(problem), "{error}");
     }
 }
