@@ -5,7 +5,7 @@ use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, own_variable, write_stdout};
 use crate::text_file;
 use clap::{Args, ValueEnum};
-use concur::{Document, Objective, Quorums, Scenario};
+use concur::{Document, Objective, Quorums, Scenario, ValidationError};
 use concur_lab::{Comparison, EXAMPLE, FIGURES, LatencySummary, Progress, REGIONS_MAX, ResultRow, Search, SearchError, SearchResult};
 use serde_json::json;
 use std::io::{IsTerminal, Write};
@@ -104,10 +104,24 @@ struct SearchArgs {
 }
 
 /// A scenario, and the defaults that its file states explicitly. The search may replace only the others.
-struct ScenarioFile {
-    scenario: Scenario,
+pub(crate) struct ScenarioFile {
+    pub(crate) scenario: Scenario,
     states_volume: bool,
     states_quorums: bool,
+}
+
+impl ScenarioFile {
+    pub(crate) fn parse(text: &str) -> Result<Self, ValidationError> {
+        let (scenario, document) = (Scenario::from_toml(text)?, Document::read(text));
+        let states = |key: &str| document.place(key).is_some();
+        Ok(Self { scenario, states_volume: states("network.volume"), states_quorums: states("quorums.by") })
+    }
+
+    pub(crate) fn search(&self) -> Result<Search<'_>, ValidationError> {
+        let search = Search::new(&self.scenario)?;
+        let search = if self.states_volume { search.keep_volume() } else { search };
+        Ok(if self.states_quorums { search.keep_quorums() } else { search })
+    }
 }
 
 impl LabArgs {
@@ -207,27 +221,19 @@ impl SearchArgs {
     fn read_scenario(&self, file: Option<&Path>) -> CliResult<ScenarioFile> {
         let text = file.map_or_else(|| Ok(EXAMPLE.to_owned()), text_file::read)?;
         let name = file.map_or("the example".into(), |file| file.display().to_string());
-        let mut scenario =
-            Scenario::from_toml(&text).map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{name}\n{error}")))?;
+        let mut parsed = ScenarioFile::parse(&text).map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{name}\n{error}")))?;
+        let scenario = &mut parsed.scenario;
         if let Some(file) = &self.topology {
-            concur_lab::add_topology(&mut scenario, &crate::check::topology::read_topology(file, REGIONS_MAX)?);
+            concur_lab::add_topology(scenario, &crate::check::topology::read_topology(file, REGIONS_MAX)?);
         }
         scenario.candidates.objective = self.objective.unwrap_or(scenario.candidates.objective);
-        let document = Document::read(&text);
-        let states = |key: &str| document.place(key).is_some();
-        Ok(ScenarioFile { scenario, states_volume: states("network.volume"), states_quorums: states("quorums.by") })
+        Ok(parsed)
     }
 
     fn run_search<'s>(&self, file: &'s ScenarioFile) -> CliResult<Comparison<'s>> {
         let progress_line = ProgressLine::default();
-        let mut search = Search::new(&file.scenario).map_err(|error| search_failure(error.into()))?;
+        let mut search = file.search().map_err(|error| search_failure(error.into()))?;
         search = search.seeds(self.seeds).first_seed(self.seed);
-        if file.states_volume {
-            search = search.keep_volume();
-        }
-        if file.states_quorums {
-            search = search.keep_quorums();
-        }
         if let Some(threads) = self.threads {
             search = search.threads(threads.into());
         }

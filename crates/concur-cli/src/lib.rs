@@ -31,6 +31,7 @@ mod help;
 mod import;
 mod kv;
 mod lab;
+mod lab_api;
 mod learn;
 mod lease;
 mod lock;
@@ -141,6 +142,9 @@ enum Command {
     Bench(Box<bench::BenchCommand>),
     Advise(advise::AdviseArgs),
     Lab(lab::LabArgs),
+    /// For programs: answers one JSON request to the lab or the simulator
+    #[command(hide = true)]
+    LabApi,
     Viz(lab::VizArgs),
     Check(check::CheckArgs),
     Learn(learn::LearnArgs),
@@ -191,6 +195,7 @@ impl Command {
             Self::Bench(command) => command.run(),
             Self::Advise(command) => command.run(),
             Self::Lab(command) => command.run(),
+            Self::LabApi => lab_api::run(),
             Self::Viz(command) => command.run(),
             Self::Check(command) => command.run(),
             Self::Learn(command) => command.run(),

@@ -5,6 +5,7 @@ mod golden;
 mod import_etcd;
 mod input_files;
 mod lab;
+mod lab_api;
 mod replay;
 mod version;
 

@@ -1,0 +1,103 @@
+//! The method `search`: the search of `concur lab`, with its report and all figures in one reply.
+
+use super::figures::figures;
+use super::reply::{ApiResult, check_count, print_progress, table};
+use super::scenario::{ScenarioParams, SystemParams};
+use concur::Quorums;
+use concur_lab::{Crossover, Recommendation, ResultRow};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Params {
+    scenario: ScenarioParams,
+    baseline: Option<SystemParams>,
+    crossovers: bool,
+    seeds: usize,
+    seed: u64,
+    threads: Option<usize>,
+}
+
+pub(super) fn search(params: Params) -> ApiResult {
+    let file = params.scenario.read(params.baseline)?;
+    let mut search = file.search()?.seeds(check_count("seeds", params.seeds, 10_000)? as u64).first_seed(params.seed);
+    if let Some(threads) = params.threads {
+        search = search.threads(check_count("threads", threads, 1024)?);
+    }
+    let comparison = search.crossovers(params.crossovers).on_progress(print_progress).run()?;
+    let (result, report) = (comparison.result(), comparison.report("Consensus strategy comparison")?);
+    let best = &result.recommendations[0];
+    Ok(json!({
+        "verdict": result.verdict,
+        "best_system": {
+            "strategy": best.strategy,
+            "regions": best.regions,
+            "leader": best.leader,
+            "observers": Some(&best.observers).filter(|observers| !observers.is_empty()),
+            "order": best.order,
+            "quorums": quorums(result.rows[0].quorum_rule()),
+            "volume": Some(best.volume).filter(|volume| *volume != "broadcast"),
+            "execution": Some(best.execution).filter(|execution| *execution != "on-commit"),
+        },
+        "best_score": best.objective_value,
+        "baseline_score": result.baseline.as_ref().map(|baseline| baseline.value),
+        "results": results_table(&result.rows),
+        "recommendations": recommendations_table(&result.recommendations),
+        "crossovers": crossovers_table(&result.crossovers),
+        "system_toml": result.system_toml,
+        "commands": result.commands.to_string(),
+        "html": report.html(),
+        "figures": figures(&comparison, &report)?,
+    }))
+}
+
+fn quorums(rule: Quorums) -> Value {
+    match rule {
+        Quorums::Majority => Value::Null,
+        Quorums::ByRegion => json!({ "by": "region" }),
+        Quorums::Counts { prepare, accept, fast } => json!({ "prepare": prepare, "accept": accept, "fast": fast }),
+    }
+}
+
+fn results_table(rows: &[ResultRow]) -> Value {
+    let columns = "rank param_strategy param_replicas param_regions param_leader param_quorums param_order score standard_error mean_ms \
+                   median_ms p99_ms mean_after_failure_ms predicted_mean_ms cross_region_bytes seeds";
+    let cells = |row: &ResultRow| {
+        json!([
+            row.rank,
+            row.param_strategy,
+            row.param_replicas,
+            row.param_regions,
+            row.param_leader,
+            quorums(row.quorum_rule()),
+            row.param_order,
+            row.score,
+            row.error,
+            row.mean_ms,
+            row.p50_ms,
+            row.p99_ms,
+            row.after_ms,
+            row.predicted_mean_ms,
+            row.far_bytes,
+            row.seeds
+        ])
+    };
+    table(columns, rows.iter().map(cells))
+}
+
+fn recommendations_table(recommendations: &[Recommendation]) -> Value {
+    let columns = "namespace strategy regions leader observers order write_median_ms write_p99_ms read_median_ms read_p99_ms";
+    let cells = |Recommendation { namespace, strategy, regions, leader, observers, order, writes, reads, .. }: &Recommendation| {
+        let [writes, reads] = [writes, reads].map(|summary| summary.map(|summary| (summary.median_ms, summary.p99_ms)).unzip());
+        json!([namespace, strategy, regions, leader, observers, order, writes.0, writes.1, reads.0, reads.1])
+    };
+    table(columns, recommendations.iter().map(cells))
+}
+
+fn crossovers_table(crossovers: &[Crossover]) -> Value {
+    let cells = |Crossover { axis, above, at, measure, winner, .. }: &Crossover| {
+        json!([axis, if *above { "above" } else { "below" }, at, measure, winner])
+    };
+    table("parameter direction value metric better_strategy", crossovers.iter().map(cells))
+}

@@ -1,0 +1,109 @@
+//! The methods for one system: `validate`, `predict`, `simulate` and `localize`.
+
+use super::reply::{ApiError, ApiResult, diagnostic, table};
+use super::scenario::{ScenarioParams, SystemParams};
+use concur::{Link, Member, Report, RoundTrips, Scenario, Security, System};
+use concur_lab::{Evaluation, REGIONS_MAX, Sample};
+use serde::Deserialize;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::net::TcpListener;
+use std::time::Duration;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Params {
+    system: SystemParams,
+    scenario: ScenarioParams,
+    seed: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct LocalizeParams {
+    system_toml: String,
+    #[serde(default)]
+    distances: bool,
+}
+
+pub(super) fn validate(params: Params) -> ApiResult {
+    let mut scenario = params.scenario.read(Some(params.system))?.scenario;
+    // The lab needs every round trip, but a system is valid without them.
+    let placeholders = placeholder_links(&scenario);
+    scenario.system.links.extend(placeholders.clone());
+    let evaluation = Evaluation::new(&scenario)?;
+    let mut system = evaluation.system();
+    system.links.retain(|link| !placeholders.contains(link));
+    let Report { warnings, prediction, .. } = system.validate()?;
+    evaluation.check_losses()?;
+    Ok(json!({
+        "voters": prediction.voters,
+        "quorum": prediction.quorum,
+        "failures_survived": prediction.failures_survived,
+        "critical_regions": prediction.regions_needed,
+        "warnings": Vec::from_iter(warnings.iter().map(diagnostic)),
+        "system_toml": system.to_toml(),
+    }))
+}
+
+pub(super) fn predict(params: Params) -> ApiResult {
+    let scenario = params.scenario.read(Some(params.system))?.scenario;
+    Ok(table("region write_ms read_ms", Evaluation::new(&scenario)?.predict().iter().map(|row| json!(row))))
+}
+
+pub(super) fn simulate(params: Params) -> ApiResult {
+    let scenario = params.scenario.read(Some(params.system))?.scenario;
+    let evaluation = Evaluation::new(&scenario)?;
+    let trial = evaluation.simulate(params.seed.unwrap_or(1))?;
+    let row = |sample: &Sample| {
+        json!([evaluation.regions()[sample.place], if sample.is_read { "read" } else { "write" }, sample.latency_ms, sample.weight])
+    };
+    Ok(json!({
+        "mean_ms": trial.mean_ms,
+        "median_ms": trial.quantile_ms(0.5),
+        "p99_ms": trial.quantile_ms(0.99),
+        "throughput": trial.throughput,
+        "samples": table("region operation latency_ms weight", trial.samples.iter().map(row)),
+    }))
+}
+
+/// Moves a system to free loopback ports and a relative data directory, and lists each member's arguments for `concur serve`.
+pub(super) fn localize(params: LocalizeParams) -> ApiResult {
+    let mut system = System { data_dir: "data".into(), security: Security::default(), ..System::from_toml(&params.system_toml)? };
+    if system.members.is_empty() {
+        system.members = (1..=system.quorum_size).map(|number| Member::new(format!("n{number}"), "", "")).collect();
+    }
+    assign_free_ports(&mut system.members).map_err(|error| ApiError::Failed(format!("cannot find a free port: {error}")))?;
+    let (round_trips, mut members) = (RoundTrips::new(&system.links), Vec::new());
+    for Member { name, region, client, .. } in &system.members {
+        let mut arguments = vec![format!("--name={name}")];
+        for other in system.members.iter().filter(|other| params.distances && other.region != *region) {
+            let round_trip = round_trips.between(region, &other.region).ok_or_else(|| {
+                let problem = format!("the round trip between {region:?} and {:?} is not known", other.region);
+                ApiError::invalid("distances", problem, "pass a scenario that has it")
+            })?;
+            arguments.push(format!("--distance={}={}us", other.name, round_trip.time.as_micros()));
+        }
+        members.push(json!({ "name": name, "endpoint": client, "arguments": arguments }));
+    }
+    Ok(json!({ "system_toml": system.to_toml(), "members": members }))
+}
+
+/// The listeners stay open until all ports are chosen, so that none is chosen twice.
+fn assign_free_ports(members: &mut [Member]) -> std::io::Result<()> {
+    let mut listeners = Vec::new();
+    for address in members.iter_mut().flat_map(|member| [&mut member.peer, &mut member.client]) {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        *address = listener.local_addr()?.to_string();
+        listeners.push(listener);
+    }
+    Ok(())
+}
+
+/// A short link for each pair of regions whose round trip is unknown.
+fn placeholder_links(scenario: &Scenario) -> Vec<Link> {
+    let names = Vec::from_iter(BTreeSet::from_iter(scenario.region_names()).into_iter().take(REGIONS_MAX));
+    let known = RoundTrips::new(&scenario.system.links);
+    let pairs = names.iter().flat_map(|&a| names.iter().map(move |&b| (a, b))).filter(|(a, b)| a < b && known.between(a, b).is_none());
+    pairs.map(|(a, b)| Link { between: (a.clone(), b.clone()), round_trip: Duration::from_millis(1) }).collect()
+}

@@ -1,0 +1,93 @@
+//! `Evaluation` predicts and simulates one given system, without a search.
+
+use crate::candidate::Candidate;
+use crate::closed_forms::QuorumShape;
+use crate::objective::objective_value;
+use crate::parallel::{Progress, parallel_map};
+use crate::search_space::SearchSpace;
+use crate::text::infeasible_error;
+use crate::trial::{Conditions, Trial, run_trial};
+use concur::{FailureScenario, Scenario, System, ValidationError};
+use concur_sim::load::LoadError;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// A scenario's [baseline](Scenario::baseline) under its workload.
+#[derive(Debug, Clone)]
+pub struct Evaluation<'s> {
+    space: SearchSpace<'s>,
+    candidate: Candidate,
+}
+
+impl<'s> Evaluation<'s> {
+    /// Resolves the baseline of a scenario.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the scenario is invalid, or its baseline is missing or invalid.
+    pub fn new(scenario: &'s Scenario) -> Result<Self, ValidationError> {
+        let missing = || infeasible_error("baseline", "the scenario has no system to evaluate".into(), "add a `[baseline]`");
+        let (space, candidate) = SearchSpace::new(scenario)?.resolve(scenario.baseline.as_ref().ok_or_else(missing)?)?;
+        Ok(Self { space, candidate })
+    }
+
+    /// The runnable system, with the scenario's settings and goals.
+    pub fn system(&self) -> System {
+        System { goals: self.space.goals, ..self.candidate.system(&self.space) }
+    }
+
+    /// Checks the losses that the scenario states, which a [`System`] does not know.
+    ///
+    /// # Errors
+    ///
+    /// C082 if one of them leaves no quorum.
+    pub fn check_losses(&self) -> Result<(), ValidationError> {
+        let (space, scenario) = (&self.space, self.space.scenario);
+        let states_losses = scenario.candidates.survive.is_some() || scenario.fears.iter().any(|it| matches!(it, FailureScenario::Lose(_)));
+        if !states_losses || space.survives_losses(&self.candidate.replicas, QuorumShape::of(&self.candidate)) {
+            return Ok(());
+        }
+        let fatal_loss = space.losses.iter().find(|regions| !self.candidate.survives(regions));
+        let loss = fatal_loss.map_or("one zone or region".into(), |regions| space.places.join_names(regions, "and"));
+        Err(infeasible_error("baseline.regions", format!("the loss of {loss} leaves no quorum"), "spread the voters more widely"))
+    }
+
+    /// The names of the regions, by [`Sample::place`](crate::Sample::place).
+    pub fn regions(&self) -> &[String] {
+        &self.space.places.names
+    }
+
+    /// Each region with clients, and its write and read latency in ms by the closed forms.
+    pub fn predict(&self) -> Vec<(&str, f64, f64)> {
+        let Self { space, candidate } = self;
+        let latencies = |&(region, _): &(usize, f64)| {
+            (self.regions()[region].as_str(), space.write_ms(candidate, region, &[]), space.read_ms(candidate, region, &[]))
+        };
+        space.clients.iter().map(latencies).collect()
+    }
+
+    /// Simulates one run without faults.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the simulator rejects the run.
+    pub fn simulate(&self, seed: u64) -> Result<Trial, LoadError> {
+        run_trial(&self.space, &self.candidate, &Conditions::of(&self.space), seed)
+    }
+
+    /// Simulates each evaluation with each seed, on every core, and returns the values of its scenario's objective. A throughput is that
+    /// under the scenario's load, and not at saturation.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the simulator rejects a run.
+    pub fn score_all(evaluations: &[Self], seeds: &[u64], on_progress: impl Fn(Progress) + Sync) -> Result<Vec<Vec<f64>>, LoadError> {
+        let (done_count, total) = (AtomicUsize::new(0), evaluations.len() * seeds.len());
+        let score = |evaluation: &Self, seed: u64| -> Result<f64, LoadError> {
+            let trial = evaluation.simulate(seed)?;
+            on_progress(Progress { done: done_count.fetch_add(1, Ordering::Relaxed) + 1, of: total });
+            Ok(objective_value(evaluation.space.scenario.candidates.objective, &[trial]))
+        };
+        let scores = |evaluation: &Self| seeds.iter().map(|&seed| score(evaluation, seed)).collect::<Result<Vec<_>, _>>();
+        parallel_map(std::thread::available_parallelism().map_or(1, usize::from), evaluations, scores).into_iter().collect()
+    }
+}
