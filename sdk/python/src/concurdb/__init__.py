@@ -1,6 +1,9 @@
 """Concur's client and consensus lab."""
 
 from . import aio as aio
+from . import lab as lab
+from . import sim as sim
+from . import viz as viz
 from ._client.blocking import Cluster as Cluster
 from ._client.blocking import Lease as Lease
 from ._client.blocking import Lock as Lock
@@ -38,3 +41,11 @@ from ._client.messages import TxnResult as TxnResult
 from ._client.streams import Event as Event
 from ._client.streams import Leader as Leader
 from ._error import ConcurError as ConcurError
+from ._local import LocalCluster as LocalCluster
+from ._program import Diagnostic as Diagnostic
+from ._program import ProgramError as ProgramError
+from ._program import ValidationError as ValidationError
+from ._scenario import Scenario as Scenario
+from ._system import Simulation as Simulation
+from ._system import System as System
+from ._system import Validation as Validation

@@ -1,0 +1,106 @@
+"""`System` is one choice of protocol, placement and quorums, which can be validated, simulated and run."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
+from typing import TYPE_CHECKING, Any, Literal
+
+from ._display import to_frame
+from ._local import LocalCluster
+from ._params import Params
+from ._program import Diagnostic, call, parse_diagnostics
+from ._scenario import Scenario, encode_scenario
+
+if TYPE_CHECKING:
+    from pandas import DataFrame
+
+
+@dataclass(repr=False)
+class System(Params):
+    """A replicated system.
+
+    Args:
+        strategy: The protocol: "raft", "multipaxos", "zab", "paxos", "mencius", "fastpaxos" or "epaxos".
+        regions: The region or zone of each voter. The default, three voters on one site, is enough to validate and run it.
+        leader: The leader's region, by default the first. Leaderless strategies ignore it.
+        observers: The regions of replicas that serve reads and do not vote.
+        order: Whether writes are ordered totally or per key. By default, the strategy and the scenario decide.
+        quorums: Sizes such as `{"prepare": 4, "accept": 2}`, or `{"by": "region"}`.
+        volume: Whether proposals go to all voters, or to the nearest quorum first.
+        execution: Whether a write is acknowledged on commit, or once every connected member has applied it.
+    """
+
+    strategy: str = "raft"
+    regions: Sequence[str] = ("local", "local", "local")
+    _: KW_ONLY
+    leader: str | None = None
+    observers: Sequence[str] | None = None
+    order: Literal["total", "per-key"] | None = None
+    quorums: Mapping[str, int | str] | None = None
+    volume: Literal["broadcast", "thrifty"] | None = None
+    execution: Literal["on-commit", "everywhere"] | None = None
+
+    def validate(self, scenario: Scenario | None = None) -> Validation:
+        """Returns the system's fault tolerance. Raises `ValidationError` if it is unsafe, or misses a goal of the scenario."""
+        result = self._call("validate", scenario or Scenario())
+        result["warnings"] = parse_diagnostics(result["warnings"])
+        return Validation(*(result[name] for name in Validation.__match_args__))
+
+    def predict(self, scenario: Scenario) -> DataFrame:
+        """Returns `region`, `write_ms` and `read_ms` for each region with clients, from the round trips alone."""
+        return to_frame(self._call("predict", scenario))
+
+    def simulate(self, scenario: Scenario, seed: int = 1) -> Simulation:
+        """Runs the real protocol under the scenario's workload, without faults. The same seed gives the same result."""
+        return Simulation(self._call("simulate", scenario, seed=seed))
+
+    def to_toml(self, scenario: Scenario | None = None) -> str:
+        """Returns a file for `concur serve --config`."""
+        return str(self._call("validate", scenario or Scenario())["system_toml"])
+
+    def concur(self, scenario: Scenario | None = None, *, distances: bool = False, timeout: float = 60) -> LocalCluster:
+        """Starts a real cluster on this machine; see `LocalCluster`. A scenario adds its round trips, settings and namespaces."""
+        return LocalCluster(self.to_toml(scenario), distances=distances, timeout=timeout)
+
+    def _call(self, method: str, scenario: Scenario, **params: Any) -> Any:
+        return call(method, system=encode_system(self), scenario=encode_scenario(scenario), **params)
+
+    def __repr__(self) -> str:
+        params = "".join(f", {name}={value!r}" for name, value in self.get_params().items() if value is not None and name != "strategy")
+        return f"System({self.strategy!r}{params})"
+
+
+@dataclass(frozen=True)
+class Validation:
+    """The fault tolerance of a valid system. It stops if any of `critical_regions` is lost."""
+
+    voters: int
+    quorum: int
+    failures_survived: int
+    critical_regions: list[str]
+    warnings: list[Diagnostic]
+
+
+class Simulation:
+    """One simulated run. Its latencies are weighted by the regions' shares of the clients, and `throughput` is in operations per second."""
+
+    def __init__(self, result: Mapping[str, Any]) -> None:
+        self.mean_ms, self.median_ms, self.p99_ms, self.throughput = (
+            float("nan" if result[name] is None else result[name]) for name in ("mean_ms", "median_ms", "p99_ms", "throughput")
+        )
+        self._samples = result["samples"]
+
+    @property
+    def samples(self) -> DataFrame:
+        """Each operation's `region`, `operation`, `latency_ms` and `weight`. Near clients send more, so statistics across regions need the weights."""
+        return to_frame(self._samples)
+
+    def __repr__(self) -> str:
+        return f"Simulation(mean_ms={self.mean_ms:.1f}, median_ms={self.median_ms:.1f}, p99_ms={self.p99_ms:.1f}, throughput={self.throughput:.0f})"
+
+
+def encode_system(system: System) -> dict[str, Any]:
+    if not isinstance(system, System):
+        raise TypeError(f"expected a System, not {system!r}")
+    return {name: value for name, value in system.get_params().items() if value is not None}

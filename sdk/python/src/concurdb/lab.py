@@ -1,0 +1,178 @@
+"""Searches for the system that serves a scenario best, and compares systems as the workload changes."""
+
+from __future__ import annotations
+
+import copy
+import secrets
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Literal, Self
+
+from ._display import Figure, Page, ProgressCallback, show_progress, to_frame
+from ._error import ConcurError
+from ._local import LocalCluster
+from ._params import Params
+from ._program import call
+from ._scenario import Scenario, encode_scenario
+from ._system import System, encode_system
+
+if TYPE_CHECKING:
+    from pandas import DataFrame
+
+__all__ = ["NotFittedError", "Scoring", "Search", "validation_curve"]
+
+Scoring = Literal["mean", "median", "p99", "worst-region", "throughput"]
+
+
+class NotFittedError(ConcurError, AttributeError):
+    """A search's result was used before `fit`."""
+
+
+@dataclass(repr=False, eq=False, kw_only=True)
+class Search(Params):
+    """The search of `concur lab`. Once fitted, it draws its report in a cell.
+
+    Args:
+        replicas: The numbers of voters to try; by default 3 and 5.
+        strategies: The protocols to try; by default all.
+        regions: The regions that may hold replicas; by default the scenario's.
+        max_observers: The most observers of a namespace.
+        baseline: Today's system. The verdict begins with the gain over it. Its volume and execution, if stated, apply to all candidates.
+        scoring: The objective; by default the mean latency.
+        crossovers: Whether to compute the curves and their crossovers, which take most of the time.
+        n_seeds: The number of seeds for the two finalists.
+        random_state: The first seed, as in `concur lab --seed`. None chooses one at random.
+        n_jobs: The number of threads; None and -1 use every core.
+        progress: Whether to show progress, or a callback for the finished and the estimated total number of runs.
+    """
+
+    replicas: int | Sequence[int] | None = None
+    strategies: Sequence[str] | None = None
+    regions: Sequence[str] | None = None
+    max_observers: int | None = None
+    baseline: System | None = None
+    scoring: Scoring | None = None
+    crossovers: bool = True
+    n_seeds: int = 10
+    random_state: int | None = 1
+    n_jobs: int | None = None
+    progress: bool | ProgressCallback = True
+
+    def fit(self, scenario: Scenario) -> Self:
+        """Runs the search. Ctrl-C stops it. Raises `ValidationError` if no candidate meets the scenario's constraints."""
+        candidates = {"replicas": self.replicas, "strategies": self.strategies, "regions": self.regions, "observers": self.max_observers}
+        with show_progress(self.progress) as on_progress:
+            self._result = call(
+                "search",
+                on_progress,
+                scenario=encode_scenario(scenario, objective=self.scoring, **candidates),
+                baseline=None if self.baseline is None else encode_system(self.baseline),
+                crossovers=self.crossovers,
+                seeds=self.n_seeds,
+                seed=_choose_seed(self.random_state),
+                threads=None if self.n_jobs == -1 else self.n_jobs,
+            )
+        return self
+
+    @property
+    def best_system_(self) -> System:
+        """The recommendation for the default namespace."""
+        return System(**self.best_params_)
+
+    @property
+    def best_params_(self) -> dict[str, Any]:
+        """The parameters of `best_system_`."""
+        return {name: copy.copy(self._fitted("best_system")[name]) for name in System().get_params()}
+
+    @property
+    def best_score_(self) -> float:
+        """The objective's value for `best_system_` without faults, in ms or operations per second."""
+        return float(self._fitted("best_score"))
+
+    @property
+    def baseline_score_(self) -> float | None:
+        """The same value for the baseline, if there is one."""
+        score: float | None = self._fitted("baseline_score")
+        return score
+
+    @property
+    def verdict_(self) -> str:
+        """The recommendation and its reasons, in sentences."""
+        return "\n".join(self._fitted("verdict"))
+
+    @property
+    def results_(self) -> DataFrame:
+        """One row for each simulated candidate, the recommended one first."""
+        return to_frame(self._fitted("results"))
+
+    @property
+    def recommendations_(self) -> DataFrame:
+        """One row for each namespace."""
+        return to_frame(self._fitted("recommendations"))
+
+    @property
+    def crossovers_(self) -> DataFrame:
+        """The values of workload parameters beyond which another strategy is better."""
+        return to_frame(self._fitted("crossovers"))
+
+    @property
+    def system_toml_(self) -> str:
+        """The whole recommendation, as a file for `concur serve --config`."""
+        return str(self._fitted("system_toml"))
+
+    @property
+    def commands_(self) -> str:
+        """The commands that apply the recommendation to a running cluster."""
+        return str(self._fitted("commands"))
+
+    @property
+    def report_(self) -> Page:
+        """The verdict with all figures."""
+        return Page(self._fitted("html"), self.verdict_)
+
+    def concur(self, *, distances: bool = False, timeout: float = 60) -> LocalCluster:
+        """Starts the whole recommendation, with all its namespaces, on this machine; see `LocalCluster`."""
+        return LocalCluster(self.system_toml_, distances=distances, timeout=timeout)
+
+    def _fitted(self, key: str) -> Any:
+        if not hasattr(self, "_result"):
+            raise NotFittedError("this search has no result yet: call `fit(scenario)` first")
+        return self._result[key]
+
+    def _repr_html_(self) -> str | None:
+        return self.report_._repr_html_() if hasattr(self, "_result") else None
+
+
+def validation_curve(
+    systems: System | Iterable[System] | Mapping[str, System],
+    scenario: Scenario,
+    param_name: Literal["conflicts", "reads", "skew", "keys", "n_clients", "rate", "value_bytes"],
+    param_range: Iterable[float],
+    *,
+    scoring: Scoring = "mean",
+    n_seeds: int = 3,
+    random_state: int | None = 1,
+    progress: bool | ProgressCallback = True,
+) -> Figure:
+    """Simulates each system at each value of one workload parameter. A dict of systems names the lines.
+
+    The figure's `data_` has the columns `system`, the parameter, `score`, `score_min` and `score_max`: the mean and the range over the seeds.
+    """
+    systems = [systems] if isinstance(systems, System) else systems
+    named = systems.items() if isinstance(systems, Mapping) else [(None, system) for system in systems]
+    with show_progress(progress) as on_progress:
+        result = call(
+            "validation_curve",
+            on_progress,
+            lines=[{"name": name, "system": encode_system(system)} for name, system in named],
+            scenario=encode_scenario(scenario, objective=scoring),
+            parameter=param_name,
+            values=list(param_range),
+            seeds=n_seeds,
+            seed=_choose_seed(random_state),
+        )
+    return Figure(result)
+
+
+def _choose_seed(random_state: int | None) -> int:
+    return secrets.randbits(32) if random_state is None else random_state

@@ -1,0 +1,153 @@
+"""Scenarios, systems, searches and curves, against the program that CONCUR_BINARY names."""
+
+import json
+import os
+import pickle
+import signal
+import subprocess
+
+import numpy as np
+import pandas as pd
+import pytest
+from concurdb import Scenario, System, ValidationError, _program, lab, sim, viz
+
+REGIONS = ["virginia", "ireland", "tokyo"]
+SMALL = Scenario(REGIONS, n_clients=3)
+PINGS = {("a", "b"): 10, ("a", "c"): 50, ("b", "c"): 80}
+
+
+@pytest.fixture(scope="module")
+def search():
+    today = System("raft", REGIONS, leader="tokyo")
+    return lab.Search(replicas=3, strategies=["raft", "epaxos"], baseline=today, scoring="p99", n_seeds=2, random_state=7).fit(SMALL)
+
+
+@pytest.mark.smoke
+def test_simulation_matches_the_prediction():
+    system, scenario = System("raft", ["a", "b", "c"]), Scenario("c", round_trips=PINGS, n_clients=1)
+    assert system.predict(scenario).write_ms.item() == pytest.approx(50 + 10, abs=1)
+    assert system.simulate(scenario).samples.latency_ms.median() == pytest.approx(50 + 10, rel=0.1)
+
+
+def test_search_equals_the_command_for_the_same_seed(search, tmp_path):
+    file = tmp_path / "scenario.toml"
+    file.write_text(f"""
+        clients = {{ virginia = 1, ireland = 1, tokyo = 1 }}
+        workload = {{ clients = 3 }}
+        candidates = {{ replicas = 3, strategies = ["raft", "epaxos"], objective = "p99" }}
+        baseline = {{ strategy = "raft", regions = {REGIONS}, leader = "tokyo" }}
+    """)
+    expected = json.loads(subprocess.check_output([_program.find_program(), "lab", file, "--seed=7", "--seeds=2", "-ojson"], cwd=tmp_path))
+    assert search.verdict_ == "\n".join(expected["verdict"])
+    assert search.system_toml_ == expected["system_toml"]
+    assert list(search.crossovers_.value) == [crossover["at"] for crossover in expected["crossovers"]]
+    for column, key in [("param_strategy", "param_strategy"), ("score", "score"), ("median_ms", "p50_ms"), ("p99_ms", "p99_ms")]:
+        assert list(search.results_[column]) == [row[key] for row in expected["rows"]]
+    assert search.best_system_.predict(Scenario.from_file(file)).equals(search.best_system_.predict(SMALL))
+
+
+def test_best_system_reproduces_its_row(search):
+    means = [search.best_system_.simulate(SMALL, seed).mean_ms for seed in (7, 8)]
+    assert np.mean(means) == pytest.approx(search.results_.mean_ms[0])
+    assert search.best_score_ < search.baseline_score_
+
+
+@pytest.mark.parametrize("visualizer", viz.Visualizer.__subclasses__())
+def test_visualizer_has_a_figure_and_data(search, visualizer, tmp_path):
+    figure = visualizer(pickle.loads(pickle.dumps(search)))
+    figure.save(tmp_path / "figure.svg")
+    assert (tmp_path / "figure.svg").read_text().startswith("<svg")
+    assert len(figure.data_) > 1
+    with pytest.raises(lab.NotFittedError):
+        visualizer(lab.Search())
+
+
+def test_scikit_learn_clones_and_varies_parameters(search):
+    from sklearn.base import clone
+    from sklearn.model_selection import ParameterGrid
+
+    system = System("raft", REGIONS)
+    grid = ParameterGrid({"strategy": ["raft", "epaxos"], "leader": np.array(REGIONS)})
+    latencies = {tuple(clone(system).set_params(**params).predict(SMALL).write_ms) for params in grid}
+    assert len(latencies) == len(REGIONS) + 1, "only Raft depends on the leader"
+    assert clone(system) == system == System("raft", REGIONS)
+    copy = clone(search).set_params(baseline__leader="ireland")
+    assert (copy.baseline.leader, search.baseline.leader, hasattr(copy, "results_")) == ("ireland", "tokyo", False)
+    with pytest.raises(ValueError, match="no parameter 'leeder'"):
+        system.set_params(leeder="tokyo")
+
+
+def test_every_form_of_round_trips_gives_the_same_prediction(tmp_path):
+    pairs = pd.DataFrame([(*pair, ms) for pair, ms in PINGS.items()], columns=["from", "to", "rtt"])
+    triangle = pairs.pivot(index="from", columns="to", values="rtt").reindex(index=list("abc"), columns=list("abc"))
+    matrix = triangle.fillna(triangle.T).fillna(0)
+    matrix.to_csv(tmp_path / "pings.csv", encoding="utf-16")
+    for table in PINGS, pairs, triangle, matrix, matrix.reset_index(), tmp_path / "pings.csv":
+        prediction = System("raft", list("abc")).predict(Scenario(pd.Series({"b": 2, "c": 1}), round_trips=table))
+        assert list(prediction.write_ms) == pytest.approx([20, 60], abs=1)
+
+
+def test_observers_skew_and_execution_reach_the_simulator():
+    reads = Scenario("sydney", reads=1, level="eventual", n_clients=1)
+    assert System("raft", REGIONS, observers=["sydney"]).simulate(reads).median_ms < 5 < System("raft", REGIONS).simulate(reads).median_ms
+    uniform_ms = System("epaxos", REGIONS).simulate(SMALL).mean_ms
+    assert System("epaxos", REGIONS).simulate(Scenario(REGIONS, n_clients=3, keys=sim.Zipf(3))).mean_ms > uniform_ms * 1.1
+    assert System("epaxos", REGIONS, execution="everywhere").simulate(SMALL).mean_ms > uniform_ms * 1.5
+
+
+def test_conflicts_slow_only_the_leaderless_system():
+    curve = lab.validation_curve([System("raft", REGIONS), System("epaxos", REGIONS)], SMALL, "conflicts", np.arange(2), n_seeds=1)
+    scores = curve.data_.pivot(index="conflicts", columns="system", values="score")
+    assert scores.raft[1] == pytest.approx(scores.raft[0], rel=0.02)
+    assert scores.epaxos[1] > scores.epaxos[0] * 1.2
+
+
+@pytest.mark.parametrize(
+    ("action", "code", "fragment"),
+    [
+        (System("rafd").validate, "C005", "raft"),
+        (System(quorums={"prepare": 1, "accept": 1}).validate, "C020", "quorum"),
+        (lambda: System("raft", ["paris", "paris", "tokyo"]).validate(Scenario(survive="region")), "C030", "paris"),
+        (lambda: System("raft", REGIONS).validate(Scenario(failures=[{"lose": REGIONS[:2]}])), "C082", "leaves no quorum"),
+        (lambda: System("raft", ["us-east-1a", "us-east-1a", "us-east-1b"]).validate(Scenario(survive="zone")), "C082", "us-east-1a"),
+        (lambda: System("raft", REGIONS).predict(Scenario("tokio")), "C081", "did you mean `tokyo`"),
+        (lambda: lab.Search(scoring="fast").fit(SMALL), "C004", "p99"),
+        (lambda: lab.Search(n_seeds=0).fit(SMALL), "C004", "seeds"),
+        (lambda: lab.validation_curve(System("raft", REGIONS), SMALL, "reads", [2]), "C004", "from 0 to 1"),
+        (lambda: lab.validation_curve(System("raft", REGIONS), SMALL, "reads", []), "C004", "values"),
+        (sim.Script().put("x", via=3).play, "C004", "step 1: there is no replica 3"),
+        (sim.Script().run(3).play, "C004", "unit"),
+        (sim.Script().get("x", client="a").get("x", client="a", level="eventual").play, "C004", "its own client"),
+    ],
+)
+def test_error_has_a_code_and_a_fix(action, code, fragment):
+    with pytest.raises(ValidationError, match=fragment) as raised:
+        action()
+    error = pickle.loads(pickle.dumps(raised.value))
+    assert error.code == code and error.cause and error.fix
+
+
+def test_ctrl_c_kills_the_search(monkeypatch):
+    processes, start_program = [], _program.start_program
+
+    def record(*arguments, **options):
+        processes.append(start_program(*arguments, **options))
+        return processes[-1]
+
+    monkeypatch.setattr(_program, "start_program", record)
+    # A test run in the background of a shell ignores SIGINT.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    with pytest.raises(KeyboardInterrupt):
+        lab.Search(progress=lambda done, total: os.kill(os.getpid(), signal.SIGINT)).fit(Scenario(REGIONS))
+    assert processes[0].wait(60) == -signal.SIGKILL
+
+
+def test_script_is_deterministic_and_keeps_text_as_text():
+    text = '</script><b>"é'
+    script = sim.Script("raft", 5, seed=3).put(text, text).isolate(0).run("3s").heal().get(text, via=2)
+    run = script.play()
+    assert run.operations.value.iloc[-1] == text
+    assert "<b>" not in run.html and "<script" not in run._repr_html_()
+    assert run.html == script.play().html
+    assert run.transcript.caption.str.contains("becomes leader in term").any()
+    assert list(sim.lessons("epaxos")) == ["write", "failure", "conflict", "compare-write", "read-levels"]

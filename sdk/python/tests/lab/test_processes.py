@@ -1,0 +1,74 @@
+"""Finding the program, and running local clusters."""
+
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import pytest
+from concurdb import ProgramError, Scenario, System, lab
+from concurdb._program import find_program
+
+
+def run_client(endpoint, *arguments):
+    return subprocess.check_output([find_program(), *arguments, "--endpoints", endpoint, "--timeout", "60s"], text=True)
+
+
+def test_source_install_uses_the_path_and_explains_a_missing_program(tmp_path):
+    subprocess.check_call([sys.executable, "-m", "pip", "install", "-q", "--target", tmp_path, Path(__file__).parents[2]])
+    # -S hides this environment's packages, including pandas.
+    command = [sys.executable, "-S", "-c", "from concurdb import *; print(System().validate().quorum); System().predict(Scenario())"]
+    missing, found = (subprocess.run(command, cwd=tmp_path, env={"PATH": path}, capture_output=True, text=True) for path in ("", Path(find_program()).parent))
+    assert "not on PATH" in missing.stderr and "cargo install" in missing.stderr
+    assert found.stdout == "2\n" and "pip install pandas" in found.stderr
+
+
+@pytest.mark.parametrize(("script", "fragment"), [("exit 64", "older than"), ("echo hello", "instead of JSON"), ("echo oops >&2; exit 9", "9.*oops")])
+def test_wrong_program_is_reported(script, fragment, tmp_path, monkeypatch):
+    program = tmp_path / "concur"
+    program.write_text(f"#!/bin/sh\n{script}\n")
+    program.chmod(0o755)
+    monkeypatch.setenv("CONCUR_BINARY", str(program))
+    with pytest.raises(ProgramError, match=fragment):
+        System().validate()
+
+
+def test_cluster_survives_a_kill_and_leaves_nothing(tmp_path, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setenv("CONCUR_DATA_DIR", str(tmp_path / "unrelated"))
+    with System("zab", ["a", "b", "c"], observers=["d"]).concur() as cluster:
+        name, endpoint = list(cluster.members.items())[2]
+        cluster.kill(name)
+        run_client(cluster.endpoints[3], "put", "hello", "world")
+        cluster.restart(name)
+        cluster.wait_until_ready()
+        assert "world" in run_client(endpoint, "get", "hello")
+    assert not os.listdir(tmp_path)
+
+
+def test_recommendation_runs_with_its_namespaces_and_distances():
+    pings = {("a", "b"): 200, ("a", "c"): 200, ("b", "c"): 200}
+    scenario = Scenario("a", round_trips=pings, n_clients=1, settings={"namespace": [{"name": "orders"}]})
+    search = lab.Search(replicas=3, strategies=["raft"], crossovers=False, n_seeds=1).fit(scenario)
+    assert list(search.recommendations_.namespace) == ["default", "orders"]
+    with search.concur(distances=True) as cluster:
+        start = time.monotonic()
+        run_client(cluster.endpoints[0], "put", "hello", "world", "--namespace", "orders")
+        assert time.monotonic() - start >= 0.2
+
+
+def test_members_end_when_python_is_killed(tmp_path):
+    code = "import concurdb; print(*concurdb.System('raft', ['a']).concur().endpoints, flush=True); input()"
+    options = {"env": {**os.environ, "TMPDIR": str(tmp_path)}, "stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen([sys.executable, "-c", code], **options) as python:
+        host, port = python.stdout.readline().split(":")
+        socket.create_connection((host, int(port))).close()
+        python.kill()
+    deadline = time.monotonic() + 60
+    with pytest.raises(ConnectionError):
+        while time.monotonic() < deadline:
+            socket.create_connection((host, int(port))).close()
+            time.sleep(0.05)
