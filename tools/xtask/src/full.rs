@@ -4,7 +4,7 @@ use crate::gate::{fuzzer_command, system_tests};
 use crate::pass_log::PassLog;
 use crate::shell::{CommandExt, command, command_line, files_below, run_parallel, script, target_path};
 use crate::summary::Summary;
-use crate::{UsageError, api, defects, overload, parser_fuzz, released, targets, tools};
+use crate::{UsageError, api, defects, overload, parser_fuzz, released, sdk, targets, tools};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 
@@ -25,6 +25,7 @@ const PARTS: &[Part] = &[
     Part { name: "browser", minutes: Some((7, 6)), count: Some(("seeds of the lab", 3, 1)), run: check_in_browser },
     Part { name: "lab", minutes: Some((2, 2)), count: None, run: check_lab },
     Part { name: "advice", minutes: Some((4, 4)), count: None, run: |_| system_tests("advice:: --ignored --nocapture --test-threads 4").run() },
+    Part { name: "sdk", minutes: Some((12, 10)), count: Some(("rounds of locks under faults", 100, 10)), run: |options| sdk::check_fully(options.count) },
     Part { name: "crash", minutes: Some((5, 1)), count: Some(("faults per strategy", 40, 8)), run: run_crash_tests },
     Part { name: "namespaces", minutes: Some((10, 2)), count: Some(("namespaces", 50, 10)), run: run_namespace_tests },
     Part { name: "nodes", minutes: Some((8, 5)), count: Some(("strategies", 7, 1)), run: run_node_list_tests },
@@ -246,10 +247,7 @@ fn measure_backups(options: &Options) -> Result<()> {
 
 fn run_lock_tests(options: &Options) -> Result<()> {
     tools::require(&["etcdctl", "mvn", "python3"])?;
-    tools::require_venv()?;
-    let venv = target_path("clients/locks");
-    command_line("python3 -m venv").arg(&venv).run()?;
-    command(venv.join("bin/pip")).args(["install", "-q", "grpcio-tools"]).run()?;
+    let python_dir = sdk::install_from_source()?.with_file_name("");
     command_line("cargo test --locked -q --package concur-sim --test integration -- locks:: --nocapture")
         .env("CONCUR_LOCK_SIMULATED_ROUNDS", options.count.saturating_mul(10).to_string())
         .run()?;
@@ -257,7 +255,7 @@ fn run_lock_tests(options: &Options) -> Result<()> {
         .env("CONCUR_LOCK_ROUNDS", options.count.to_string())
         .env("CONCUR_RELEASED_BINARY", released::build_binary("0458f46")?)
         .env("CONCUR_RELEASED_LOCK_CLIENT", released::build_lock_client()?)
-        .env("PATH", format!("{}:{}", venv.join("bin").display(), std::env::var("PATH")?))
+        .env("PATH", format!("{}:{}", python_dir.display(), std::env::var("PATH")?))
         .run()
 }
 
@@ -414,6 +412,7 @@ fn check_packages(options: &Options) -> Result<()> {
     let mut binaries: Vec<_> = files_below(&unpacked_dir)?.into_iter().filter(|path| path.ends_with("bin/concur")).collect();
     ensure!(binaries.len() == 2, "expected one binary in the archive and one in the Debian package: {binaries:?}");
     binaries.push(target_path("dist/container/concur"));
+    binaries.push(sdk::install_released_wheel(&unpacked_dir.join("venv"))?);
     binaries.iter().try_for_each(|binary| command(binary).args(["demo", "--once"]).run())
 }
 

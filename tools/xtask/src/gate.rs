@@ -2,7 +2,7 @@
 
 use crate::shell::{CommandExt, command, command_line, repository_files, repository_root, run_parallel, script, target_path};
 use crate::summary::Summary;
-use crate::{UsageError, alerts, defects, parser_fuzz, shared_build, tools};
+use crate::{UsageError, alerts, defects, parser_fuzz, sdk, shared_build, tools};
 use anyhow::{Result, ensure};
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,7 +12,7 @@ const SWEEP_SEEDS: &str = "100";
 type Step = (&'static str, fn() -> Result<()>);
 
 /// Fast steps come first.
-const STEPS: [Step; 17] = [
+const STEPS: [Step; 18] = [
     ("tools", install_tools),
     ("format", check_format),
     ("scripts", lint_scripts),
@@ -25,6 +25,7 @@ const STEPS: [Step; 17] = [
     ("build", build_tests),
     ("test", || command_line("cargo test --workspace").run()),
     ("examples", run_examples),
+    ("sdk", sdk::check_quickly),
     ("demo", run_demo),
     ("sweep", run_seed_sweep),
     ("released", || system_tests("released_data::").arg("--ignored").run()),
@@ -78,6 +79,7 @@ fn install_tools() -> Result<()> {
     tools::require(&["etcdctl", "python3", "shellcheck", "timeout"])?;
     tools::ruff()?;
     tools::mypy()?;
+    sdk::install_go()?;
     tools::promtool()?;
     tools::debian_etcd().map(drop)
 }
@@ -101,8 +103,8 @@ fn lint_scripts() -> Result<()> {
     let (shell_scripts, python_scripts) = (find_scripts(&["sh", "bash"], "sh")?, find_scripts(&["python", "python3"], "py")?);
     tools::require(&["shellcheck"])?;
     command_line("shellcheck --external-sources").args(&shell_scripts).run()?;
-    command(tools::ruff()?).args(["check", "--quiet", "--no-cache"]).args(&python_scripts).run()?;
-    let typed_scripts = ["examples/locks/lock.py", "tools/testkit/testkit.py", "tests/drill/drill.py", "tests/compat/zookeeper"];
+    command(tools::ruff()?).args(["check", "--quiet", "--no-cache"]).args(&python_scripts).arg("examples/notebooks").run()?;
+    let typed_scripts = ["tools/testkit/testkit.py", "tests/drill/drill.py", "tests/compat/zookeeper"];
     command(tools::mypy()?).args(["--strict", "--no-error-summary", "--cache-dir", "/dev/null"]).args(typed_scripts).run()?;
     println!("{} shell and {} Python scripts", shell_scripts.len(), python_scripts.len());
     Ok(())

@@ -13,6 +13,7 @@ mod overload;
 mod parser_fuzz;
 mod pass_log;
 mod released;
+mod sdk;
 mod shared_build;
 mod shell;
 mod summary;

@@ -7,7 +7,6 @@ use std::path::PathBuf;
 const CARGO_FUZZ_VERSION: &str = "0.13.2";
 const RUFF_VERSION: &str = "0.17.8";
 const MYPY_VERSION: &str = "2.5.0";
-const GRPC_TYPES: &str = "types-grpcio==1.85.0.20261028";
 
 /// The Debian package of each program.
 const PACKAGES: [(&str, &str); 21] = [
@@ -67,23 +66,23 @@ pub(crate) fn is_root() -> Result<bool> {
 
 /// The Python linter.
 pub(crate) fn ruff() -> Result<PathBuf> {
-    python_tool("ruff", RUFF_VERSION, &[])
+    python_tool("ruff", RUFF_VERSION)
 }
 
-/// The Python type checker, with the types of the examples' libraries.
+/// The Python type checker.
 pub(crate) fn mypy() -> Result<PathBuf> {
-    python_tool("mypy", MYPY_VERSION, &[GRPC_TYPES])
+    python_tool("mypy", MYPY_VERSION)
 }
 
 /// A program from PyPI, in a virtual environment of its own.
-fn python_tool(name: &str, version: &str, libraries: &[&str]) -> Result<PathBuf> {
+fn python_tool(name: &str, version: &str) -> Result<PathBuf> {
     let venv = target_path(&format!("tools/{name}-{version}"));
     let program = venv.join("bin").join(name);
     if !program.exists() {
         require_venv()?;
         command_line("python3 -m venv").arg(&venv).run()?;
         let mut pip = command(venv.join("bin/pip"));
-        pip.args(["install", "-q", "--disable-pip-version-check", &format!("{name}=={version}")]).args(libraries).run()?;
+        pip.args(["install", "-q", "--disable-pip-version-check", &format!("{name}=={version}")]).run()?;
     }
     Ok(program)
 }
