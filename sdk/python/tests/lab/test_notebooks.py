@@ -11,7 +11,7 @@ ROOT = Path(__file__).parents[4]
 # The results on which each notebook's prose relies.
 CLAIMS = {
     "1-consensus": "assert 'slow path' in runs['the same key'].html and 'slow path' not in runs['different keys'].html",
-    "2-choosing": "assert today.validate().critical_regions == ['ireland'] and not search.best_system_.validate(scenario).critical_regions",
+    "2-choosing": "assert search.best_score_ < search.baseline_score_ and not search.best_system_.validate(scenario).critical_regions",
     "3-partition": """
 assert 'unknown' in run.operations.outcome[1] and run.operations.value.iloc[-1] == 'minority' and 'r0 discards' in run.html
 assert [level for level in levels if 'old' in list(reads[level].value)] == ['monotonic', 'eventual']
