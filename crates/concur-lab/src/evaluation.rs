@@ -2,6 +2,7 @@
 
 use crate::candidate::Candidate;
 use crate::closed_forms::QuorumShape;
+use crate::namespaces::check_feasible;
 use crate::objective::objective_value;
 use crate::parallel::{Progress, parallel_map};
 use crate::search_space::SearchSpace;
@@ -31,8 +32,13 @@ impl<'s> Evaluation<'s> {
     }
 
     /// The runnable system, with the scenario's settings and goals.
-    pub fn system(&self) -> System {
-        System { goals: self.space.goals, ..self.candidate.system(&self.space) }
+    ///
+    /// # Errors
+    ///
+    /// C082 if one of the scenario's namespaces cannot be placed.
+    pub fn system(&self) -> Result<System, ValidationError> {
+        check_feasible(&self.space)?;
+        Ok(System { goals: self.space.goals, ..self.candidate.system(&self.space) })
     }
 
     /// Checks the losses that the scenario states, which a [`System`] does not know.
@@ -42,7 +48,9 @@ impl<'s> Evaluation<'s> {
     /// C082 if one of them leaves no quorum.
     pub fn check_losses(&self) -> Result<(), ValidationError> {
         let (space, scenario) = (&self.space, self.space.scenario);
-        let states_losses = scenario.candidates.survive.is_some() || scenario.fears.iter().any(|it| matches!(it, FailureScenario::Lose(_)));
+        let states_losses = space.goals.regions_lost > 0
+            || scenario.candidates.survive.is_some()
+            || scenario.fears.iter().any(|it| matches!(it, FailureScenario::Lose(_)));
         if !states_losses || space.survives_losses(&self.candidate.replicas, QuorumShape::of(&self.candidate)) {
             return Ok(());
         }

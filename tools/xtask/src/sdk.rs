@@ -67,7 +67,7 @@ pub(crate) fn install_from_source() -> Result<PathBuf> {
 /// Installs packages into a virtual environment, and returns its interpreter.
 fn install_python(venv: &Path, pip_arguments: &[&str]) -> Result<PathBuf> {
     let python = venv.join("bin/python");
-    if !python.exists() {
+    if !venv.join("bin/pip").exists() {
         tools::require_venv()?;
         command_line("python3 -m venv").arg(venv).run()?;
     }

@@ -43,8 +43,8 @@ fn cells(columns: &str, rows: &[Row], label: &dyn Fn(&Row, usize) -> Value) -> V
 }
 
 fn sites(map: &Map) -> Value {
-    let row = |site: &Site| json!([site.name, site.client_share, site.replica_count, site.is_leader]);
-    table("region client_share replicas is_leader", map.sites.iter().map(row))
+    let row = |site: &Site| json!([site.name, site.client_share, site.replica_count, site.is_leader, site.has_observer]);
+    table("region client_share replicas is_leader has_observer", map.sites.iter().map(row))
 }
 
 fn round_trips(matrix: &RoundTripTable) -> Value {

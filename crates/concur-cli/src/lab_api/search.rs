@@ -4,7 +4,7 @@ use super::figures::figures;
 use super::reply::{ApiResult, check_count, print_progress, table};
 use super::scenario::{ScenarioParams, SystemParams};
 use concur::Quorums;
-use concur_lab::{Crossover, Recommendation, ResultRow};
+use concur_lab::{CandidateResult, Comparison, Crossover, Recommendation, ResultRow};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ pub(super) fn search(params: Params) -> ApiResult {
         },
         "best_score": best.objective_value,
         "baseline_score": result.baseline.as_ref().map(|baseline| baseline.value),
-        "results": results_table(&result.rows),
+        "results": results_table(&comparison, &result.rows),
         "recommendations": recommendations_table(&result.recommendations),
         "crossovers": crossovers_table(&result.crossovers),
         "system_toml": result.system_toml,
@@ -60,10 +60,10 @@ fn quorums(rule: Quorums) -> Value {
     }
 }
 
-fn results_table(rows: &[ResultRow]) -> Value {
+fn results_table(comparison: &Comparison<'_>, rows: &[ResultRow]) -> Value {
     let columns = "rank param_strategy param_replicas param_regions param_leader param_quorums param_order score standard_error mean_ms \
-                   median_ms p99_ms mean_after_failure_ms predicted_mean_ms cross_region_bytes seeds";
-    let cells = |row: &ResultRow| {
+                   median_ms p99_ms mean_after_failure_ms predicted_mean_ms cross_region_bytes seeds param_observers";
+    let cells = |(row, result): (&ResultRow, &CandidateResult)| {
         json!([
             row.rank,
             row.param_strategy,
@@ -80,10 +80,11 @@ fn results_table(rows: &[ResultRow]) -> Value {
             row.after_ms,
             row.predicted_mean_ms,
             row.far_bytes,
-            row.seeds
+            row.seeds,
+            comparison.space().design(&result.ranked.candidate).observers
         ])
     };
-    table(columns, rows.iter().map(cells))
+    table(columns, rows.iter().zip(&comparison.standings).map(cells))
 }
 
 fn recommendations_table(recommendations: &[Recommendation]) -> Value {

@@ -32,7 +32,7 @@ pub(super) fn validate(params: Params) -> ApiResult {
     let placeholders = placeholder_links(&scenario);
     scenario.system.links.extend(placeholders.clone());
     let evaluation = Evaluation::new(&scenario)?;
-    let mut system = evaluation.system();
+    let mut system = evaluation.system()?;
     system.links.retain(|link| !placeholders.contains(link));
     let Report { warnings, prediction, .. } = system.validate()?;
     evaluation.check_losses()?;
@@ -72,6 +72,10 @@ pub(super) fn localize(params: LocalizeParams) -> ApiResult {
     let mut system = System { data_dir: "data".into(), security: Security::default(), ..System::from_toml(&params.system_toml)? };
     if system.members.is_empty() {
         system.members = (1..=system.quorum_size).map(|number| Member::new(format!("n{number}"), "", "")).collect();
+    }
+    // All members would listen on the same ports.
+    for namespace in &mut system.namespaces {
+        (namespace.etcd_port, namespace.zookeeper_port) = (None, None);
     }
     assign_free_ports(&mut system.members).map_err(|error| ApiError::Failed(format!("cannot find a free port: {error}")))?;
     let (round_trips, mut members) = (RoundTrips::new(&system.links), Vec::new());

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import html
 import os
 import sys
@@ -66,11 +67,24 @@ class Figure:
             raise ValueError(f"a figure is saved as SVG, so {os.fspath(path)!r} must end in .svg")
         Path(path).write_text(self.svg_, encoding="utf-8")
 
+    def show(self, outpath: str | os.PathLike[str] | None = None) -> None:
+        """Draws the chart in the current cell, or saves it to `outpath`. Outside a notebook, prints its answer."""
+        if outpath is not None:
+            self.save(outpath)
+        elif ipython := sys.modules.get("IPython"):
+            ipython.display.display(self)
+        else:
+            print(self)
+
     def __repr__(self) -> str:
         return f"{self.question_} {self.answer_}"
 
     def _repr_svg_(self) -> str:
         return self.svg_
+
+    def _repr_html_(self) -> str:
+        # Inline, the chart's styles would apply to the notebook's other charts.
+        return f'<img alt="{html.escape(repr(self))}" src="data:image/svg+xml;base64,{base64.b64encode(self.svg_.encode()).decode()}">'
 
 
 @contextmanager

@@ -18,7 +18,7 @@ class LocalCluster:
     """A real cluster on free loopback ports, with temporary data and without TLS. It runs until `stop`, or until Python exits.
 
     Args:
-        system_toml: The text of a configuration file. Its addresses are replaced.
+        system_toml: The text of a configuration file. Its addresses are replaced, and its namespaces' own ports are dropped.
         distances: Whether messages between members are delayed by their regions' round trips.
         timeout: How many seconds to wait until every member is ready.
 

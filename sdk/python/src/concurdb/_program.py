@@ -1,11 +1,12 @@
 """Finds the `concur` program, and calls its JSON interface (docs/notebooks.md)."""
 
 import json
+import math
 import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -82,7 +83,7 @@ def start_program(arguments: Sequence[str], **options: Any) -> subprocess.Popen[
 def call(method: str, on_progress: Callable[[int, int], object] | None = None, **params: Any) -> Any:
     """Runs one request in a new process. Any exception, including KeyboardInterrupt, ends that process."""
     with tempfile.TemporaryFile() as request, tempfile.TemporaryFile() as log:
-        request.write(json.dumps({"version": API_VERSION, "method": method, "params": params}, default=_to_json, allow_nan=False).encode())
+        request.write(json.dumps({"version": API_VERSION, "method": method, "params": _to_json("params", params)}).encode())
         request.seek(0)
         with start_program(["lab-api"], stdin=request, stdout=subprocess.PIPE, stderr=log) as process:
             try:
@@ -116,14 +117,20 @@ def _parse_line(line: bytes) -> Any:
         raise ProgramError(f"{find_program()} printed {line[:80]!r} instead of JSON. {_HOW_TO_INSTALL}") from None
 
 
-def _to_json(value: Any) -> Any:
-    """Converts durations, ranges and the values of NumPy and pandas."""
+def invalid_argument(name: str, value: object, fix: str) -> ValidationError:
+    return ValidationError([Diagnostic("C004", "error", name, f"invalid value {value!r}", "the request cannot run with this value", fix)])
+
+
+def _to_json(name: str, value: Any) -> Any:
+    """Converts durations, ranges and the values of NumPy and pandas. An error names the innermost key."""
+    if hasattr(value, "tolist"):
+        value = value.tolist()
     if isinstance(value, timedelta):
         return f"{value.total_seconds():f}s"
     if isinstance(value, Mapping):
-        return dict(value)
-    if isinstance(value, range | set | frozenset):
-        return sorted(value)
-    if hasattr(value, "tolist"):
-        return value.tolist()
-    raise TypeError(f"expected a number, a string, a list or a dict, not {value!r}")
+        return {key: _to_json(key, item) for key, item in value.items()}
+    if value is None or isinstance(value, str | int) or isinstance(value, float) and math.isfinite(value):
+        return value
+    if isinstance(value, Sequence | Set):
+        return [_to_json(name, item) for item in (sorted(value) if isinstance(value, Set) else value)]
+    raise invalid_argument(name, value, "pass a finite number, a string, a list or a dict")

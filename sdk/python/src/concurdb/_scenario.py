@@ -22,7 +22,7 @@ class Zipf:
     """`count` shared keys, of which the k-th is used in proportion to 1 / k ** `exponent`."""
 
     exponent: float
-    count: int | None = None
+    count: int = 10_000
 
 
 @dataclass(repr=False, eq=False)
@@ -31,13 +31,13 @@ class Scenario(Params):
 
     Args:
         clients: The weight of each region's clients, or a list of regions with equal weights.
-        round_trips: Milliseconds between regions: `{(a, b): ms}`, a CSV file, or a DataFrame with a matrix or the columns from, to and rtt.
+        round_trips: Milliseconds between regions: `{(a, b): ms}`, `{a: {b: ms}}`, a CSV file, or a DataFrame with a matrix or the columns from, to and rtt.
             Cloud regions have built-in values.
         reads: The share of reads, from 0 to 1.
         level: Their read level, such as "strong", "causal" or "bounded=2s".
         conflicts: The share of operations on one hot key.
         keys: The number of shared keys, or a `sim.Zipf`. By default each client has its own.
-        n_clients: The number of clients, each with one request in flight.
+        n_clients: The number of clients, each with one request in flight. Each region gets at least one.
         rate: Operations per second, instead of `n_clients`.
         value_bytes: The size of a value.
         api: The clients' API. "etcd" implies a total order.
@@ -48,7 +48,7 @@ class Scenario(Params):
 
     clients: Mapping[str, float] | Sequence[str] | None = None
     _: KW_ONLY
-    round_trips: Mapping[tuple[str, str], float] | DataFrame | str | os.PathLike[str] | None = None
+    round_trips: Mapping[tuple[str, str], float] | Mapping[str, Mapping[str, float]] | DataFrame | str | os.PathLike[str] | None = None
     reads: float | None = None
     level: str | None = None
     conflicts: float | None = None
@@ -74,6 +74,10 @@ def encode_scenario(scenario: Scenario, **candidates: Any) -> dict[str, Any]:
     workload = {name: getattr(scenario, name) for name in ("reads", "level", "conflicts", "keys", "rate", "value_bytes", "api")}
     if isinstance(scenario.keys, Zipf):
         workload.update(keys=scenario.keys.count, skew=scenario.keys.exponent)
+    elif scenario.keys is not None:
+        workload["skew"] = 0
+    if scenario.n_clients is not None and scenario.rate is None:
+        workload["rate"] = 0  # A rate in `settings` would override the clients.
     for name, values in ("workload", {**workload, "clients": scenario.n_clients}), ("candidates", {**candidates, "survive": scenario.survive}):
         tables[name] = {**tables.get(name, {}), **{key: value for key, value in values.items() if value is not None}}
     if (clients := scenario.clients) is not None:
@@ -91,6 +95,8 @@ def _encode_round_trips(table: Any) -> dict[str, str] | None:
     if hasattr(table, "to_csv"):
         # A numeric index only counts the rows.
         return {"csv": table.to_csv(index=table.index.dtype.kind not in "iu")}
+    if isinstance(table, Mapping) and all(isinstance(row, Mapping) for row in table.values()):
+        table = {(a, b): ms for a, row in table.items() for b, ms in row.items()}
     if not isinstance(table, Mapping) or not all(isinstance(pair, tuple) and len(pair) == 2 for pair in table):
         raise TypeError("round_trips must be a DataFrame, the path of a CSV file, or a dict such as {('paris', 'tokyo'): 220}")
     text = io.StringIO()

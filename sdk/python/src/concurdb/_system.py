@@ -48,8 +48,11 @@ class System(Params):
         return Validation(*(result[name] for name in Validation.__match_args__))
 
     def predict(self, scenario: Scenario) -> DataFrame:
-        """Returns `region`, `write_ms` and `read_ms` for each region with clients, from the round trips alone."""
-        return to_frame(self._call("predict", scenario))
+        """Returns `region`, `write_ms` and `read_ms` for each region in the order of the scenario's clients, from the round trips alone."""
+        table = self._call("predict", scenario)
+        positions = {region: position for position, region in enumerate(encode_scenario(scenario)["tables"].get("clients", ()))}
+        table["rows"].sort(key=lambda row: (positions.get(row[0], len(positions)), row[0]))
+        return to_frame(table)
 
     def simulate(self, scenario: Scenario, seed: int = 1) -> Simulation:
         """Runs the real protocol under the scenario's workload, without faults. The same seed gives the same result."""

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import copy
+import importlib
+import os
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Literal, Self
+from typing import TYPE_CHECKING, Any, Literal, Self, get_args
 
 from ._display import Figure, Page, ProgressCallback, show_progress, to_frame
 from ._error import ConcurError
 from ._local import LocalCluster
 from ._params import Params
-from ._program import call
-from ._scenario import Scenario, encode_scenario
+from ._program import call, invalid_argument
+from ._scenario import Scenario, Zipf, encode_scenario
 from ._system import System, encode_system
 
 if TYPE_CHECKING:
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
 __all__ = ["NotFittedError", "Scoring", "Search", "validation_curve"]
 
 Scoring = Literal["mean", "median", "p99", "worst-region", "throughput"]
+WorkloadParameter = Literal["conflicts", "reads", "skew", "keys", "n_clients", "rate", "value_bytes"]
 
 
 class NotFittedError(ConcurError, AttributeError):
@@ -41,8 +44,8 @@ class Search(Params):
         scoring: The objective; by default the mean latency.
         crossovers: Whether to compute the curves and their crossovers, which take most of the time.
         n_seeds: The number of seeds for the two finalists.
-        random_state: The first seed, as in `concur lab --seed`. None chooses one at random.
-        n_jobs: The number of threads; None and -1 use every core.
+        random_state: The first seed, as in `concur lab --seed`. None, or a generator of NumPy, draws one.
+        n_jobs: The number of threads; None and -1 use every core, and -2 all but one.
         progress: Whether to show progress, or a callback for the finished and the estimated total number of runs.
     """
 
@@ -58,8 +61,8 @@ class Search(Params):
     n_jobs: int | None = None
     progress: bool | ProgressCallback = True
 
-    def fit(self, scenario: Scenario) -> Self:
-        """Runs the search. Ctrl-C stops it. Raises `ValidationError` if no candidate meets the scenario's constraints."""
+    def fit(self, scenario: Scenario, y: None = None) -> Self:
+        """Runs the search; `y` is scikit-learn's convention. Ctrl-C stops it. Raises `ValidationError` if no candidate meets the scenario's constraints."""
         candidates = {"replicas": self.replicas, "strategies": self.strategies, "regions": self.regions, "observers": self.max_observers}
         with show_progress(self.progress) as on_progress:
             self._result = call(
@@ -70,7 +73,7 @@ class Search(Params):
                 crossovers=self.crossovers,
                 seeds=self.n_seeds,
                 seed=_choose_seed(self.random_state),
-                threads=None if self.n_jobs == -1 else self.n_jobs,
+                threads=max(1, (os.cpu_count() or 1) + 1 + self.n_jobs) if self.n_jobs and self.n_jobs < 0 else self.n_jobs,
             )
         return self
 
@@ -87,7 +90,8 @@ class Search(Params):
     @property
     def best_score_(self) -> float:
         """The objective's value for `best_system_` without faults, in ms or operations per second."""
-        return float(self._fitted("best_score"))
+        score = self._fitted("best_score")
+        return float("nan" if score is None else score)
 
     @property
     def baseline_score_(self) -> float | None:
@@ -134,6 +138,12 @@ class Search(Params):
         """Starts the whole recommendation, with all its namespaces, on this machine; see `LocalCluster`."""
         return LocalCluster(self.system_toml_, distances=distances, timeout=timeout)
 
+    def __sklearn_is_fitted__(self) -> bool:
+        return hasattr(self, "_result")
+
+    def __sklearn_tags__(self) -> Any:
+        return importlib.import_module("sklearn.base").BaseEstimator().__sklearn_tags__()
+
     def _fitted(self, key: str) -> Any:
         if not hasattr(self, "_result"):
             raise NotFittedError("this search has no result yet: call `fit(scenario)` first")
@@ -146,10 +156,10 @@ class Search(Params):
 def validation_curve(
     systems: System | Iterable[System] | Mapping[str, System],
     scenario: Scenario,
-    param_name: Literal["conflicts", "reads", "skew", "keys", "n_clients", "rate", "value_bytes"],
+    param_name: WorkloadParameter,
     param_range: Iterable[float],
     *,
-    scoring: Scoring = "mean",
+    scoring: Scoring | None = None,
     n_seeds: int = 3,
     random_state: int | None = 1,
     progress: bool | ProgressCallback = True,
@@ -158,21 +168,36 @@ def validation_curve(
 
     The figure's `data_` has the columns `system`, the parameter, `score`, `score_min` and `score_max`: the mean and the range over the seeds.
     """
-    systems = [systems] if isinstance(systems, System) else systems
-    named = systems.items() if isinstance(systems, Mapping) else [(None, system) for system in systems]
+    if param_name not in get_args(WorkloadParameter):
+        raise invalid_argument("param_name", param_name, f"use one of {', '.join(get_args(WorkloadParameter))}")
+    if not (values := list(param_range)):
+        raise invalid_argument("param_range", values, "list the values to simulate")
+    encoded = encode_scenario(scenario, objective=scoring)
+    if param_name == "skew":
+        # Without shared keys, a skew of 0 would give each client its own.
+        encoded["tables"]["workload"].setdefault("keys", Zipf.count)
+    named = systems.items() if isinstance(systems, Mapping) else _name_systems([systems] if isinstance(systems, System) else list(systems))
     with show_progress(progress) as on_progress:
         result = call(
             "validation_curve",
             on_progress,
             lines=[{"name": name, "system": encode_system(system)} for name, system in named],
-            scenario=encode_scenario(scenario, objective=scoring),
+            scenario=encoded,
             parameter=param_name,
-            values=list(param_range),
+            values=values,
             seeds=n_seeds,
             seed=_choose_seed(random_state),
         )
     return Figure(result)
 
 
-def _choose_seed(random_state: int | None) -> int:
+def _name_systems(systems: list[System]) -> list[tuple[str, System]]:
+    """Names each system after its strategy, and also after its leader if it shares the strategy."""
+    strategies = [encode_system(system).get("strategy") for system in systems]
+    return [(f"{each.strategy} in {each.leader}" if each.leader and strategies.count(each.strategy) > 1 else each.strategy, each) for each in systems]
+
+
+def _choose_seed(random_state: Any) -> int:
+    if hasattr(random_state, "bytes"):
+        return int.from_bytes(random_state.bytes(4))
     return secrets.randbits(32) if random_state is None else random_state

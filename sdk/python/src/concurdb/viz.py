@@ -14,6 +14,8 @@ class Visualizer(Figure):
     def __init__(self, search: Search) -> None:
         if not isinstance(search, Search):
             raise TypeError(f"expected a fitted lab.Search, not {search!r}")
+        if self._name in ("crossovers", "load_curve") and not search.crossovers:
+            raise ValueError(f"{type(self).__name__} needs a search with crossovers=True")
         super().__init__(search._fitted("figures")[self._name])
 
 
@@ -36,7 +38,7 @@ class ParetoFront(Visualizer):
 
 
 class Crossovers(Visualizer):
-    """Where another strategy becomes better. It is empty for a search with `crossovers=False`."""
+    """Where another strategy becomes better."""
 
     _name = "crossovers"
 
@@ -66,7 +68,7 @@ class LossMatrix(Visualizer):
 
 
 class LoadCurve(Visualizer):
-    """The latency by the throughput. It is empty for a search with `crossovers=False`."""
+    """The latency by the throughput."""
 
     _name = "load_curve"
 

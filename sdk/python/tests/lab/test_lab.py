@@ -55,7 +55,7 @@ def test_best_system_reproduces_its_row(search):
 @pytest.mark.parametrize("visualizer", viz.Visualizer.__subclasses__())
 def test_visualizer_has_a_figure_and_data(search, visualizer, tmp_path):
     figure = visualizer(pickle.loads(pickle.dumps(search)))
-    figure.save(tmp_path / "figure.svg")
+    figure.show(tmp_path / "figure.svg")
     assert (tmp_path / "figure.svg").read_text().startswith("<svg")
     assert len(figure.data_) > 1
     with pytest.raises(lab.NotFittedError):
@@ -77,13 +77,31 @@ def test_scikit_learn_clones_and_varies_parameters(search):
         system.set_params(leeder="tokyo")
 
 
+def test_search_follows_scikit_learn_conventions():
+    from sklearn.utils.validation import check_is_fitted
+
+    search = lab.Search(replicas=3, strategies=["raft"], crossovers=False, n_seeds=1, n_jobs=-2, random_state=np.random.RandomState(0))
+    with pytest.raises(ValueError, match="not fitted"):
+        check_is_fitted(search)
+    check_is_fitted(search.fit(Scenario("paris", n_clients=1), None))
+    with pytest.raises(ValueError, match="crossovers=True"):
+        viz.LoadCurve(search)
+
+
+def test_parameters_override_settings():
+    system, settings = System("epaxos", REGIONS), {"workload": {"rate": 500, "skew": 3}}
+    overridden, plain = Scenario(REGIONS, n_clients=3, keys=10_000, settings=settings), Scenario(REGIONS, n_clients=3, keys=sim.Zipf(0))
+    curve = lab.validation_curve(system, SMALL, "skew", [0], n_seeds=1)
+    assert system.simulate(overridden).mean_ms == system.simulate(plain).mean_ms == curve.data_.score.item()
+
+
 def test_every_form_of_round_trips_gives_the_same_prediction(tmp_path):
     pairs = pd.DataFrame([(*pair, ms) for pair, ms in PINGS.items()], columns=["from", "to", "rtt"])
     triangle = pairs.pivot(index="from", columns="to", values="rtt").reindex(index=list("abc"), columns=list("abc"))
     matrix = triangle.fillna(triangle.T).fillna(0)
     matrix.to_csv(tmp_path / "pings.csv", encoding="utf-16")
-    for table in PINGS, pairs, triangle, matrix, matrix.reset_index(), tmp_path / "pings.csv":
-        prediction = System("raft", list("abc")).predict(Scenario(pd.Series({"b": 2, "c": 1}), round_trips=table))
+    for table in PINGS, pairs, triangle, matrix, matrix.to_dict(), matrix.reset_index(), tmp_path / "pings.csv":
+        prediction = System("raft", list("abc")).predict(Scenario(pd.Series({"b": 1, "c": 2}), round_trips=table))
         assert list(prediction.write_ms) == pytest.approx([20, 60], abs=1)
 
 
@@ -116,6 +134,8 @@ def test_conflicts_slow_only_the_leaderless_system():
         (lambda: lab.validation_curve(System("raft", REGIONS), SMALL, "reads", [2]), "C004", "from 0 to 1"),
         (lambda: lab.validation_curve(System("raft", REGIONS), SMALL, "reads", []), "C004", "values"),
         (sim.Script().put("x", via=3).play, "C004", "step 1: there is no replica 3"),
+        (lambda: lab.validation_curve(System(), SMALL, "level", ["strong"]), "C004", "one of conflicts"),
+        (lambda: System().predict(Scenario(reads=np.nan)), "C004", "in reads"),
         (sim.Script().run(3).play, "C004", "unit"),
         (sim.Script().get("x", client="a").get("x", client="a", level="eventual").play, "C004", "its own client"),
     ],
