@@ -5,7 +5,7 @@ use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, own_variable, write_stdout};
 use crate::text_file;
 use clap::{Args, ValueEnum};
-use concur::{Document, Quorums, Scenario};
+use concur::{Document, Objective, Quorums, Scenario, ValidationError};
 use concur_lab::{Comparison, EXAMPLE, FIGURES, LatencySummary, Progress, REGIONS_MAX, ResultRow, Search, SearchError, SearchResult};
 use serde_json::json;
 use std::io::{IsTerminal, Write};
@@ -63,7 +63,7 @@ enum Figure {
     RoundTrips,
     /// Candidates by mean latency when healthy and after a failure, and by traffic
     Front,
-    /// p99 latency by conflict rate, with the crossover
+    /// Latency around the first crossover, or p99 latency by conflict rate
     #[value(alias = "crossovers")]
     Flip,
     /// Latency by client region
@@ -86,9 +86,12 @@ enum Figure {
 
 #[derive(Debug, Args)]
 struct SearchArgs {
-    /// CSV file of round trips in milliseconds: a `site,A,B` header, then one row per site. Its sites may hold replicas
+    /// CSV file of round trips in milliseconds: a full or triangular matrix, or `from,to,rtt` rows. Its sites may hold replicas
     #[arg(long, env = "CONCUR_TOPOLOGY", value_name = "FILE")]
     topology: Option<PathBuf>,
+    /// Quantity to optimise: mean, median, p99, worst-region or throughput [default: the file's, or mean]
+    #[arg(long, env = "CONCUR_LAB_OBJECTIVE", value_name = "NAME")]
+    objective: Option<Objective>,
     /// Number of seeds for the two finalists, within the time limit
     #[arg(long, env = "CONCUR_LAB_SEEDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=10_000), value_name = "N")]
     seeds: u64,
@@ -101,10 +104,24 @@ struct SearchArgs {
 }
 
 /// A scenario, and the defaults that its file states explicitly. The search may replace only the others.
-struct ScenarioFile {
-    scenario: Scenario,
+pub(crate) struct ScenarioFile {
+    pub(crate) scenario: Scenario,
     states_volume: bool,
     states_quorums: bool,
+}
+
+impl ScenarioFile {
+    pub(crate) fn parse(text: &str) -> Result<Self, ValidationError> {
+        let (scenario, document) = (Scenario::from_toml(text)?, Document::read(text));
+        let states = |key: &str| document.place(key).is_some();
+        Ok(Self { scenario, states_volume: states("network.volume"), states_quorums: states("quorums.by") })
+    }
+
+    pub(crate) fn search(&self) -> Result<Search<'_>, ValidationError> {
+        let search = Search::new(&self.scenario)?;
+        let search = if self.states_volume { search.keep_volume() } else { search };
+        Ok(if self.states_quorums { search.keep_quorums() } else { search })
+    }
 }
 
 impl LabArgs {
@@ -146,7 +163,7 @@ impl LabArgs {
         let headers = ["", "STRATEGY", "REPLICAS", "LEADER", "MEDIAN", "P99", "MEAN", "MEAN AFTER FAILURE"];
         let mut table =
             Table::new(&[&headers[..], if is_wide { &["REGIONS", "PREDICTED", "BYTES", "SEEDS"][..] } else { &[][..] }].concat());
-        for row in &result.rows {
+        for row in result.rows.iter().chain(result.baseline.iter().filter(|baseline| !baseline.is_kept).map(|baseline| &baseline.row)) {
             let ResultRow { rank, param_strategy, param_replicas, param_leader, param_regions, seeds, .. } = row;
             let leader = param_leader.clone().unwrap_or_else(|| "-".into());
             let replicas = match row.quorum_rule() {
@@ -156,7 +173,7 @@ impl LabArgs {
             };
             // The two are equal if no failure was simulated.
             let mean_after_failure_ms = if row.after_ms == row.mean_ms { f64::NAN } else { row.after_ms };
-            let mut cells = vec![rank.to_string(), (*param_strategy).into(), replicas, leader];
+            let mut cells = vec![if *rank == 0 { "today".into() } else { rank.to_string() }, (*param_strategy).into(), replicas, leader];
             cells.extend([row.p50_ms, row.p99_ms, row.mean_ms, mean_after_failure_ms].map(format_millis));
             if is_wide {
                 cells.extend([
@@ -204,26 +221,19 @@ impl SearchArgs {
     fn read_scenario(&self, file: Option<&Path>) -> CliResult<ScenarioFile> {
         let text = file.map_or_else(|| Ok(EXAMPLE.to_owned()), text_file::read)?;
         let name = file.map_or("the example".into(), |file| file.display().to_string());
-        let mut scenario =
-            Scenario::from_toml(&text).map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{name}\n{error}")))?;
+        let mut parsed = ScenarioFile::parse(&text).map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("{name}\n{error}")))?;
+        let scenario = &mut parsed.scenario;
         if let Some(file) = &self.topology {
-            concur_lab::add_topology(&mut scenario, &crate::check::topology::read_topology(file, REGIONS_MAX)?);
+            concur_lab::add_topology(scenario, &crate::check::topology::read_topology(file, REGIONS_MAX)?);
         }
-        let document = Document::read(&text);
-        let states = |key: &str| document.place(key).is_some();
-        Ok(ScenarioFile { scenario, states_volume: states("network.volume"), states_quorums: states("quorums.by") })
+        scenario.candidates.objective = self.objective.unwrap_or(scenario.candidates.objective);
+        Ok(parsed)
     }
 
     fn run_search<'s>(&self, file: &'s ScenarioFile) -> CliResult<Comparison<'s>> {
         let progress_line = ProgressLine::default();
-        let mut search = Search::new(&file.scenario).map_err(|error| search_failure(error.into()))?;
+        let mut search = file.search().map_err(|error| search_failure(error.into()))?;
         search = search.seeds(self.seeds).first_seed(self.seed);
-        if file.states_volume {
-            search = search.keep_volume();
-        }
-        if file.states_quorums {
-            search = search.keep_quorums();
-        }
         if let Some(threads) = self.threads {
             search = search.threads(threads.into());
         }
@@ -275,10 +285,10 @@ fn namespaces_text(result: &SearchResult) -> String {
     if result.recommendations.len() < 2 {
         return String::new();
     }
-    let mut table = Table::new(&["NAMESPACE", "STRATEGY", "ORDER", "API", "LEADER", "WRITE MEDIAN", "READ MEDIAN"]);
+    let mut table = Table::new(&["NAMESPACE", "STRATEGY", "ORDER", "ETCD CLIENTS", "LEADER", "WRITE MEDIAN", "READ MEDIAN"]);
     for namespace in &result.recommendations {
         let median = |summary: Option<LatencySummary>| format_millis(summary.map_or(f64::NAN, |summary| summary.median_ms));
-        let api = if namespace.serves_etcd_api { "etcd, native" } else { "native" };
+        let api = if namespace.serves_etcd_api { "by default" } else { "by name" };
         let (name, leader) = (namespace.namespace.clone(), namespace.leader.clone().unwrap_or_else(|| "-".into()));
         table.add_row([
             name,

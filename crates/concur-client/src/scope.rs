@@ -1,9 +1,10 @@
-//! `Scope` is the set of nodes that may receive a client's credentials.
+//! `Scope` is the set of nodes that may receive a client's keys and credentials.
 //!
 //! An address does not identify a node: an endpoint may be a member's proxy, and the only address that the client can reach. The client
-//! therefore asks the node itself, anonymously and over the connection that would carry the credentials.
+//! therefore asks the node itself, anonymously and over the connection that would carry them.
 
 use crate::ClientError;
+use crate::error::lacks_admin_service;
 use concur_directory::PRIMARY_ALIAS;
 use concur_directory::alarms::{DIVERGED_METADATA_KEY, INCONSISTENT_METADATA_KEY};
 use concur_proto::concur::v1::concur_client::ConcurClient;
@@ -100,7 +101,7 @@ pub(crate) async fn probe_namespace(channel: &Channel, name: &str) -> Result<Pro
         Err(status) if status.metadata().contains_key(DIVERGED_METADATA_KEY) => Ok(Probe { is_diverged: true, ..Probe::default() }),
         Err(status) if status.message().starts_with(NO_QUORUM_PREFIX) => Ok(Probe { has_quorum: Some(false), ..Probe::default() }),
         // etcd, a namespace's own port, or a release in which a node has one set of users.
-        Err(status) if status.code() == Code::Unimplemented => Ok(Probe::default()),
+        Err(status) if status.code() == Code::Unimplemented || lacks_admin_service(&status) => Ok(Probe::default()),
         Err(status) => Err(status),
     }
 }
