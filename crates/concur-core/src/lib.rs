@@ -19,6 +19,7 @@ mod frontier;
 mod ids;
 #[doc(hidden)]
 pub mod internal;
+mod key_locks;
 mod link_delays;
 mod member_state;
 mod model_disk;
@@ -45,6 +46,7 @@ pub use encoded_entries::{EncodedEntries, EntriesEncoder};
 pub use footprint::*;
 pub use frontier::*;
 pub use ids::*;
+pub use key_locks::{KeyLocks, RESERVATION_DELAY};
 pub use link_delays::LinkDelays;
 pub use member_state::MemberState;
 pub use model_disk::*;

@@ -49,6 +49,15 @@ impl RangeSet {
         self.ranges.insert(start, end);
     }
 
+    /// Removes `n`.
+    pub fn remove(&mut self, n: u64) {
+        if let Some((&start, &end)) = self.ranges.range(..=n).next_back().filter(|&(_, &end)| n < end) {
+            self.ranges.remove(&start);
+            self.insert_range(start..n);
+            self.insert_range(n + 1..end);
+        }
+    }
+
     /// Removes every number below `n`.
     pub fn remove_below(&mut self, n: u64) {
         while let Some((&s, &e)) = self.ranges.first_key_value() {

@@ -1,6 +1,6 @@
 //! The state machine that a group replicates.
 
-use crate::{Corrupt, EncodedEntries, Footprint, StoredState};
+use crate::{Corrupt, EncodedEntries, Footprint, KeyLocks, StoredState};
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,6 +52,11 @@ pub trait StateMachine: 'static {
 
     /// Called after each command. If the command erased data, returns the function that removes it from the replies that sessions keep.
     fn take_reply_redactor(&mut self) -> Option<ReplyRedactor> {
+        None
+    }
+
+    /// The machine's locks, if it has ever had any. A `strong` read and a [blocked](ApplyStep::Blocked) command wait for them.
+    fn locks(&self) -> Option<&dyn KeyLocks> {
         None
     }
 
@@ -173,12 +178,14 @@ pub struct ReplyNeeds {
     pub session_bytes_max: Option<usize>,
     /// Whether every member [redacts replies](StateMachine::take_reply_redactor), as from feature level 4. Equal on all replicas.
     pub can_redact: bool,
+    /// Whether every member handles [`ApplyStep::Blocked`], as from feature level 5. Equal on all replicas.
+    pub can_block: bool,
 }
 
 impl ReplyNeeds {
-    /// Creates the value for a group that can redact replies.
+    /// Creates the value for a group at the current feature level.
     pub fn new(is_client_waiting: bool, session_bytes_max: Option<usize>) -> Self {
-        Self { is_client_waiting, session_bytes_max, can_redact: true }
+        Self { is_client_waiting, session_bytes_max, can_redact: true, can_block: true }
     }
 }
 
@@ -195,6 +202,9 @@ pub enum ApplyStep {
     },
     /// The command needs more calls.
     Pending,
+    /// The command has met a [lock](StateMachine::locks) and changed nothing. Its number in a session stays unused, and the replica at which
+    /// its client waits proposes it again once these keys are free. Only [`StateMachine::begin_apply`] may return this, on all replicas alike.
+    Blocked(Footprint),
 }
 
 impl ApplyStep {

@@ -312,6 +312,11 @@ impl AppliedTable {
         result.unwrap_or(DedupResult::NoSession)
     }
 
+    /// Marks a [new](DedupResult::New) command as not applied after all.
+    pub fn release_number(&mut self, position: SessionPosition) {
+        self.update_session(position.session, |session| session.applied_numbers.remove(position.number));
+    }
+
     /// Whether a command may be proposed: its session is within the limit on gaps, or the command is a retry.
     pub fn has_room_for(&self, position: SessionPosition) -> bool {
         let ranges_max = if self.range_count < TOTAL_RANGES_MAX { SESSION_RANGES_MAX } else { SESSION_RANGES_MIN };

@@ -31,7 +31,7 @@ impl Kv {
         if matches!(encoded[..], [FORMAT, 0 | 1, ..]) {
             return Ok(());
         }
-        let Ok(command) = Command::from_bytes(encoded) else { return Ok(()) };
+        let Ok(command) = Command::from_bytes(encoded) else { return self.check_cross_limits(encoded) };
         let (account, command) = command.split_account();
         let check_auth_size = || {
             let bytes_max = self.config.quota_bytes.clamp(AUTH_BYTES_MIN, AUTH_BYTES_MAX);

@@ -8,6 +8,7 @@
 
 use crate::budget::Budget;
 use crate::command::{Command, DeleteRange, Op};
+use crate::footprint::key_span;
 use crate::incremental_apply::SLICE_KEYS_MAX;
 use crate::job::{Job, Step};
 use crate::last_erasure::ErasedRange;
@@ -16,6 +17,7 @@ use crate::store::RevisionRecords;
 use crate::stored_index::IndexWriter;
 use crate::{Kv, Ordering, Record, Revision};
 use bytes::Bytes;
+use concur_core::Footprint;
 
 impl Job {
     pub(crate) fn for_erasure(key: &Bytes, range_end: &Bytes) -> Self {
@@ -55,6 +57,7 @@ impl Kv {
         self.is_summary_dirty = true;
         self.index_writer.iter_mut().for_each(IndexWriter::discard_parts);
         if let Command::Erase { key, range_end } = command {
+            self.cross.drop_reservations(&Footprint::Spans { reads: Vec::new(), writes: vec![key_span(key, range_end)] });
             self.last_erasure.range = Some(ErasedRange { key: key.clone(), range_end: range_end.clone() });
         }
         if self.store.ordering == Ordering::PerKey {

@@ -6,7 +6,7 @@
 //! ordered commands. So do auth commands, and a user's put with a lease, because its permission depends on the lease's other keys.
 
 use crate::auth::Account;
-use crate::command::{Command, Op, Query, Txn};
+use crate::command::{Command, Op, Query, RangeQuery, Txn};
 use crate::{LeaseId, Ordering};
 use bytes::Bytes;
 use concur_core::{Footprint, Span};
@@ -18,18 +18,15 @@ pub fn footprint(command: &Command, ordering: Ordering) -> Footprint {
         return Footprint::Everything;
     }
     match (ordering, command) {
-        (Ordering::Total, Command::Read(_)) => full_read_footprint(),
+        (_, Command::Read(Query::Range(range))) => range.footprint(),
+        (_, Command::Read(Query::Txn(txn))) => txn.footprint(),
+        (_, Command::Read(_)) => full_read_footprint(),
         (Ordering::Total, _) => Footprint::Everything,
         (Ordering::PerKey, Command::Put(put)) => Footprint::write(put.key.clone()),
         (Ordering::PerKey, Command::DeleteRange(delete)) => {
             Footprint::Spans { reads: Vec::new(), writes: vec![key_span(&delete.key, &delete.range_end)] }
         }
-        (Ordering::PerKey, Command::Txn(txn)) => txn_footprint(txn),
-        (Ordering::PerKey, Command::Read(Query::Range(range))) => {
-            Footprint::Spans { reads: vec![key_span(&range.key, &range.range_end)], writes: Vec::new() }
-        }
-        (Ordering::PerKey, Command::Read(Query::Txn(txn))) => txn_footprint(txn),
-        (Ordering::PerKey, Command::Read(_)) => full_read_footprint(),
+        (Ordering::PerKey, Command::Txn(txn)) => txn.footprint(),
         (Ordering::PerKey, _) => Footprint::Everything,
     }
 }
@@ -54,13 +51,25 @@ fn full_read_footprint() -> Footprint {
     Footprint::Spans { reads: vec![Span::From(Bytes::new())], writes: Vec::new() }
 }
 
-/// Covers both branches, since the outcome of the compares is not known in advance.
-fn txn_footprint(txn: &Txn) -> Footprint {
-    let (mut reads, mut writes) = (Vec::new(), Vec::new());
-    collect_spans(txn, &mut reads, &mut writes);
-    let mut footprint = Footprint::Spans { reads, writes };
-    footprint.normalise();
-    footprint
+impl RangeQuery {
+    /// The keys that it reads. A past revision cannot change, so its footprint is only a [barrier](crate::cross_txn::all_keys).
+    pub fn footprint(&self) -> Footprint {
+        if self.read_revision().is_some() {
+            return full_read_footprint();
+        }
+        Footprint::Spans { reads: vec![key_span(&self.key, &self.range_end)], writes: Vec::new() }
+    }
+}
+
+impl Txn {
+    /// The keys that it reads and writes in either branch, since the outcome of the compares is not known in advance.
+    pub fn footprint(&self) -> Footprint {
+        let (mut reads, mut writes) = (Vec::new(), Vec::new());
+        collect_spans(self, &mut reads, &mut writes);
+        let mut footprint = Footprint::Spans { reads, writes };
+        footprint.normalise();
+        footprint
+    }
 }
 
 fn collect_spans(txn: &Txn, reads: &mut Vec<Span>, writes: &mut Vec<Span>) {
@@ -75,7 +84,7 @@ fn collect_spans(txn: &Txn, reads: &mut Vec<Span>, writes: &mut Vec<Span>) {
     }
 }
 
-fn key_span(key: &Bytes, range_end: &Bytes) -> Span {
+pub(crate) fn key_span(key: &Bytes, range_end: &Bytes) -> Span {
     match &range_end[..] {
         [] => Span::Key(key.clone()),
         [0] => Span::From(key.clone()),

@@ -3,6 +3,7 @@
 use crate::auth::{Account, Auth, AuthStatus};
 use crate::budget::{Budget, Oversized};
 use crate::command::{Alarm, AlarmKind, Command, DeleteRange, Put, Query};
+use crate::cross_txn::state::CrossState;
 use crate::job::Job;
 use crate::last_erasure::LastErasure;
 use crate::lease::Leases;
@@ -12,7 +13,7 @@ use crate::store::Store;
 use crate::stored_index::IndexWriter;
 use crate::validation::{check, check_query};
 use crate::{Config, KeyValue, KvError, LeaseId, Ordering, compaction};
-use concur_core::{Change, Corrupt, ReplyNeeds};
+use concur_core::{Change, Corrupt, Footprint, ReplyNeeds};
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 
@@ -27,6 +28,7 @@ pub struct Kv {
     pub(crate) leases: Leases,
     pub(crate) alarms: BTreeSet<Alarm>,
     pub(crate) auth: Auth,
+    pub(crate) cross: CrossState,
     /// Whether the summary has changed since it was last stored.
     pub(crate) is_summary_dirty: bool,
     /// `None` until the store has inspected its stored index.
@@ -52,6 +54,7 @@ impl Kv {
             leases,
             alarms: BTreeSet::new(),
             auth,
+            cross: CrossState::default(),
             is_summary_dirty: true,
             index_writer: None,
             index_load_result: Ok(false),
@@ -88,23 +91,28 @@ impl Kv {
     }
 
     /// Applies a command at a logged time. The reply has no size limit; [`StateMachine::apply`](concur_core::StateMachine::apply) has one.
+    ///
+    /// Only a replica can wait for the [lock of a transaction](crate::cross_txn). Here, a locked key gives [`KvError::PermissionDenied`].
     pub fn execute(&mut self, command: &Command, time_ms: u64) -> Reply {
         self.execute_with_budget(command, time_ms, &mut Budget::unlimited())
     }
 
     pub(crate) fn execute_with_budget(&mut self, command: &Command, time_ms: u64, budget: &mut Budget) -> Reply {
-        let reply = self.begin_command(command).and_then(|command| self.dispatch(command, time_ms, budget));
+        let reply = self.begin_command(command).map_err(Obstacle::into_error).and_then(|command| self.dispatch(command, time_ms, budget));
         self.end_command(matches!(command.split_account().1, Command::Read(_)));
         reply.unwrap_or_else(Reply::Refused)
     }
 
     /// Validates, authorises and admits a command. Returns it without its account.
-    pub(crate) fn begin_command<'c>(&mut self, command: &'c Command) -> Result<&'c Command, KvError> {
+    pub(crate) fn begin_command<'c>(&mut self, command: &'c Command) -> Result<&'c Command, Obstacle> {
         let (account, command) = command.split_account();
         self.store.begin_command();
         check(command, self.config.txn_ops_max)?;
         if self.auth.is_enabled() {
             self.authorise(account, command)?;
+        }
+        if let Some(keys) = self.cross.blocking_keys(command) {
+            return Err(Obstacle::Lock(keys));
         }
         self.check_admission(command)?;
         Ok(command)
@@ -299,6 +307,24 @@ impl Kv {
     /// The estimated size of a put, for the quota check.
     pub(crate) fn put_cost_bytes(put: &Put) -> u64 {
         (put.key.len() + put.value.len()) as u64 + RECORD_OVERHEAD_BYTES
+    }
+}
+
+/// The reason why a command does not run.
+pub(crate) enum Obstacle {
+    Error(KvError),
+    Lock(Footprint),
+}
+
+impl Obstacle {
+    pub(crate) fn into_error(self) -> KvError {
+        if let Self::Error(error) = self { error } else { KvError::PermissionDenied }
+    }
+}
+
+impl From<KvError> for Obstacle {
+    fn from(error: KvError) -> Self {
+        Self::Error(error)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The storage quota and alarms.
 //!
-//! The quota counts every stored record and every lease rather than disk usage, so all replicas reject the same commands. With total
+//! The quota counts records, leases, prepared parts and outcomes rather than disk usage, so all replicas reject the same commands. With total
 //! ordering, the store raises the alarm itself when a command does not fit. With per-key ordering it must not, because which of two
 //! independent writes fits would depend on their order. There, only a command can raise the alarm, which the acting leader proposes.
 //!
@@ -54,7 +54,7 @@ impl Command {
 impl Kv {
     /// The size that counts towards the quota.
     pub fn used_bytes(&self) -> u64 {
-        self.store.used_bytes + self.leases.len() as u64 * LEASE_BYTES
+        self.store.used_bytes + self.leases.len() as u64 * LEASE_BYTES + self.cross.size_bytes()
     }
 
     /// Whether the quota is exceeded.
@@ -77,7 +77,7 @@ impl Kv {
     }
 
     // Uses the larger branch, because the quota is checked before the compares.
-    fn txn_cost_bytes(txn: &Txn) -> u64 {
+    pub(crate) fn txn_cost_bytes(txn: &Txn) -> u64 {
         let branch_bytes = |ops: &[Op]| {
             let op_bytes = |op: &Op| match op {
                 Op::Put(put) => Self::put_cost_bytes(put),

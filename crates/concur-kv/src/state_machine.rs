@@ -4,6 +4,7 @@ use crate::budget::{Budget, Oversized, RESPONSE_BYTES_MAX};
 use crate::command::{Command, Query};
 use crate::footprint::footprint;
 use crate::incremental_apply::SLICE_NS;
+use crate::kv::Obstacle;
 use crate::reply::{Answer, Reply};
 use crate::snapshot_loader::SnapshotLoader;
 use crate::stored_index::IndexWriter;
@@ -11,7 +12,7 @@ use crate::{Kv, KvError, Ordering};
 use bytes::Bytes;
 use concur_core::wire::encode_with_capacity;
 use concur_core::{
-    ApplyContext, ApplyStep, Change, Corrupt, Footprint, Loader, ReplyNeeds, ReplyRedactor, StateMachine, StoredState, Wire,
+    ApplyContext, ApplyStep, Change, Corrupt, Footprint, KeyLocks, Loader, ReplyNeeds, ReplyRedactor, StateMachine, StoredState, Wire,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,8 @@ impl Kv {
     }
 
     /// Applies a command to completion and returns the reply.
-    fn apply_to_completion(&mut self, command: &Bytes, context: &ApplyContext, reply_needs: ReplyNeeds) -> Bytes {
+    fn apply_to_completion(&mut self, command: &Bytes, context: &ApplyContext, mut reply_needs: ReplyNeeds) -> Bytes {
+        reply_needs.can_block = false;
         let mut step = self.begin_apply(command, context, reply_needs);
         loop {
             match step {
@@ -87,6 +89,9 @@ impl StateMachine for Kv {
         let is_supported = |command: &Command| reply_needs.can_redact || !matches!(command.split_account().1, Command::Erase { .. });
         let Some(command) = Command::from_bytes(command).ok().filter(is_supported) else {
             self.store.begin_command();
+            if let Some(step) = self.apply_cross(command, context.time_ms, reply_needs) {
+                return step;
+            }
             return self.encode_replies(&Reply::Refused(KvError::Malformed), false, &budget, reply_needs);
         };
         let reply = match self.begin_command(&command).and_then(|command| Ok((command, self.plan_job(command, context.time_ms)?))) {
@@ -95,7 +100,8 @@ impl StateMachine for Kv {
                 return ApplyStep::Pending;
             }
             Ok((command, None)) => self.dispatch(command, context.time_ms, &mut budget).unwrap_or_else(Reply::Refused),
-            Err(error) => Reply::Refused(error),
+            Err(Obstacle::Lock(keys)) if reply_needs.can_block => return ApplyStep::Blocked(keys),
+            Err(obstacle) => Reply::Refused(obstacle.into_error()),
         };
         self.finish_command(command.split_account().1, &reply, &budget, reply_needs)
     }
@@ -116,6 +122,10 @@ impl StateMachine for Kv {
 
     fn take_reply_redactor(&mut self) -> Option<ReplyRedactor> {
         self.last_erasure.take_redactor(self.store.revision)
+    }
+
+    fn locks(&self) -> Option<&dyn KeyLocks> {
+        self.cross.is_used().then_some(&self.cross)
     }
 
     fn elapse(&mut self, by_ms: u64) {

@@ -4,6 +4,7 @@
 //! hashed and indexed in place. The caller then chooses how many of the latest records to cache in memory.
 
 use crate::auth::AUTH_PREFIX;
+use crate::cross_txn::state::CROSS_PREFIX;
 use crate::index::Version;
 use crate::lease::LeaseTerms;
 use crate::outline::OutlineBuilder;
@@ -63,6 +64,7 @@ impl StoreBuilder {
             Some((&PER_KEY_RECORD_PREFIX | &RECORD_PREFIX, _)) => return self.load_record(key, value).map(Some),
             Some((&LEASE_PREFIX, id)) => self.kv.leases.insert(decode_lease_id(id)?, LeaseTerms::from_bytes(&to_bytes(value))?),
             Some((&AUTH_PREFIX, _)) => self.kv.auth.load_entry(&to_bytes(key), &to_bytes(value))?,
+            Some((&CROSS_PREFIX, key)) => self.kv.cross.load_entry(key, value)?,
             Some((&SUMMARY_KEY, [])) => self.load_summary(StoreSummary::from_bytes(&to_bytes(value))?)?,
             _ => return Err(Corrupt::new("stored state: unknown key prefix")),
         }

@@ -3,6 +3,7 @@
 //! | key | value |
 //! | --- | --- |
 //! | `a`, … | users and roles, see [`crate::Auth`] |
+//! | `c`, … | transactions across stores, see [`crate::cross_txn`] |
 //! | `k`, key | the key's newest version (per-key ordering) |
 //! | `l`, lease id | the lease's TTL, deadline and renewal count |
 //! | `m` | the summary: ordering, revision, compacted revision, limits, alarms |
@@ -179,6 +180,7 @@ impl Kv {
         self.encode_changes();
         let mut changes = std::mem::take(&mut self.encoded_changes);
         changes.extend(self.auth.take_changes());
+        self.cross.take_changes(&mut changes);
         for id in std::mem::take(&mut self.leases.dirty_ids) {
             let value = self.leases.by_id.get(&id).map(|lease| lease.terms.to_bytes());
             changes.push(Change { key: lease_key(id), value });
@@ -200,7 +202,11 @@ impl Kv {
         let summary = (Bytes::from_static(&[SUMMARY_KEY]), self.summary().to_bytes());
         let per_key_entries = per_key_versions.into_iter().flatten().map(to_entry);
         let auth = self.auth.state_entries();
-        auth.chain(per_key_entries).chain(leases).chain([summary]).chain(versions_by_revision.into_iter().flatten().map(to_entry))
+        auth.chain(self.cross.state_entries())
+            .chain(per_key_entries)
+            .chain(leases)
+            .chain([summary])
+            .chain(versions_by_revision.into_iter().flatten().map(to_entry))
     }
 
     /// Builds a store from its state entries. With no entries, the result is an empty store with this configuration.
@@ -235,17 +241,17 @@ impl Kv {
     /// A hash of the whole state.
     pub fn digest(&self) -> u64 {
         let leases = self.leases.by_id.iter().map(|(id, lease)| hash(&(*id, lease.terms).to_bytes()));
-        let summary = hash(&self.summary().to_bytes());
+        let summary = hash(&self.summary().to_bytes()).wrapping_add(self.cross.digest());
         let auth = self.auth.state_entries().map(|entry| hash(&entry.to_bytes()));
         leases.chain(auth).fold(self.store.digest.wrapping_add(summary), u64::wrapping_add)
     }
 
-    /// The digest that members compare: the live keys, the revision, the leases, and the users and roles. Only the last two are scanned.
+    /// The digest that members compare: the live keys, the revision, the leases, the transactions, and the users and roles.
     ///
     /// It omits the state that may differ between healthy members. Each starts with its own node's quota, an import sets the deadlines of
     /// leases by its own clock, and releases have removed compacted versions at different speeds.
     pub(crate) fn comparable_digest(&self) -> u64 {
-        let summary = hash(&(self.store.live_digest, self.store.revision, self.leases.digest).to_bytes());
+        let summary = hash(&(self.store.live_digest, self.store.revision, self.leases.digest).to_bytes()).wrapping_add(self.cross.digest());
         self.auth.state_entries().map(|entry| hash(&entry.to_bytes())).fold(summary, u64::wrapping_add)
     }
 

@@ -38,10 +38,13 @@ const REMOVED_MAX: usize = 32;
 /// | 2 | batches that name their predecessors; configurations that record operator changes and the start of the history |
 /// | 3 | engines that pack their entries into blocks, and stored indexes |
 /// | 4 | stored ids of the cluster and of added members; shared terms; time ticks that adapt to the latency; short replies in sessions; erasure of keys; quorums by region, and changes of quorums; confirmations; thrifty fan-out; strategies beyond the first six; reports of congestion and speed; relays; the directory, allowed regions and demotions; trees |
-/// | 5 | limits on the replies that sessions retain; online recovery and restore of namespaces |
+/// | 5 | limits on the replies that sessions retain; online recovery and restore of namespaces; comparison of digests; node lists; erasure in trees; operators; transactions across namespaces |
 pub const FEATURE_LEVEL: u32 = 5;
 /// The first feature level at which a configuration stores the ids of the cluster and of added members, and lists removed members.
 pub const IDENTITY_LEVEL: u32 = 4;
+
+/// The first feature level at which stores take part in transactions across namespaces, and commands may wait for locks.
+pub const TRANSACTION_LEVEL: u32 = 5;
 
 /// The first feature level at which quorums may be counted by region, and may be changed.
 pub const REGION_QUORUM_LEVEL: u32 = 4;

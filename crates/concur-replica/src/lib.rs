@@ -26,6 +26,7 @@
 //! | `applier` | applies committed batches, and repairs diverged states |
 //! | `divergence` | compares the members' digests |
 //! | `reads` | requests read barriers and serves reads |
+//! | `lock_waiters` | holds the requests that have met a transaction's lock, and reserves their keys |
 //! | `confirmations` | holds a reply until the other members have applied its command |
 //! | `storage` | flushes changes to the engine, and computes the log truncation point |
 //! | `peers` | tracks the other members' liveness and progress |
@@ -64,6 +65,7 @@ pub mod fuzzing;
 mod group_time;
 mod inbox;
 mod lifecycle;
+mod lock_waiters;
 mod log_replay;
 mod membership;
 mod peers;

@@ -191,7 +191,7 @@ impl Kv {
     }
 
     /// Checks both branches, because the one taken reveals something about the compared keys.
-    fn authorise_txn(&self, account: &Account, txn: &Txn, checked_leases: &mut BTreeSet<LeaseId>) -> Result<(), KvError> {
+    pub(crate) fn authorise_txn(&self, account: &Account, txn: &Txn, checked_leases: &mut BTreeSet<LeaseId>) -> Result<(), KvError> {
         txn.compare.iter().try_for_each(|compare| self.auth.check_read(account, &compare.key, &compare.range_end))?;
         txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
             Op::Range(range) => self.auth.check_read(account, &range.key, &range.range_end),

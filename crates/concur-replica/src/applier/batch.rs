@@ -4,15 +4,16 @@
 
 use super::reconciliation::apply_state_chunk;
 use super::{Applier, ApplyComponents, BatchContext, PendingCommand, SuspendedBatch};
-use crate::api::{Output, Refused, Reply};
+use crate::api::{Output, Refused, Reply, RequestId};
 use crate::applied_state::{AppliedState, current_stamp};
 use crate::batch_item;
 use crate::batch_item::Item;
 use crate::context::Context;
+use crate::lock_waiters::{BlockedRequest, Retry};
 use crate::session_limits::reply_limits;
 use bytes::Bytes;
-use concur_core::{ApplyContext, ApplyStep, Batch, BatchId, Ordering, ReplyNeeds, StateMachine};
-use concur_execution::{AppliedTable, DedupResult, Level, ReplayEntry};
+use concur_core::{ApplyContext, ApplyStep, Batch, BatchId, Footprint, Ordering, ReplyNeeds, StateMachine, Time};
+use concur_execution::{AppliedTable, DedupResult, Level, ReplayEntry, SessionPosition};
 
 /// The number of batch items that are decoded before the first of them is applied.
 const PREFETCH_ITEMS: usize = 32;
@@ -79,7 +80,8 @@ impl Applier {
     ) -> Option<PendingCommand> {
         let cx = components.cx;
         let BatchContext { id: batch, time_ms, is_local, stamp, .. } = *context;
-        let request_id = context.waiting_clients.next().flatten().map(|(request_id, _)| request_id);
+        let client = context.waiting_clients.next().flatten();
+        let request_id = client.map(|(request_id, _)| request_id);
         let mut outcome = Ok(Bytes::new());
         if item.changes_machine() {
             components.divergence_detector.record_change(cx.now);
@@ -87,15 +89,22 @@ impl Applier {
         match item {
             Item::Command { session, body } => {
                 match session.map_or(DedupResult::New, |position| components.state.applied_table.deduplicate(position, time_ms)) {
-                    DedupResult::New => {
-                        return apply_command(body, PendingCommand { request_id, session }, context, components.state, cx, out);
-                    }
+                    DedupResult::New => return apply_command(body, session, client, context, components, out),
                     DedupResult::Duplicate(reply) => outcome = Ok(reply),
                     DedupResult::ReplyDropped => outcome = Err(Refused::Unknown),
                     DedupResult::NoSession => outcome = Err(Refused::NoSession),
                 }
             }
-            Item::Query { body } if is_local => outcome = Ok(components.state.machine.query(&body)),
+            Item::Query { body } if is_local => {
+                let machine = &components.state.machine;
+                if let Some(keys) =
+                    machine.locks().and_then(|locks| Some(machine.query_footprint(&body)).filter(|keys| locks.is_locked(keys)))
+                {
+                    hold_item(Item::Query { body }, keys, client, components, out);
+                    return None;
+                }
+                outcome = Ok(machine.query(&body));
+            }
             Item::OpenSession { session } => components.state.applied_table.open_session(session, time_ms),
             Item::ExpireSessions { idle_ms } => components.state.applied_table.expire_sessions(idle_ms, time_ms),
             Item::EvictSessions { kept_count } => components.state.applied_table.evict_sessions(kept_count as usize),
@@ -135,20 +144,35 @@ fn are_predecessors_applied(batch: &Batch, applied_table: &AppliedTable) -> bool
 
 fn apply_command<M: StateMachine>(
     body: Bytes,
-    command: PendingCommand,
+    session: Option<SessionPosition>,
+    client: Option<(RequestId, Time)>,
     context: &BatchContext,
-    state: &mut AppliedState<M>,
-    cx: &Context,
+    components: &mut ApplyComponents<'_, M>,
     out: &mut Output,
 ) -> Option<PendingCommand> {
+    let (state, cx) = (&mut *components.state, components.cx);
+    let command = PendingCommand { request_id: client.map(|(request_id, _)| request_id), session };
     let is_legacy = cx.settings.configuration.level < SHORT_REPLY_LEVEL;
     let session_bytes_max = command.session.map(|_| if is_legacy { LEGACY_SESSION_REPLY_BYTES_MAX } else { SESSION_REPLY_BYTES_MAX });
     let time_ms = context.time_ms;
     let mut reply_needs = ReplyNeeds::new(context.is_local, session_bytes_max);
     reply_needs.can_redact = !is_legacy;
+    reply_needs.can_block = cx.settings.configuration.level >= concur_peers::TRANSACTION_LEVEL;
     let step = state.machine.begin_apply(&body, &ApplyContext { time_ms }, reply_needs);
+    if let ApplyStep::Blocked(keys) = step {
+        session.into_iter().for_each(|position| state.applied_table.release_number(position));
+        hold_item(Item::Command { session, body }, keys, client, components, out);
+        return None;
+    }
     state.applied_table.record_for_replay(|| ReplayEntry::Command { body, time_ms });
     complete_command(step, command, context, state, cx, out)
+}
+
+/// Holds an item that has met a lock, if its client waits at this replica.
+fn hold_item<M>(item: Item, keys: Footprint, client: Option<(RequestId, Time)>, components: &mut ApplyComponents<'_, M>, out: &mut Output) {
+    if let Some((request_id, deadline)) = client {
+        components.lock_waiters.hold(BlockedRequest { request_id, deadline, keys, retry: Retry::Propose(item) }, components.cx, out);
+    }
 }
 
 /// Emits the replies of a finished command, or returns the command if it is still pending.

@@ -11,6 +11,7 @@ use crate::batch_item::Item;
 use crate::context::Context;
 use crate::divergence::DivergenceDetector;
 use crate::group_time::GroupTime;
+use crate::lock_waiters::LockWaiters;
 use crate::peers::group_view::GroupView;
 use crate::proposer::Proposer;
 use crate::replication::Replication;
@@ -46,6 +47,7 @@ pub(crate) struct ApplyComponents<'a, M> {
     pub(crate) cx: &'a Context,
     pub(crate) state: &'a mut AppliedState<M>,
     pub(crate) proposer: &'a mut Proposer,
+    pub(crate) lock_waiters: &'a mut LockWaiters,
     pub(crate) group_time: &'a mut GroupTime,
     pub(crate) divergence_detector: &'a mut DivergenceDetector,
 }

@@ -63,6 +63,8 @@ pub(crate) struct PendingRead {
     pub(crate) footprint: Footprint,
     pub(crate) query: Option<Bytes>,
     pub(crate) deadline: Time,
+    /// Whether it waits for locks.
+    pub(crate) is_strong: bool,
 }
 
 /// An instant by both the monotonic clock and the wall clock.
@@ -185,6 +187,12 @@ impl Reads {
         self.push(read);
     }
 
+    /// Takes back a read that has waited for a lock. Its barrier is within the applied `frontier`.
+    pub(crate) fn resume_read(&mut self, read: PendingRead, frontier: Frontier) {
+        self.read_count += 1;
+        self.granted_reads.push(GrantedReads { frontier, reads: vec![read], requested_at: None });
+    }
+
     /// On shutdown, rejects the reads that wait for the first barrier or for an unapplied position, so that their clients try another
     /// member.
     pub(crate) fn reject_held_reads(&mut self, out: &mut Output) {
@@ -257,7 +265,13 @@ impl Reads {
 
     /// Queues an internal read. Its barrier is the first since startup, or confirms that a quorum is still available.
     fn probe_quorum(&mut self) {
-        self.push(PendingRead { request_id: None, footprint: Footprint::Everything, query: None, deadline: Time(u64::MAX) });
+        self.push(PendingRead {
+            request_id: None,
+            footprint: Footprint::Everything,
+            query: None,
+            deadline: Time(u64::MAX),
+            is_strong: false,
+        });
         if let Some(gate) = &mut self.startup_gate {
             gate.is_probing = true;
         }

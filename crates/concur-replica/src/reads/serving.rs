@@ -1,21 +1,28 @@
 //! Serving of the reads whose barrier or position is applied.
 
-use super::{GrantedReads, Reads, serve_read};
+use super::{GrantedReads, PendingRead, Reads, serve_read};
 use crate::api::Output;
 use crate::applied_state::AppliedState;
 use crate::context::Context;
+use crate::lock_waiters::{BlockedRequest, LockWaiters, Retry};
 use concur_core::StateMachine;
 use concur_execution::Level;
 
 impl Reads {
     /// Serves the reads whose barrier or position is applied.
-    pub(crate) fn serve_ready<M: StateMachine>(&mut self, state: &AppliedState<M>, cx: &Context, out: &mut Output) {
+    pub(crate) fn serve_ready<M: StateMachine>(
+        &mut self,
+        state: &AppliedState<M>,
+        lock_waiters: &mut LockWaiters,
+        cx: &Context,
+        out: &mut Output,
+    ) {
         let (mut granted, mut has_reached_quorum) = (std::mem::take(&mut self.granted_reads), false);
         for GrantedReads { reads, requested_at, .. } in granted.extract_if(.., |granted| state.sequencer.covers(&granted.frontier)) {
             self.last_barrier_at = self.last_barrier_at.max(requested_at);
             self.read_count -= reads.len();
             has_reached_quorum |= reads.iter().any(|read| read.request_id.is_none());
-            reads.into_iter().for_each(|read| serve_read(Level::Strong, read, state, cx, out));
+            reads.into_iter().for_each(|read| serve_or_hold(read, state, lock_waiters, cx, out));
         }
         self.granted_reads = granted;
         let mut reads_awaiting_position = std::mem::take(&mut self.awaiting_position);
@@ -44,5 +51,22 @@ impl Reads {
         }
         self.read_count -= held_reads.len();
         held_reads.into_iter().for_each(|read| serve_read(Level::Eventual, read, state, cx, out));
+    }
+}
+
+/// Serves a read whose barrier is applied. A locked key may lack a committed write, so a linearizable read waits.
+fn serve_or_hold<M: StateMachine>(
+    read: PendingRead,
+    state: &AppliedState<M>,
+    lock_waiters: &mut LockWaiters,
+    cx: &Context,
+    out: &mut Output,
+) {
+    let is_locked = state.machine.locks().is_some_and(|locks| locks.is_locked(&read.footprint));
+    match read {
+        PendingRead { request_id: Some(request_id), footprint: keys, query, deadline, is_strong: true } if is_locked => {
+            lock_waiters.hold(BlockedRequest { request_id, deadline, keys, retry: Retry::Read(query) }, cx, out)
+        }
+        read => serve_read(if is_locked { Level::Eventual } else { Level::Strong }, read, state, cx, out),
     }
 }

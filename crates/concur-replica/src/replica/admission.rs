@@ -75,7 +75,8 @@ impl<M: StateMachine> Replica<M> {
                 self.proposer.enqueue_command(QueuedCommand::new(Some(request_id), Item::OpenSession { session }, deadline), &self.cx, out);
             }
             Request::Read { consistency, footprint, query, timeout } => {
-                let read = PendingRead { request_id: Some(request_id), footprint, query, deadline: self.cx.now + timeout };
+                let is_strong = consistency == Consistency::Strong;
+                let read = PendingRead { request_id: Some(request_id), footprint, query, deadline: self.cx.now + timeout, is_strong };
                 match consistency {
                     Consistency::Eventual => self.reads.handle_eventual_read(read, &self.state, &self.cx, out),
                     Consistency::After(frontier) => self.reads.handle_read_after(frontier, read, &self.state, &self.cx, out),

@@ -1,7 +1,7 @@
 //! Housekeeping: periodic work that runs once per heartbeat interval.
 
 use super::Replica;
-use crate::api::Output;
+use crate::api::{Output, Refused};
 use concur_core::{ReplicaSet, StateMachine};
 
 impl<M: StateMachine> Replica<M> {
@@ -24,6 +24,7 @@ impl<M: StateMachine> Replica<M> {
         self.relay.notify_protocol(self.storage.durable_frontier(), &self.state.sequencer, &mut self.replication);
         self.proposer.expire_inflight(self.cx.now, out);
         self.reads.expire(self.cx.now, out);
+        self.lock_waiters.reject(self.cx.now, Refused::Expired, out);
         self.confirmations.waiter.send_latest_round(&self.cx, out);
         self.proposer.expire_queued(self.cx.now, out);
         // Instances that reads and commands wait for may have been decided without this replica's knowledge.

@@ -8,6 +8,7 @@ mod effects;
 mod epoch_change;
 mod execution;
 mod housekeeping;
+mod lock_waits;
 mod startup;
 
 use crate::api::{Event, Output};
@@ -21,6 +22,7 @@ use crate::feed::Feeds;
 use crate::full_disks::FullDisks;
 use crate::group_time::GroupTime;
 use crate::inbox::Inbox;
+use crate::lock_waiters::LockWaiters;
 use crate::membership::{ChangeComponents, Membership};
 use crate::peers::Peers;
 use crate::proposer::Proposer;
@@ -46,6 +48,7 @@ pub struct Replica<M> {
     replication: Replication,
     applier: Applier,
     reads: Reads,
+    lock_waiters: LockWaiters,
     confirmations: Confirmations,
     storage: Storage,
     peers: Peers,
@@ -77,6 +80,7 @@ impl<M: StateMachine> Replica<M> {
         self.cx.wall_ms = wall_ms;
         let first_reply = out.replies.len();
         self.run_stages(out);
+        self.end_lock_waits(first_reply, out);
         self.confirmations.waiter.hold_replies(first_reply, &self.state.sequencer, &self.cx, out);
         self.confirmations.waiter.release_replies(&self.peers, &self.cx, out);
     }
@@ -107,6 +111,7 @@ impl<M: StateMachine> Replica<M> {
             }
             self.execute_or_defer(out);
             self.enforce_digest_verdict(out);
+            self.retry_lock_waiters(out);
             self.group_time.propose_tick_if_due(&self.state, &self.storage, &mut self.proposer, &self.cx, out);
             self.proposer.propose(&self.state.machine, &mut self.replication, &self.cx, out);
             self.reads.request_barrier(&self.peers, &mut self.replication, &self.cx, out);
@@ -118,7 +123,7 @@ impl<M: StateMachine> Replica<M> {
             return self.inbox.reject_all_requests(out);
         }
         if !self.is_applying() {
-            self.reads.serve_ready(&self.state, &self.cx, out);
+            self.reads.serve_ready(&self.state, &mut self.lock_waiters, &self.cx, out);
             self.confirmations.responder.confirm_applied(&self.state.sequencer, &self.cx, out);
         }
         self.feeds.sender.send_new_entries(&self.cx, out);
@@ -147,6 +152,7 @@ impl<M: StateMachine> Replica<M> {
             self.cx.lifecycle.protocol().and_then(|protocol| protocol.wake_at()),
             self.proposer.wake_at(&self.cx),
             self.reads.wake_at(),
+            self.lock_waiters.wake_at(),
             self.confirmations.waiter.wake_at(&self.cx),
             self.replication.retry_at(),
             self.replication.thrifty.wake_at(),
@@ -165,6 +171,7 @@ impl<M: StateMachine> Replica<M> {
                 cx: &self.cx,
                 state: &mut self.state,
                 proposer: &mut self.proposer,
+                lock_waiters: &mut self.lock_waiters,
                 group_time: &mut self.group_time,
                 divergence_detector: &mut self.divergence_detector,
             },

@@ -135,6 +135,7 @@ impl<M: StateMachine> Replica<M> {
             proposer: Proposer::default(),
             replication,
             applier: Applier::new(now),
+            lock_waiters: Default::default(),
             reads: Reads::new(),
             confirmations: Confirmations::default(),
             storage,

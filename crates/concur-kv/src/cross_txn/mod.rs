@@ -1,0 +1,39 @@
+//! Strictly serializable transactions across stores, by two-phase commit without clocks.
+//!
+//! A transaction has one *part* per store: conditions, then reads, then writes. One store, the *home*, applies its part and records the
+//! [`Decision`] in a single command. The others, the *participants*, hold locks meanwhile. Every lock spans that command, so the whole
+//! transaction takes effect at that instant. Only stores in a *scope* take part.
+//!
+//! ```text
+//!   participants   Prepare ─────── locked ─────── Resolve
+//!                         ╲ votes               ╱ votes
+//!   home                   ────── Commit ───────            … Settle … Forget
+//! ```
+//!
+//! 1. Only the home decides, once. After it has sent `Commit`, a client releases parts only on that decision.
+//! 2. A client retries under a new id only if the old one cannot have written.
+//! 3. The quota, alarms and changed permissions never refuse `Resolve` or `Abort`.
+//! 4. No write passes a conflicting lock, and no `strong` read passes an exclusive one: the replica makes them wait. `Prepare` and `Commit`
+//!    never wait, so nothing deadlocks.
+//!
+//! Three procedures without I/O send the [`CrossCommand`]s: a client's [`Coordinator`], a leader's [`Resolver`], and a backup's [`Cut`].
+
+mod apply;
+mod command;
+mod coordinator;
+mod cut;
+mod locks;
+mod part;
+mod reply;
+mod resolver;
+pub(crate) mod state;
+mod table;
+
+pub use command::{Age, CrossCommand, PartState, StoreId, TxnId, Vote};
+pub use coordinator::{Coordinator, PartResult, Step, TxnOutcome};
+pub use cut::{Cut, CutError, CutStep};
+pub use locks::all_keys;
+pub use part::{PreparedPart, check_part};
+pub use reply::{CrossError, CrossReply, CrossStatus, DELETED_KEYS_MAX, Decision, STORES_MAX};
+pub use resolver::{Inquiry, InquiryAnswer, Resolver, ResolverAction, ResolverOptions};
+pub use state::is_omitted_from_export;

@@ -1,0 +1,153 @@
+//! The replies to [`CrossCommand`](super::CrossCommand)s.
+
+use super::command::{StoreId, TxnId, Vote};
+use crate::{KvError, RESPONSE_BYTES_MAX, RangeAnswer, Reply, Revision};
+use bytes::Bytes;
+use concur_core::{Wire, wire_enum, wire_struct};
+
+/// The most stores in one transaction.
+pub const STORES_MAX: usize = 256;
+/// The most keys that one part deletes.
+pub const DELETED_KEYS_MAX: usize = 4096;
+
+/// The reply to a [`CrossCommand`](super::CrossCommand).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CrossReply {
+    /// The command was rejected and recorded nothing. Another copy of it may still succeed.
+    Refused(CrossError),
+    /// The part is locked.
+    Prepared {
+        /// The participant's vote.
+        vote: Vote,
+        /// The result of each read; `None` if they exceed the size limit.
+        reads: Option<Vec<RangeAnswer>>,
+    },
+    /// A condition of the participant's part is false.
+    ConditionFailed,
+    /// The keys are locked or reserved, or the store is at its limit of locks. A reservation conflicts only with an overdue part.
+    Conflict,
+    /// The home has decided.
+    Decided {
+        /// The decision.
+        decision: Decision,
+        /// The result of each read, if this command committed; empty if they exceed the size limit.
+        reads: Option<Vec<RangeAnswer>>,
+        /// The current revision.
+        revision: Revision,
+        /// A ticket for the next transaction.
+        ticket: u64,
+    },
+    /// The ticket is invalid. The transaction cannot commit now; if it did earlier, every participant has applied it.
+    Forgotten,
+    /// The store was recovered or restored, and has no trace of the transaction.
+    HistoryChanged,
+    /// The command succeeded.
+    Done {
+        /// The current revision.
+        revision: Revision,
+    },
+    /// The transactions that have a prepared part.
+    Parts(Vec<TxnId>),
+    /// The state after the command.
+    Status(CrossStatus),
+}
+
+/// The outcome that a home records. It never changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    /// Committed, with the parts that have these votes.
+    Committed(Vec<Vote>),
+    /// Aborted, because a condition of the home's part was false.
+    ConditionFailed,
+    /// Aborted, because the home's keys were locked.
+    Conflict,
+    /// Aborted by the client or a participant.
+    Aborted,
+}
+
+/// A summary of a store's transactions.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct CrossStatus {
+    /// The store's scope.
+    pub scope: Option<String>,
+    /// The ticket for a transaction with this home.
+    pub ticket: u64,
+    /// A counter of the prepared parts, resolved parts, and commits with participants.
+    pub version: u64,
+    /// The number of prepared parts.
+    pub part_count: u64,
+    /// The number of retained decisions.
+    pub outcome_count: u64,
+    /// The number of reservations.
+    pub reservation_count: u64,
+    /// The participants that may not have resolved all of this home's commits.
+    pub unsettled: Vec<StoreId>,
+}
+
+/// The reason why a store rejects a command of a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CrossError {
+    /// The error that a plain request would get.
+    #[error(transparent)]
+    Store(#[from] KvError),
+    /// The store has no scope.
+    #[error("the namespace is not in a transaction scope; add it with `concur namespace set NAME --txn-scope SCOPE`")]
+    NotInScope,
+    /// The part uses a feature that only a plain transaction has.
+    #[error("a part has conditions, then reads, then writes; it cannot have a failure branch, nesting, a past revision or prev_kv")]
+    UnsupportedPart,
+    /// A participant's part touches a leased key, or attaches a lease.
+    #[error("only the home's part may touch leased keys or attach leases; make this namespace the home")]
+    LeasedKey,
+    /// The part deletes more than [`DELETED_KEYS_MAX`] keys.
+    #[error("a part may delete at most {DELETED_KEYS_MAX} keys; delete a smaller range")]
+    TooManyDeletes,
+    /// The transaction has no home, too many parts, or two parts for one store.
+    #[error("a transaction needs one part for each of 1 to {STORES_MAX} namespaces, one of which is its home")]
+    InvalidParts,
+    /// The part's reads exceed [`RESPONSE_BYTES_MAX`].
+    #[error("the part reads more than {} MiB; read fewer keys", RESPONSE_BYTES_MAX >> 20)]
+    ResponseTooLarge,
+    /// An operator tried to decide a part that is absent, or that its home can still decide.
+    #[error("the namespace has no part of this transaction that is in doubt; `concur txn list` shows its parts")]
+    NotInDoubt,
+}
+
+impl CrossReply {
+    /// Decodes a reply of the state machine, including the plain rejection of a malformed or oversized command.
+    pub fn decode(bytes: &Bytes) -> Self {
+        Self::from_bytes(bytes).unwrap_or_else(|_| match Reply::from_bytes(bytes) {
+            Ok(Reply::Refused(error)) => Self::Refused(error.into()),
+            _ => Self::Refused(KvError::Malformed.into()),
+        })
+    }
+}
+
+impl Decision {
+    /// The votes for [`Resolve`](super::CrossCommand::Resolve).
+    pub fn votes(&self) -> &[Vote] {
+        if let Self::Committed(votes) = self { votes } else { &[] }
+    }
+}
+
+impl CrossStatus {
+    /// Whether the store has left its scope and no transaction needs it, so that it may be removed.
+    pub fn is_drained(&self) -> bool {
+        self.scope.is_none() && self.part_count == 0 && self.unsettled.is_empty()
+    }
+}
+
+// No tag is the format byte of a plain reply.
+wire_enum!(CrossReply {
+    32 => Refused(error), 33 => Prepared { vote, reads }, 34 => ConditionFailed, 35 => Conflict,
+    36 => Decided { decision, reads, revision, ticket }, 37 => Forgotten, 38 => HistoryChanged, 39 => Done { revision },
+    40 => Parts(ids), 41 => Status(status),
+});
+wire_enum!(Decision { 0 => Committed(votes), 1 => ConditionFailed, 2 => Conflict, 3 => Aborted });
+wire_enum!(CrossError {
+    0 => Store(error), 1 => NotInScope, 2 => UnsupportedPart, 3 => LeasedKey, 4 => TooManyDeletes, 5 => InvalidParts,
+    6 => ResponseTooLarge, 7 => NotInDoubt,
+});
+wire_struct!(CrossStatus { scope, ticket, version, part_count, outcome_count, reservation_count, unsettled });

@@ -1,0 +1,312 @@
+//! `CrossState` is a store's replicated state for transactions. It has no entries until the store joins a scope.
+//!
+//! A home must keep a commit until it is *settled*: every participant has reported that it no longer holds the part.
+
+use super::command::{Age, CrossCommand, PartState, StoreId, TxnId};
+use super::locks::{LockIndex, all_keys_exclusively, split_spans};
+use super::part::PreparedPart;
+use super::reply::{CrossStatus, Decision};
+pub(crate) use super::table::CROSS_PREFIX;
+use super::table::Table;
+use crate::footprint::key_span;
+use crate::{Account, Command, Ordering, footprint};
+use bytes::Bytes;
+use concur_core::{Change, Corrupt, Epoch, Footprint, GroupId, KeyLocks, Span, wire_struct};
+
+const SUMMARY: u8 = b'm';
+const OUTCOMES: u8 = b'o';
+const PARTS: u8 = b'p';
+const RESERVATIONS: u8 = b'r';
+const UNSETTLED: u8 = b'u';
+
+/// At any of these limits, `Prepare` conflicts.
+const PARTS_MAX: usize = 1024;
+const PARTS_BYTES_MAX: u64 = 64 << 20;
+const LOCKED_RANGES_MAX: usize = 1024;
+/// Beyond these limits, the youngest reservations are dropped.
+const RESERVATIONS_MAX: usize = 256;
+const RESERVATIONS_BYTES_MAX: u64 = 4 << 20;
+/// A member whose waiting requests name more keys reserves the whole store.
+const MEMBER_RESERVATION_BYTES_MAX: usize = 8 << 10;
+/// The most outcomes that one `Forget` drops.
+const FORGOTTEN_OUTCOMES_MAX: usize = 8192;
+/// Marks the footprint of a waiting erasure, whose reservation must not name its keys.
+const ERASURE_MARKER: Span = Span::Key(Bytes::new());
+
+#[derive(Debug, Default)]
+pub(crate) struct CrossState {
+    summary: Table<SUMMARY, (), Summary>,
+    pub(super) outcomes: Table<OUTCOMES, TxnId, Outcome>,
+    pub(super) parts: Table<PARTS, TxnId, PreparedPart>,
+    pub(super) reservations: Table<RESERVATIONS, Age, Reservation>,
+    /// For each participant, the first and the last number of the commits that it may not have resolved.
+    pub(super) unsettled: Table<UNSETTLED, StoreId, (u64, u64)>,
+    locks: LockIndex,
+    /// The locks of the parts that are overdue or in doubt. Reserving keys behind them would only spread the outage.
+    overdue_locks: LockIndex,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Summary {
+    pub(super) scope: Option<String>,
+    /// Numbers the parts and the outcomes.
+    pub(super) counter: u64,
+    /// The lowest valid ticket.
+    pub(super) floor: u64,
+    /// See [`CrossStatus::version`]. Unlike the counter, it stands still under a cut's reservations.
+    version: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Outcome {
+    number: u64,
+    pub(super) decision: Decision,
+}
+
+#[derive(Debug)]
+pub(super) struct Reservation {
+    pub(super) owner: String,
+    keys: Footprint,
+    /// Changes with each renewal. It starts at the logged time, so that a holder's next reservation differs too.
+    pub(super) renewal: u64,
+}
+
+wire_struct!(Summary { scope, counter, floor, version });
+wire_struct!(Outcome { number, decision });
+wire_struct!(Reservation { owner, keys, renewal });
+
+/// Whether an export to another product skips the entry with this state key.
+///
+/// # Errors
+///
+/// If the entry is a prepared part, without which the export could lack a committed write.
+pub fn is_omitted_from_export(key: &[u8]) -> Result<bool, Corrupt> {
+    if key.starts_with(&[CROSS_PREFIX, PARTS]) {
+        return Err(Corrupt::new("a transaction across namespaces is in progress; retry, or see `concur txn list`"));
+    }
+    Ok(key.first() == Some(&CROSS_PREFIX))
+}
+
+impl CrossState {
+    /// Whether the store has ever taken part in transactions.
+    pub(crate) fn is_used(&self) -> bool {
+        !self.summary.is_empty()
+    }
+
+    pub(super) fn summary(&self) -> &Summary {
+        self.summary.get(&()).unwrap_or(const { &Summary { scope: None, counter: 0, floor: 0, version: 0 } })
+    }
+
+    pub(super) fn update_summary(&mut self, update: impl FnOnce(&mut Summary)) {
+        let mut summary = self.summary().clone();
+        update(&mut summary);
+        self.summary.insert((), &summary);
+    }
+
+    fn advance(&mut self, counter_step: u64, version_step: u64) {
+        self.update_summary(|summary| {
+            summary.counter = summary.counter.wrapping_add(counter_step);
+            summary.version = summary.version.wrapping_add(version_step);
+        });
+    }
+
+    pub(super) fn status(&self) -> CrossStatus {
+        let Summary { scope, counter: ticket, version, .. } = self.summary().clone();
+        let [part_count, outcome_count, reservation_count] =
+            [self.parts.len(), self.outcomes.len(), self.reservations.len()].map(|n| n as u64);
+        CrossStatus {
+            scope,
+            ticket,
+            version,
+            part_count,
+            outcome_count,
+            reservation_count,
+            unsettled: self.unsettled.keys().copied().collect(),
+        }
+    }
+
+    /// The keys for which a plain command must wait, if it meets a lock. No locked key has a lease, so lease commands never wait.
+    pub(crate) fn blocking_keys(&self, command: &Command) -> Option<Footprint> {
+        if self.parts.is_empty() {
+            return None;
+        }
+        let keys = match command {
+            Command::Erase { key, range_end } => Footprint::Spans { reads: vec![ERASURE_MARKER], writes: vec![key_span(key, range_end)] },
+            command => footprint(command, Ordering::PerKey),
+        };
+        self.is_locked(&keys).then_some(keys)
+    }
+
+    pub(super) fn can_prepare(&self, keys: &Footprint, age: Age) -> bool {
+        self.parts.len() < PARTS_MAX
+            && self.parts.size_bytes < PARTS_BYTES_MAX
+            && self.locks.range_count() < LOCKED_RANGES_MAX
+            && !self.is_locked(keys)
+            && !self.reservations.range(..age).any(|(_, reservation)| reservation.keys.interferes(keys))
+    }
+
+    pub(super) fn add_part(&mut self, id: TxnId, part: &PreparedPart) {
+        self.update_locks(part, 1);
+        self.parts.insert(id, part);
+        self.advance(1, 1);
+    }
+
+    pub(super) fn remove_part(&mut self, id: TxnId) -> Option<PreparedPart> {
+        let part = self.parts.remove(&id)?;
+        self.update_locks(&part, -1);
+        self.advance(0, 1);
+        Some(part)
+    }
+
+    pub(super) fn mark_part(&mut self, id: TxnId, state: PartState) {
+        let Some(mut part) = self.parts.get(&id).filter(|part| part.state < state).cloned() else { return };
+        self.update_locks(&part, -1);
+        part.state = state;
+        self.update_locks(&part, 1);
+        self.parts.insert(id, &part);
+        self.drop_reservations(&part.txn.footprint());
+    }
+
+    fn update_locks(&mut self, part: &PreparedPart, change: isize) {
+        let keys = part.txn.footprint();
+        self.locks.update(&keys, change);
+        if part.state != PartState::Prepared {
+            self.overdue_locks.update(&keys, change);
+        }
+    }
+
+    /// Adds or renews a reservation. Returns false if it would wait for an overdue part.
+    pub(super) fn reserve(&mut self, age: Age, owner: &str, keys: Footprint, time_ms: u64) -> bool {
+        let renewal = self.reservations.remove(&age).map_or(time_ms, |previous| previous.renewal.wrapping_add(1));
+        if self.overdue_locks.conflicts_with(&keys) {
+            return false;
+        }
+        self.reservations.insert(age, &Reservation { owner: owner.to_owned(), keys, renewal });
+        while (self.reservations.len() > RESERVATIONS_MAX || self.reservations.size_bytes > RESERVATIONS_BYTES_MAX)
+            && let Some((&youngest, _)) = self.reservations.last_key_value()
+        {
+            self.reservations.remove(&youngest);
+        }
+        true
+    }
+
+    /// Drops the reservations that conflict with these keys.
+    pub(crate) fn drop_reservations(&mut self, keys: &Footprint) {
+        let conflicting = self.reservations.iter().filter(|(_, reservation)| reservation.keys.interferes(keys));
+        for age in conflicting.map(|(age, _)| *age).collect::<Vec<_>>() {
+            self.reservations.remove(&age);
+        }
+    }
+
+    pub(super) fn record_decision(&mut self, id: TxnId, decision: Decision) {
+        let number = self.summary().counter;
+        for vote in decision.votes() {
+            let first = self.unsettled.get(&vote.store).map_or(number, |(first, _)| *first);
+            self.unsettled.insert(vote.store, &(first, number));
+        }
+        self.advance(1, u64::from(!decision.votes().is_empty()));
+        self.outcomes.insert(id, &Outcome { number, decision });
+    }
+
+    /// Every commit below `counter` was prepared before the participant listed its parts, so it is resolved unless it is `held`.
+    pub(super) fn settle(&mut self, participant: StoreId, counter: u64, held: &[TxnId]) {
+        let Some((first, last)) = self.unsettled.remove(&participant) else { return };
+        let held_commits = held.iter().filter_map(|id| self.outcomes.get(id)).filter(|outcome| !outcome.decision.votes().is_empty());
+        let first = held_commits.map(|outcome| outcome.number).fold(counter, u64::min).max(first);
+        if first <= last {
+            self.unsettled.insert(participant, &(first, last));
+        }
+    }
+
+    fn is_settled(&self, outcome: &Outcome) -> bool {
+        outcome.decision.votes().iter().all(|vote| self.unsettled.get(&vote.store).is_none_or(|(first, _)| outcome.number < *first))
+    }
+
+    pub(super) fn forgettable_ids(&self, floor: u64) -> impl Iterator<Item = TxnId> {
+        self.outcomes.iter().take_while(move |(id, _)| id.ticket < floor).filter(|(_, outcome)| self.is_settled(outcome)).map(|(id, _)| *id)
+    }
+
+    pub(super) fn forget(&mut self, floor: u64) {
+        self.update_summary(|summary| summary.floor = floor.min(summary.counter).max(summary.floor));
+        for id in self.forgettable_ids(self.summary().floor).take(FORGOTTEN_OUTCOMES_MAX).collect::<Vec<_>>() {
+            self.outcomes.remove(&id);
+        }
+    }
+}
+
+/// The stored state.
+impl CrossState {
+    /// The size that counts towards the quota.
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.parts.size_bytes + self.outcomes.size_bytes
+    }
+
+    /// The sum of the entries' hashes, which is 0 outside a scope.
+    pub(crate) fn digest(&self) -> u64 {
+        let digests = [self.summary.digest, self.outcomes.digest, self.parts.digest, self.reservations.digest, self.unsettled.digest];
+        digests.into_iter().fold(0, u64::wrapping_add)
+    }
+
+    pub(crate) fn take_changes(&mut self, changes: &mut Vec<Change>) {
+        self.summary.take_changes(changes);
+        self.outcomes.take_changes(changes);
+        self.parts.take_changes(changes);
+        self.reservations.take_changes(changes);
+        self.unsettled.take_changes(changes);
+    }
+
+    pub(crate) fn state_entries(&self) -> Vec<(Bytes, Bytes)> {
+        let entries = self.summary.entries().chain(self.outcomes.entries()).chain(self.parts.entries());
+        let mut entries: Vec<_> = entries.chain(self.reservations.entries()).chain(self.unsettled.entries()).collect();
+        entries.sort_unstable();
+        entries
+    }
+
+    /// Loads an entry whose key is given without [`CROSS_PREFIX`].
+    pub(crate) fn load_entry(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
+        Ok(match key {
+            [SUMMARY] => self.summary.load(&[], value).map(drop),
+            [OUTCOMES, key @ ..] => self.outcomes.load(key, value).map(drop),
+            [PARTS, key @ ..] => self.parts.load(key, value).cloned().map(|part| self.update_locks(&part, 1)),
+            [RESERVATIONS, key @ ..] => self.reservations.load(key, value).map(drop),
+            [UNSETTLED, key @ ..] => self.unsettled.load(key, value).map(drop),
+            _ => return Err(Corrupt::new("stored state: unknown table of transactions")),
+        }?)
+    }
+}
+
+impl KeyLocks for CrossState {
+    fn is_locked(&self, keys: &Footprint) -> bool {
+        self.locks.conflicts_with(keys)
+    }
+
+    fn version(&self) -> u64 {
+        self.summary().version
+    }
+
+    fn reserve_command(&self, holder: u64, waiters: &mut dyn Iterator<Item = &Footprint>) -> Option<Bytes> {
+        let (mut keys, mut size_bytes) = (Footprint::NOTHING, 0);
+        for waiter in waiters.filter(|waiter| !self.overdue_locks.conflicts_with(waiter)) {
+            size_bytes += waiter.size_bytes();
+            if size_bytes > MEMBER_RESERVATION_BYTES_MAX || split_spans(waiter).0.contains(&ERASURE_MARKER) {
+                // The store would refuse a reservation of all keys while a part is overdue.
+                if !self.overdue_locks.conflicts_with(&all_keys_exclusively()) {
+                    keys = all_keys_exclusively();
+                }
+                break;
+            }
+            keys.join(waiter.clone());
+        }
+        keys.normalise();
+        (keys != Footprint::NOTHING).then(|| encode_for_member(&CrossCommand::ReserveKeys { nonce: holder.into(), keys }))
+    }
+
+    fn release_command(&self, holder: u64) -> Bytes {
+        encode_for_member(&CrossCommand::Release { age: Age::oldest(holder.into()) })
+    }
+}
+
+/// Reservations do not depend on the store's id.
+fn encode_for_member(command: &CrossCommand) -> Bytes {
+    command.encode(&Account::Node, StoreId { group: GroupId(0), history: Epoch(0) })
+}
