@@ -108,6 +108,13 @@ pub enum AdminRequest {
     RestoreNamespace(Box<crate::RestoreRequest>),
     /// Erases the copies that this namespace had before it was recovered or restored.
     ReleaseFormerCopies(String),
+    /// Makes a store join or leave a transaction scope.
+    SetTxnScope {
+        /// Its name.
+        name: String,
+        /// The scope; `None` to leave.
+        scope: Option<String>,
+    },
     /// Bootstraps the directory, if the cluster has none.
     Bootstrap,
     /// Reads a page of the audit log, from the entry with this index.
@@ -218,6 +225,7 @@ impl Directory {
             }
             AdminRequest::RestoreNamespace(request) => self.prepare_restore(&request, environment),
             AdminRequest::ReleaseFormerCopies(name) => self.prepare_release(name),
+            AdminRequest::SetTxnScope { name, scope } => self.prepare_txn_scope(&name, scope, environment),
             AdminRequest::DrainNode(name) => {
                 let state = self.require_node(&name)?.state;
                 let is_new_order = state == NodeState::Active || (state == NodeState::Draining && self.is_retiring(&name));
@@ -618,6 +626,9 @@ impl Directory {
                 unreachable.join(", ")
             )));
         }
+        if !force && namespace.is_live() {
+            self.check_drained(id, name)?;
+        }
         Ok(Command::Remove { id, frees_name: force })
     }
 }
@@ -675,6 +686,7 @@ wire_enum!(AdminRequest {
     70 => RecoverNamespace { id, name, source, ignores_quorum, wall_ms },
     71 => RestoreNamespace(request),
     72 => ReleaseFormerCopies(name),
+    110 => SetTxnScope { name, scope },
 });
 wire_struct!(NamespaceUpdate { placement, members, regions, observers, settings });
 wire_struct!(AdminReply { directory, directory_members, availability, plan, is_stale, configured_settings, outages, audit });

@@ -70,6 +70,12 @@ pub enum Command {
     RecordBackup { id: GroupId, region: String },
     /// Lets a recovered directory move and erase namespaces.
     ResumeAfterRecovery,
+    /// Orders a store to join or leave a transaction scope. From feature level 5, like the next two.
+    SetTxnScope { id: GroupId, scope: Option<String> },
+    /// Lists the scope of a restored store, unless it has an order.
+    AdoptTxnScope { id: GroupId, scope: String },
+    /// A store's leader has found the order of this version carried out, or not.
+    ReportTxnScope { id: GroupId, version: u64, is_applied: bool },
     /// Changes the operators.
     ChangeOperators(OperatorChange),
     /// An operator accesses a namespace's data through this node.
@@ -94,6 +100,9 @@ impl Command {
             | Self::Remove { id, .. }
             | Self::ConfirmErase { id, .. }
             | Self::AdoptPlacement { id, .. }
+            | Self::SetTxnScope { id, .. }
+            | Self::AdoptTxnScope { id, .. }
+            | Self::ReportTxnScope { id, .. }
             | Self::ReportProtection { id, .. }
             | Self::Erase { id, .. }
             | Self::RecordAccess { id, .. }
@@ -219,6 +228,10 @@ impl Directory {
                 self.nodes.get_mut(&node).ok_or(DirectoryError::Conflict)?.scrub_error = Some(reason)
             }
             Command::ResumeAfterRecovery => self.recovery.is_paused = false,
+            Command::SetTxnScope { id, scope } => self.order_txn_scope(id, scope)?,
+            Command::AdoptTxnScope { id, .. } if self.scope_order(id).is_some() => return Err(DirectoryError::Conflict),
+            Command::AdoptTxnScope { id, scope } => self.order_txn_scope(id, Some(scope))?,
+            Command::ReportTxnScope { id, version, is_applied } => self.confirm_txn_scope(id, version, is_applied)?,
             Command::ChangeOperators(change) => self.change_operators(change, author)?,
             Command::RecordAccess { id, node } => {
                 let name = self.namespaces.get(&id).ok_or(DirectoryError::Conflict)?.name.clone();
@@ -249,6 +262,7 @@ impl Directory {
             namespace.spec.put(&mut bytes);
         }
         self.successions.pending.keys().for_each(|id| id.put(&mut bytes));
+        self.scope_orders.values().for_each(|order| order.put(&mut bytes));
         concur_core::internal::fnv1a(bytes)
     }
 
@@ -593,4 +607,7 @@ wire_enum!(Command {
     100 => SetListed { name, is_listed },
     101 => RemoveRetired { name },
     102 => SpreadPrimary { id, nodes },
+    110 => SetTxnScope { id, scope },
+    111 => AdoptTxnScope { id, scope },
+    112 => ReportTxnScope { id, version, is_applied },
 });

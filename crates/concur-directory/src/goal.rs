@@ -36,6 +36,8 @@ pub enum Goal<'a> {
         /// Its [new id](crate::SuccessionView::id).
         id: GroupId,
     },
+    /// A store has joined its transaction scope, or has left it and finished its transactions.
+    TxnScopeApplied(&'a str),
     /// The reachable nodes have deleted a namespace's released copies.
     CopiesReleased(&'a str),
     /// A removed namespace is deleted, and scrubbed by every holder that can scrub.
@@ -92,6 +94,14 @@ impl Goal<'_> {
             }
             Self::NamespaceErased { name, id, force } => removal_progress(view, name, id, force),
             Self::NamespaceReplaced { name, id } => succession_progress(view, name, id),
+            Self::TxnScopeApplied(name) => match view.namespace(name).filter(|namespace| namespace.is_txn_scope_pending) {
+                Some(NamespaceView { outage: Some(outage), .. }) => Progress::Waiting(outage.message.clone()),
+                Some(NamespaceView { txn_scope: Some(scope), .. }) => Progress::Waiting(format!("{name} is joining the scope {scope}")),
+                Some(_) => {
+                    Progress::Waiting(format!("{name} waits until every namespace has finished its transactions; see `concur txn list`"))
+                }
+                None => Goal::NamespaceListed(name).progress(view),
+            },
             Self::CopiesReleased(name) => {
                 let mut leavers = view.namespace(name).into_iter().flat_map(|namespace| &namespace.leavers);
                 let awaited = leavers.find(|node| view.node(node).is_some_and(|node| node.is_reachable));
@@ -104,7 +114,7 @@ impl Goal<'_> {
     /// A sentence that says how to withdraw the operation, or why that is impossible.
     pub fn withdrawal(self, view: &ClusterView) -> Option<String> {
         let command = match self {
-            Self::Settled | Self::NamespaceListed(_) => return None,
+            Self::Settled | Self::NamespaceListed(_) | Self::TxnScopeApplied(_) => return None,
             Self::NodeRebuilt(name) => {
                 return (!view.node(name)?.has_joined).then(|| format!("To withdraw it, start {name} with its old data directory"));
             }

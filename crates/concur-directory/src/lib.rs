@@ -64,6 +64,7 @@ mod scrub;
 mod spec;
 mod state;
 mod succession;
+mod txn_scope;
 mod view;
 mod waits;
 mod withdrawal;
@@ -79,6 +80,7 @@ pub use audit::{
 pub use bootstrap::{Applicant, BootstrapRecord, BootstrapStep, EmptyNode, PollReplies, Presence};
 pub use cluster_identity::ClusterIdentity;
 pub use commands::{Command, GroupReport};
+pub use concur_peers::TRANSACTION_LEVEL;
 pub use directory_recovery::{DIRECTORY_HISTORY_MAX, DirectoryRecoveryPlan, DirectoryReport, plan_directory_recovery};
 pub use error::DirectoryError;
 pub use goal::{Goal, Progress};
@@ -97,10 +99,11 @@ pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
 pub use reconcile::{next_change, next_directory_change};
 pub use request::{DirectoryRequest, NewNamespace, NewNode};
 pub use spec::{NamespaceSettings, NamespaceSpec, Placement, RegionRule, Survival};
-pub use state::{Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, Region, UnscrubbedCopy};
+pub use state::{Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, Region, ScopeOrder, UnscrubbedCopy};
 pub use succession::{
     CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep, SuccessionView, Successions, clock_epoch,
 };
+pub use txn_scope::StoreFate;
 pub use view::{ClusterView, ErasureView, NamespaceState, NamespaceView, NodeView, RegionView};
 
 /// The name of the directory's group. No namespace can have it.

@@ -17,6 +17,8 @@ const PLACEMENTS_KEY: Bytes = Bytes::from_static(b"placements/1");
 const RECOVERY_KEY: Bytes = Bytes::from_static(b"directory/recovery/1");
 /// The key of the successions. It exists only while there are any.
 const SUCCESSIONS_KEY: Bytes = Bytes::from_static(b"successions/1");
+/// The key of the transaction scopes. It is absent until there are any.
+const SCOPES_KEY: Bytes = Bytes::from_static(b"txn-scopes/1");
 
 impl Command {
     /// Encodes the command for the log. With a [fingerprint](Directory::fingerprint), it applies only while that is unchanged.
@@ -74,6 +76,7 @@ impl StateMachine for Directory {
             .chain(listings)
             .chain(placements)
             .chain(successions)
+            .chain(self.scopes_entry().map(|(key, value)| Change { key, value: Some(value) }))
             .collect()
     }
 
@@ -84,7 +87,8 @@ impl StateMachine for Directory {
                 .map(|(number, block)| (block_key(number), block))
                 .chain(self.state_entries())
                 .chain(self.placements_entry())
-                .chain(self.successions_entry()),
+                .chain(self.successions_entry())
+                .chain(self.scopes_entry()),
         )
     }
 
@@ -105,6 +109,8 @@ impl StateMachine for Directory {
                 directory.previous_placements = Wire::from_bytes(&value)?;
             } else if key == SUCCESSIONS_KEY {
                 directory.successions = Wire::from_bytes(&value)?;
+            } else if key == SCOPES_KEY {
+                directory.scope_orders = Wire::from_bytes(&value)?;
             } else {
                 return Err(Corrupt::new("the directory's state has unknown entries"));
             }
@@ -121,6 +127,10 @@ impl Directory {
 
     fn successions_entry(&self) -> Option<(Bytes, Bytes)> {
         (self.successions != Successions::default()).then(|| (SUCCESSIONS_KEY, self.successions.to_bytes()))
+    }
+
+    fn scopes_entry(&self) -> Option<(Bytes, Bytes)> {
+        (!self.scope_orders.is_empty()).then(|| (SCOPES_KEY, self.scope_orders.to_bytes()))
     }
 
     fn state_entries(&self) -> impl Iterator<Item = (Bytes, Bytes)> {

@@ -131,6 +131,11 @@ impl DirectoryRequest {
         Self::new(AdminRequest::UpdateNamespace { name: name.into(), update })
     }
 
+    /// Makes a store join a scope, within which transactions may span namespaces, or with `None` leave its scope.
+    pub fn set_txn_scope(name: impl Into<String>, scope: Option<String>) -> Self {
+        Self::new(AdminRequest::SetTxnScope { name: name.into(), scope })
+    }
+
     /// Removes a namespace and erases its data. With `force`, its name is free at once, and unreachable nodes erase it when they return.
     pub fn remove_namespace(name: impl Into<String>, force: bool) -> Self {
         Self::new(AdminRequest::RemoveNamespace { name: name.into(), force })

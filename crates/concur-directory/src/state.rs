@@ -31,6 +31,8 @@ pub struct Directory {
     pub erasures: BTreeMap<u64, Erasure>,
     /// The recoveries and restores of namespaces. The directory's encoding omits them, because earlier releases decode it.
     pub successions: Successions,
+    /// The stores' transaction scopes. The directory's encoding omits them, because earlier releases decode it.
+    pub(crate) scope_orders: BTreeMap<GroupId, ScopeOrder>,
     /// The operators. The directory's encoding omits them, because clients receive it.
     pub operators: Operators,
     /// The audit log. The directory's encoding omits it, because it is stored in blocks and read in pages.
@@ -171,6 +173,17 @@ pub struct UnscrubbedCopy {
     pub namespace: String,
     /// The directory's version at the deletion.
     pub version: u64,
+}
+
+/// An order that a store join or leave a transaction scope.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ScopeOrder {
+    /// The scope; `None` to leave.
+    pub scope: Option<String>,
+    /// The directory's version at the order.
+    pub version: u64,
+    /// The group that has carried it out. A successor must confirm it again.
+    pub confirmed_by: Option<GroupId>,
 }
 
 /// An erasure of keys that waits for nodes.
@@ -354,6 +367,7 @@ impl Wire for Directory {
             recovery: _,
             previous_placements: _,
             listings: _,
+            scope_orders: _,
         } = self;
         version.put(out);
         regions.put(out);
@@ -389,5 +403,6 @@ wire_struct!(Namespace {
 wire_enum!(Lifecycle { 0 => Creating(commands), 1 => Ready, 2 => Erasing, 3 => Abandoned });
 wire_enum!(Holder { 0 => Founder, 1 => Member, 2 => Leaver(epoch), 3 => Diverged });
 wire_struct!(UnscrubbedCopy { namespace, version });
+wire_struct!(ScopeOrder { scope, version, confirmed_by });
 wire_struct!(Erasure { group, namespace, epoch, awaited });
 wire_struct!(RecoveryState { history, ancestors, is_paused, awaited_nodes, inherited_ids, ordered_rules });

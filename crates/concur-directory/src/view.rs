@@ -146,6 +146,10 @@ pub struct NamespaceView {
     pub outage: Option<Outage>,
     /// Whether it has auth enabled, as of a few seconds ago.
     pub is_protected: bool,
+    /// The scope within which its transactions may span namespaces.
+    pub txn_scope: Option<String>,
+    /// Whether it is still joining that scope, or leaving its last one.
+    pub is_txn_scope_pending: bool,
 }
 
 /// A namespace's stage of life.
@@ -322,6 +326,8 @@ impl AdminReply {
                 blocked: blocked.get(name).filter(|_| namespace.is_live()).cloned(),
                 outage: outages.get(&id).cloned(),
                 is_protected: namespace.is_protected,
+                txn_scope: directory.txn_scope(id).map(String::from),
+                is_txn_scope_pending: directory.is_txn_scope_pending(id),
             }
         };
         // A replaced group is shown as a part of its successor.
@@ -354,9 +360,15 @@ impl AdminReply {
             namespace: erasure.namespace.clone(),
             awaited: sorted(erasure.awaited.keys()),
         });
+        let mut successions = directory.succession_views(availability);
+        for succession in &mut successions {
+            let warning =
+                |scope| format!("a lost transaction stays applied in the rest of the scope {scope}; afterwards, check `concur txn list`");
+            succession.warnings.extend(directory.txn_scope(succession.id).map(warning));
+        }
         let regions = directory.regions.iter();
         ClusterView {
-            successions: directory.succession_views(availability),
+            successions,
             has_directory: !directory_members.members.is_empty(),
             is_stale: *is_stale,
             regions: regions

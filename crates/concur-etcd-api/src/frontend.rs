@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use concur_proto::concur::lock::v1::locks_server::LocksServer;
+use concur_proto::concur::txn::v1::transactions_server::TransactionsServer;
 use concur_proto::etcdserverpb::auth_server::AuthServer;
 use concur_proto::etcdserverpb::cluster_server::ClusterServer;
 use concur_proto::etcdserverpb::kv_server::KvServer;
@@ -56,6 +57,7 @@ struct Services {
     auth: AuthServer<Etcd>,
     lock: LockServer<Etcd>,
     locks: LocksServer<Etcd>,
+    transactions: TransactionsServer<Etcd>,
     election: ElectionServer<Etcd>,
     health: HealthServer<HealthService>,
 }
@@ -72,6 +74,7 @@ impl EtcdFrontend {
             auth: AuthServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             lock: LockServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             locks: LocksServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
+            transactions: TransactionsServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             election: ElectionServer::new(etcd.clone()).max_decoding_message_size(bytes_max).accept_compressed(Gzip),
             health: HealthServer::new(HealthService::Store(Box::new(etcd.clone())))
                 .max_decoding_message_size(bytes_max)
@@ -193,6 +196,7 @@ impl EtcdFrontend {
             Some("v3lockpb.Lock") => services.lock.clone().call(request),
             Some("v3electionpb.Election") => services.election.clone().call(request),
             Some("concur.lock.v1.Locks") => services.locks.clone().call(request),
+            Some("concur.txn.v1.Transactions") => services.transactions.clone().call(request),
             Some("grpc.health.v1.Health") => services.health.clone().call(request),
             _ if is_reflection_path(path) => handle_reflection(request),
             _ => {

@@ -154,14 +154,18 @@ impl Etcd {
     }
 
     /// If the request carries a read token, waits until this member has applied everything that the token covers.
-    async fn wait_for_read_token(&self, head: &Request<()>, context: &RequestContext) -> Result<Option<Box<ReadMetadata>>, Status> {
+    pub(super) async fn wait_for_read_token(
+        &self,
+        head: &Request<()>,
+        context: &RequestContext,
+    ) -> Result<Option<Box<ReadMetadata>>, Status> {
         let Some(read_metadata) = ReadMetadata::from_metadata(head.metadata())?.map(Box::new) else { return Ok(None) };
         Box::pin(self.wait_for_level(&read_metadata, Freshness::Causal, context)).await?;
         Ok(Some(read_metadata))
     }
 
     /// If the request carried read metadata, adds a token that covers the write.
-    async fn attach_write_token<A>(
+    pub(super) async fn attach_write_token<A>(
         &self,
         read_metadata: Option<Box<ReadMetadata>>,
         context: &RequestContext,
@@ -372,7 +376,7 @@ impl RangeStreamer {
 }
 
 /// Separates a request's metadata and extensions from its message.
-fn split_request<Q>(request: Request<Q>) -> (Request<()>, Q) {
+pub(super) fn split_request<Q>(request: Request<Q>) -> (Request<()>, Q) {
     let (metadata, extensions, message) = request.into_parts();
     (Request::from_parts(metadata, extensions, ()), message)
 }

@@ -45,6 +45,7 @@ mod request_context;
 mod snapshot;
 mod split_txn;
 pub mod storage_format;
+mod transactions;
 mod unary;
 mod wait_budget;
 mod wait_queue;
@@ -247,7 +248,12 @@ impl Etcd {
             return Box::pin(self.query_per_key(query, context)).await;
         }
         let account = context.account.clone();
-        match self.read(level, full_read_footprint(), context, move |kv| kv.serve_query_with_limit(&account, &query, bytes_max)).await? {
+        let footprint = match &query {
+            Query::Range(range) => range.footprint(),
+            Query::Txn(txn) => txn.footprint(),
+            _ => full_read_footprint(),
+        };
+        match self.read(level, footprint, context, move |kv| kv.serve_query_with_limit(&account, &query, bytes_max)).await? {
             Ok(Answer::Refused(error)) => Err(kv_error_status(error)),
             answer => Ok(answer),
         }

@@ -9,7 +9,6 @@ use crate::{Etcd, RequestContext, errors, kv_error_status, per_key, rejection_st
 use concur_core::Footprint;
 use concur_kv::lock::{AcquireCall, Acquisition, Claim, ClaimSearch, LeaderSearch, LockMode, Progress, Sequencer, Wakeup};
 use concur_kv::{Answer, Command, Compare, KvError, LeaseId, Query, RESPONSE_BYTES_MAX, Reply, Target, Txn, TxnReply};
-use concur_kv_service::full_read_footprint;
 use concur_kv_service::watch::WatchSpec;
 use concur_node::handle::Level;
 use concur_proto::concur::lock::v1 as pb;
@@ -343,7 +342,7 @@ impl Caller {
                 _ => Err(unexpected_reply()),
             };
         }
-        let footprint = if self.etcd.is_per_key() { Footprint::read(name.clone()) } else { full_read_footprint() };
+        let footprint = if self.etcd.is_per_key() { Footprint::read(name.clone()) } else { txn.footprint() };
         let (account, query) = (context.account.clone(), Query::Txn(txn));
         let read = move |kv: &concur_kv::Kv| kv.serve_query_with_limit(&account, &query, RESPONSE_BYTES_MAX);
         let (answer, epoch) = self.etcd.store.read_with_epoch(footprint, context.deadline, read).await.map_err(rejection_status)?;

@@ -19,6 +19,8 @@ mod range_budget;
 mod range_reader;
 mod request_meter;
 mod status;
+mod transaction_duties;
+mod transactions;
 
 pub use access_control::{AccessControl, ConfiguredSuperusers, is_auth_enabled};
 pub use access_log::AccessLog;
@@ -36,3 +38,5 @@ pub use protection::{Protection, QuorumCheck};
 pub use range_reader::RangeReader;
 pub use request_meter::{ReadSummary, RequestMeter, WriteSummary, range_fingerprint};
 pub use status::{auth_status, kv_error_status, oversized_status, paced, rejection_status, token_rejection_status};
+pub use transaction_duties::maintain_transactions;
+pub use transactions::{TransactionStore, cross_error_status};

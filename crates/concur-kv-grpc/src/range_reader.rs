@@ -4,7 +4,7 @@ use crate::range_budget::RangeCharge;
 use crate::status::{kv_error_status, oversized_status, rejection_status};
 use bytes::Bytes;
 use concur_kv::{Account, Kv, LazyRange, RangeQuery, Revision, SortTarget};
-use concur_kv_service::{StoreHandle, full_read_footprint};
+use concur_kv_service::StoreHandle;
 use concur_node::handle::Level;
 use std::time::Instant;
 use tonic::{Code, Status};
@@ -67,7 +67,7 @@ impl RangeReader<'_> {
         level: Level,
         charge: &mut RangeCharge,
     ) -> Result<LazyRange, Status> {
-        let (account, mut new_charge) = (self.account.clone(), std::mem::take(charge));
+        let (account, footprint, mut new_charge) = (self.account.clone(), query.footprint(), std::mem::take(charge));
         // The store's thread checks the budget, because it may answer many reads before their tasks run.
         let read_range = move |kv: &Kv| {
             if let Err(oversized) = kv.check_sort_size(&query) {
@@ -79,7 +79,7 @@ impl RangeReader<'_> {
             new_charge.check().map(|()| (range, new_charge))
         };
         let range;
-        (range, *charge) = self.store.read(level, full_read_footprint(), self.deadline, read_range).await.map_err(rejection_status)??;
+        (range, *charge) = self.store.read(level, footprint, self.deadline, read_range).await.map_err(rejection_status)??;
         Ok(range)
     }
 }

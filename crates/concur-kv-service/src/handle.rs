@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use concur_core::{Confirmation, Epoch, Footprint, ReadToken, Span, Wire};
+use concur_kv::cross_txn::CrossCommand;
 use concur_kv::{Command, Kv};
 use concur_peers::Change;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -140,9 +141,9 @@ impl StoreHandle {
     }
 
     /// The footprint for reading users, alarms or the membership. With per-key ordering a linearizable read through a callback covers one
-    /// key. Any key will do, because the commands that change this state conflict with all of them.
+    /// key. The commands that change this state conflict with every key, and the empty one is never locked.
     pub fn metadata_footprint(&self) -> Footprint {
-        if self.serving_state.is_per_key() { Footprint::read(Bytes::from_static(b"\0")) } else { full_read_footprint() }
+        if self.serving_state.is_per_key() { Footprint::read(Bytes::new()) } else { full_read_footprint() }
     }
 
     /// Runs an encoded query linearizably, and returns the encoded reply. With per-key ordering, only this can read several keys.
@@ -236,10 +237,13 @@ impl StoreHandle {
 
 /// Whether a command may grow the store. When the disk is full, other commands still succeed by using the reserve.
 pub(crate) fn needs_space(command: &Bytes) -> bool {
+    if let Some((_, _, command)) = CrossCommand::decode(command) {
+        return command.may_grow_store();
+    }
     Command::from_bytes(command).map_or(true, |command| command.may_grow_store())
 }
 
-/// The footprint of a read of the whole namespace. Every write takes the next revision, so a narrower footprint would not avoid conflicts.
+/// The footprint of a read that follows every write, but returns no key's value, and so waits for no transaction's locks.
 pub fn full_read_footprint() -> Footprint {
     Footprint::Spans { reads: vec![Span::From(Bytes::new())], writes: Vec::new() }
 }

@@ -4,6 +4,7 @@ use crate::auth_cache::TOKEN_TTL;
 use crate::handle::StoreHandle;
 use crate::loader::background_loader;
 use crate::tasks::{StoreTasks, StoreTasksOptions};
+use crate::transactions::ResolverTask;
 use crate::watch::{WatchHub, WatchLimits};
 use bytes::Bytes;
 use concur_core::{Corrupt, Ordering};
@@ -96,6 +97,7 @@ impl Kind for StoreKind {
             quota_bytes,
             state_file,
             last_alive_ms,
+            resolver: ResolverTask::new(context.config.election_timeout),
         });
         Some(Attachment { tasks: Box::new(tasks), service: Box::new(store) })
     }

@@ -20,6 +20,7 @@ mod root_inheritance;
 mod serving_state;
 mod status;
 mod tasks;
+mod transactions;
 pub mod watch;
 
 pub use auth_cache::{AuthCache, TOKEN_TTL};
@@ -28,6 +29,7 @@ pub use kind::{StoreOptions, store_kinds};
 pub use root_inheritance::{PASSWORD_HASH_BYTES, ROOT, ROOT_REFERENCE, reference_commands, root_hash};
 pub use serving_state::ServingState;
 pub use status::{Member, Status, alarm_name};
+pub use transactions::TransactionDuties;
 
 /// The version of etcd whose semantics the store implements.
 pub const ETCD_VERSION: &str = "3.7.0";

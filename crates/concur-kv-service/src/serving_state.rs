@@ -1,12 +1,13 @@
 //! `ServingState` holds what every request needs without a round trip to the driver: the leader, and whether requests are being served.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
 
 use crate::auth_cache::AuthCache;
+use crate::transactions::TransactionDuties;
 use concur_node::Identity;
 use concur_node::handle::MemberState;
 
@@ -34,6 +35,7 @@ pub struct ServingState {
     /// Whether commands that need disk space are rejected.
     is_disk_full: AtomicBool,
     auth: AuthCache,
+    transaction_duties: Mutex<TransactionDuties>,
 }
 
 impl ServingState {
@@ -45,6 +47,11 @@ impl ServingState {
     /// Whether commands that need disk space are rejected.
     pub fn is_disk_full(&self) -> bool {
         self.is_disk_full.load(Ordering::Relaxed)
+    }
+
+    /// The leader's work for transactions across namespaces.
+    pub fn transaction_duties(&self) -> MutexGuard<'_, TransactionDuties> {
+        self.transaction_duties.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets whether the disk is full.

@@ -12,9 +12,11 @@ use crate::per_key_maintenance::PerKeyMaintenance;
 use crate::root_inheritance::root_hash;
 use crate::serving_state::ServingState;
 use crate::status::alarm_name;
+use crate::transactions::{self, ResolverTask};
 use crate::watch::{WatchHub, WatchRequest};
 use bytes::Bytes;
 use concur_core::Wire;
+use concur_kv::cross_txn::CrossCommand;
 use concur_kv::{AlarmKind, AutoCompaction, Command, Kv, Retention};
 use concur_node::handle::GroupStatus;
 use concur_node::{GroupTasks, LocalReplica, Urgency};
@@ -48,6 +50,7 @@ pub(crate) struct StoreTasksOptions {
     pub(crate) state_file: PathBuf,
     /// When this node or its data was last known to be live. Leases cannot have been renewed since.
     pub(crate) last_alive_ms: u64,
+    pub(crate) resolver: ResolverTask,
 }
 
 /// The background tasks of a store.
@@ -187,6 +190,7 @@ impl GroupTasks<Kv> for StoreTasks {
             self.maintain_leases(local, now_ms, wall_ms);
             self.maintain_quota(local, now_ms);
             self.maybe_compact(local, now_ms);
+            self.options.resolver.tick(local, &mut self.options.serving_state.transaction_duties(), now_ms);
             if self.is_leader {
                 let commands = self.per_key_maintenance.due_commands(local.replica().machine(), now_ms);
                 commands.into_iter().for_each(|command| local.propose(command.by_node().to_bytes()));
@@ -200,7 +204,11 @@ impl GroupTasks<Kv> for StoreTasks {
     fn needs_ticks(&self, local: &LocalReplica<Kv>) -> bool {
         let kv = local.replica().machine();
         let has_frequent_compaction = self.auto_compaction.interval_ms().is_some_and(|interval_ms| interval_ms < PRECISE_COMPACTION_MS);
-        kv.next_expiry_ms().is_some() || kv.is_compacting() || self.options.watch_hub.has_streams() || has_frequent_compaction
+        kv.next_expiry_ms().is_some()
+            || kv.is_compacting()
+            || self.options.watch_hub.has_streams()
+            || has_frequent_compaction
+            || (self.is_leader && transactions::has_timers(kv))
     }
 
     fn has_pending_work(&self) -> bool {
@@ -219,6 +227,7 @@ impl GroupTasks<Kv> for StoreTasks {
         status.gauges.insert(GroupStatus::AUTH_ENABLED_GAUGE, u64::from(status.is_auth_enabled));
         status.root_hash = root_hash(machine.auth());
         status.warnings.extend(self.options.serving_state.port_error());
+        status.warnings.extend(transactions::lock_warnings(machine, &status.namespace));
         // Applied changes may not have reached the file yet.
         status.storage_bytes = std::fs::metadata(&self.options.state_file).map_or(0, |metadata| metadata.len()).max(store.used_bytes);
     }
@@ -235,6 +244,9 @@ impl GroupTasks<Kv> for StoreTasks {
     fn urgency(&self, command: &Bytes) -> Urgency {
         if Command::is_encoded_key_write(command) {
             return Urgency::Normal;
+        }
+        if let Some((_, _, command)) = CrossCommand::decode(command) {
+            return transactions::urgency_of(&command);
         }
         let urgency = |command: &Command| match command {
             Command::LeaseRenew { .. } => Urgency::Critical,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use concur_core::Wire;
+use concur_kv::cross_txn::CrossCommand;
 use concur_kv::{AuthCommand, Command, Query};
 use concur_peers::Change;
 use tonic::{Request, Status};
@@ -15,7 +16,7 @@ use tonic::{Request, Status};
 use super::NativeFrontend;
 use crate::tree_access::tree_of;
 pub(super) use concur_kv_grpc::is_auth_enabled;
-use concur_kv_grpc::{AdminScope, Protection, QuorumCheck, StoreAccess};
+use concur_kv_grpc::{AdminScope, Protection, QuorumCheck, StoreAccess, TransactionStore};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
@@ -100,10 +101,21 @@ impl NativeFrontend {
             return Ok(command);
         }
         reject_tree_request(group, &command)?;
+        if CrossCommand::is_encoded(&command) {
+            return Box::pin(self.transaction_command(group, credentials, &command)).await;
+        }
         if let Some(command) = decode_administrative(&command) {
             Box::pin(self.authorize_administrative(group, credentials, command)).await?;
         }
         concur_kv::command_with_account(&self.shared.access.identify(group, credentials).await?, &command).ok_or_else(embedded_user_error)
+    }
+
+    /// Replaces the sender and the store that a transaction's command names with the real ones.
+    async fn transaction_command(&self, group: &GroupEntry, credentials: &Credentials, command: &Bytes) -> Result<Bytes, Status> {
+        let account = self.shared.access.identify(group, credentials).await?;
+        let decoded = TransactionStore::of(group, self.shared.request_timeout).zip(CrossCommand::decode(command));
+        let (store, (_, _, command)) = decoded.ok_or_else(|| Status::invalid_argument("cannot decode the transaction's command"))?;
+        store.admit(&self.shared.directory, &account, &command).await
     }
 
     /// Applies the cluster's rules to a command that changes a store's users or its quota.

@@ -5,6 +5,7 @@
 //! need a member of the namespace. A change that continues in the background returns a handle (`operation`).
 
 mod cluster;
+mod cut;
 mod erasure;
 mod members;
 mod operation;
@@ -137,6 +138,11 @@ impl Admin for NativeFrontend {
         self.directory_call(&request).with_options(dry_run, include_cluster).release_former_copies(name).await
     }
 
+    async fn set_transaction_scope(&self, request: Request<pb::SetTransactionScopeRequest>) -> CallResult<pb::NamespaceResponse> {
+        let pb::SetTransactionScopeRequest { name, scope, dry_run, include_cluster } = request.get_ref().clone();
+        self.directory_call(&request).with_options(dry_run, include_cluster).set_txn_scope(name, scope).await
+    }
+
     async fn list_members(&self, request: Request<pb::ListMembersRequest>) -> CallResult<pb::Configuration> {
         self.handle_list_members(&request).await
     }
@@ -215,6 +221,10 @@ impl Admin for NativeFrontend {
 
     async fn confirm_backup(&self, request: Request<pb::ConfirmBackupRequest>) -> CallResult<pb::ConfirmBackupResponse> {
         self.handle_confirm_backup(request).await
+    }
+
+    async fn cut_backup(&self, request: Request<pb::CutBackupRequest>) -> CallResult<pb::CutBackupResponse> {
+        self.handle_cut_backup(request).await
     }
 
     async fn plan_restore(&self, request: Request<pb::RestoreTarget>) -> CallResult<pb::PlanRestoreResponse> {

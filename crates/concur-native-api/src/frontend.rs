@@ -1,5 +1,6 @@
 //! `NativeFrontend` is the state that all calls of the native API share.
 
+use crate::pinned_views::PinnedViews;
 use concur_core::{Freshness, Strategy};
 use concur_kv_grpc::AccessControl;
 use concur_node::Identity;
@@ -64,6 +65,7 @@ pub(crate) struct Shared {
     pub(crate) context: NativeContext,
     /// Allows one snapshot at a time, because each is a copy of the state.
     pub(crate) snapshot_permits: Arc<Semaphore>,
+    pub(crate) pinned_views: Arc<PinnedViews>,
 }
 
 impl std::ops::Deref for Shared {

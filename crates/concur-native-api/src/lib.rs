@@ -34,6 +34,7 @@ mod frontend;
 mod large_range;
 mod measurements;
 mod operators;
+mod pinned_views;
 mod probe;
 
 mod service;
@@ -61,6 +62,7 @@ use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, SessionId, Wire};
 use concur_directory::health::{open_cluster_warning, open_namespace_warning};
 use concur_kv::Command;
+use concur_kv::cross_txn::CrossCommand;
 use concur_node::handle::{ClientId, GroupStatus, MemberStatus, ReadOptions, TokenRequest};
 use concur_node::{GroupEntry, Identity};
 use concur_peers::{Change, Outcome};
@@ -83,7 +85,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl NativeFrontend {
     pub(crate) fn new(context: NativeContext) -> Self {
-        Self { shared: Arc::new(Shared { context, snapshot_permits: Arc::new(Semaphore::new(1)) }) }
+        Self { shared: Arc::new(Shared { context, snapshot_permits: Arc::new(Semaphore::new(1)), pinned_views: Arc::default() }) }
     }
 
     #[allow(clippy::result_large_err)]
@@ -174,7 +176,10 @@ impl Concur for NativeFrontend {
         let busy_status =
             || Status::resource_exhausted("this node is sending another snapshot; retry when it has finished, or use another member");
         let permit = self.shared.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy_status())?;
-        let source = handle.snapshot_source(CATCH_UP_TIMEOUT).await.map_err(rejection_status)?;
+        let source = match metadata.get(concur_proto::metadata::CUT) {
+            Some(cut) => snapshot::Source::Pinned(self.shared.pinned_views.get(group.id, cut.to_str().unwrap_or_default())?),
+            None => snapshot::Source::Current(handle.snapshot_source(CATCH_UP_TIMEOUT).await.map_err(rejection_status)?),
+        };
         // The member may have learnt only while it caught up that auth is enabled.
         if !was_protected && is_auth_enabled(&group) {
             caller = authorize().await?;
@@ -226,7 +231,7 @@ impl Concur for NativeFrontend {
             return Err(Status::invalid_argument("the client has already acknowledged the reply to this command"));
         }
         let timeout = self.timeout(request.deadline_ms);
-        if is_overdue(timeout) && !is_lease_renewal(&group, &request.command) {
+        if is_overdue(timeout) && !is_urgent(&group, &request.command) {
             return Err(overdue_status(meter));
         }
         let deadline = Instant::now() + timeout;
@@ -484,9 +489,10 @@ fn parse_token(bytes: &Bytes) -> Result<ReadToken, Status> {
     ReadToken::from_bytes(bytes).map_err(|_| Status::invalid_argument("the token is damaged: send it back unmodified"))
 }
 
-/// Whether a command renews leases of a store. Such a command is served however late it is.
-fn is_lease_renewal(group: &GroupEntry, command: &Bytes) -> bool {
-    store_of(group).is_some() && matches!(Command::from_bytes(command), Ok(Command::LeaseRenew { .. }))
+/// Whether a command renews a store's leases or ends a transaction. Such a command is served however late it is.
+fn is_urgent(group: &GroupEntry, command: &Bytes) -> bool {
+    let ends_transaction = || CrossCommand::decode(command).is_some_and(|(_, _, command)| !command.may_grow_store());
+    store_of(group).is_some() && (matches!(Command::from_bytes(command), Ok(Command::LeaseRenew { .. })) || ends_transaction())
 }
 
 fn overdue_status(meter: RequestMeter<'_>) -> Status {

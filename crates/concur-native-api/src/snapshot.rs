@@ -2,6 +2,7 @@
 
 use crate::NativeFrontend;
 use crate::access::credentials_of;
+use crate::pinned_views::SharedView;
 use concur_core::GroupId;
 use concur_http::chunked_response::{self, ProducerError};
 use concur_kv_grpc::{AdminScope, BackupRecorder, check_namespace_id, directory_error_status};
@@ -34,17 +35,27 @@ pub(super) struct SnapshotOrigin {
     pub(super) namespace: String,
 }
 
+/// The state that a snapshot has.
+pub(super) enum Source {
+    Current(SnapshotSource),
+    Pinned(SharedView),
+}
+
 /// Starts the stream. The permit is released when the last chunk has been sent.
 pub(super) fn stream(
     origin: SnapshotOrigin,
-    source: SnapshotSource,
+    source: Source,
     permit: OwnedSemaphorePermit,
     recorder: BackupRecorder,
 ) -> ReceiverStream<Result<pb::SnapshotPart, Status>> {
-    let is_caught_up = source.caught_up;
+    let is_caught_up = !matches!(&source, Source::Current(source) if !source.caught_up);
     let to_chunk = move |payload| pb::SnapshotPart { payload, caught_up: is_caught_up };
     chunked_response::stream(permit, to_chunk, move |out| {
-        let view = source.view().map_err(engine_failure)?;
+        let view = match source {
+            Source::Current(source) => SharedView::new(source.view().map_err(engine_failure)?.into()),
+            Source::Pinned(view) => view,
+        };
+        let view = view.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let mark = [&view.mark[..], NAME_SEPARATOR, origin.namespace.as_bytes()].concat().into();
         let header = SnapshotHeader { cluster: origin.cluster, node: origin.node, group: origin.group, mark };
         let mut writer = SnapshotWriter::new(out, &header).map_err(snapshot_failure)?;

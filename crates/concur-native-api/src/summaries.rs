@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use concur_core::Wire;
+use concur_kv::cross_txn::CrossCommand;
 use concur_kv::{Answer, Command, Query, Reply};
 use concur_kv_grpc::{ReadSummary, WriteSummary, range_fingerprint};
 use concur_kv_service::StoreHandle;
@@ -11,8 +12,8 @@ use concur_node::GroupEntry;
 pub(crate) fn summarize_command(group: &GroupEntry, command: &Bytes) -> Option<WriteSummary> {
     match group.service::<StoreHandle>() {
         Some(_) if Command::is_encoded_key_write(command) => WriteSummary::of(&Command::from_bytes(command).ok()?),
-        Some(_) => None,
-        None => Some(WriteSummary::of_size(command.len())),
+        Some(_) if !CrossCommand::is_encoded(command) => None,
+        _ => Some(WriteSummary::of_size(command.len())),
     }
 }
 

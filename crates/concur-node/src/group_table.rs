@@ -4,14 +4,20 @@ use crate::group_view::GroupView;
 use crate::handle::{AnyHandle, Handle};
 #[cfg(feature = "serve")]
 use crate::recorders::RequestRecorder;
+use bytes::Bytes;
 use concur_core::{GroupId, StateMachine};
 use concur_directory::NamespaceSettings;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// Answers another namespace's request to a group, within a timeout.
+pub type GroupCallHandler = fn(Arc<GroupEntry>, Bytes, Duration) -> Pin<Box<dyn Future<Output = Option<Bytes>> + Send>>;
 
 /// A node's running groups, by namespace. Clones share the table, which changes as groups start and stop.
 ///
@@ -20,6 +26,7 @@ use tokio::sync::watch;
 pub struct Groups {
     entries: Arc<RwLock<BTreeMap<String, Arc<GroupEntry>>>>,
     changes: watch::Sender<()>,
+    pub(crate) call_handler: Arc<OnceLock<GroupCallHandler>>,
 }
 
 impl Groups {

@@ -29,6 +29,8 @@ pub mod ensemble;
 mod error;
 pub mod etcd_guard;
 mod frontend;
+#[cfg(feature = "serve")]
+mod group_call;
 mod group_table;
 mod group_view;
 pub mod handle;
@@ -74,7 +76,7 @@ pub use driver::{GroupTasks, LocalReplica, Urgency};
 pub use error::AuthSetupError;
 pub use error::{NodeError, io};
 pub use frontend::{Frontend, FrontendContext};
-pub use group_table::{GroupEntry, Groups};
+pub use group_table::{GroupCallHandler, GroupEntry, Groups};
 pub use group_view::GroupView;
 pub use ids::{Identity, group_id, is_directory_id};
 pub use kind::{Attachment, EntryScan, EntryVisitor, GroupContext, Kind, Kinds};

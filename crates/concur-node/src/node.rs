@@ -235,6 +235,7 @@ impl Node {
                         .or_else(|| directory.handle_protection_query(path))
                         .or_else(|| directory.handle_recovery_query(path))
                         .or_else(|| directory.handle_settings_query(path))
+                        .or_else(|| directory.handle_group_call(path))
                 };
                 let service = crate::peer_queries::QueryRouter { queries, peers: acceptor };
                 let service = crate::enrolment::EnrolmentRouter { directory: self.directory.clone(), next: service };

@@ -25,6 +25,8 @@ pub mod metadata {
     pub const REASON: &str = "concur-reason";
     /// In an error of a node that is not a member of the namespace: the members' client URLs, separated by commas.
     pub const MEMBERS: &str = "concur-members";
+    /// In a request for a snapshot: the cut whose pinned state it saves.
+    pub const CUT: &str = "concur-cut";
 }
 
 /// etcd's v3 API: key-value, watch, lease, cluster, maintenance and auth services.
@@ -84,6 +86,14 @@ pub mod concur {
         #[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
         pub mod v1 {
             include!("generated/concur.lock.v1.rs");
+        }
+    }
+    /// The service for transactions across namespaces.
+    pub mod txn {
+        /// Version 1 of the transaction service.
+        #[allow(missing_docs, clippy::all, clippy::pedantic, unreachable_pub)]
+        pub mod v1 {
+            include!("generated/concur.txn.v1.rs");
         }
     }
     /// The peer protocol between nodes.

@@ -10,7 +10,7 @@ use concur_http::{
     CallFuture, Dispatch, Http2Service, HttpRules, Listeners, RequestBody, RequestMemoryBudget, Responder, ResponseFuture, ServeLimits,
     client_limits,
 };
-use concur_kv_grpc::{AccessControl, ConfiguredSuperusers, Namespaces};
+use concur_kv_grpc::{AccessControl, ConfiguredSuperusers, Namespaces, maintain_transactions};
 use concur_kv_service::auth::Authenticator;
 use concur_native_api::{ConfiguredTrees, NativeContext, NativeService, RegionCatalog};
 use concur_node::{AuthSetupError, Frontend, FrontendContext, NodeConfig, NodeError, io};
@@ -105,7 +105,7 @@ impl Frontend for ClientFrontend {
         let (mirror_access, mut mirror_close_signal) = (access.clone(), close_signal.clone());
         tasks.spawn(async move {
             tokio::select! {
-                _ = async { tokio::join!(mirror_access.maintain_operator_mirror(), cleanup) } => {}
+                _ = async { tokio::join!(mirror_access.maintain_operator_mirror(), maintain_transactions(&mirror_access), cleanup) } => {}
                 _ = mirror_close_signal.wait_for(|is_closing| *is_closing) => {}
             }
         });

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 const PROTO_CRATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/concur-proto");
-const PROTOS: [&str; 11] = [
+const PROTOS: [&str; 12] = [
     "etcd/kv.proto",
     "etcd/auth.proto",
     "etcd/lease.proto",
@@ -16,6 +16,7 @@ const PROTOS: [&str; 11] = [
     "etcd/lock.proto",
     "etcd/election.proto",
     "concur/concur.proto",
+    "concur/txn.proto",
     "concur/lock.proto",
     "concur/admin.proto",
     "concur/peer.proto",

@@ -36,6 +36,8 @@ fn cluster_round_trips() {
     };
     let namespace = |state: i32| pb::Namespace {
         former_holders: vec!["n7".into()],
+        txn_scope: Some("bank".into()),
+        is_txn_scope_pending: true,
         source_node: Some("n8".into()),
         name: "a".into(),
         id: 7,

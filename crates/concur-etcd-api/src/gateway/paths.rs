@@ -36,6 +36,7 @@ const MAINTENANCE: &str = "etcdserverpb.Maintenance";
 const AUTH: &str = "etcdserverpb.Auth";
 const LOCK: &str = "v3lockpb.Lock";
 const LOCKS: &str = "concur.lock.v1.Locks";
+const TRANSACTIONS: &str = "concur.txn.v1.Transactions";
 const ADMIN: &str = "concur.admin.v1.Admin";
 const ELECTION: &str = "v3electionpb.Election";
 
@@ -104,6 +105,15 @@ pub const GATEWAY_PATHS: &[(&str, &str, &str)] = &[
     ("concur/locks/resign", LOCKS, "Resign"),
     ("concur/locks/leader", LOCKS, "Leader"),
     ("concur/locks/observe", LOCKS, "Observe"),
+    ("concur/txn/begin", TRANSACTIONS, "Begin"),
+    ("concur/txn/prepare", TRANSACTIONS, "Prepare"),
+    ("concur/txn/commit", TRANSACTIONS, "Commit"),
+    ("concur/txn/abort", TRANSACTIONS, "Abort"),
+    ("concur/txn/resolve", TRANSACTIONS, "Resolve"),
+    ("concur/txn/reserve", TRANSACTIONS, "Reserve"),
+    ("concur/txn/release", TRANSACTIONS, "Release"),
+    ("concur/txn/list", TRANSACTIONS, "ListParts"),
+    ("concur/txn/recover", TRANSACTIONS, "RecoverPart"),
     ("concur/admin/login", ADMIN, "Login"),
     ("concur/admin/locate", ADMIN, "Locate"),
     ("concur/admin/status", ADMIN, "Status"),
@@ -126,6 +136,7 @@ pub const GATEWAY_PATHS: &[(&str, &str, &str)] = &[
     ("concur/admin/namespace/cancel", ADMIN, "CancelNamespaceChange"),
     ("concur/admin/namespace/recover", ADMIN, "RecoverNamespace"),
     ("concur/admin/namespace/release", ADMIN, "ReleaseFormerCopies"),
+    ("concur/admin/namespace/txn-scope", ADMIN, "SetTransactionScope"),
     ("concur/admin/member/list", ADMIN, "ListMembers"),
     ("concur/admin/member/add", ADMIN, "AddMember"),
     ("concur/admin/member/remove", ADMIN, "RemoveMember"),
@@ -140,6 +151,7 @@ pub const GATEWAY_PATHS: &[(&str, &str, &str)] = &[
     ("concur/admin/scrub", ADMIN, "Scrub"),
     ("concur/admin/audit/list", ADMIN, "ListAuditEntries"),
     ("concur/admin/backup/confirm", ADMIN, "ConfirmBackup"),
+    ("concur/admin/backup/cut", ADMIN, "CutBackup"),
     ("concur/admin/restore/plan", ADMIN, "PlanRestore"),
     ("concur/admin/restore/upload", ADMIN, "RestoreNamespace"),
     ("concur/admin/restore/get", ADMIN, "GetRestore"),
@@ -165,7 +177,7 @@ mod tests {
             assert!(find_route(&format!("/v3/{path}")).is_some_and(|route| route.path == format!("/{service}/{method}")), "{path}");
         }
         let routed_methods: BTreeSet<String> = GATEWAY_PATHS.iter().map(|(_, service, method)| format!("{service}/{method}")).collect();
-        let services = [KV, LEASE, CLUSTER, MAINTENANCE, AUTH, LOCK, LOCKS, ADMIN, ELECTION, "etcdserverpb.Watch"];
+        let services = [KV, LEASE, CLUSTER, MAINTENANCE, AUTH, LOCK, LOCKS, TRANSACTIONS, ADMIN, ELECTION, "etcdserverpb.Watch"];
         for service in services {
             let service = DESCRIPTOR_POOL.as_ref().unwrap().get_service_by_name(service).unwrap();
             for method in service.methods() {

@@ -85,6 +85,9 @@ fn write_buckets<W: Write>(mut writer: Writer<W>, view: &StateView, metadata: &E
     for entry in view.entries()? {
         let (key, value) = entry?;
         let Some(key) = machine_key(&key) else { continue };
+        if concur_kv::cross_txn::is_omitted_from_export(&key)? {
+            continue;
+        }
         match PortableEntry::read(&key, &value)? {
             PortableEntry::Auth(entry) => auth.push(entry),
             PortableEntry::Lease(lease) => leases.push(lease),

@@ -12,7 +12,7 @@ pub fn all_keys() -> Footprint {
 }
 
 /// The reservation that refuses every part.
-pub(super) fn all_keys_exclusively() -> Footprint {
+pub fn all_keys_exclusively() -> Footprint {
     Footprint::Spans { reads: Vec::new(), writes: vec![whole_store()] }
 }
 

@@ -196,6 +196,16 @@ impl DirectoryCall<'_> {
         Ok(self.describe_namespace(name, id?, NamespaceGoal::Release, view))
     }
 
+    pub(super) async fn set_txn_scope(&self, name: String, scope: String) -> CallResult<pb::NamespaceResponse> {
+        if requested_namespace_id(self.headers, None)?.is_some() {
+            self.find_namespace(&self.list().await?, &name)?;
+        }
+        let view =
+            self.send(AdminRequest::SetTxnScope { name: name.clone(), scope: Some(scope).filter(|scope| !scope.is_empty()) }).await?;
+        let id = self.find_namespace(&view, &name)?.id;
+        Ok(self.describe_namespace(name, id, NamespaceGoal::TxnScope, view))
+    }
+
     pub(super) async fn list_audit_entries(&self, offset: u64, limit: u32) -> CallResult<pb::ListAuditEntriesResponse> {
         let mut reply = self.request(AdminRequest::ReadAudit(offset), false).await?;
         let (page, limit) = (std::mem::take(&mut reply.audit), if limit == 0 { usize::MAX } else { limit as usize });

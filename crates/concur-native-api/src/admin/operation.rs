@@ -31,6 +31,8 @@ pub(super) enum NamespaceGoal {
     Replacement,
     /// The reachable nodes have deleted its former copies.
     Release,
+    /// It has joined or left its transaction scope.
+    TxnScope,
     /// A member that is joining in this epoch votes.
     Promotion {
         epoch: u64,
@@ -51,6 +53,7 @@ impl OperationHandle {
             ("place", &[name, id, placement]) => namespace(name, id, NamespaceGoal::Placement(placement.parse().ok()?)),
             ("replace", &[name, id]) => namespace(name, id, NamespaceGoal::Replacement),
             ("release", &[name, id]) => namespace(name, id, NamespaceGoal::Release),
+            ("scope", &[name, id]) => namespace(name, id, NamespaceGoal::TxnScope),
             ("remove", &[name, id]) => namespace(name, id, NamespaceGoal::Removal),
             ("promote", &[name, id, epoch, member]) => {
                 namespace(name, id, NamespaceGoal::Promotion { epoch: epoch.parse().ok()?, member: member.into() })
@@ -87,6 +90,7 @@ impl OperationHandle {
                 NamespaceGoal::Removal => Goal::NamespaceErased { name, id: *id, force: false },
                 NamespaceGoal::Replacement => Goal::NamespaceReplaced { name, id: *id },
                 NamespaceGoal::Release => Goal::CopiesReleased(name),
+                NamespaceGoal::TxnScope => Goal::TxnScopeApplied(name),
                 NamespaceGoal::Promotion { .. } => Goal::NamespaceListed(name),
             },
             Self::Erasure { id, .. } => Goal::KeysScrubbed(*id),
@@ -147,6 +151,7 @@ impl fmt::Display for OperationHandle {
                 NamespaceGoal::Placement(placement_id) => write!(f, "place/{name}/{id}/{placement_id}"),
                 NamespaceGoal::Replacement => write!(f, "replace/{name}/{id}"),
                 NamespaceGoal::Release => write!(f, "release/{name}/{id}"),
+                NamespaceGoal::TxnScope => write!(f, "scope/{name}/{id}"),
                 NamespaceGoal::Removal => write!(f, "remove/{name}/{id}"),
                 NamespaceGoal::Promotion { epoch, member } => write!(f, "promote/{name}/{id}/{epoch}/{member}"),
             },

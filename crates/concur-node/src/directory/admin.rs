@@ -46,6 +46,17 @@ impl DirectoryHandle {
         Some(self.refresh(&copy).await.unwrap_or(copy))
     }
 
+    /// The current directory, if it has a quorum.
+    pub async fn current_copy(&self) -> Option<Arc<Directory>> {
+        self.refresh(&self.local_copy()?).await.ok()
+    }
+
+    /// Executes a command of the cluster itself that needs this feature level. Returns whether it has succeeded.
+    pub async fn report(&self, command: Command, level: u32) -> bool {
+        let Ok(handle) = self.0.handle() else { return false };
+        handle.status().await.is_ok_and(|status| status.configuration.level >= level) && self.0.execute(command, None).await.is_ok()
+    }
+
     /// The id of the primary namespace. The directory overrides this node's configuration, which for a joined node may lack it.
     pub fn primary_group(&self) -> GroupId {
         let listed_id = self.local_copy().and_then(|directory| Some(directory.primary_namespace()?.0));
@@ -342,6 +353,11 @@ fn check_custom_settings(directory: &Directory, request: &AdminRequest) -> Resul
         AdminRequest::UpdateNamespace { name, update }
         | AdminRequest::ChangeNamespace { name, change: NamespaceChange::Update(update), .. } => {
             (name, directory.namespace(name).map(|(_, namespace)| &namespace.configuration.kind), &update.settings)
+        }
+        AdminRequest::SetTxnScope { name, scope: Some(_) } => {
+            return Err(DirectoryError::Invalid(format!(
+                "the namespace `{name}` is not a key-value store, so it cannot join a transaction scope"
+            )));
         }
         _ => return Ok(()),
     };

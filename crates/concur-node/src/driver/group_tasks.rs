@@ -16,6 +16,8 @@ pub enum Urgency {
     Paced,
     /// Like `PromptReply`, but it overtakes ordinary writes and is not rejected because of their load.
     Critical,
+    /// Like `Critical`, but its reply waits for the other members like that of an ordinary write.
+    CriticalWrite,
 }
 
 /// The background tasks that a group's state machine needs in addition to the replica.

@@ -11,7 +11,9 @@ use crate::handle::{Answer, ConfirmedResult, ReadCallback, SnapshotSource, Token
 use crate::ids::Identity;
 use crate::peers::{Attributes, GroupListing, LocalIdentity};
 use bytes::Bytes;
-use concur_core::{Confirmation, Epoch, Footprint, Freshness, GroupId, Ordering, Position, ReadToken, ReplicaId, ReplicaSet, StateMachine};
+use concur_core::{
+    Confirmation, Epoch, Footprint, Freshness, GroupId, Ordering, Position, ReadToken, ReplicaId, ReplicaSet, Span, StateMachine,
+};
 use concur_directory::NamespaceSettings;
 use concur_peers::Configuration;
 use concur_replica::{
@@ -59,7 +61,7 @@ pub struct LocalReplica<M> {
     /// Requests that the driver must pass to the engine.
     pub(crate) engine_requests: Vec<EngineRequest>,
     /// Each request's waiter, with its query if this driver evaluates it.
-    waiters: Slab<(Waiter<M>, Option<Bytes>)>,
+    waiters: Slab<(Waiter<M>, Option<Bytes>, Option<Box<LockCheck>>)>,
     /// The reads whose level is reached. They wait for their turn, and until a partly applied command is complete.
     ready_reads: VecDeque<ReadyRead<M>>,
     request_timeout: Duration,
@@ -74,6 +76,14 @@ struct ReadyRead<M> {
     query: Option<Bytes>,
     level: Level,
     ready_at: Instant,
+    lock_check: Option<Box<LockCheck>>,
+}
+
+/// The keys of a strong read, which must still be unlocked when it is evaluated. One key needs no check: its value was current when it
+/// was locked, which was during the read.
+struct LockCheck {
+    footprint: Footprint,
+    deadline: Instant,
 }
 
 /// The recipient of a request's response.
@@ -258,6 +268,7 @@ impl<M: StateMachine> LocalReplica<M> {
             Urgency::PromptReply => (Priority::Normal, false),
             Urgency::Paced => (Priority::Maintenance, false),
             Urgency::Critical => (Priority::High, false),
+            Urgency::CriticalWrite => (Priority::High, self.executes_everywhere),
         };
         let options = CommandOptions { priority, client, executes_everywhere };
         self.submit(waiter, request, |request_id, request| Event::Command { request_id, request, options });
@@ -277,7 +288,15 @@ impl<M: StateMachine> LocalReplica<M> {
             Request::Read { query, .. } => query.take(),
             _ => None,
         };
-        let request_id = RequestId(self.waiters.insert((waiter, query)) as u64);
+        let lock_check = match &request {
+            Request::Read { consistency: Consistency::Strong, footprint: footprint @ Footprint::Spans { reads, .. }, timeout, .. }
+                if !matches!(reads[..], [Span::Key(_)]) =>
+            {
+                Some(Box::new(LockCheck { footprint: footprint.clone(), deadline: self.now + *timeout }))
+            }
+            _ => None,
+        };
+        let request_id = RequestId(self.waiters.insert((waiter, query, lock_check)) as u64);
         self.enqueue_event(into_event(request_id, request));
     }
 
@@ -286,10 +305,10 @@ impl<M: StateMachine> LocalReplica<M> {
         let mut unconfirmed_members = output.unconfirmed_members.drain(..).peekable();
         for (request_id, response) in output.replies.drain(..) {
             let unconfirmed = unconfirmed_members.next_if(|(id, _)| *id == request_id);
-            let Some((waiter, query)) = self.waiters.try_remove(request_id.0 as usize) else { continue };
+            let Some((waiter, query, lock_check)) = self.waiters.try_remove(request_id.0 as usize) else { continue };
             match response {
                 Ok(reply) if query.is_some() || matches!(waiter, Waiter::ReadCallback(_)) => {
-                    self.ready_reads.push_back(ReadyRead { waiter, query, level: reply.stamp.level, ready_at: Instant::now() })
+                    self.ready_reads.push_back(ReadyRead { waiter, query, level: reply.stamp.level, ready_at: Instant::now(), lock_check })
                 }
                 _ => self.respond(waiter, response, unconfirmed.map(|(_, members)| self.confirmation(members))),
             }
@@ -303,13 +322,21 @@ impl<M: StateMachine> LocalReplica<M> {
         !self.ready_reads.is_empty()
     }
 
-    /// Evaluates one step's share of the ready reads. A later state satisfies every level that an earlier one did.
+    /// Evaluates one step's share of the ready reads. A later state satisfies every level that an earlier one did, unless it has
+    /// new locks.
     fn serve_ready_reads(&mut self) {
         let (started_at, stamp, mut reply_bytes) = (Instant::now(), self.replica.current_stamp(), 0);
-        while let Some(ReadyRead { waiter, query, level, ready_at }) = self.ready_reads.pop_front() {
+        while let Some(ReadyRead { waiter, query, level, ready_at, lock_check }) = self.ready_reads.pop_front() {
             let is_abandoned = matches!(&waiter, Waiter::Token(waiter) if waiter.reply.is_closed());
             if is_abandoned || started_at > ready_at + self.request_timeout {
                 self.respond(waiter, Err(Refused::Expired), None);
+                continue;
+            }
+            if let Some(check) =
+                lock_check.filter(|check| self.replica.machine().locks().is_some_and(|locks| locks.is_locked(&check.footprint)))
+            {
+                let timeout = self.time_left(check.deadline);
+                self.submit_request(waiter, Request::Read { consistency: Consistency::Strong, footprint: check.footprint, query, timeout });
                 continue;
             }
             let body = query.map(|query| self.replica.machine().query(&query)).unwrap_or_default();
@@ -368,7 +395,7 @@ impl<M: StateMachine> LocalReplica<M> {
 
     /// Submits a linearizable read without a query, whose response is delivered like that of [`submit_for_tasks`](Self::submit_for_tasks).
     pub fn probe_quorum_for_tasks(&mut self, tag: u64, timeout: Duration) {
-        let (consistency, footprint) = (Consistency::Strong, Footprint::read(Bytes::from_static(b"health")));
+        let (consistency, footprint) = (Consistency::Strong, Footprint::read(Bytes::new()));
         self.submit_request(Waiter::Tasks { tag, is_from_client: false }, Request::Read { consistency, footprint, query: None, timeout });
     }
 
@@ -376,6 +403,11 @@ impl<M: StateMachine> LocalReplica<M> {
     pub fn reject_for_disk(&mut self, tag: u64) {
         self.cached_status.rejected_by_disk += 1;
         self.task_responses.push((tag, Err(Refused::Busy)));
+    }
+
+    /// The group's id.
+    pub fn id(&self) -> GroupId {
+        self.id
     }
 
     /// The group's namespace.

@@ -30,7 +30,7 @@ pub trait AnyHandle: Any + Send + Sync {
     fn change(&self, change: Change, timeout: Duration) -> BoxFuture<Answer>;
     fn change_in_epoch(&self, epoch: Epoch, change: Change, timeout: Duration) -> BoxFuture<Answer>;
     fn snapshot_source(&self, timeout: Duration) -> BoxFuture<Result<SnapshotSource, Refused>>;
-    /// Performs a linearizable read of one key, which needs a quorum even in a group that is ordered per key.
+    /// Performs a linearizable read of the empty key, which needs a quorum even in a group that is ordered per key, and is never locked.
     fn probe_quorum(&self, timeout: Duration) -> BoxFuture<Result<(), Refused>>;
 }
 
@@ -89,7 +89,7 @@ impl<M: StateMachine> AnyHandle for Handle<M> {
     }
 
     fn probe_quorum(&self, timeout: Duration) -> BoxFuture<Result<(), Refused>> {
-        let (handle, footprint) = (self.clone(), Footprint::read(Bytes::from_static(b"health")));
+        let (handle, footprint) = (self.clone(), Footprint::read(Bytes::new()));
         Box::pin(async move { handle.read_with(Level::Strong, footprint, timeout, |_| ()).await.map(drop) })
     }
 }

@@ -699,6 +699,11 @@ pub struct Namespace {
     /// The node from whose copy or snapshot it was last recovered or restored.
     #[prost(string, optional, tag = "29")]
     pub source_node: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "40")]
+    pub txn_scope: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether it is still joining that scope, or leaving its last one.
+    #[prost(bool, tag = "41")]
+    pub is_txn_scope_pending: bool,
 }
 /// Nested message and enum types in `Namespace`.
 pub mod namespace {
@@ -983,6 +988,18 @@ pub struct ReleaseFormerCopiesRequest {
     #[prost(bool, tag = "2")]
     pub dry_run: bool,
     #[prost(bool, tag = "3")]
+    pub include_cluster: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetTransactionScopeRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Empty to leave the scope.
+    #[prost(string, tag = "2")]
+    pub scope: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub dry_run: bool,
+    #[prost(bool, tag = "4")]
     pub include_cluster: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1571,6 +1588,85 @@ pub mod audit_entry {
             }
         }
     }
+}
+/// A client repeats RESERVE until no store has a part, and then sends PIN. The cut is valid if no store's response has changed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutBackupRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "2")]
+    pub namespace_id: ::core::option::Option<u64>,
+    #[prost(enumeration = "cut_backup_request::Step", tag = "3")]
+    pub step: i32,
+    /// A random number.
+    #[prost(uint64, tag = "4")]
+    pub id: u64,
+    /// The number of rounds of PIN so far. A later one replaces the earlier.
+    #[prost(uint32, tag = "5")]
+    pub attempt: u32,
+    /// At most 3600.
+    #[prost(uint32, tag = "6")]
+    pub ttl_s: u32,
+}
+/// Nested message and enum types in `CutBackupRequest`.
+pub mod cut_backup_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Step {
+        /// Refuses new transactions for two election timeouts.
+        Reserve = 0,
+        /// Keeps this member's present state for `ttl_s`. A Snapshot call with the metadata `concur-cut: ID-ATTEMPT`, in hexadecimal, sends it.
+        Pin = 1,
+        /// Ends the reservation.
+        Release = 2,
+        /// Keeps the pinned state for `ttl_s` from now. 0 drops it.
+        Renew = 3,
+    }
+    impl Step {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Reserve => "RESERVE",
+                Self::Pin => "PIN",
+                Self::Release => "RELEASE",
+                Self::Renew => "RENEW",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "RESERVE" => Some(Self::Reserve),
+                "PIN" => Some(Self::Pin),
+                "RELEASE" => Some(Self::Release),
+                "RENEW" => Some(Self::Renew),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutBackupResponse {
+    /// A counter of the store's transactions.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    #[prost(uint64, tag = "2")]
+    pub part_count: u64,
+    /// Whether an overdue part prevents the reservation.
+    #[prost(bool, tag = "3")]
+    pub is_blocked: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmBackupRequest {
@@ -2502,6 +2598,31 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("concur.admin.v1.Admin", "ReleaseFormerCopies"));
             self.inner.unary(req, path, codec).await
         }
+        /// Makes a store join or leave a scope, within which transactions may span namespaces. Leaving is done once its transactions have ended.
+        pub async fn set_transaction_scope(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetTransactionScopeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NamespaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/SetTransactionScope",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "SetTransactionScope"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to Erase; other nodes reject them
         /// with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
         pub async fn list_members(
@@ -2837,6 +2958,31 @@ pub mod admin_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("concur.admin.v1.Admin", "ConfirmBackup"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Performs one step of a consistent cut of a transaction scope, at a member of one of its stores. It needs the role BACKUP.
+        pub async fn cut_backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CutBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CutBackupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/CutBackup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "CutBackup"));
             self.inner.unary(req, path, codec).await
         }
         /// Validates a restore, and names the nodes that may receive its snapshot. The cluster needs a directory.
@@ -3327,6 +3473,16 @@ pub mod admin_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
+        /// Makes a store join or leave a scope, within which transactions may span namespaces. Leaving is done once its transactions have ended.
+        async fn set_transaction_scope(
+            &self,
+            request: tonic::Request<super::SetTransactionScopeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NamespaceResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to Erase; other nodes reject them
         /// with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
         async fn list_members(
@@ -3450,6 +3606,16 @@ pub mod admin_server {
             request: tonic::Request<super::ConfirmBackupRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ConfirmBackupResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Performs one step of a consistent cut of a transaction scope, at a member of one of its stores. It needs the role BACKUP.
+        async fn cut_backup(
+            &self,
+            request: tonic::Request<super::CutBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CutBackupResponse>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -4619,6 +4785,51 @@ pub mod admin_server {
                     };
                     Box::pin(fut)
                 }
+                "/concur.admin.v1.Admin/SetTransactionScope" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetTransactionScopeSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::SetTransactionScopeRequest>
+                    for SetTransactionScopeSvc<T> {
+                        type Response = super::NamespaceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetTransactionScopeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::set_transaction_scope(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetTransactionScopeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/concur.admin.v1.Admin/ListMembers" => {
                     #[allow(non_camel_case_types)]
                     struct ListMembersSvc<T: Admin>(pub Arc<T>);
@@ -5216,6 +5427,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ConfirmBackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/CutBackup" => {
+                    #[allow(non_camel_case_types)]
+                    struct CutBackupSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::CutBackupRequest>
+                    for CutBackupSvc<T> {
+                        type Response = super::CutBackupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CutBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::cut_backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CutBackupSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,0 +1,233 @@
+//! The service `concur.txn.v1.Transactions`: one namespace's side of the [commit protocol](concur_kv::cross_txn), with etcd's messages.
+
+use super::{Etcd, RequestContext, convert, errors, kv_error_status, per_key, rejection_status, unexpected_reply};
+use crate::kv::split_request;
+use crate::metrics::Call;
+use bytes::Bytes;
+use concur_core::{Footprint, Wire};
+use concur_http::scheduling::connection_id;
+use concur_kv::cross_txn::{
+    Age, CrossCommand, CrossError, CrossReply, Decision, Inquiry, PartState, PreparedPart, StoreId, TxnId, Vote, check_part,
+};
+use concur_kv::{Kv, RangeAnswer, TXN_OPS_MAX, Txn};
+use concur_kv_grpc::{TransactionStore, WriteSummary, cross_error_status, paced};
+use concur_node::DirectoryHandle;
+use concur_node::handle::{ClientId, Level};
+use concur_proto::concur::txn::v1 as pb;
+use concur_proto::etcdserverpb::{RangeResponse, TxnRequest};
+use pb::Outcome;
+use pb::transactions_server::Transactions;
+use tonic::{Request, Response, Status};
+
+/// The limits on a part's keys in a listing.
+const LISTED_KEYS_MAX: usize = 8;
+const LISTED_KEY_BYTES_MAX: usize = 256;
+
+type CallResult<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl Transactions for Etcd {
+    async fn begin(&self, request: Request<pb::BeginRequest>) -> CallResult<pb::BeginResponse> {
+        let (context, (store, _)) = (self.authorize_request(Call::Txn, &request).await?, self.transaction_store()?);
+        let account = context.account.clone();
+        let read_status = move |kv: &Kv| kv.auth().check_user(&account).map(|()| kv.cross_status());
+        let mut status = self.read(Level::Eventual, Footprint::Everything, &context, read_status).await?.map_err(kv_error_status)?;
+        // This member may be behind.
+        if status.scope.is_none() || self.store.serving_state().leader() == 0 {
+            status = store.status(Level::Strong).await?;
+        }
+        let scope = status.scope.ok_or_else(|| cross_error_status(CrossError::NotInScope))?;
+        Ok(Response::new(pb::BeginResponse { ticket: ticket_text(store.id, status.ticket), scope, namespace_id: store.id.group.0 }))
+    }
+
+    async fn prepare(&self, request: Request<pb::PrepareRequest>) -> CallResult<pb::PrepareResponse> {
+        let (head, pb::PrepareRequest { id, age, part }) = split_request(request);
+        let command = CrossCommand::Prepare { id: parse_id(&id)?, age: parse_age(age)?, part: self.parse_part(part)? };
+        self.execute_cross(&head, command, |reply| {
+            let (outcome, vote, reads) = match reply {
+                CrossReply::Prepared { vote, reads } => (Outcome::Prepared, vote.to_bytes(), reads),
+                CrossReply::ConditionFailed => (Outcome::ConditionFailed, Bytes::new(), None),
+                CrossReply::Conflict => (Outcome::Conflict, Bytes::new(), None),
+                _ => return Err(unexpected_reply()),
+            };
+            Ok(pb::PrepareResponse { outcome: outcome.into(), vote, reads: self.read_responses(reads) })
+        })
+        .await
+    }
+
+    async fn commit(&self, request: Request<pb::CommitRequest>) -> CallResult<pb::Decision> {
+        let (head, pb::CommitRequest { id, part, votes }) = split_request(request);
+        let command = CrossCommand::Commit { id: parse_id(&id)?, part: self.parse_part(part)?, votes: parse_votes(&votes)? };
+        self.execute_cross(&head, command, |reply| self.decision_response(reply)).await
+    }
+
+    async fn abort(&self, request: Request<pb::AbortRequest>) -> CallResult<pb::Decision> {
+        let (head, pb::AbortRequest { id }) = split_request(request);
+        self.execute_cross(&head, CrossCommand::Abort { id: parse_id(&id)? }, |reply| self.decision_response(reply)).await
+    }
+
+    async fn resolve(&self, request: Request<pb::ResolveRequest>) -> CallResult<pb::ResolveResponse> {
+        let (head, pb::ResolveRequest { id, votes }) = split_request(request);
+        let respond = |reply| match reply {
+            CrossReply::Done { revision } => Ok(pb::ResolveResponse { revision: revision.0 }),
+            _ => Err(Status::failed_precondition("no vote is this namespace's: it may have been recovered or restored without its part")),
+        };
+        self.execute_cross(&head, CrossCommand::Resolve { id: parse_id(&id)?, votes: parse_votes(&votes)? }, respond).await
+    }
+
+    async fn reserve(&self, request: Request<pb::ReserveRequest>) -> CallResult<pb::ReserveResponse> {
+        let (head, pb::ReserveRequest { age, part }) = split_request(request);
+        let command = CrossCommand::Reserve { age: parse_age(age)?, part: self.parse_part(part)? };
+        self.execute_cross(&head, command, |reply| Ok(pb::ReserveResponse { reserved: reply != CrossReply::Conflict })).await
+    }
+
+    async fn release(&self, request: Request<pb::ReleaseRequest>) -> CallResult<pb::ReleaseResponse> {
+        let (head, pb::ReleaseRequest { age }) = split_request(request);
+        self.execute_cross(&head, CrossCommand::Release { age: parse_age(age)? }, |_| Ok(pb::ReleaseResponse {})).await
+    }
+
+    async fn list_parts(&self, request: Request<pb::ListPartsRequest>) -> CallResult<pb::ListPartsResponse> {
+        let context = self.authorize_request(Call::Txn, &request).await?;
+        let directory = self.transaction_store()?.1.local_copy().unwrap_or_default();
+        let describe = move |(id, part): (TxnId, &PreparedPart)| {
+            let home = directory.live_namespaces().find(|(group, _)| group.is_related_to(id.home.group));
+            describe_part(id, part, home.map(|(_, home)| home.name.clone()).unwrap_or_default())
+        };
+        let parts = self.read_as_root(&context, move |kv| kv.prepared_parts().map(describe).collect()).await?;
+        Ok(Response::new(pb::ListPartsResponse { parts }))
+    }
+
+    async fn recover_part(&self, request: Request<pb::RecoverPartRequest>) -> CallResult<pb::RecoverPartResponse> {
+        let (context, (store, directory)) = (self.authorize_request(Call::Txn, &request).await?, self.transaction_store()?);
+        let (id, store_id) = (parse_id(&request.get_ref().id)?, store.id);
+        let find = move |kv: &Kv| {
+            kv.prepared_parts()
+                .find(|(held, _)| *held == id)
+                .map(|(_, part)| (part.vote, part.state, Inquiry::for_part(id, part, store_id)))
+        };
+        let part = self.read_as_root(&context, find).await?;
+        let (vote, state, inquiry) = part.ok_or_else(|| Status::not_found("the namespace has no prepared part of this transaction"))?;
+        match (store.inquire(directory, inquiry).await, request.get_ref().commit) {
+            (Some(CrossCommand::Resolve { votes, .. }), _) => {
+                Ok(Response::new(pb::RecoverPartResponse { committed: votes.contains(&vote), forced: false }))
+            }
+            (None, _) if state != PartState::InDoubt => Err(Status::failed_precondition(
+                "only the transaction's home can decide, and it does not answer; start its voters, recover it, or remove it with --force",
+            )),
+            (_, None) => Err(Status::failed_precondition(
+                "the transaction is in doubt, because its outcome was lost; check its other parts, and pass --commit or --abort",
+            )),
+            (_, Some(commit)) => {
+                store.execute(&CrossCommand::ForceResolve { id, commit }).await?;
+                tracing::warn!(%id, commit, "an operator has decided a transaction that was in doubt");
+                Ok(Response::new(pb::RecoverPartResponse { committed: commit, forced: true }))
+            }
+        }
+    }
+}
+
+impl Etcd {
+    fn transaction_store(&self) -> Result<(TransactionStore, &DirectoryHandle), Status> {
+        let hosting = self.hosting.as_ref().ok_or_else(|| cross_error_status(CrossError::NotInScope))?;
+        let store = TransactionStore::of(&hosting.group, self.limits.request_timeout).ok_or_else(unexpected_reply)?;
+        Ok((store, &hosting.access.namespaces.directory))
+    }
+
+    async fn execute_cross<T>(
+        &self,
+        head: &Request<()>,
+        command: CrossCommand,
+        respond: impl FnOnce(CrossReply) -> Result<T, Status>,
+    ) -> CallResult<T> {
+        let (context, (store, directory)) = (self.authorize_request(Call::Txn, head).await?, self.transaction_store()?);
+        let (meter, bytes) = (self.meter(head.metadata().as_ref()), store.admit(directory, &context.account, &command).await?);
+        if bytes.len() > self.limits.request_bytes_max {
+            return Err(errors::REQUEST_TOO_LARGE.into());
+        }
+        let (read_metadata, summary) = (self.wait_for_read_token(head, &context).await?, WriteSummary::of_size(bytes.len()));
+        let (reply, confirmation) = match self.store.execute(ClientId(connection_id()), bytes, context.deadline).await {
+            Ok(result) => result,
+            Err(rejection) => return Err(paced(rejection_status(rejection), context.deadline).await),
+        };
+        if let Some(meter) = meter {
+            meter.record_write(summary);
+        }
+        confirmation.into_iter().for_each(|confirmation| context.record_confirmation(confirmation));
+        match CrossReply::decode(&reply) {
+            CrossReply::Refused(error) => Err(cross_error_status(error)),
+            reply => self.attach_write_token(read_metadata, &context, respond(reply)?).await,
+        }
+    }
+
+    async fn read_as_root<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        read: impl FnOnce(&Kv) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let account = context.account.clone();
+        let read = move |kv: &Kv| kv.auth().check_root(&account).map(|()| read(kv));
+        self.read(Level::Strong, self.store.metadata_footprint(), context, read).await?.map_err(kv_error_status)
+    }
+
+    fn parse_part(&self, part: Option<TxnRequest>) -> Result<Txn, Status> {
+        let (part, ops_max) = (part.unwrap_or_default(), self.limits.txn_ops_max.min(TXN_OPS_MAX));
+        let part = convert::check_txn(&part, ops_max).and_then(|()| convert::txn(part)).map_err(kv_error_status)?;
+        check_part(&part, ops_max).map_err(cross_error_status)?;
+        if self.is_per_key() {
+            per_key::check_txn(&part)?;
+        }
+        Ok(part)
+    }
+
+    fn read_responses(&self, reads: Option<Vec<RangeAnswer>>) -> Vec<RangeResponse> {
+        reads.into_iter().flatten().map(|answer| convert::range_response(self.header(answer.revision), answer)).collect()
+    }
+
+    fn decision_response(&self, reply: CrossReply) -> Result<pb::Decision, Status> {
+        let CrossReply::Decided { decision, reads, revision, ticket } = reply else { return Ok(pb::Decision::default()) };
+        let outcome = match decision {
+            Decision::Committed(_) => Outcome::Committed,
+            Decision::ConditionFailed => Outcome::ConditionFailed,
+            Decision::Conflict => Outcome::Conflict,
+            Decision::Aborted => Outcome::Aborted,
+        };
+        let (votes, ticket) = (decision.votes().iter().map(Wire::to_bytes).collect(), ticket_text(self.transaction_store()?.0.id, ticket));
+        Ok(pb::Decision { outcome: outcome.into(), votes, reads: self.read_responses(reads), revision: revision.0, ticket })
+    }
+}
+
+fn describe_part(id: TxnId, part: &PreparedPart, home: String) -> pb::Part {
+    let state = match part.state {
+        PartState::InDoubt => pb::part::State::InDoubt,
+        PartState::Overdue => pb::part::State::Overdue,
+        _ => pb::part::State::Prepared,
+    };
+    let mut keys = Vec::new();
+    if let Footprint::Spans { reads, writes } = part.txn.footprint() {
+        let spans = writes.iter().chain(reads.iter().filter(|span| !writes.contains(span))).take(LISTED_KEYS_MAX);
+        keys.extend(spans.map(|span| span.start().iter().copied().take(LISTED_KEY_BYTES_MAX).collect::<Bytes>()));
+    }
+    pb::Part { id: id.to_string(), home, state: state.into(), user: part.owner.clone(), prepared_ms: part.prepared_ms, keys }
+}
+
+/// The text of an id, without its nonce.
+fn ticket_text(home: StoreId, ticket: u64) -> String {
+    TxnId { ticket, home, nonce: 0 }.to_string().rsplit_once('-').unwrap_or_default().0.to_owned()
+}
+
+fn parse_id(text: &str) -> Result<TxnId, Status> {
+    text.parse().map_err(|_| Status::invalid_argument("`id` must be the home's ticket, a hyphen and 32 hexadecimal digits"))
+}
+
+fn parse_age(age: Option<pb::Age>) -> Result<Age, Status> {
+    let age = age.filter(|age| age.started_ms > 0).ok_or_else(|| Status::invalid_argument("`age.started_ms` must be above 0"))?;
+    Ok(Age { started_ms: age.started_ms, nonce: age.nonce.into() })
+}
+
+fn parse_votes(votes: &[Bytes]) -> Result<Vec<Vote>, Status> {
+    votes
+        .iter()
+        .map(Vote::from_bytes)
+        .collect::<Result<_, _>>()
+        .map_err(|_| Status::invalid_argument("a vote is damaged: send it back unmodified"))
+}

@@ -1,0 +1,126 @@
+//! `TransactionStore` admits clients' commands of transactions across namespaces, and asks other stores about them.
+
+use crate::metadata::rejection;
+use crate::status::{kv_error_status, rejection_status};
+use bytes::Bytes;
+use concur_core::{Epoch, Wire};
+use concur_directory::{Directory, StoreFate};
+use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, CrossStatus, Inquiry, InquiryAnswer, STORES_MAX, StoreId};
+use concur_kv::{Account, Kv, KvError};
+use concur_kv_service::StoreHandle;
+use concur_node::handle::{ClientId, Level};
+use concur_node::{DirectoryHandle, GroupEntry};
+use concur_proto::concur::admin::v1::rejection::Reason;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tonic::Status;
+
+/// One history of a store on this node.
+#[derive(Debug, Clone)]
+pub struct TransactionStore {
+    /// Its id in transactions.
+    pub id: StoreId,
+    handle: StoreHandle,
+    timeout: Duration,
+}
+
+impl TransactionStore {
+    /// Returns `None` unless the group is a store.
+    pub fn of(group: &GroupEntry, timeout: Duration) -> Option<Self> {
+        let handle = group.service::<StoreHandle>()?.clone();
+        Some(Self { id: StoreId { group: group.id, history: Epoch(handle.serving_state().history()) }, handle, timeout })
+    }
+
+    /// Checks a client's command, and encodes it for the log. It may name only stores of this scope: an invented home would never
+    /// release the locks, and an invented participant would never let its outcome go.
+    pub async fn admit(&self, directory: &DirectoryHandle, account: &Account, command: &CrossCommand) -> Result<Bytes, Status> {
+        // A joining member may not know the store's history yet.
+        if !self.handle.serving_state().is_member() {
+            return Err(Status::unavailable("this node is not a current member of the namespace; use another member"));
+        }
+        if self.handle.serving_state().auth().is_enabled() && *account == Account::Nobody {
+            return Err(kv_error_status(KvError::UserEmpty));
+        }
+        let others = match command {
+            CrossCommand::Commit { votes, .. } | CrossCommand::Resolve { votes, .. } if votes.len() >= STORES_MAX => {
+                return Err(cross_error_status(CrossError::InvalidParts));
+            }
+            CrossCommand::Prepare { id, .. } => vec![id.home],
+            CrossCommand::Commit { votes, .. } => votes.iter().map(|vote| vote.store).collect(),
+            CrossCommand::Reserve { .. } => Vec::new(),
+            CrossCommand::Abort { .. } | CrossCommand::Resolve { .. } | CrossCommand::Release { .. } => {
+                return Ok(command.encode(account, self.id));
+            }
+            _ => return Err(kv_error_status(KvError::PermissionDenied)),
+        };
+        if self.check_scope(directory.local_copy(), &others).is_err() {
+            self.check_scope(directory.newest_copy().await, &others)?;
+        }
+        Ok(command.encode(account, self.id))
+    }
+
+    /// Commits a command of the node itself.
+    pub async fn execute(&self, command: &CrossCommand) -> Result<CrossReply, Status> {
+        let result = self.handle.execute(ClientId::default(), command.encode(&Account::Node, self.id), Instant::now() + self.timeout).await;
+        match CrossReply::decode(&result.map_err(rejection_status)?.0) {
+            CrossReply::Refused(error) => Err(cross_error_status(error)),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Reads the summary of the store's transactions.
+    pub async fn status(&self, level: Level) -> Result<CrossStatus, Status> {
+        self.handle
+            .read(level, self.handle.metadata_footprint(), Instant::now() + self.timeout, Kv::cross_status)
+            .await
+            .map_err(rejection_status)
+    }
+
+    /// Asks another store, and commits the consequence here. Returns that command; `None` if either store has not answered.
+    pub async fn inquire(&self, directory: &DirectoryHandle, inquiry: Inquiry) -> Option<CrossCommand> {
+        let fate = match directory.local_copy()?.store_fate(inquiry.target())? {
+            StoreFate::Lost => directory.current_copy().await?.store_fate(inquiry.target())?,
+            fate => fate,
+        };
+        let command = inquiry.follow_up(match fate {
+            StoreFate::Live(id) => InquiryAnswer::Reply(CrossReply::decode(&directory.call_group(id, inquiry.command().to_bytes()).await?)),
+            StoreFate::Drained => InquiryAnswer::Removed,
+            StoreFate::Lost => InquiryAnswer::RemovedByForce,
+        })?;
+        self.execute(&command).await.ok().map(|_| command)
+    }
+
+    fn check_scope(&self, directory: Option<Arc<Directory>>, others: &[StoreId]) -> Result<(), Status> {
+        let directory = directory.unwrap_or_default();
+        let scope = directory.txn_scope(self.id.group).ok_or_else(|| cross_error_status(CrossError::NotInScope))?;
+        if others.iter().all(|other| directory.is_in_txn_scope(other.group, other.history, scope)) {
+            return Ok(());
+        }
+        let cause = format!("another namespace of the transaction is not in the scope `{scope}`, or has just been recovered or restored");
+        Err(rejection(Reason::NotReady, format!("{cause}; `concur namespace describe` shows its scope")))
+    }
+}
+
+/// The status for a command that a store has rejected.
+pub fn cross_error_status(error: CrossError) -> Status {
+    match error {
+        CrossError::Store(error) => kv_error_status(error),
+        CrossError::NotInScope | CrossError::NotInDoubt => rejection(Reason::NotReady, error),
+        _ => rejection(Reason::Invalid, error),
+    }
+}
+
+/// Answers another store's inquiry. Neither command's reply has a key or a value.
+pub(crate) fn answer_inquiry(
+    group: Arc<GroupEntry>,
+    request: Bytes,
+    timeout: Duration,
+) -> Pin<Box<dyn Future<Output = Option<Bytes>> + Send>> {
+    Box::pin(async move {
+        let is_inquiry = |command: &CrossCommand| matches!(command, CrossCommand::Abort { .. } | CrossCommand::ListParts { .. });
+        let command = CrossCommand::from_bytes(&request).ok().filter(is_inquiry)?;
+        let store = TransactionStore::of(&group, timeout).filter(|store| store.handle.serving_state().is_member())?;
+        Some(store.execute(&command).await.ok()?.to_bytes())
+    })
+}

@@ -1,0 +1,82 @@
+//! A store's background work for transactions across namespaces. The leader runs the [`Resolver`], and leaves the steps that need the
+//! directory or another namespace to the node, as [`TransactionDuties`].
+
+use concur_core::Time;
+use concur_kv::cross_txn::{CrossCommand, CrossStatus, Inquiry, PartState, Resolver, ResolverAction, ResolverOptions, StoreId};
+use concur_kv::{Account, Kv};
+use concur_node::{LocalReplica, Urgency};
+use std::time::Duration;
+
+/// The most inquiries that wait for the node. The resolver repeats the others.
+const INQUIRIES_MAX: usize = 2048;
+
+/// The work that a store's leader hands to its node.
+#[derive(Debug, Default)]
+pub struct TransactionDuties {
+    /// The store's state at its last tick.
+    pub status: CrossStatus,
+    /// The questions to other stores.
+    pub inquiries: Vec<Inquiry>,
+}
+
+pub(crate) struct ResolverTask {
+    options: ResolverOptions,
+    resolver: Option<Resolver>,
+}
+
+impl ResolverTask {
+    pub(crate) fn new(election_timeout: Duration) -> Self {
+        Self { options: ResolverOptions::new(election_timeout), resolver: None }
+    }
+
+    pub(crate) fn tick(&mut self, local: &mut LocalReplica<Kv>, duties: &mut TransactionDuties, now_ms: u64) {
+        if !local.is_leader() {
+            (self.resolver, *duties) = Default::default();
+        } else if !local.replica().is_applying() {
+            let (kv, options) = (local.replica().machine(), self.options);
+            let store = StoreId { group: local.id(), history: local.replica().settings().configuration.history };
+            duties.status = kv.cross_status();
+            for action in
+                self.resolver.get_or_insert_with(|| Resolver::new(options)).poll(kv, store, Time::default() + Duration::from_millis(now_ms))
+            {
+                match action {
+                    ResolverAction::Propose(command) => local.propose_urgently(command.encode(&Account::Node, store)),
+                    ResolverAction::Ask(inquiry) => duties.inquiries.push(inquiry),
+                }
+            }
+            duties.inquiries.truncate(INQUIRIES_MAX);
+        }
+    }
+}
+
+/// Whether the resolver has timers that other requests wait for.
+pub(crate) fn has_timers(kv: &Kv) -> bool {
+    let status = kv.cross_status();
+    status.part_count + status.reservation_count > 0 || !status.unsettled.is_empty()
+}
+
+/// Overload must not keep locks from being released. Only a command that writes keys, or reports such a write, awaits all members.
+pub(crate) fn urgency_of(command: &CrossCommand) -> Urgency {
+    match command {
+        CrossCommand::Commit { .. } => Urgency::Normal,
+        CrossCommand::Abort { .. } | CrossCommand::Resolve { .. } | CrossCommand::ForceResolve { .. } => Urgency::CriticalWrite,
+        _ if command.may_grow_store() => Urgency::PromptReply,
+        _ => Urgency::Critical,
+    }
+}
+
+/// One warning for the overdue parts, and one for those in doubt.
+pub(crate) fn lock_warnings(kv: &Kv, namespace: &str) -> Vec<String> {
+    let warning = |state| {
+        let mut ids = kv.prepared_parts().filter(|(_, part)| part.state == state).map(|(id, _)| id);
+        let (id, other_count) = (ids.next()?, ids.count());
+        let advice = match state {
+            PartState::InDoubt => format!("is in doubt, and locks keys until `concur txn resolve {id} --commit` or `--abort`"),
+            _ => format!(
+                "locks keys, because its home does not answer; start or recover the home, which `concur txn list -n {namespace}` names"
+            ),
+        };
+        Some(format!("a transaction {advice}{}", if other_count > 0 { format!(" ({other_count} more likewise)") } else { String::new() }))
+    };
+    [PartState::Overdue, PartState::InDoubt].into_iter().filter_map(warning).collect()
+}

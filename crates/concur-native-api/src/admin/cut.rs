@@ -1,0 +1,69 @@
+//! One store's steps of a backup's [cut](concur_kv::cross_txn::Cut).
+
+use super::{CallResult, Reason, pb};
+use crate::access::{credentials_of, store_of};
+use crate::pinned_views::ViewId;
+use crate::{CATCH_UP_TIMEOUT, NativeFrontend, rejection_status};
+use concur_kv::KvError;
+use concur_kv::cross_txn::{Age, CrossCommand, CrossReply, all_keys_exclusively};
+use concur_kv_grpc::{AdminScope, Caller, TransactionStore, check_namespace_id, kv_error_status, namespace_response, rejection};
+use concur_node::GroupEntry;
+use concur_node::handle::Level;
+use pb::cut_backup_request::Step;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Request, Status};
+
+const TTL_MAX_S: u32 = 3600;
+
+impl NativeFrontend {
+    pub(super) async fn handle_cut_backup(&self, request: Request<pb::CutBackupRequest>) -> CallResult<pb::CutBackupResponse> {
+        let &pb::CutBackupRequest { ref namespace, namespace_id, step, id, attempt, ttl_s } = request.get_ref();
+        let group = self.find_group(namespace)?;
+        check_namespace_id(request.metadata().as_ref(), namespace_id, &group)?;
+        // A view holds back the space of all tenants.
+        if self.shared.access.authorize_admin(&group, &credentials_of(&request), AdminScope::Backup).await? == Caller::NamespaceRoot {
+            return Err(kv_error_status(KvError::PermissionDenied));
+        }
+        let store = TransactionStore::of(&group, self.shared.request_timeout);
+        let store = store.ok_or_else(|| rejection(Reason::Invalid, format!("the namespace `{}` is not a key-value store", group.name)))?;
+        if ttl_s > TTL_MAX_S {
+            return Err(rejection(Reason::Invalid, format!("a cut is kept for at most {TTL_MAX_S} s")));
+        }
+        let (view_id, ttl) = (ViewId { group: group.id, cut: id, attempt }, Duration::from_secs(ttl_s.into()));
+        // The code of a store's timeout would claim that the step had no effect.
+        let execute = async |command| {
+            let result = store.execute(&command).await;
+            result.map_err(
+                |status| if status.code() == tonic::Code::Unavailable { Status::deadline_exceeded(status.message()) } else { status },
+            )
+        };
+        let reply = match Step::try_from(step).map_err(|_| rejection(Reason::Invalid, "unknown step"))? {
+            Step::Reserve => execute(CrossCommand::ReserveKeys { nonce: id.into(), keys: all_keys_exclusively() }).await?,
+            Step::Release => execute(CrossCommand::Release { age: Age::oldest(id.into()) }).await?,
+            Step::Pin => {
+                self.pin_view(group.clone(), view_id, ttl).await?;
+                CrossReply::Status(store.status(Level::Eventual).await?)
+            }
+            Step::Renew => {
+                self.shared.pinned_views.renew(view_id, ttl);
+                return Ok(namespace_response(group.id, Default::default()));
+            }
+        };
+        let (version, part_count) = if let CrossReply::Status(status) = &reply { (status.version, status.part_count) } else { (0, 0) };
+        Ok(namespace_response(group.id, pb::CutBackupResponse { version, part_count, is_blocked: reply == CrossReply::Conflict }))
+    }
+
+    async fn pin_view(&self, group: Arc<GroupEntry>, id: ViewId, ttl: Duration) -> Result<(), Status> {
+        let source = group.any_handle().snapshot_source(CATCH_UP_TIMEOUT).await.map_err(rejection_status)?;
+        if !source.caught_up {
+            return Err(Status::unavailable("this member has no quorum"));
+        }
+        let view = tokio::task::spawn_blocking(move || source.view()).await.map_err(|_| Status::unavailable("the node is stopping"))?;
+        // A scrub makes the view unreadable by itself.
+        let must_drop =
+            move || store_of(&group).is_none_or(|store| store.serving_state().is_stopping() || store.serving_state().is_disk_full());
+        self.shared.pinned_views.pin(id, view.map_err(|error| Status::internal(error.to_string()))?, ttl, must_drop);
+        Ok(())
+    }
+}

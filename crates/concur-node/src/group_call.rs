@@ -1,0 +1,63 @@
+//! The query with which one namespace asks another a short question. The node only routes it, and a frontend's handler answers.
+
+use crate::directory::DirectoryHandle;
+use crate::group_table::GroupCallHandler;
+use crate::peer_queries::respond;
+use bytes::Bytes;
+use concur_core::GroupId;
+use concur_http::ResponseFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use http::Response;
+
+const QUERY: &str = "GroupCall";
+const REPLY_BYTES_MAX: usize = 1 << 20;
+
+impl DirectoryHandle {
+    /// Sets the handler of the calls to this node's groups. Only the first one counts.
+    pub fn set_group_call_handler(&self, handler: GroupCallHandler) {
+        let _ = self.0.groups.call_handler.set(handler);
+    }
+
+    /// Returns the first answer of a group's reachable voters. Each further voter is asked a quarter of an election timeout later, so the request
+    /// must be idempotent. It travels in a path, and to any region.
+    pub async fn call_group(&self, id: GroupId, request: Bytes) -> Option<Bytes> {
+        let (directory, config) = (self.local_copy()?, &self.0.node.config);
+        let mut voters =
+            Vec::from_iter(directory.namespaces.get(&id)?.voters().difference(&self.0.availability.borrow().unreachable).cloned());
+        voters.sort_by_key(|name| name != self.node_name());
+        let digits: Vec<_> = request.iter().map(|byte| format!("{byte:02x}")).collect();
+        let path = format!("{}/{}/{}", self.query_path(QUERY), id.0, digits.concat());
+        let (directory, path, request) = (&directory, &path, &request);
+        let ask = |(rank, name): (u32, String)| async move {
+            tokio::time::sleep(config.election_timeout / 4 * rank).await;
+            if name == self.node_name() {
+                return self.answer_group_call(id, request.clone()).await;
+            }
+            let node = directory.nodes.get(&name).filter(|node| !node.peer.is_empty() && !node.peer.starts_with("in-process:"))?;
+            self.query_peer(&node.peer, path, REPLY_BYTES_MAX).await.map(Response::into_body)
+        };
+        let mut replies: FuturesUnordered<_> = (0..).zip(voters).map(ask).collect();
+        let deadline = tokio::time::Instant::now() + config.request_timeout;
+        loop {
+            if let Some(reply) = tokio::time::timeout_at(deadline, replies.next()).await.ok()?? {
+                return Some(reply);
+            }
+        }
+    }
+
+    /// Responds to `path`, if it is that of this query.
+    pub(crate) fn handle_group_call(&self, path: &str) -> Option<ResponseFuture> {
+        let (id, digits) = path.strip_prefix(&self.query_path(QUERY))?.strip_prefix('/')?.split_once('/')?;
+        let bytes = (0..digits.len()).step_by(2).map(|offset| u8::from_str_radix(digits.get(offset..offset + 2)?, 16).ok());
+        let (directory, id, request) = (self.clone(), GroupId(id.parse().ok()?), bytes.collect::<Option<Bytes>>()?);
+        Some(respond(async move { directory.answer_group_call(id, request).await.map(Response::new) }))
+    }
+
+    async fn answer_group_call(&self, id: GroupId, request: Bytes) -> Option<Bytes> {
+        let directory = self.local_copy()?;
+        // A former member with an empty disk may run an empty copy.
+        let namespace = directory.namespaces.get(&id).filter(|namespace| namespace.holders.contains_key(self.node_name()))?;
+        let group = self.0.groups.get(&namespace.name).filter(|group| group.id == id)?;
+        self.0.groups.call_handler.get()?(group, request, self.0.node.config.request_timeout).await
+    }
+}
