@@ -42,6 +42,12 @@ pub(crate) struct DemoArgs {
     /// Run a ZooKeeper ensemble: a session and its ephemeral node outlive their server
     #[arg(long, env = "CONCUR_ZOOKEEPER", conflicts_with_all = ["global", "peer_transport"])]
     zookeeper: bool,
+    /// Transfer money between an EU and a US namespace, kill a client and a leader, and check the total
+    #[arg(long, env = "CONCUR_BANK", conflicts_with_all = ["global", "zookeeper", "strategy", "nodes"])]
+    bank: bool,
+    /// Be the client that the bank's tour kills
+    #[arg(long, env = "CONCUR_BANK_CLIENT", hide = true, value_name = "ENDPOINTS")]
+    bank_client: Option<String>,
     /// Exit after the tour; the exit code is 0 only if every check passed
     #[arg(long, env = "CONCUR_ONCE")]
     once: bool,
@@ -52,17 +58,20 @@ impl DemoArgs {
         if let Some(control) = self.control {
             return control.run();
         }
+        if let Some(endpoints) = &self.bank_client {
+            return crate::connection::block_on(tour::bank::run_client(endpoints));
+        }
         let strategy = parse_strategy(self.strategy.as_deref())?.0;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot start the async runtime: {error}")))?;
         let local_set = tokio::task::LocalSet::new();
         local_set.block_on(&runtime, async {
             nodes::remove_stale_directories();
-            let node_count = if self.global { geography::NODE_REGIONS.len() } else { usize::from(self.nodes) };
-            let mode = match (self.global, self.zookeeper) {
-                (true, _) => DemoMode::Global,
-                (false, true) => DemoMode::Zookeeper,
-                (false, false) => DemoMode::Local,
+            let (mode, node_count) = match () {
+                () if self.global => (DemoMode::Global, geography::NODE_REGIONS.len()),
+                () if self.bank => (DemoMode::Bank, geography::BANK_REGIONS.len()),
+                () if self.zookeeper => (DemoMode::Zookeeper, usize::from(self.nodes)),
+                () => (DemoMode::Local, usize::from(self.nodes)),
             };
             let nodes = Rc::new(RefCell::new(DemoCluster::start(strategy, self.peer_transport, node_count, mode)?));
             let result = tokio::select! {
@@ -81,6 +90,8 @@ impl DemoArgs {
         let all_checks_passed = if self.global {
             let admin = Admin::open(Options::new(nodes.borrow().endpoints().split(',')))?.with_listener(print_notice);
             tour::global::run(nodes, strategy, &crate::console::start(([127, 0, 0, 1], 0).into(), &admin).await?).await?
+        } else if self.bank {
+            tour::bank::run(nodes).await?
         } else if self.zookeeper {
             tour::zookeeper::run(nodes, strategy).await?
         } else {
@@ -94,7 +105,11 @@ impl DemoArgs {
                 Err(Failure::new(ExitStatus::Failure, "a check failed; see the line marked ✗"))
             };
         }
-        let print_next_steps = if self.zookeeper { tour::zookeeper::print_next_steps } else { tour::print_next_steps };
+        let print_next_steps = match () {
+            () if self.zookeeper => tour::zookeeper::print_next_steps,
+            () if self.bank => tour::bank::print_next_steps,
+            () => tour::print_next_steps,
+        };
         print_next_steps(&nodes.borrow());
         std::future::pending().await
     }

@@ -1,5 +1,7 @@
 //! `concur txn`: runs a transaction of conditions and two lists of operations.
 
+mod across;
+mod parts;
 mod syntax;
 
 use crate::connection::{ConnectArgs, block_on, client};
@@ -14,25 +16,29 @@ use concur_proto::etcdserverpb::kv_client::KvClient;
 use pb::response_op::Response;
 use serde_json::{Value, json};
 use std::fmt::Write;
-use syntax::{parse_condition, parse_operation};
+use syntax::{Prefixed, parse_condition, parse_operation, parse_prefixed};
 
 /// Run a transaction: evaluate conditions, then apply one of two lists of operations atomically
 #[derive(Debug, Args)]
-#[command(after_help = SYNTAX_HELP)]
+#[command(after_help = SYNTAX_HELP, args_conflicts_with_subcommands = true)]
 pub(crate) struct TxnArgs {
+    #[command(subcommand)]
+    command: Option<parts::PartsCommand>,
     /// Condition; the transaction succeeds if all conditions hold
-    #[arg(long = "if", env = "CONCUR_IF", value_parser = parse_condition, value_name = "CONDITION")]
-    conditions: Vec<pb::Compare>,
+    #[arg(long = "if", env = "CONCUR_IF", value_parser = |text: &str| parse_prefixed(text, parse_condition), value_name = "CONDITION")]
+    conditions: Vec<Prefixed<pb::Compare>>,
     /// Operation to apply if all conditions hold
-    #[arg(long = "then", env = "CONCUR_THEN", value_parser = parse_operation, value_name = "OPERATION")]
-    success: Vec<pb::RequestOp>,
+    #[arg(long = "then", env = "CONCUR_THEN", value_parser = |text: &str| parse_prefixed(text, parse_operation), value_name = "OPERATION")]
+    success: Vec<Prefixed<pb::RequestOp>>,
     /// Operation to apply otherwise
-    #[arg(long = "else", env = "CONCUR_ELSE", value_parser = parse_operation, value_name = "OPERATION")]
-    failure: Vec<pb::RequestOp>,
+    #[arg(long = "else", env = "CONCUR_ELSE", value_parser = |text: &str| parse_prefixed(text, parse_operation), value_name = "OPERATION")]
+    failure: Vec<Prefixed<pb::RequestOp>>,
     // Released scripts may set `CONCUR_NAMESPACE` and expect a transaction in the primary namespace.
     /// Namespace; CONCUR_NAMESPACE does not apply [default: the primary namespace]
     #[arg(long, short = 'n', env = "CONCUR_TXN_NAMESPACE", value_name = "NAME")]
     namespace: Option<String>,
+    #[command(flatten)]
+    across: across::AcrossArgs,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -42,12 +48,25 @@ pub(crate) struct TxnArgs {
 const SYNTAX_HELP: &str = "Conditions:  value KEY = VALUE    version KEY > N    create KEY != N    mod KEY < N    lease KEY = ID\n\
                      Operations:  put KEY VALUE        get KEY [END]      del KEY [END]\n\
                      Put arguments that contain spaces in double quotes. Each flag may be repeated.\n\n\
-                     Example: concur txn --if 'version lock = 0' --then 'put lock \"held by a\"' --else 'get lock'";
+                     Example: concur txn --if 'version lock = 0' --then 'put lock \"held by a\"' --else 'get lock'\n\n\
+                     Across the namespaces of a scope, each item begins with its namespace, reads precede writes, and there is no --else:\n\
+                     concur txn --if 'eu: value ada = 100' --then 'eu: put ada 70' --then 'us: put credit/9 30'";
 
 impl TxnArgs {
     pub(crate) fn run(self) -> CliResult {
+        if let Some(command) = self.command {
+            return block_on(command.run());
+        }
         if self.success.is_empty() && self.failure.is_empty() {
             return Err(Failure::new(ExitStatus::UsageError, "the transaction has no operations: add --then or --else"));
+        }
+        let names = self.conditions.iter().map(|(name, _)| name).chain(self.success.iter().chain(&self.failure).map(|(name, _)| name));
+        if names.flatten().next().is_some() || self.across.home.is_some() {
+            if !self.failure.is_empty() {
+                return Err(Failure::new(ExitStatus::UsageError, "a transaction across namespaces has no --else"));
+            }
+            let parts = across::group_parts(self.conditions, self.success, self.namespace.as_deref())?;
+            return block_on(self.across.run(parts, &self.connect_args, &self.output));
         }
         if self.namespace.is_none() && std::env::var_os("CONCUR_NAMESPACE").is_some_and(|name| !name.is_empty()) {
             print_message(
@@ -57,7 +76,7 @@ impl TxnArgs {
         }
         block_on(async {
             let connection = self.connect_args.connect(self.namespace.as_deref()).await?;
-            let request = pb::TxnRequest { compare: self.conditions, success: self.success, failure: self.failure };
+            let request = pb::TxnRequest { compare: items(self.conditions), success: items(self.success), failure: items(self.failure) };
             let response = connection.call_with_metadata(RequestKind::Write, client!(KvClient, connection).txn(request)).await?;
             let (txn_response, stamp) = stamp_etcd_response(Freshness::Strong, response, |response| response.header.as_ref());
             let stamp = StoreClient::Etcd(connection.into()).stamp_for_output(&self.output, stamp).await;
@@ -73,6 +92,10 @@ impl TxnArgs {
             })
         })
     }
+}
+
+fn items<T>(prefixed: Vec<Prefixed<T>>) -> Vec<T> {
+    prefixed.into_iter().map(|(_, item)| item).collect()
 }
 
 fn revision(header: Option<&pb::ResponseHeader>) -> i64 {

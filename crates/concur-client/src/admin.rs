@@ -5,6 +5,7 @@
 //! | members, leaders, strategies and quorums | [`reconfigure`](Admin::reconfigure), [`members`](Admin::members) |
 //! | nodes, regions and namespaces | [`send`](Admin::send), [`add_node`](Admin::add_node), [`wait_for`](Admin::wait_for) |
 //! | backups | [`save_backup`](Admin::save_backup), [`save_snapshot`](Admin::save_snapshot), [`restore`](Admin::restore) |
+//! | transactions across namespaces | [`prepared_parts`](Admin::prepared_parts), [`recover_part`](Admin::recover_part), [`cut_backup`](Admin::cut_backup) |
 //! | erasure and audits | [`erase`](Admin::erase), [`audit_entries`](Admin::audit_entries) |
 //! | health and advice | [`status`](Admin::status), [`measure`](Admin::measure) |
 //! | operators | [`add_operator`](Admin::add_operator), [`operators`](Admin::operators), [`set_root_password`](Admin::set_root_password) |
@@ -16,6 +17,7 @@
 mod backup;
 mod connection;
 mod connector;
+mod cut;
 mod directory_recovery;
 mod directory_session;
 mod erasure;
@@ -33,6 +35,7 @@ mod search;
 mod snapshot;
 mod status;
 mod tenant;
+mod transactions;
 
 pub use backup::{BackupOptions, IncompleteBackup};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};
@@ -41,6 +44,7 @@ pub use concur_core::MemberState;
 pub use concur_directory::Goal;
 pub use concur_measure::ClusterMeasurements;
 pub use connector::Notice;
+pub use cut::CutId;
 pub use directory_recovery::DirectoryRecovery;
 pub use erasure::{EraseOptions, Erasure};
 pub use error::{Error, ErrorKind, Result};
@@ -51,6 +55,7 @@ pub use reconfiguration::{ChangeResult, QuorumSetting, Reconfiguration, Reconfig
 pub use restore::{RestoreOptions, RestoreReport};
 pub use snapshot::{SavedSnapshot, SnapshotFormat, SnapshotOptions};
 pub use status::{ClusterStatus, NodeStatus};
+pub use transactions::{PartState, PreparedPart, RecoveredPart};
 
 /// The parts of [`ClusterMeasurements`].
 pub mod measure {

@@ -13,9 +13,10 @@ use crate::session::{SequenceGuard, SessionManager};
 use crate::token_tracker::TokenTracker;
 use bytes::Bytes;
 use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
+use concur_kv::cross_txn::TxnId;
 use concur_proto::concur::v1 as pb;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use tokio::sync::Semaphore;
 use tonic::Request;
@@ -93,6 +94,8 @@ pub(crate) struct ClientInner {
     pub(crate) token_tracker: TokenTracker,
     pub(crate) retry_budget: RetryBudget,
     in_flight_permits: Semaphore,
+    /// The latest ticket for transactions with this home, as an id, and when it was requested.
+    pub(crate) ticket: Mutex<Option<(TxnId, Instant)>>,
 }
 
 /// The metadata key with which a read requests the namespace's level, and with which the response reports the level served.
@@ -104,7 +107,7 @@ impl ClientInner {
         (uses_token || self.options.pin_namespace).then(|| self.token_tracker.first_namespace_id())?
     }
 
-    fn request<T>(&self, uses_token: bool, message: T) -> Request<T> {
+    pub(crate) fn request<T>(&self, uses_token: bool, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if self.needs_built_in_kind.load(Ordering::Relaxed) {
             request.metadata_mut().insert("concur-built-in-kind", MetadataValue::from_static("true"));
@@ -144,6 +147,7 @@ impl Client {
             nearest: NearestMember::new(),
             is_default_level_weak: AtomicBool::new(false),
             needs_built_in_kind: AtomicBool::new(false),
+            ticket: Mutex::default(),
             sessions: SessionManager::new(),
             token_tracker: TokenTracker::default(),
             retry_budget: RetryBudget::new(options.retries_max),

@@ -25,6 +25,8 @@
 //! [`Store::lease`] grants a lease and renews it in the background. [`Store::lock`] acquires a lock with a [`FencingToken`] for the
 //! resource that it protects. [`Store::acquire`] adds shared and counted locks and lock-delay, and [`Store::campaign`] elections.
 //!
+//! A [`Transaction`] reads and writes several namespaces atomically.
+//!
 //! [`recipes`] has service discovery, group membership, compare-and-set documents and barriers.
 //!
 //! Each read specifies its [`Freshness`]. The client tracks the read token that the session-based levels need, and [`Client::token`]
@@ -65,6 +67,7 @@ mod scope;
 mod session;
 mod store;
 mod token_tracker;
+mod transaction;
 pub mod tree;
 pub mod typed;
 mod watch;
@@ -74,6 +77,7 @@ pub use cache::{Cache, CacheOptions, Cached};
 pub use client::{Client, ReadOptions, Stamp, Stamped};
 pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
 pub use concur_kv as kv;
+pub use concur_kv::cross_txn::{PartResult, TxnId};
 pub use concur_kv::lock::{Leader, LockMode, Sequencer};
 pub use concur_proto::concur::v1::{GroupStatus, StatusReply};
 pub use concur_tls as tls;
@@ -86,4 +90,5 @@ pub use lock::{FencingToken, Lock, LockError, LockOptions, LockState, ParseFenci
 pub use lock_queue::{LockContender, LockQueue};
 pub use options::{Login, Options};
 pub use store::Store;
+pub use transaction::{Transaction, TransactionOutcome};
 pub use watch::{Change, Watch, Watcher};

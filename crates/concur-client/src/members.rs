@@ -9,6 +9,7 @@ use crate::headers::RequestHeaders;
 use crate::scope::Scope;
 use crate::{ClientError, Options};
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
+use concur_proto::concur::txn::v1::transactions_client::TransactionsClient;
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
@@ -84,6 +85,10 @@ impl NodeChannel {
 
     pub(crate) async fn lease_client(&self) -> Result<LeaseClient<AuthenticatedChannel>, Status> {
         Ok(LeaseClient::new(self.namespace_channel().await?))
+    }
+
+    pub(crate) async fn transactions_client(&self) -> Result<TransactionsClient<AuthenticatedChannel>, Status> {
+        Ok(TransactionsClient::new(self.namespace_channel().await?))
     }
 
     pub(crate) async fn directory_client(&self) -> Result<DirectoryClient<AuthenticatedChannel>, Status> {

@@ -4,6 +4,7 @@
 //! removes old ones.
 
 mod archive;
+mod cuts;
 mod manifest;
 mod merge;
 mod retention;

@@ -1,9 +1,12 @@
-//! The regions that `concur demo --global` emulates.
+//! The regions that the demos emulate.
 
 /// Each node's region, as an index into [`REGIONS`]. A majority survives the loss of any region.
 pub(super) const NODE_REGIONS: [usize; 5] = [0, 0, 1, 1, 2];
 pub(super) const REGIONS: [&str; 3] = ["virginia", "ireland", "tokyo"];
 const ROUND_TRIPS_MS: [[u64; 3]; 3] = [[0, 68, 148], [68, 0, 202], [148, 202, 0]];
+
+/// Each node's region in the bank's tour, which emulates no distances.
+pub(super) const BANK_REGIONS: [&str; 6] = ["ireland", "ireland", "ireland", "virginia", "virginia", "virginia"];
 
 pub(super) fn region_of(node_index: usize) -> &'static str {
     REGIONS[NODE_REGIONS[node_index]]

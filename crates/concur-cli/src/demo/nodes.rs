@@ -1,6 +1,6 @@
 //! The nodes of a demo: child processes, their ports and their directory.
 
-use super::geography::{distance_flags, region_of};
+use super::geography::{BANK_REGIONS, distance_flags, region_of};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::serve::TransportArg;
 use concur::Strategy;
@@ -26,6 +26,8 @@ pub(crate) enum DemoMode {
     Local,
     /// The nodes are in emulated regions.
     Global,
+    /// The nodes are in two jurisdictions.
+    Bank,
     /// The nodes run `concur zookeeper`.
     Zookeeper,
 }
@@ -99,7 +101,7 @@ impl DemoCluster {
         drop(reserved_ports);
         let mut cluster = Self { directory: directory.clone(), nodes, strategy, transport, mode, zookeeper_ports, _lock: lock };
         match mode {
-            DemoMode::Local => {}
+            DemoMode::Local | DemoMode::Bank => {}
             DemoMode::Global => std::fs::write(directory.join(SYSTEM_FILE), cluster.members_with_regions()).map_err(io_failure)?,
             DemoMode::Zookeeper => cluster.write_zookeeper_files().map_err(io_failure)?,
         }
@@ -180,6 +182,9 @@ impl DemoCluster {
             command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
             command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer, "--initial-cluster", &initial_cluster]);
             command.args(["--strategy", self.strategy.traits.name]);
+        }
+        if self.mode == DemoMode::Bank {
+            command.args(["--region", BANK_REGIONS[node_index]]);
         }
         command.args(["--initial-cluster-token", &self.directory.to_string_lossy()]);
         command.args(["--log-segment-bytes", SEGMENT_BYTES, "--until-stdin-ends"]);

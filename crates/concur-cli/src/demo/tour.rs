@@ -1,5 +1,6 @@
 //! The demo's scripted tour: write, kill a node, restart it, and verify that no acknowledged write is lost.
 
+pub(super) mod bank;
 mod clients;
 pub(super) mod global;
 pub(super) mod zookeeper;

@@ -124,12 +124,14 @@ pub(crate) struct CancelArgs {
 pub(crate) struct RemoveArgs {
     /// Name of the namespace
     name: String,
-    /// Free the name although some nodes are unreachable; they erase their copies when they return
+    /// Free the name although some nodes are unreachable, or transactions may be unfinished; the nodes erase their copies when they return
     #[arg(long, env = "CONCUR_FORCE")]
     force: bool,
     #[command(flatten)]
     progress: ProgressArgs,
 }
+
+type ScopeChange = Option<Option<String>>;
 
 /// The flags that specify a namespace.
 #[derive(Debug, Args)]
@@ -173,6 +175,9 @@ struct SpecArgs {
     /// Pause between two changes of the members [default: 2min with --etcd-port, otherwise 0]
     #[arg(long, env = "CONCUR_MOVE_INTERVAL", value_parser = parse_interval_ms, value_name = "DURATION")]
     move_interval: Option<u64>,
+    /// Scope within which transactions may span namespaces; `none` leaves it
+    #[arg(long, env = "CONCUR_TXN_SCOPE", value_name = "NAME")]
+    txn_scope: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -211,6 +216,11 @@ impl NamespaceCommand {
 }
 
 impl SpecArgs {
+    /// The scope to join, or `Some(None)` to leave the present one.
+    fn scope_change(&self) -> ScopeChange {
+        self.txn_scope.clone().map(|scope| Some(scope).filter(|scope| !["", "none"].contains(&scope.as_str())))
+    }
+
     /// The changes that the flags make to a namespace with this placement and this number of voters.
     fn into_update(self, placement: &Placement, voter_count: usize) -> NamespaceUpdate {
         let (replicas, survive) = match *placement {
@@ -237,6 +247,10 @@ impl SpecArgs {
 impl CreateArgs {
     async fn run(self) -> CliResult {
         let Self { name, kind, strategy, order, password_args, spec, progress } = self;
+        let scope = spec.scope_change().flatten();
+        if kind == KindArg::Tree && scope.is_some() {
+            return Err(Failure::new(ExitStatus::InvalidInput, "a tree is not a key-value store, so it cannot join a transaction scope"));
+        }
         let (mut new, update) = (NewNamespace::new(&name), spec.into_update(&Placement::default(), 0));
         // The cluster may support strategies that this binary does not know.
         let strategy = strategy.unwrap_or_else(|| new.strategy.clone());
@@ -269,7 +283,10 @@ impl CreateArgs {
                 "authentication does not cover a tree: it is guarded only by its ACLs, which are open by default",
             );
         }
-        let started = progress.follow(&admin, view, Goal::NamespaceStarted(&name)).await;
+        let mut started = progress.follow(&admin, view, Goal::NamespaceStarted(&name)).await;
+        if started.is_ok() && scope.is_some() && !progress.request.dry_run {
+            started = apply_scope(&progress, &admin, &name, scope).await.map_err(|failure| failure.with_context(&format!("{name} exists")));
+        }
         if started.is_ok() {
             follow_settings(&progress, &admin, &name, &new.settings).await;
         }
@@ -339,13 +356,13 @@ impl SetArgs {
         let admin = progress.request.admin()?;
         let view = admin.send(DirectoryRequest::list()).await?;
         let current = require_namespace(&view, &name)?;
-        let mut update = spec.into_update(&current.spec.placement, current.voters.len());
+        let (scope, mut update) = (spec.scope_change(), spec.into_update(&current.spec.placement, current.voters.len()));
         update.regions = update.regions.or(any_region.then_some(RegionRule::Anywhere));
-        reject_inherited_changes(&sources, &update, current)?;
-        if update == NamespaceUpdate::default() {
+        reject_inherited_changes(&sources, &update, &scope, current)?;
+        if update == NamespaceUpdate::default() && scope.is_none() {
             return Err(Failure::new(ExitStatus::UsageError, "nothing to change: pass a flag such as --replicas, --members or --quota"));
         }
-        apply_update(&progress, &admin, &name, update).await
+        apply_update(&progress, &admin, &name, update, scope).await
     }
 }
 
@@ -355,8 +372,8 @@ impl MoveArgs {
         let admin = progress.request.admin()?;
         let view = admin.send(DirectoryRequest::list()).await?;
         let current = require_namespace(&view, &name)?;
-        let mut update = spec.into_update(&current.spec.placement, current.voters.len());
-        reject_inherited_changes(&sources, &update, current)?;
+        let (scope, mut update) = (spec.scope_change(), spec.into_update(&current.spec.placement, current.voters.len()));
+        reject_inherited_changes(&sources, &update, &scope, current)?;
         if current.spec.placement == Placement::Pinned && update.placement.is_none() && update.members.is_none() {
             print_message(
                 MessageKind::Note,
@@ -364,7 +381,7 @@ impl MoveArgs {
             );
             update.placement = Some(Placement::Planned { replicas: current.voters.len() as u32, survive: Survival::Node });
         }
-        apply_update(&progress, &admin, &name, update).await?;
+        apply_update(&progress, &admin, &name, update, scope).await?;
         if progress.waits() {
             // Lost disks and backups are beyond the reach of a move.
             let history = History::replay(admin.audit_entries().await?.0);
@@ -398,7 +415,7 @@ impl CancelArgs {
 }
 
 /// Fails if the command line asks for one change and a variable adds another. The variable is probably left over from another command.
-fn reject_inherited_changes(sources: &FlagSources, update: &NamespaceUpdate, current: &NamespaceView) -> CliResult {
+fn reject_inherited_changes(sources: &FlagSources, update: &NamespaceUpdate, scope: &ScopeChange, current: &NamespaceView) -> CliResult {
     let (spec, new, old) = (&current.spec, &update.settings, &current.spec.settings);
     let plan = |placement: &Placement| match *placement {
         Placement::Planned { replicas, survive } => Some((replicas, survive)),
@@ -421,6 +438,7 @@ fn reject_inherited_changes(sources: &FlagSources, update: &NamespaceUpdate, cur
         ("reads", new.reads != old.reads),
         ("etcd_port", new.etcd_port != old.etcd_port),
         ("zookeeper_port", new.zookeeper_port != old.zookeeper_port),
+        ("txn_scope", scope.as_ref() != Some(&current.txn_scope)),
         ("move_interval", new.move_interval_ms != old.move_interval_ms),
     ];
     match changes.iter().find(|(field, is_changed)| *is_changed && sources.is_from_environment(field)) {
@@ -433,7 +451,15 @@ fn reject_inherited_changes(sources: &FlagSources, update: &NamespaceUpdate, cur
     }
 }
 
-async fn apply_update(progress: &ProgressArgs, admin: &Admin, name: &str, update: NamespaceUpdate) -> CliResult {
+async fn apply_update(progress: &ProgressArgs, admin: &Admin, name: &str, update: NamespaceUpdate, scope: ScopeChange) -> CliResult {
+    if let Some(scope) = scope {
+        if update == NamespaceUpdate::default() {
+            return print_result(progress, &apply_scope(progress, admin, name, scope).await?, name);
+        }
+        // An invalid flag must change nothing.
+        admin.send(DirectoryRequest::update_namespace(name, update.clone()).dry_run()).await?;
+        apply_scope(progress, admin, name, scope).await?;
+    }
     let changes_placement =
         update.placement.is_some() || update.members.is_some() || update.regions.is_some() || update.observers.is_some();
     let view = admin.send(progress.request.prepare(DirectoryRequest::update_namespace(name, update.clone()))).await?;
@@ -442,6 +468,11 @@ async fn apply_update(progress: &ProgressArgs, admin: &Admin, name: &str, update
     let view = progress.follow(admin, view, goal).await?;
     follow_settings(progress, admin, name, &update.settings).await;
     print_result(progress, &view, name)
+}
+
+async fn apply_scope(progress: &ProgressArgs, admin: &Admin, name: &str, scope: Option<String>) -> CliResult<ClusterView> {
+    let view = admin.send(progress.request.prepare(DirectoryRequest::set_txn_scope(name, scope))).await?;
+    progress.follow(admin, view, Goal::TxnScopeApplied(name)).await
 }
 
 /// A failure is only a warning, because the members keep trying, and several on one machine cannot all bind the same port.
@@ -457,7 +488,9 @@ async fn follow_settings(progress: &ProgressArgs, admin: &Admin, name: &str, set
 fn print_result(progress: &ProgressArgs, view: &ClusterView, name: &str) -> CliResult {
     let namespace = require_namespace(view, name)?;
     let target = if namespace.target.is_empty() { String::new() } else { format!("   target {}", namespace.target.join(",")) };
-    let text = format!("{name} is {}   {}   voters {}{target}", state_name(namespace), namespace.strategy, namespace.voters.join(","));
+    let scope = namespace.txn_scope.as_ref().map(|scope| format!("   scope {scope}")).unwrap_or_default();
+    let text =
+        format!("{name} is {}   {}   voters {}{target}{scope}", state_name(namespace), namespace.strategy, namespace.voters.join(","));
     namespace.outage.iter().for_each(|outage| print_message(MessageKind::Warning, &outage.message));
     let members = namespace.voters.iter().chain(&namespace.learners).filter_map(|member| view.node(member));
     for node in members.filter(|node| !node.is_reachable && namespace.outage.is_none()) {
@@ -635,6 +668,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         "quota_bytes": quota_bytes,
         "share": share,
         "reads": reads,
+        "txn_scope": namespace.txn_scope,
         "etcd_port": etcd_port,
         "zookeeper_port": zookeeper_port,
         "move_interval_ms": move_interval_ms.or(default_interval_ms),

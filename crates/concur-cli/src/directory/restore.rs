@@ -30,6 +30,9 @@ pub(crate) struct NamespaceRestoreArgs {
     /// Leave existing namespaces alone
     #[arg(long, env = "CONCUR_SKIP_EXISTING")]
     skip_existing: bool,
+    /// Accept snapshots of a transaction scope that are not from one cut, and may have partial transactions
+    #[arg(long, env = "CONCUR_ALLOW_MIXED_CUTS")]
+    allow_mixed_cuts: bool,
     /// Replace a region's name in the saved residency rules
     #[arg(long, env = "CONCUR_RENAME_REGION", value_delimiter = ',', value_parser = parse_renaming, value_name = "OLD=NEW,…")]
     rename_region: Vec<(String, String)>,
@@ -63,6 +66,7 @@ impl NamespaceRestoreArgs {
             new_name: self.new_name,
             replace: self.yes,
             skip_existing: self.skip_existing,
+            allow_mixed_cuts: self.allow_mixed_cuts,
             renamed_regions: self.rename_region.into_iter().collect(),
             lifted_namespaces: self.lift_residency_rule.into_iter().collect(),
             audit_log: self.audit_log,

@@ -1,5 +1,6 @@
 //! `concur backup`: saves all namespaces, verifies backups, and restores a member from them.
 
+mod cut;
 mod save;
 
 use super::{BumpRevisionArgs, NewMemberArgs, RESTORE_NEXT_STEPS, RuleOverrideArgs};
@@ -21,8 +22,10 @@ const ENTRY_HEADERS: [&str; 6] = ["NAMESPACE", "STRATEGY", "ORDER", "REVISION", 
 pub(crate) enum BackupCommand {
     /// Save a snapshot of every namespace, the audit log and a manifest
     ///
-    /// The snapshots are taken one after another, so they are not one point in time across namespaces.
+    /// The snapshots are taken one after another, so they are not one point in time. Every transaction across namespaces is whole or absent.
     Save(BackupSaveArgs),
+    /// Make a consistent cut of a transaction scope, of which each region saves its share with `backup save --cut`
+    Cut(cut::BackupCutArgs),
     /// List the snapshots that were saved, alone or in a backup, according to the audit log
     List(crate::directory::AuditListArgs),
     /// Check backups without a cluster, and show what a restore would bring back
@@ -70,6 +73,9 @@ pub(crate) struct BackupRestoreArgs {
     bump_args: BumpRevisionArgs,
     #[command(flatten)]
     rule_args: RuleOverrideArgs,
+    /// Accept snapshots of a transaction scope that are not from one cut, and may have partial transactions
+    #[arg(long, env = "CONCUR_ALLOW_MIXED_CUTS")]
+    allow_mixed_cuts: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -79,6 +85,7 @@ impl BackupCommand {
         remove_temporary_files_on_signal();
         match self {
             Self::Save(save) => block_on(save.run()),
+            Self::Cut(cut) => block_on(cut.run()),
             Self::List(list) => block_on(list.list_backups()),
             Self::Verify(verify) => verify.run(),
             Self::Restore(restore) => restore.run(),
@@ -136,6 +143,9 @@ impl BackupRestoreArgs {
     fn run(self) -> CliResult {
         let backups = self.input.spool.open(&self.input.backups, self.rule_args.password_args.root_password_stdin)?;
         let (merged, mut warnings) = self.input.merge(&backups)?;
+        if !self.allow_mixed_cuts && merged.check_cuts().is_err() {
+            return Err(Failure::new(ExitStatus::InvalidInput, "nothing was restored: use backups of one cut, or pass --allow-mixed-cuts"));
+        }
         for (backup, entry) in merged.snapshots().filter(|_| backups.len() > 1) {
             print_message(MessageKind::Note, &format!("{} comes from {}", entry.name, backup.name));
         }

@@ -33,6 +33,18 @@ fn tokenize(text: &str) -> Result<Vec<String>, String> {
     }
 }
 
+/// A condition or an operation, with the namespace that precedes it.
+pub(super) type Prefixed<T> = (Option<String>, T);
+
+/// Parses `[NAMESPACE:] ITEM`.
+pub(super) fn parse_prefixed<T>(text: &str, parse: fn(&str) -> Result<T, String>) -> Result<Prefixed<T>, String> {
+    match text.trim_start().split_once(':').filter(|(name, _)| !name.is_empty() && !name.contains(|c: char| c.is_whitespace() || c == '"'))
+    {
+        Some((name, item)) => Ok((Some(name.into()), parse(item)?)),
+        None => Ok((None, parse(text)?)),
+    }
+}
+
 /// Parses an operation.
 pub(super) fn parse_operation(text: &str) -> Result<pb::RequestOp, String> {
     let words = tokenize(text)?;

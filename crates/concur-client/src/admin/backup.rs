@@ -1,6 +1,7 @@
 //! Saving a whole cluster: one snapshot per namespace, the audit log and a manifest.
 
 use super::connector::Connector;
+use super::cut::{CutId, PinnedCut};
 use super::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
@@ -17,6 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::time::Duration;
+
+/// How long the members keep a backup's own cut after its last renewal.
+const OWN_CUT_TTL: Duration = Duration::from_secs(120);
 
 /// Options of [`Admin::save_backup`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,6 +32,9 @@ pub struct BackupOptions {
     pub allow_stale: bool,
     /// The limit on the temporary files of a stream; by default, half of the free space.
     pub spool_bytes_max: Option<u64>,
+    /// The [cuts](Admin::cut_backup) to save. The backup makes its own for any other transaction scope. If that fails, it warns, and those
+    /// entries have no [`cut`](ManifestEntry::cut).
+    pub cuts: Vec<CutId>,
 }
 
 /// The cause of the error of a backup that was written, but lacks the namespaces in [`Manifest::failed`].
@@ -66,6 +74,30 @@ impl Admin {
         let result = result.unwrap_or_else(|error| Err(error.into()));
         result.map_err(|error| Error::failed(format!("no backup was made, because the stream cannot be written: {error}")))?;
         backup.confirm().await
+    }
+
+    /// Makes a *cut* of a transaction scope: a state of each of its namespaces, in which every transaction is whole or absent. For `ttl`,
+    /// backups in several regions can each [save](BackupOptions::cuts) their share. Also returns the namespaces.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a namespace has no quorum or an overdue transaction, if `ttl` exceeds an hour, or if `scope` is `None` and there are several.
+    pub async fn cut_backup(&self, scope: Option<&str>, ttl: Duration) -> Result<(CutId, Vec<String>)> {
+        let ((connector, _), mut sources) = (self.connector.pinned().await?, BTreeMap::new());
+        add_sources(&mut sources, &list(&connector).await?.0, &connector);
+        let mut scopes = group_by_scope(sources.values());
+        scopes.retain(|name, _| scope.is_none_or(|scope| scope == *name));
+        if scopes.len() > 1 {
+            return Err(Error::new(
+                ErrorKind::MissingInput,
+                format!("pass --scope, with one of {}", Vec::from_iter(scopes.into_keys()).join(", ")),
+            ));
+        }
+        let (scope, stores) = scopes
+            .pop_first()
+            .ok_or_else(|| Error::invalid("there is no such transaction scope; `concur backup save` needs no cut without one"))?;
+        let names = stores.iter().map(|(namespace, _)| namespace.name.clone()).collect();
+        Ok((PinnedCut::make(scope, stores, ttl).await.map_err(|error| error.with_context("no cut was made"))?.id, names))
     }
 
     async fn write_backup(&self, directory: &Path, options: &BackupOptions, bytes_max: u64) -> Result<UnconfirmedBackup> {
@@ -117,12 +149,49 @@ impl BackupWriter<'_> {
             let message = format!("there is no region `{region}`; add it with `concur region add {region}`");
             return Err(Error::invalid(message));
         }
+        let mut scopes = group_by_scope(sources.values());
+        if let Some(cut) = self.options.cuts.iter().find(|cut| scopes.remove(cut.scope.as_str()).is_none()) {
+            return Err(Error::invalid(format!("the cut {cut} names no transaction scope of this cluster, or the same as another")));
+        }
         create_empty_directory(self.directory)?;
-        self.save_all(&session, &cluster, &sources, unreachable_nodes).await.inspect_err(|_| {
+        let (cuts, mut own_cuts) = self.choose_cuts(&cluster, &sources).await;
+        let result = tokio::select! {
+            result = self.save_all(&session, &cluster, &sources, &cuts, unreachable_nodes) => result,
+            never = keep_pinned(&mut own_cuts) => match never {},
+        };
+        for cut in &mut own_cuts {
+            cut.renew(Duration::ZERO).await;
+        }
+        result.inspect_err(|_| {
             // Leave the directory empty, so that the call can be repeated.
             let snapshots = sources.keys().enumerate().map(|(index, name)| file_name(index, name));
             snapshots.chain([Manifest::AUDIT_FILE_NAME.into()]).for_each(|name| drop(std::fs::remove_file(self.directory.join(name))));
         })
+    }
+
+    /// Returns the cut of each namespace that has one, and the cuts that this backup has made. Those cover only the namespaces that it can
+    /// save, so another region's outage does not prevent them.
+    async fn choose_cuts(&self, cluster: &ClusterView, sources: &BTreeMap<String, Source>) -> (BTreeMap<String, CutId>, Vec<PinnedCut>) {
+        let (mut cuts, mut own_cuts) = (BTreeMap::new(), Vec::new());
+        let scopes = group_by_scope(sources.values().filter(|(namespace, _)| self.may_hold(cluster, &namespace.spec.regions)));
+        for (scope, mut stores) in scopes {
+            let mut id = self.options.cuts.iter().find(|cut| cut.scope == scope).cloned();
+            if id.is_none() {
+                stores.retain(|(namespace, _)| namespace.outage.is_none());
+                let result = PinnedCut::make(scope, stores.clone(), OWN_CUT_TTL).await;
+                let cut =
+                    result.inspect_err(|error| self.connector.warn(&format!("the scope {scope} is saved without a cut: {error}"))).ok();
+                id = cut.as_ref().map(|cut| cut.id.clone());
+                own_cuts.extend(cut);
+            }
+            cuts.extend(stores.iter().filter_map(|(namespace, _)| Some((namespace.name.clone(), id.clone()?))));
+        }
+        (cuts, own_cuts)
+    }
+
+    fn may_hold(&self, cluster: &ClusterView, rule: &RegionRule) -> bool {
+        let region = cluster.regions.iter().find(|region| Some(&region.name) == self.options.region.as_ref());
+        *rule == RegionRule::Anywhere || region.is_some_and(|region| rule.allows(&region.name, &region.jurisdictions))
     }
 
     /// The most recent view of the cluster, the session that gave it, and the namespaces of the whole cluster, by name.
@@ -175,6 +244,7 @@ impl BackupWriter<'_> {
         session: &DirectorySession,
         cluster: &ClusterView,
         sources: &BTreeMap<String, Source>,
+        cuts: &BTreeMap<String, CutId>,
         unreachable_nodes: Vec<String>,
     ) -> Result<UnconfirmedBackup> {
         let mut manifest = Manifest::new(cluster, self.options.region.clone());
@@ -185,7 +255,7 @@ impl BackupWriter<'_> {
         let (mut failure_kind, mut silent_nodes, mut confirmations) = (None, BTreeSet::new(), Vec::new());
         for (index, (name, source)) in sources.iter().enumerate() {
             let bytes_max = self.bytes_max - manifest.namespaces.iter().map(|entry| entry.bytes).sum::<u64>();
-            match self.save_namespace(cluster, source, &file_name(index, name), &silent_nodes, bytes_max).await {
+            match self.save_namespace(cluster, source, &file_name(index, name), &silent_nodes, cuts.get(name), bytes_max).await {
                 Ok((entry, confirmation)) => {
                     manifest.namespaces.push(entry);
                     confirmations.push(confirmation);
@@ -243,12 +313,12 @@ impl BackupWriter<'_> {
         (namespace, connector): &Source,
         file_name: &str,
         silent_nodes: &BTreeSet<&String>,
+        cut: Option<&CutId>,
         bytes_max: u64,
     ) -> Result<(ManifestEntry, Confirmation), SaveError> {
         let (name, rule) = (&namespace.name, &namespace.spec.regions);
         // The serving node decides. Checking here too means that a skipped namespace need not be reachable.
-        let region = cluster.regions.iter().find(|region| Some(&region.name) == self.options.region.as_ref());
-        if *rule != RegionRule::Anywhere && !region.is_some_and(|region| rule.allows(&region.name, &region.jurisdictions)) {
+        if !self.may_hold(cluster, rule) {
             return Err(SaveError::Refused(format!("it must stay in {rule}")));
         }
         if !namespace.voters.is_empty() && namespace.voters.iter().chain(&namespace.learners).all(|node| silent_nodes.contains(node)) {
@@ -257,15 +327,33 @@ impl BackupWriter<'_> {
         let destination = self.options.region.as_deref().map_or(Destination::UnrestrictedOnly, Destination::Region);
         let file = &self.directory.join(file_name);
         let transfer =
-            Transfer { connector, namespace: name, format: SnapshotFormat::Concur, destination, file, root_password: None, bytes_max };
+            Transfer { connector, namespace: name, format: SnapshotFormat::Concur, destination, file, root_password: None, bytes_max, cut };
         let saved = save_from_any_member(&transfer, self.options.allow_stale).await?;
         match &saved.info {
             SnapshotInfo::Concur(summary) if summary.group == namespace.id => {
                 let mut entry = ManifestEntry::new(cluster, namespace, file_name, summary, saved.size_bytes);
                 (entry.stale, entry.disks) = (Some(saved.is_stale), saved.origin.disks.clone());
+                entry.cut = cut.map(CutId::to_string);
                 Ok((entry, Confirmation::new(&transfer, &saved)))
             }
             _ => Err(Error::failed(format!("{} serves another namespace of that name; repeat the command", saved.endpoint)).into()),
+        }
+    }
+}
+
+fn group_by_scope<'a>(sources: impl Iterator<Item = &'a Source>) -> BTreeMap<&'a str, Vec<&'a Source>> {
+    let mut scopes = BTreeMap::<_, Vec<_>>::new();
+    for (scope, source) in sources.filter_map(|source| Some((source.0.txn_scope.as_deref()?, source))) {
+        scopes.entry(scope).or_default().push(source);
+    }
+    scopes
+}
+
+async fn keep_pinned(cuts: &mut [PinnedCut]) -> std::convert::Infallible {
+    loop {
+        tokio::time::sleep(OWN_CUT_TTL / 4).await;
+        for cut in &mut *cuts {
+            cut.renew(OWN_CUT_TTL).await;
         }
     }
 }

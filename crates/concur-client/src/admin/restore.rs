@@ -26,6 +26,8 @@ pub struct RestoreOptions {
     pub replace: bool,
     /// Whether existing namespaces are left alone.
     pub skip_existing: bool,
+    /// Whether the snapshots of a transaction scope may be from different cuts.
+    pub allow_mixed_cuts: bool,
     /// The new names of regions in the saved rules, by their old names.
     pub renamed_regions: BTreeMap<String, String>,
     /// The saved namespaces whose saved rules do not apply.
@@ -133,6 +135,18 @@ impl Admin {
         merged.retain(|saved| !options.skip_existing || existing(saved).is_none());
         merged.add_audit_entries(entries);
         merged.warnings(options.audit_log.as_deref()).map_err(input_error)?.into_iter().for_each(|warning| report.warn(self, &warning));
+        if !options.allow_mixed_cuts {
+            merged.check_cuts().map_err(input_error)?;
+        }
+        let scopes = BTreeSet::from_iter(merged.snapshots().filter_map(|(_, entry)| entry.txn_scope.as_ref()));
+        for NamespaceView { name, txn_scope, .. } in view.serving_namespaces().filter(|_| options.new_name.is_none()) {
+            if txn_scope.as_ref().is_some_and(|scope| scopes.contains(scope)) && merged.snapshots().all(|(_, entry)| entry.name != *name) {
+                report.warn(
+                    self,
+                    &format!("{name} is in the same transaction scope, and keeps its parts of the transactions that are undone"),
+                );
+            }
+        }
         if options.skip_existing && !existing_names.is_empty() {
             self.connector.note(&format!("these namespaces exist, and are skipped: {existing_names}"));
         } else if !options.replace && !existing_names.is_empty() {

@@ -56,8 +56,16 @@ impl Admin {
         let SnapshotOptions { namespace, format, region, allow_stale, root_password } = options;
         let (file, root_password) = (file.as_ref(), root_password.as_deref());
         let destination = region.as_deref().map_or(Destination::Undeclared, Destination::Region);
-        let transfer =
-            Transfer { connector: &self.connector, namespace, format: *format, destination, file, root_password, bytes_max: u64::MAX };
+        let transfer = Transfer {
+            connector: &self.connector,
+            namespace,
+            format: *format,
+            destination,
+            file,
+            root_password,
+            bytes_max: u64::MAX,
+            cut: None,
+        };
         let saved = source::save_from_any_member(&transfer, *allow_stale).await?;
         Confirmation::new(&transfer, &saved).send().await;
         self.report_omissions(options, &saved.endpoint).await;

@@ -94,6 +94,10 @@ async fn send_typed(
         AdminRequest::ReleaseFormerCopies(name) => {
             admin.release_former_copies(pb::ReleaseFormerCopiesRequest { name, dry_run, include_cluster }).await?.into_inner().cluster
         }
+        AdminRequest::SetTxnScope { name, scope } => {
+            let message = pb::SetTransactionScopeRequest { name, scope: scope.unwrap_or_default(), dry_run, include_cluster };
+            admin.set_transaction_scope(message).await?.into_inner().cluster
+        }
         AdminRequest::Erase { id, name, epoch, key_count, revision } => {
             let message = pb::ScrubRequest { namespace: name, erasure_id: id, epoch, key_count, revision, dry_run, include_cluster };
             admin.scrub(message).await?.into_inner().cluster

@@ -85,6 +85,12 @@ pub struct ManifestEntry {
     pub(super) history: u64,
     /// The ids of its members' disks. They tell apart two clusters that were started with the same flags, and so have the same id.
     pub disks: BTreeSet<u64>,
+    /// Its transaction scope.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub txn_scope: Option<String>,
+    /// The cut of that scope. Among snapshots of one cut, every transaction is whole or absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cut: Option<String>,
     allowed_regions: Option<Vec<String>>,
     placement: Option<PlacementEntry>,
     settings: NamespaceSettings,
@@ -251,6 +257,8 @@ impl ManifestEntry {
             id: format!("{:016x}", summary.group.0),
             history: configuration.history.0,
             disks: BTreeSet::new(),
+            txn_scope: namespace.txn_scope.clone(),
+            cut: None,
             cluster: format!("{:016x}", summary.cluster),
             allowed_regions: configuration.allowed_regions,
             placement: cluster.has_directory.then_some(placement),

@@ -166,6 +166,7 @@ impl<'a> MergedBackup<'a> {
                 warnings.push(format!("{name} comes from {}, but {newest_name} does not list it: it may have been removed", backup.name));
             }
         }
+        warnings.extend(self.check_cuts().err().map(|error| error.to_string()));
         let restorable = newest.restorable_operators();
         for (name, role) in newest.operators.iter().filter(|(name, _)| !restorable.contains_key(*name)) {
             warnings.push(format!("the operator {name} is not restored: add it again with `concur operator add {name} --role {role}`"));

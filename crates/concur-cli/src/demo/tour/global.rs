@@ -25,7 +25,7 @@ const ADVICE_ATTEMPTS_MAX: usize = 4;
 const OUTAGE: Duration = Duration::from_secs(8);
 
 /// A child process that is killed when the tour is interrupted.
-struct ChildGuard(Child);
+pub(super) struct ChildGuard(pub(super) Child);
 
 impl Drop for ChildGuard {
     fn drop(&mut self) {
@@ -119,7 +119,7 @@ impl Tour<'_> {
     }
 
     /// Runs a command against the demo's cluster, as a user would, and returns its JSON output. It repeats a command that fails.
-    async fn run_concur(&self, arguments: &str) -> CliResult<Value> {
+    pub(super) async fn run_concur(&self, arguments: &str) -> CliResult<Value> {
         let failure = |reason: String| Failure::new(ExitStatus::Failure, format!("`concur {arguments}` failed: {}", reason.trim()));
         let (endpoints, directory) = (self.nodes.borrow().endpoints(), self.nodes.borrow().directory.clone());
         let (stdout, stderr, deadline) = (directory.join("command.out"), directory.join("command.err"), Instant::now() + STEP_TIMEOUT);

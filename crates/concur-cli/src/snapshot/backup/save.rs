@@ -8,7 +8,7 @@ use crate::output::{OutputArgs, Table, write_stdout};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use concur::offline::{Manifest, PrunedBackups, prune_backups};
-use concur_client::admin::{BackupOptions, IncompleteBackup};
+use concur_client::admin::{BackupOptions, CutId, IncompleteBackup};
 use serde_json::json;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -34,6 +34,9 @@ pub(crate) struct BackupSaveArgs {
     /// Region in which the backup is stored; namespaces that may not be there are skipped [default: skip all with a residency rule]
     #[arg(long, env = "CONCUR_BACKUP_REGION", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
     region: Option<String>,
+    /// Save these cuts from `concur backup cut` [default: a new cut of each transaction scope]
+    #[arg(long, env = "CONCUR_BACKUP_CUT", value_delimiter = ',', value_name = "ID,…")]
+    cut: Vec<CutId>,
     /// Also save namespaces without a quorum, and mark them as possibly stale
     #[arg(long, env = "CONCUR_ALLOW_STALE")]
     allow_stale: bool,
@@ -51,7 +54,12 @@ pub(crate) struct BackupSaveArgs {
 impl BackupSaveArgs {
     pub(super) async fn run(self) -> CliResult {
         let (path, admin) = (self.output_path()?, self.connect_args.admin()?);
-        let options = BackupOptions { region: self.region.clone(), allow_stale: self.allow_stale, spool_bytes_max: self.spool.spool_limit };
+        let options = BackupOptions {
+            region: self.region.clone(),
+            allow_stale: self.allow_stale,
+            spool_bytes_max: self.spool.spool_limit,
+            cuts: self.cut.clone(),
+        };
         let result = match is_standard_stream(&path) {
             true => admin.save_backup_archive(SyncedStdout::open()?, &options).await,
             false => admin.save_backup(&path, &options).await,
@@ -62,7 +70,8 @@ impl BackupSaveArgs {
             None => result.clone().inspect_err(|_| drop(self.keep.map(|_| std::fs::remove_dir(&path))))?,
         };
         let is_complete = manifest.is_complete() && (manifest.skipped.is_empty() || !self.fail_on_skip);
-        let keep = self.keep.filter(|_| is_complete && !manifest.is_stale());
+        let lacks_cut = manifest.namespaces.iter().any(|entry| entry.txn_scope.is_some() && entry.cut.is_none());
+        let keep = self.keep.filter(|_| is_complete && !lacks_cut && !manifest.is_stale());
         if keep != self.keep {
             print_message(MessageKind::Warning, "no older backup is removed, because this one is incomplete or possibly stale");
         }
@@ -70,6 +79,12 @@ impl BackupSaveArgs {
         self.print(&path, &manifest, pruned.as_ref().unwrap_or(&PrunedBackups::default()))?;
         result?;
         pruned.map_err(|error| Failure::new(ExitStatus::Failure, format!("the backup is saved, but older ones remain: {error}")))?;
+        if lacks_cut && !self.allow_stale {
+            return Err(Failure::new(
+                ExitStatus::Failure,
+                "the backup is saved without a cut, and may have partial transactions; --allow-stale accepts that",
+            ));
+        }
         if !is_complete {
             let names = Vec::from_iter(manifest.skipped.into_keys()).join(", ");
             let message = format!("the backup lacks the namespaces with a residency rule ({names}): pass a --region that may hold them");

@@ -4,6 +4,7 @@ use super::destination::{Destination, SaveError, SnapshotOrigin};
 use super::files::{create_private_file, io_failure, rename_durably, temporary_path};
 use crate::admin::connection::{Connection, RequestKind, client};
 use crate::admin::connector::{Connector, Notice, Purpose};
+use crate::admin::cut::CutId;
 use crate::admin::error::{Error, Result};
 use crate::scope::Scope;
 use concur::offline::{self, FileOptions, SnapshotInfo};
@@ -62,6 +63,8 @@ pub(crate) struct Transfer<'a> {
     pub(crate) root_password: Option<&'a str>,
     /// The limit on a temporary file in Concur's format.
     pub(crate) bytes_max: u64,
+    /// The cut whose state is saved, in place of the present one.
+    pub(crate) cut: Option<&'a CutId>,
 }
 
 /// Whether a snapshot may come from a member without a quorum.
@@ -96,7 +99,13 @@ impl Transfer<'_> {
 
     async fn open_concur(&self, connection: &Connection) -> Result<(Streaming<SnapshotPart>, SnapshotOrigin), SaveError> {
         let mut client = client!(ConcurClient, connection);
-        let request = || self.destination.request(SnapshotRequest { namespace: self.namespace.into() });
+        let request = || {
+            let mut request = self.destination.request(SnapshotRequest { namespace: self.namespace.into() });
+            if let Some(cut) = self.cut.and_then(|cut| cut.metadata().parse().ok()) {
+                request.metadata_mut().insert(concur_proto::metadata::CUT, cut);
+            }
+            request
+        };
         let call = async {
             // A member sends one snapshot at a time, and may not have noticed yet that this client abandoned a stale one.
             for _ in 0..BUSY_RETRIES_MAX {

@@ -1,0 +1,33 @@
+//! Lists and resolves the prepared parts of transactions across namespaces.
+
+use super::connection::{RequestKind, client};
+use super::error::Result;
+use super::handle::Admin;
+use super::routing::Target;
+use concur_kv::cross_txn::TxnId;
+pub use concur_proto::concur::txn::v1::part::State as PartState;
+use concur_proto::concur::txn::v1::transactions_client::TransactionsClient;
+use concur_proto::concur::txn::v1::{ListPartsRequest, RecoverPartRequest};
+pub use concur_proto::concur::txn::v1::{Part as PreparedPart, RecoverPartResponse as RecoveredPart};
+
+impl Admin {
+    /// Lists the parts that hold locks in a namespace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the namespace has no quorum, or the user is neither its `root` nor an `admin`.
+    pub async fn prepared_parts(&self, namespace: &str) -> Result<Vec<PreparedPart>> {
+        let connection = self.connect(Target::Namespace(namespace)).await?;
+        Ok(connection.call(RequestKind::Read, client!(TransactionsClient, connection).list_parts(ListPartsRequest {})).await?.parts)
+    }
+
+    /// Resolves a prepared part with its home's outcome, which is to abort unless it has committed. If that outcome is lost, `commit` decides.
+    ///
+    /// # Errors
+    ///
+    /// As for [`prepared_parts`](Self::prepared_parts), and if there is no such part, the home does not answer, or `commit` is needed.
+    pub async fn recover_part(&self, namespace: &str, id: TxnId, commit: Option<bool>) -> Result<RecoveredPart> {
+        let (connection, request) = (self.connect(Target::Namespace(namespace)).await?, RecoverPartRequest { id: id.to_string(), commit });
+        connection.call(RequestKind::Write, client!(TransactionsClient, connection).recover_part(request)).await
+    }
+}
