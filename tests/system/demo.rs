@@ -34,3 +34,10 @@ fn killed_demo_stops_its_nodes_and_the_next_demo_removes_its_data() {
     assert!(second_run.status.success(), "{}{}", text(&second_run.stdout), text(&second_run.stderr));
     assert!(!directory.exists(), "the next demo must remove the stale directory");
 }
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_bank_demo_keeps_its_total() {
+    let output = concur_testkit::CommandExt::assert_success(concur().args(["demo", "--bank", "--once"]));
+    assert!(output.matches("kill -9").count() == 2 && output.ends_with("= 2000\n"), "{output}");
+}

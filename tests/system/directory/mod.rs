@@ -27,6 +27,7 @@ mod recovery;
 mod root_reference;
 mod settings;
 mod tenants;
+mod transactions;
 mod trees;
 mod workload;
 

@@ -6,8 +6,9 @@ use super::{SECRET, STORE, TREE};
 use crate::repository_path;
 use bytes::Bytes;
 use concur::membership::Change;
+use concur_client::kv::cross_txn::{CrossCommand, StoreId};
 use concur_client::kv::{Account, AuthCommand, Command, DeleteRange, LeaseId, Op, Put, Query, RangeQuery, Revision, Txn};
-use concur_core::{Reader, Wire};
+use concur_core::{Epoch, GroupId, Reader, Wire};
 use concur_directory::AdminRequest;
 use concur_tree::native::encode_request;
 use concur_tree::{Operation, Read, Write};
@@ -114,6 +115,10 @@ fn payloads() -> BTreeMap<String, (&'static str, Bytes)> {
     let mut queries = variants([Query::As { asker: Account::Node, query: read.clone().into() }, read, Query::Txn(txn)]);
     let login = AuthCommand::from_bytes(&variants::<AuthCommand>([])["Authenticate"]).unwrap();
     commands.insert("Authenticate".into(), Command::Auth(login).to_bytes());
+    for (name, command) in variants::<CrossCommand>([]) {
+        let store = StoreId { group: GroupId(0), history: Epoch(0) };
+        commands.insert(format!("Txn{name}"), CrossCommand::from_bytes(&command).unwrap().encode(&Account::Node, store));
+    }
     let write = Write::SetData { path: "/k".into(), data: Some(SECRET.into()), version: -1 };
     commands.insert("tree".into(), encode_request(&Operation::Write(write)));
     queries.insert("tree".into(), encode_request(&Operation::Read(Read::GetData { path: "/k".into() })));

@@ -2,6 +2,7 @@
 
 use super::TREE;
 use bytes::Bytes;
+use concur_client::kv::cross_txn::CrossReply;
 use concur_client::kv::{Answer, Reply};
 use concur_core::Wire;
 use concur_proto::concur::v1 as native;
@@ -161,6 +162,9 @@ impl Route {
         };
         if is_tree {
             return concur_tree::Reply::from_bytes(&reply).unwrap().outcome.into_result().err().map(|error| error.to_string());
+        }
+        if let Ok(reply) = CrossReply::from_bytes(&reply) {
+            return if let CrossReply::Refused(error) = reply { Some(error.to_string()) } else { None };
         }
         match Reply::from_bytes(&reply).unwrap() {
             Reply::Refused(error) | Reply::Read(Answer::Refused(error)) => Some(error.text().to_owned()),
