@@ -59,6 +59,9 @@ pub(crate) struct CheckArgs {
     /// Lose quorums and regions, recover and restore namespaces, and check that no other namespace is harmed
     #[arg(long, env = "CONCUR_DISASTERS", conflicts_with_all = ["replicas", "groups", "overload", "namespaces", "tree", "latency"])]
     disasters: bool,
+    /// Run transactions across stores with mixed strategies, and check them against one reference store
+    #[arg(long, env = "CONCUR_TRANSACTIONS", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "tree", "disasters", "latency"])]
+    transactions: bool,
     /// Number of threads [default: one per core]
     #[arg(long, env = "CONCUR_THREADS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
@@ -115,6 +118,7 @@ impl CheckArgs {
             (self.namespaces, CheckMode::Namespaces),
             (self.tree, CheckMode::Tree),
             (self.disasters, CheckMode::Disasters),
+            (self.transactions, CheckMode::Transactions),
         ];
         modes.into_iter().find_map(|(is_selected, mode)| is_selected.then_some(mode)).unwrap_or(CheckMode::Ordinary)
     }

@@ -11,18 +11,18 @@ use crate::report::Report;
 use crate::schedule::{Options, Schedule};
 use crate::simulator::Simulator;
 use crate::sweep::{Progress, Sweep, SweepConfig};
-use crate::{namespaces, overload, tree};
+use crate::{namespaces, overload, transactions, tree};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::ExitCode;
 
 const USAGE: &str = "check [--strategy NAME] [--replicas N] [--groups N] [--order total|per-key] [--faults LIST] [--threads N] \
-                     [--overload | --namespaces | --disasters | --tree] \
+                     [--overload | --namespaces | --disasters | --tree | --transactions] \
                      ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
 
 const VALUE_FLAGS: [&str; 10] =
     ["--strategy", "--replicas", "--groups", "--order", "--faults", "--threads", "--seed", "--seeds", "--first", "--failures"];
-const SWITCHES: [&str; 5] = ["--overload", "--namespaces", "--disasters", "--tree", "--first-violation"];
+const SWITCHES: [&str; 6] = ["--overload", "--namespaces", "--disasters", "--tree", "--transactions", "--first-violation"];
 /// The long flags that `cargo test` and `cargo bench` may pass on.
 const HARNESS_FLAGS: &str = "--bench --color --exact --format --ignored --include-ignored --list --logfile --no-capture --nocapture \
                              --quiet --report-time --show-output --shuffle --shuffle-seed --skip --test --test-threads";
@@ -41,6 +41,8 @@ pub enum CheckMode {
     Tree,
     /// See [`disasters`].
     Disasters,
+    /// See [`transactions`].
+    Transactions,
 }
 
 impl CheckMode {
@@ -52,6 +54,7 @@ impl CheckMode {
             Self::Namespaces => namespaces::report(config, progress),
             Self::Tree => tree::report(config, progress),
             Self::Disasters => disasters::SUITE.report(config, progress),
+            Self::Transactions => transactions::SUITE.report(config, progress),
         }
     }
 
@@ -63,6 +66,7 @@ impl CheckMode {
             Self::Namespaces => namespaces::report_seed(options, seed),
             Self::Tree => tree::report_seed(options, seed),
             Self::Disasters => disasters::SUITE.report_seed(options, seed),
+            Self::Transactions => transactions::SUITE.report_seed(options, seed),
         }
     }
 
@@ -80,6 +84,7 @@ impl CheckMode {
             Self::Namespaces => namespaces::SUITE.record(options, seed, observe),
             Self::Tree => tree::SUITE.record(options, seed, observe),
             Self::Disasters => disasters::SUITE.record(options, seed, observe),
+            Self::Transactions => transactions::SUITE.record(options, seed, observe),
         }
     }
 }
@@ -138,6 +143,7 @@ fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) ->
             CheckMode::Namespaces => namespaces::SUITE.sweep(&config, |_| {}),
             CheckMode::Tree => tree::SUITE.sweep(&config, |_| {}),
             CheckMode::Disasters => disasters::SUITE.sweep(&config, |_| {}),
+            CheckMode::Transactions => transactions::SUITE.sweep(&config, |_| {}),
         }));
     }
     config.failures_max = number("--failures")?.map_or(config.failures_max, |failures| failures as usize);
@@ -163,13 +169,17 @@ fn parse_flags(args: &[String]) -> Result<BTreeMap<&str, &str>, String> {
 fn select_mode(flags: &BTreeMap<&str, &str>, simulator: Simulator<'_>, options: &Options) -> Result<CheckMode, &'static str> {
     let is_one_store = simulator.kind.name() == StoreKind.name() && options.groups == 1;
     let has_disasters = flags.contains_key("--disasters");
+    let has_transactions = flags.contains_key("--transactions");
+    let has_defaults = is_one_store && options.replicas.is_none() && options.ordering.is_none();
     match ["--overload", "--namespaces", "--tree"].map(|flag| flags.contains_key(flag)) {
+        [false, false, false] if has_transactions && !has_disasters && has_defaults => Ok(CheckMode::Transactions),
+        _ if has_transactions => Err("--transactions chooses its own groups, replicas and order, and excludes the other modes"),
         [false, false, false] if has_disasters && is_one_store && options.replicas.is_none() => Ok(CheckMode::Disasters),
         _ if has_disasters => Err("--disasters chooses its own groups, replicas and state machine, and excludes the other modes"),
         [false, false, false] => Ok(CheckMode::Ordinary),
         [true, false, false] if is_one_store => Ok(CheckMode::Overload),
         [false, true, false] if is_one_store && options.replicas.is_none() => Ok(CheckMode::Namespaces),
-        [false, false, true] if is_one_store && options.replicas.is_none() && options.ordering.is_none() => Ok(CheckMode::Tree),
+        [false, false, true] if has_defaults => Ok(CheckMode::Tree),
         [_, _, true] => Err("--tree chooses its own replicas, order and state machine, and excludes --overload and --namespaces"),
         [_, true, _] => Err("--namespaces chooses its own groups, replicas and state machine, and excludes --overload"),
         [true, _, _] => Err("--overload runs one group of the key-value store"),

@@ -4,7 +4,7 @@
 //! as a real node does. Its *boot count* numbers the processes that it has started, so that events for an earlier process can be ignored.
 //! Faults are injected until they are all *healed* at one moment.
 //!
-//! A [`Mode`] supplies everything else: the groups, the clients, the operator and the checkers. `world`, `namespaces` and `tree` each have one.
+//! A [`Mode`] supplies everything else: the groups, the clients, the operator and the checkers. Each kind of run has one.
 
 mod clock;
 mod corruption;

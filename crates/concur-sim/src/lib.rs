@@ -23,7 +23,8 @@
 //! alone into a conformance suite ([`examination`]) that any crate can run on its protocol.
 //!
 //! [`overload`] adds floods, slow links and slow disks to a schedule, and checks goodput, leases and recovery. [`namespaces`] runs a
-//! cluster with a directory, whose namespaces come and go. [`tree`] runs a tree with ZooKeeper clients.
+//! cluster with a directory, whose namespaces come and go. [`tree`] runs a tree with ZooKeeper clients. [`transactions`] runs
+//! transactions across stores.
 //!
 //! These functions run the key-value store. A [`Simulator`] runs any other state machine, given its workload and checker as a [`kind`].
 //! [`check_state_machine`] needs only a generator of commands.
@@ -96,4 +97,5 @@ pub use schedule::{Client, Group, Network, Operation, OperationKind, Options, Sc
 pub use scripted_run::ScriptedRun;
 pub use shrink::{ShrinkResult, shrink};
 pub use simulator::Simulator;
+pub use store::transactions;
 pub use sweep::{Failure, Progress, Sweep, SweepConfig, sweep};

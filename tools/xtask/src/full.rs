@@ -369,9 +369,15 @@ fn run_seed_sweep(options: &Options) -> Result<()> {
     command_line("cargo build --locked -q --profile sweep --package concur-sim --example check").run()?;
     let (strategies, first) = (tools::strategies()?, first_seed(1_000_000)?);
     // A seed of a special mode simulates far more messages, so those modes run fewer seeds.
-    for (mode, divisor) in
-        [("--replicas 3", 1), ("--replicas 5", 1), ("--namespaces", 10), ("--disasters", 10), ("--tree", 10), ("--overload", 200)]
-    {
+    for (mode, divisor) in [
+        ("--replicas 3", 1),
+        ("--replicas 5", 1),
+        ("--namespaces", 10),
+        ("--disasters", 10),
+        ("--tree", 10),
+        ("--transactions", 10),
+        ("--overload", 200),
+    ] {
         for strategy in &strategies {
             let arguments = format!("{mode} --strategy {strategy} --first {first} --seeds {}", (options.count / divisor).max(3));
             let sweep = || command(target_path("sweep/examples/check")).args(arguments.split(' ')).run();

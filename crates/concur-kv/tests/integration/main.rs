@@ -1,6 +1,7 @@
 //! Integration tests of the key-value state machine.
 
 mod auth;
+mod cross_txn;
 mod erasure;
 mod etcd_semantics;
 mod large_responses;

@@ -6,7 +6,7 @@ use crate::hash::{mix, mix_u64};
 use crate::kind::{Kind, Machine, Ordering};
 use crate::schedule::Group;
 use bytes::Bytes;
-use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, StoredState, Wire};
+use concur_core::{ApplyContext, ApplyStep, Change, Corrupt, Footprint, KeyLocks, ReplyNeeds, StateMachine, StoredState, Wire};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +23,8 @@ pub(crate) struct InstrumentedMachine {
     dirty_chains: Vec<ChainId>,
     /// Whether to report the full state instead of the changes, like a state machine that keeps the default `changes`.
     reports_full_state: bool,
+    /// Whether commands go to `begin_apply`, and so may be blocked.
+    has_locks: bool,
     records: RefCell<MachineRecords>,
 }
 
@@ -35,7 +37,11 @@ impl InstrumentedMachine {
     /// Wraps a machine that has no [`Kind`]. Without `chain_keys` it has a total order.
     pub(crate) fn wrap(inner: Box<dyn Machine>, chain_keys: Option<Vec<Bytes>>) -> Self {
         let (chains, dirty_chains, records) = Default::default();
-        Self { inner, chain_keys, chains, dirty_chains, reports_full_state: false, records }
+        Self { inner, chain_keys, chains, dirty_chains, reports_full_state: false, has_locks: false, records }
+    }
+
+    pub(crate) fn with_locks(self) -> Self {
+        Self { has_locks: true, ..self }
     }
 
     /// Moves the records since the last call to `destination`.
@@ -65,6 +71,14 @@ impl InstrumentedMachine {
         let chain_ids: Vec<ChainId> = (0..).zip(keys).filter(|(_, key)| is_written(key)).map(|(id, _)| id).collect();
         assert!(!chain_ids.is_empty(), "a command must write a key that `Kind::key` names, but its footprint is {footprint:?}");
         chain_ids
+    }
+
+    fn record_command(&mut self, command: &Bytes, reply: Bytes, context: &ApplyContext) -> Bytes {
+        let chain_ids = self.touched_chains(command);
+        let chains = chain_ids.into_iter().map(|id| (id, self.extend_chain(id, command, &reply))).collect();
+        let record = ApplyRecord { chains, body: command.clone(), reply: reply.clone(), time_ms: context.time_ms };
+        self.records.borrow_mut().applied_commands.push(record);
+        reply
     }
 
     fn extend_chain(&mut self, id: ChainId, body: &[u8], reply: &[u8]) -> Chain {
@@ -101,11 +115,31 @@ impl StateMachine for InstrumentedMachine {
 
     fn apply(&mut self, command: &Bytes, context: &ApplyContext) -> Bytes {
         let reply = self.inner.apply(command, context);
-        let chain_ids = self.touched_chains(command);
-        let chains = chain_ids.into_iter().map(|id| (id, self.extend_chain(id, command, &reply))).collect();
-        let record = ApplyRecord { chains, body: command.clone(), reply: reply.clone(), time_ms: context.time_ms };
-        self.records.borrow_mut().applied_commands.push(record);
-        reply
+        self.record_command(command, reply, context)
+    }
+
+    fn begin_apply(&mut self, command: &Bytes, context: &ApplyContext, mut needs: ReplyNeeds) -> ApplyStep {
+        if !self.has_locks {
+            return ApplyStep::done(self.apply(command, context));
+        }
+        // The chains compare the replies of all replicas.
+        needs.is_client_waiting = true;
+        let mut step = self.inner.begin_apply(command, context, needs);
+        while step == ApplyStep::Pending {
+            step = self.inner.continue_apply();
+        }
+        if let ApplyStep::Done { client_reply, .. } = &step {
+            self.record_command(command, client_reply.clone(), context);
+        }
+        step
+    }
+
+    fn locks(&self) -> Option<&dyn KeyLocks> {
+        self.inner.locks()
+    }
+
+    fn query_footprint(&self, query: &[u8]) -> Footprint {
+        self.inner.query_footprint(query)
     }
 
     fn preload_commands(&self, commands: &mut dyn Iterator<Item = &[u8]>) {

@@ -6,6 +6,7 @@ mod history;
 mod linearizability;
 mod machine;
 mod read_levels;
+pub mod transactions;
 mod watch;
 mod workload;
 

@@ -36,5 +36,6 @@ mod seed_search;
 mod simulator;
 mod stored_index;
 mod thrifty;
+mod transactions;
 mod tree;
 mod wide_area;

@@ -1,0 +1,132 @@
+//! Clients run one operation at a time, in rounds of requests.
+
+use super::network::cross_request;
+use super::world::{Event, Operation, Phase, REQUEST_TIMEOUT, Sender, World};
+use crate::checkers::ledger::Violation;
+use crate::fault::Fault;
+use bytes::Bytes;
+use concur_core::{Footprint, SessionId, Wire};
+use concur_kv::cross_txn::{CrossCommand, CrossReply, CutStep, Step, TxnOutcome};
+use concur_kv::{Account, Answer, KvError, Query, Reply};
+use concur_replica::{Consistency, Request, SessionPosition};
+use std::time::Duration;
+
+/// All clients share one session in each store.
+pub(super) const SESSION: SessionId = SessionId(1);
+
+/// What a client does next.
+enum Action {
+    Send(Vec<(usize, Request)>),
+    Sleep(Duration),
+    Finish { has_succeeded: bool },
+}
+
+impl World<'_> {
+    /// Continues a client whose round is complete or has timed out.
+    pub(super) fn wake_client(&mut self, client: usize) -> Result<(), Violation> {
+        let state = &mut self.run.clients[client];
+        state.round += 1;
+        let (round, replies, mut operation) = (state.round, std::mem::take(&mut state.replies), state.operation.take());
+        if operation.is_none() {
+            state.started_at = self.now;
+            operation = self.next_operation(client);
+        } else if !matches!(operation, Some(Operation::Writes { .. })) && self.strikes(0, Fault::CrashLoop, 50_000) {
+            self.note(0, |_| format!("c{client} crashes"));
+            operation = None;
+        }
+        let action = operation.as_mut().map(|operation| self.advance_operation(client, operation, replies)).transpose()?;
+        let delay = match action {
+            None => self.random_millis(20, 100),
+            Some(Action::Sleep(delay)) => delay,
+            Some(Action::Send(requests)) => {
+                self.send_round(client, requests);
+                REQUEST_TIMEOUT
+            }
+            Some(Action::Finish { has_succeeded }) => {
+                operation = None;
+                self.run.completed_count += 1;
+                if let Phase::Contention(count) = &mut self.run.phase {
+                    *count += usize::from(client == 0 && has_succeeded);
+                }
+                self.random_millis(0, 20)
+            }
+        };
+        self.run.clients[client].operation = operation;
+        self.schedule_after(delay, Event::WakeClient { client, round });
+        Ok(())
+    }
+
+    fn send_round(&mut self, client: usize, requests: Vec<(usize, Request)>) {
+        let state = &mut self.run.clients[client];
+        (state.replies, state.awaited_count) = (vec![None; requests.len()], requests.len());
+        let round = state.round;
+        for (slot, (group, request)) in requests.into_iter().enumerate() {
+            let sender = Sender::Client { client, round, slot, pins_view: matches!(request, Request::Read { .. }) };
+            let is_commit = matches!(&request, Request::Command { body, .. } if matches!(CrossCommand::decode(body), Some((.., CrossCommand::Commit { .. }))));
+            if is_commit && client > 0 && matches!(self.run.phase, Phase::Contention(_)) {
+                let delay = self.random_millis(200, 400);
+                self.schedule_after(delay, Event::Request { group, request, sender });
+            } else if is_commit && self.strikes(0, Fault::Duplicate, 50_000) {
+                // A member with a full disk refuses the command, while a copy is on its way to another.
+                self.run.clients[client].replies[slot] = Some(CrossReply::Refused(KvError::NoSpace.into()).to_bytes());
+                self.schedule_after(Duration::ZERO, Event::WakeClient { client, round });
+                self.send(group, request, Sender::Nobody);
+            } else {
+                self.send(group, request, sender);
+            }
+        }
+    }
+
+    fn advance_operation(&mut self, client: usize, operation: &mut Operation, replies: Vec<Option<Bytes>>) -> Result<Action, Violation> {
+        let elapsed = self.now.since(self.run.clients[client].started_at);
+        let cross_replies = || replies.iter().map(|reply| reply.as_ref().map(CrossReply::decode)).collect();
+        let request = |group: usize, command: &CrossCommand| (group, cross_request(group, &Account::Nobody, command));
+        Ok(match operation {
+            Operation::Transaction { coordinator, groups } => match coordinator.advance(cross_replies(), elapsed) {
+                Step::Send(commands) => Action::Send(commands.iter().map(|(part, command)| request(groups[*part], command)).collect()),
+                Step::Sleep(delay) => Action::Sleep(delay),
+                Step::Done(outcome) => {
+                    self.note(0, |_| format!("c{client} ends {} with {outcome:?}", coordinator.id()));
+                    self.run.ledger.check_outcome(coordinator.id(), &outcome)?;
+                    Action::Finish { has_succeeded: matches!(outcome, TxnOutcome::Committed { .. }) }
+                }
+            },
+            Operation::Cut { cut, views } => match cut.advance(cross_replies(), elapsed) {
+                CutStep::Send(commands) => Action::Send(commands.iter().map(|(group, command)| request(*group, command)).collect()),
+                CutStep::Sleep(delay) => Action::Sleep(delay),
+                CutStep::Pin => {
+                    Action::Send((0..views.len()).map(|group| (group, strong_read(Footprint::Everything, Bytes::new()))).collect())
+                }
+                CutStep::Done(result) => {
+                    self.note(0, |_| format!("c{client} ends a cut with {result:?}"));
+                    result.iter().try_for_each(|()| self.run.ledger.check_cut(views))?;
+                    Action::Finish { has_succeeded: result.is_ok() }
+                }
+            },
+            Operation::Read { group, txn, since } => match replies.first() {
+                None => Action::Send(vec![(*group, strong_read(txn.footprint(), Query::Txn(txn.clone()).to_bytes()))]),
+                Some(None) => Action::Finish { has_succeeded: false },
+                Some(Some(reply)) => {
+                    let Ok(Reply::Read(Answer::Txn(reply))) = Reply::from_bytes(reply) else { panic!("a valid read got {reply:?}") };
+                    self.run.ledger.check_read(*group, *since, txn, &reply)?;
+                    Action::Finish { has_succeeded: true }
+                }
+            },
+            Operation::Writes { group, commands } => match (replies.first(), commands.front()) {
+                (_, None) => Action::Finish { has_succeeded: true },
+                (None, Some((number, command))) => {
+                    let session = Some(SessionPosition { session: SESSION, number: *number, received_below: 0 });
+                    Action::Send(vec![(*group, Request::Command { session, body: command.to_bytes(), timeout: REQUEST_TIMEOUT })])
+                }
+                (Some(reply), _) => {
+                    commands.drain(..usize::from(reply.is_some()));
+                    Action::Sleep(self.random_millis(0, 100))
+                }
+            },
+        })
+    }
+}
+
+fn strong_read(footprint: Footprint, query: Bytes) -> Request {
+    Request::Read { consistency: Consistency::Strong, footprint, query: Some(query), timeout: REQUEST_TIMEOUT }
+}

@@ -1,0 +1,232 @@
+//! `Ledger` applies each command to the reference store when the first replica applies it, and compares every result with that store.
+
+use super::reference::{KEY_COUNT, MARKER, Reads, Reference, marked, reads_of};
+use crate::checkers::chains::{ApplyRecord, ChainHistory};
+use crate::checkers::ledger::Violation;
+use bytes::Bytes;
+use concur_core::{Footprint, StateMachine, Wire};
+use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, Decision, PartState, TxnId, TxnOutcome};
+use concur_kv::{Account, Command, DeleteRange, Kv, KvError, LeaseId, Op, OpReply, Reply, Txn, TxnReply};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    pub(super) chains: Vec<ChainHistory>,
+    /// Every state of each store.
+    states: Vec<Vec<Reference>>,
+    transactions: Vec<Transaction>,
+    commits: BTreeMap<TxnId, Commit>,
+    /// Each value is written only once.
+    written_values: BTreeSet<Bytes>,
+    pub(super) coverage: BTreeSet<&'static str>,
+}
+
+struct Transaction {
+    /// Each part, with its store and that store's position at the start.
+    parts: Vec<(usize, Txn, usize)>,
+    has_written: bool,
+    is_reported_failed: bool,
+}
+
+struct Commit {
+    reads: Vec<Reads>,
+    /// For each store that has applied its part, the length of its first chain.
+    applied_at: BTreeMap<usize, u64>,
+}
+
+impl Ledger {
+    pub(super) fn add_store(&mut self) {
+        self.chains.push(ChainHistory::default());
+        self.states.push(vec![Reference::default()]);
+    }
+
+    /// The index of a store's current state.
+    pub(super) fn position(&self, group: usize) -> usize {
+        self.states[group].len() - 1
+    }
+
+    pub(super) fn latest(&self, group: usize) -> &Reference {
+        &self.states[group][self.position(group)]
+    }
+
+    /// Registers a transaction, and returns its first nonce.
+    pub(super) fn begin(&mut self, groups: &[usize], parts: &[Txn]) -> u128 {
+        let parts = groups.iter().zip(parts).map(|(&group, part)| (group, part.clone(), self.position(group))).collect();
+        let index = self.transactions.len() as u128;
+        self.transactions.push(Transaction { parts, has_written: false, is_reported_failed: false });
+        index << 64 | index << 32
+    }
+
+    /// Returns whether no replica has applied the command before.
+    pub(super) fn record_applied(&mut self, group: usize, record: &ApplyRecord) -> Result<bool, Violation> {
+        let divergence = |(chain, count)| Violation::new("agreement", format!("command {count} of chain {chain} differs between replicas"));
+        if !self.chains[group].record(record).map_err(divergence)? {
+            return Ok(false);
+        }
+        check_residency(&record.body, group)?;
+        match CrossCommand::decode(&record.body) {
+            Some((account, _, command)) => self.apply_cross(group, &account, command, record)?,
+            None => self.apply_plain(group, record)?,
+        }
+        Ok(true)
+    }
+
+    fn apply_cross(&mut self, group: usize, account: &Account, command: CrossCommand, record: &ApplyRecord) -> Result<(), Violation> {
+        let count = record.chains[0].1.count;
+        let situation = match (command, CrossReply::decode(&record.reply)) {
+            (CrossCommand::Commit { id, .. }, CrossReply::Decided { decision: Decision::Committed(_), reads: Some(_), .. }) => {
+                return self.commit(id, BTreeMap::from([(group, count)]));
+            }
+            (command @ (CrossCommand::Resolve { .. } | CrossCommand::Abort { .. }), CrossReply::Refused(error)) => {
+                return Err(Violation::new("refusal", format!("{command:?} was refused: {error}")));
+            }
+            (CrossCommand::Resolve { id, votes }, _) => {
+                if let Some(commit) = self.commits.get_mut(&id) {
+                    commit.applied_at.entry(group).or_insert(count);
+                }
+                match (account, votes.is_empty()) {
+                    (Account::Node, true) => "resolver aborted a part",
+                    (Account::Node, false) => "resolver committed a part",
+                    _ => return Ok(()),
+                }
+            }
+            (CrossCommand::Prepare { id, .. }, CrossReply::Prepared { .. }) if self.commits.contains_key(&id) => "prepare after the commit",
+            (CrossCommand::Commit { .. }, CrossReply::Forgotten) => "commit below the floor",
+            (CrossCommand::Commit { .. }, CrossReply::Decided { decision: Decision::Aborted, .. }) => "commit after an abort",
+            (CrossCommand::Commit { .. }, CrossReply::Decided { decision: Decision::Conflict, .. }) => "commit met a lock",
+            (CrossCommand::Reserve { .. }, _) => "transaction reserved",
+            (CrossCommand::MarkPart { state: PartState::Overdue, .. }, _) => "part overdue",
+            (_, CrossReply::Refused(CrossError::LeasedKey)) => "part refused for a lease",
+            (_, CrossReply::Refused(CrossError::Store(KvError::NoSpace))) => "part refused by the quota",
+            _ => return Ok(()),
+        };
+        self.coverage.insert(situation);
+        Ok(())
+    }
+
+    fn commit(&mut self, id: TxnId, applied_at: BTreeMap<usize, u64>) -> Result<(), Violation> {
+        let transaction = &mut self.transactions[index_of(id)];
+        require(!transaction.has_written, "atomicity", || format!("{id} committed twice"))?;
+        transaction.has_written = transaction.parts.iter().any(|(_, part, _)| !part.is_read_only());
+        transaction.check_report(id)?;
+        let mut reads = Vec::new();
+        for (group, part, _) in transaction.parts.clone() {
+            require(self.latest(group).satisfies(&part), "serializability", || {
+                format!("{id} committed with a false condition in store {group}")
+            })?;
+            reads.push(self.latest(group).read(&part));
+            self.write(group, &part)?;
+        }
+        self.commits.insert(id, Commit { reads, applied_at });
+        Ok(())
+    }
+
+    fn apply_plain(&mut self, group: usize, record: &ApplyRecord) -> Result<(), Violation> {
+        let command = Command::from_bytes(&record.body).expect("the workload's commands are valid");
+        let success = match (command, Reply::from_bytes(&record.reply).expect("the replies are small")) {
+            (_, Reply::Refused(_)) => Vec::new(),
+            (Command::Put(put), _) => vec![Op::Put(put)],
+            (Command::Erase { key, range_end }, _) => vec![Op::DeleteRange(DeleteRange { key, range_end, prev_kv: false })],
+            (Command::Txn(txn), Reply::Txn(reply)) => {
+                self.check_read(group, self.position(group), &txn, &reply)?;
+                if reply.succeeded { txn.success } else { Vec::new() }
+            }
+            (Command::LeaseRevoke { id }, _) => self.lease_deletes(group, &[id]),
+            (_, Reply::LeasesExpired { ids, .. }) => {
+                self.coverage.insert("lease expired");
+                self.lease_deletes(group, &ids)
+            }
+            _ => Vec::new(),
+        };
+        self.write(group, &Txn { success, ..Txn::default() })
+    }
+
+    fn lease_deletes(&self, group: usize, ids: &[LeaseId]) -> Vec<Op> {
+        let leased = self.latest(group).0.iter().filter(|(_, (_, lease))| ids.contains(lease));
+        leased.map(|(key, _)| Op::DeleteRange(DeleteRange { key: key.clone(), ..DeleteRange::default() })).collect()
+    }
+
+    fn write(&mut self, group: usize, txn: &Txn) -> Result<(), Violation> {
+        let is_new = txn.success.iter().all(|op| !matches!(op, Op::Put(put) if !self.written_values.insert(put.value.clone())));
+        let mut state = self.latest(group).clone();
+        state.write(txn);
+        self.states[group].push(state);
+        require(is_new, "atomicity", || format!("{txn:?} was applied twice"))
+    }
+
+    /// Checks that a plain request saw one of the states from position `since` on.
+    pub(super) fn check_read(&self, group: usize, since: usize, txn: &Txn, reply: &TxnReply) -> Result<(), Violation> {
+        let reads = reads_of(reply.replies.iter().filter_map(|op| if let OpReply::Range(answer) = op { Some(answer) } else { None }));
+        let explains = |state: &Reference| state.satisfies(txn) == reply.succeeded && (!reply.succeeded || state.read(txn) == reads);
+        let states = &self.states[group][since..];
+        require(states.iter().any(explains), "serializability", || format!("{txn:?} returned {reply:?}, but the states were {states:?}"))
+    }
+
+    /// Checks a store that has applied every command: only a key under an exclusive lock may differ from the reference.
+    pub(super) fn check_state(&self, group: usize, kv: &Kv) -> Result<(), Violation> {
+        (0..KEY_COUNT).map(|number| marked(group, number)).try_for_each(|key| {
+            let (actual, expected) = (kv.get(&key).map(|kv| kv.value), self.latest(group).value(&key));
+            let is_locked = || kv.locks().is_some_and(|locks| locks.is_locked(&Footprint::read(key.clone())));
+            require(actual == expected || is_locked(), "atomicity", || format!("{key:?} is {actual:?} instead of {expected:?}"))
+        })
+    }
+
+    /// Checks the outcome that a client reports after its last attempt.
+    pub(super) fn check_outcome(&mut self, id: TxnId, outcome: &TxnOutcome) -> Result<(), Violation> {
+        let transaction = &mut self.transactions[index_of(id)];
+        transaction.is_reported_failed = !matches!(outcome, TxnOutcome::Committed { .. } | TxnOutcome::Unknown { .. });
+        transaction.check_report(id)?;
+        let (situation, is_valid) = match outcome {
+            TxnOutcome::Committed { parts, pending } => {
+                let explains = |commit: &Commit| {
+                    parts.iter().enumerate().all(|(index, result)| {
+                        let is_applied = commit.applied_at.contains_key(&transaction.parts[index].0);
+                        (is_applied || pending.contains(&index))
+                            && result.reads.as_ref().is_none_or(|reads| reads_of(reads) == commit.reads[index])
+                    })
+                };
+                (
+                    if pending.is_empty() { "committed" } else { "committed with a pending part" },
+                    self.commits.get(&id).is_some_and(explains),
+                )
+            }
+            TxnOutcome::ConditionFailed { part } => {
+                let (group, part, since) = &transaction.parts[*part];
+                ("condition failed", self.states[*group][*since..].iter().any(|state| !state.satisfies(part)))
+            }
+            TxnOutcome::Unknown { .. } => ("outcome unknown", true),
+            _ => ("transaction failed", true),
+        };
+        self.coverage.insert(situation);
+        require(is_valid, "serializability", || format!("the reference store does not explain {outcome:?} for {id}"))
+    }
+
+    /// Checks the views of a cut, each given as the length of its store's first chain.
+    pub(super) fn check_cut(&mut self, views: &[u64]) -> Result<(), Violation> {
+        self.coverage.insert("cut made");
+        self.commits.iter().try_for_each(|(id, commit)| {
+            let count = commit.applied_at.iter().filter(|&(&group, &at)| at <= views[group]).count();
+            require(count == 0 || count == commit.reads.len(), "cut", || format!("a cut has only {count} parts of {id}"))
+        })
+    }
+}
+
+impl Transaction {
+    fn check_report(&self, id: TxnId) -> Result<(), Violation> {
+        require(!(self.has_written && self.is_reported_failed), "atomicity", || format!("{id} committed, and was reported as failed"))
+    }
+}
+
+/// Checks that bytes which reach a store's members have no key or value of another store.
+pub(super) fn check_residency(bytes: &Bytes, group: usize) -> Result<(), Violation> {
+    let is_foreign = |window: &[u8]| window.starts_with(MARKER.as_bytes()) && window[MARKER.len()] != b'0' + group as u8;
+    require(!bytes.windows(MARKER.len() + 1).any(is_foreign), "residency", || format!("store {group} received {bytes:?}"))
+}
+
+fn index_of(id: TxnId) -> usize {
+    (id.nonce >> 64) as usize
+}
+
+fn require(holds: bool, kind: &'static str, message: impl FnOnce() -> String) -> Result<(), Violation> {
+    if holds { Ok(()) } else { Err(Violation::new(kind, message())) }
+}

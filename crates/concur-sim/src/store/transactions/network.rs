@@ -1,0 +1,78 @@
+//! The requests of clients and resolvers. Each goes to a random member, and may be lost, repeated or late.
+
+use super::ledger::check_residency;
+use super::world::{Event, Operation, REQUEST_TIMEOUT, Sender, World, store_id, store_of};
+use crate::checkers::ledger::Violation;
+use crate::cluster::node::node_name;
+use crate::fault::Fault;
+use bytes::Bytes;
+use concur_core::Wire;
+use concur_kv::Account;
+use concur_kv::cross_txn::{CrossCommand, CrossReply, InquiryAnswer};
+use concur_replica::{Event as ReplicaEvent, Request, RequestId};
+use std::time::Duration;
+
+pub(super) fn cross_request(group: usize, account: &Account, command: &CrossCommand) -> Request {
+    Request::Command { session: None, body: command.encode(account, store_id(group)), timeout: REQUEST_TIMEOUT }
+}
+
+impl World<'_> {
+    pub(super) fn send(&mut self, group: usize, request: Request, sender: Sender) {
+        if self.strikes(0, Fault::Duplicate, 100_000) {
+            let delay = self.random_millis(0, 600);
+            self.schedule_after(delay, Event::Request { group, request: request.clone(), sender: Sender::Nobody });
+        }
+        let delay = if self.strikes(0, Fault::Stale, 80_000) { self.random_millis(50, 700) } else { self.random_millis(0, 10) };
+        if !self.strikes(0, Fault::Loss, 10_000) {
+            self.schedule_after(delay, Event::Request { group, request, sender });
+        }
+    }
+
+    pub(super) fn send_as_node(&mut self, group: usize, command: &CrossCommand, sender: Sender) {
+        self.send(group, cross_request(group, &Account::Node, command), sender);
+    }
+
+    pub(super) fn choose_member(&mut self, group: usize) -> Option<usize> {
+        self.choose_node(|world, node| {
+            world.nodes[node].replica(group).is_some_and(|replica| replica.has_state())
+                && world.run.groups[group].configuration.member_by_name(&node_name(node)).is_some()
+        })
+    }
+
+    pub(super) fn submit(&mut self, group: usize, request: Request, sender: Sender) {
+        let Some(node) = self.choose_member(group) else { return };
+        let request_id = RequestId(self.next_id());
+        self.run.requests.insert(request_id, (node, sender));
+        self.queue_input(group, node, ReplicaEvent::Request { request_id, request });
+    }
+
+    /// Passes a replica's reply to its sender; `None` stands for a rejection.
+    pub(super) fn handle_reply(&mut self, group: usize, request_id: RequestId, mut reply: Option<Bytes>) -> Result<(), Violation> {
+        let (node, sender) =
+            self.run.requests.remove(&request_id).ok_or_else(|| Violation::new("reply", "a request was answered twice"))?;
+        if self.strikes(0, Fault::Loss, 30_000) {
+            return Ok(());
+        }
+        match (sender, &mut reply) {
+            (Sender::Resolver { group, inquiry }, Some(reply)) => {
+                check_residency(reply, group)?;
+                if let Some(command) = inquiry.follow_up(InquiryAnswer::Reply(CrossReply::decode(reply))) {
+                    self.send_as_node(group, &command, Sender::Nobody);
+                }
+            }
+            (Sender::Client { client, round, slot, pins_view }, reply) if self.run.clients[client].round == round => {
+                let (state, replica) = (&mut self.run.clients[client], self.nodes[node].replica(group).expect("the replica has replied"));
+                if let (true, Some(reply), Some(Operation::Cut { views, .. })) = (pins_view, &mut *reply, &mut state.operation) {
+                    views[group] = replica.machine().chains()[&0].count;
+                    *reply = CrossReply::Status(store_of(replica).cross_status()).to_bytes();
+                }
+                (state.replies[slot], state.awaited_count) = (reply.take(), state.awaited_count - 1);
+                if state.awaited_count == 0 {
+                    self.schedule_after(Duration::from_millis(1), Event::WakeClient { client, round });
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,122 @@
+//! The state of a run.
+
+use super::ledger::Ledger;
+use crate::checkers::instrumented_machine::InstrumentedMachine;
+use crate::cluster::Cluster;
+use crate::cluster::events::ModeEvent;
+use crate::cluster::local_group::group_id;
+use crate::script::Turns;
+use bytes::Bytes;
+use concur_core::{Epoch, ReplicaId, Strategy, Time};
+use concur_kv::cross_txn::{Coordinator, Cut, Inquiry, Resolver, ResolverOptions, StoreId};
+use concur_kv::{Command, Kv, Ordering, Txn};
+use concur_peers::Configuration;
+use concur_replica::{Replica, Request, RequestId};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) const CLIENT_COUNT: usize = 4;
+pub(super) const MACHINE_COUNT: usize = 5;
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(800);
+
+pub(super) type World<'a> = Cluster<'a, TransactionRun>;
+
+pub(super) struct TransactionRun {
+    pub(super) turns: Turns,
+    pub(super) phase: Phase,
+    pub(super) groups: Vec<Group>,
+    pub(super) clients: [Client; CLIENT_COUNT],
+    /// The requests that replicas have not answered, each with its node.
+    pub(super) requests: BTreeMap<RequestId, (usize, Sender)>,
+    /// The resolver of each group and node that leads.
+    pub(super) resolvers: BTreeMap<(usize, usize), Resolver>,
+    pub(super) resolver_options: ResolverOptions,
+    /// Whether the first store is the home of every transaction.
+    pub(super) has_fixed_home: bool,
+    pub(super) has_leases: bool,
+    pub(super) has_lost_disk: bool,
+    pub(super) ledger: Ledger,
+    pub(super) completed_count: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Clients start no operation.
+    Quiet,
+    /// Random operations under faults, since this time.
+    Active(Time),
+    /// Slow transactions keep some key locked at all times. The first client has completed this many operations on all keys.
+    Contention(usize),
+}
+
+pub(super) struct Group {
+    pub(super) ordering: Ordering,
+    /// The newest configuration of any replica, and the protocol of each epoch.
+    pub(super) configuration: Arc<Configuration>,
+    pub(super) strategies: BTreeMap<Epoch, Strategy>,
+    pub(super) nodes_by_id: BTreeMap<ReplicaId, usize>,
+}
+
+#[derive(Default)]
+pub(super) struct Client {
+    pub(super) operation: Option<Operation>,
+    pub(super) started_at: Time,
+    /// Numbers the client's rounds and pauses, so that it ignores late replies and timers.
+    pub(super) round: u64,
+    /// The replies of this round, and how many are outstanding.
+    pub(super) replies: Vec<Option<Bytes>>,
+    pub(super) awaited_count: usize,
+}
+
+pub(super) enum Operation {
+    Transaction {
+        coordinator: Box<Coordinator>,
+        groups: Vec<usize>,
+    },
+    /// A view is the length of its store's first chain.
+    Cut {
+        cut: Cut,
+        views: Vec<u64>,
+    },
+    Read {
+        group: usize,
+        txn: Txn,
+        since: usize,
+    },
+    /// Plain commands with their numbers in the session. Each is retried until it is answered.
+    Writes {
+        group: usize,
+        commands: VecDeque<(u64, Command)>,
+    },
+}
+
+/// The party that waits for a reply.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Sender {
+    Nobody,
+    Client { client: usize, round: u64, slot: usize, pins_view: bool },
+    Resolver { group: usize, inquiry: Inquiry },
+}
+
+pub(super) enum Event {
+    Request { group: usize, request: Request, sender: Sender },
+    WakeClient { client: usize, round: u64 },
+    LeaderTick,
+    StartReplica { group: usize, node: usize },
+    Rebuild { node: usize },
+}
+
+impl ModeEvent for Event {
+    fn node(&self) -> Option<usize> {
+        if let Self::StartReplica { node, .. } = *self { Some(node) } else { None }
+    }
+}
+
+pub(super) fn store_id(group: usize) -> StoreId {
+    StoreId { group: group_id(group), history: Epoch(0) }
+}
+
+pub(super) fn store_of(replica: &Replica<InstrumentedMachine>) -> &Kv {
+    replica.machine().inner().downcast_ref().expect("every group is a store")
+}
