@@ -5,7 +5,7 @@ use super::locks::split_spans;
 use super::part::{PreparedPart, check_part};
 use super::reply::{CrossError, CrossReply, CrossStatus, DELETED_KEYS_MAX, Decision, STORES_MAX};
 use crate::budget::Budget;
-use crate::cost::RECORD_NS;
+use crate::cost::{KEY_NS, RECORD_NS};
 use crate::incremental_apply::SLICE_NS;
 use crate::record::RECORD_OVERHEAD_BYTES;
 use crate::{Account, AlarmKind, Kv, KvError, LeaseId, Op, RESPONSE_BYTES_MAX, RangeAnswer, Txn};
@@ -122,7 +122,9 @@ impl Kv {
             None if id.home.group != call.store.group => {}
             _ => return Err(CrossError::InvalidParts),
         }
-        if !self.cross.can_prepare(&txn.footprint(), age) {
+        let keys = txn.footprint();
+        self.record_work(self.cross.comparison_count(&keys) * KEY_NS);
+        if !self.cross.can_prepare(&keys, age) {
             return Ok(CrossReply::Conflict);
         }
         if !self.evaluate_part(&txn)? {
@@ -142,7 +144,8 @@ impl Kv {
             return Ok(reply);
         }
         self.authorise_part(part, &call.account)?;
-        if votes.len() >= STORES_MAX {
+        let group_count = || votes.iter().map(|vote| vote.store.group).chain([call.store.group]).collect::<BTreeSet<_>>().len();
+        if votes.len() >= STORES_MAX || group_count() <= votes.len() {
             return Err(CrossError::InvalidParts);
         }
         if self.cross.is_locked(&part.footprint()) {
@@ -205,7 +208,7 @@ impl Kv {
 
     /// Compares only the name, so that an owner who has lost a permission can still release locks.
     fn check_owner(&self, owner: &str, call: &Call) -> Result<(), KvError> {
-        if owner.is_empty() || owner == call.user_name() { Ok(()) } else { self.auth.check_root(&call.account) }
+        if !owner.is_empty() && owner == call.user_name() { Ok(()) } else { self.auth.check_root(&call.account) }
     }
 
     fn check_reservation_owner(&self, age: Age, call: &Call) -> Result<(), KvError> {
@@ -217,7 +220,10 @@ impl Kv {
         if self.alarms().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             return Err(KvError::Corrupt.into());
         }
-        self.check_quota(Self::txn_cost_bytes(part) + RECORD_OVERHEAD_BYTES)?;
+        // As in plain requests, reads and deletes pass a full store. Parts and outcomes have limits of their own.
+        if let cost_bytes @ 1.. = Self::txn_cost_bytes(part) {
+            self.check_quota(cost_bytes + RECORD_OVERHEAD_BYTES)?;
+        }
         self.record_part_work(part);
         if self.plan_txn(part)? != [true] {
             return Ok(false);

@@ -11,6 +11,8 @@ use std::time::Duration;
 const RESOLVE_ROUNDS_MAX: u32 = 3;
 /// A backoff is random, up to 2 to the power of the number of retries or of this limit, in milliseconds.
 const BACKOFF_DOUBLINGS_MAX: u32 = 5;
+/// The time between renewals of a reservation, which lasts for two election timeouts.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause before a store that gave no answer is tried again.
 const UNAVAILABLE_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -30,7 +32,8 @@ pub struct Coordinator {
     results: Vec<PartResult>,
     /// The participants that may hold this attempt's parts.
     holders: Vec<usize>,
-    has_reserved: bool,
+    /// When the keys were last reserved.
+    reserved_at: Option<Duration>,
 }
 
 /// The next action of a [`Coordinator`]'s driver.
@@ -128,7 +131,7 @@ impl Coordinator {
             phase: Phase::BeforeAttempt,
             results: Vec::new(),
             holders: Vec::new(),
-            has_reserved: false,
+            reserved_at: None,
         })
     }
 
@@ -270,10 +273,10 @@ impl Coordinator {
         if failure != TxnOutcome::Conflict {
             return Step::Sleep(UNAVAILABLE_BACKOFF);
         }
-        if self.elapsed < RESERVATION_DELAY {
+        if self.elapsed < self.reserved_at.map_or(RESERVATION_DELAY, |at| at + RENEWAL_INTERVAL) {
             return self.back_off();
         }
-        self.has_reserved = true;
+        self.reserved_at = Some(self.elapsed);
         let reserve = |part: &Txn| CrossCommand::Reserve { age: self.age, part: without_values(part.clone()) };
         self.send(Phase::Reserving, self.parts.iter().map(reserve).enumerate().collect())
     }
@@ -288,7 +291,7 @@ impl Coordinator {
     }
 
     fn take_releases(&mut self) -> Vec<(usize, CrossCommand)> {
-        let count = if std::mem::take(&mut self.has_reserved) { self.parts.len() } else { 0 };
+        let count = if self.reserved_at.take().is_some() { self.parts.len() } else { 0 };
         (0..count).map(|part| (part, CrossCommand::Release { age: self.age })).collect()
     }
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use concur_core::{Footprint, Span};
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 /// The footprint of a read that may touch any key, and so waits for every exclusive lock.
 ///
@@ -36,6 +37,8 @@ pub(super) struct LockIndex {
 struct SpanCounts {
     keys: BTreeMap<Bytes, isize>,
     ranges: BTreeMap<Span, isize>,
+    /// Enough ranges to cover all others, sorted by both start and end. It is rebuilt by the first lookup after a change.
+    outer_ranges: OnceLock<Vec<Span>>,
 }
 
 impl LockIndex {
@@ -51,7 +54,7 @@ impl LockIndex {
         reads.iter().chain(writes).any(|span| self.exclusive.intersects(span)) || writes.iter().any(|span| self.shared.intersects(span))
     }
 
-    /// The number of distinct locked ranges, which every lookup scans.
+    /// The number of distinct locked ranges.
     pub(super) fn range_count(&self) -> usize {
         self.shared.ranges.len() + self.exclusive.ranges.len()
     }
@@ -61,6 +64,9 @@ impl SpanCounts {
     /// Copies the span, because it may outlive the part whose memory it shares.
     fn update(&mut self, span: &Span, change: isize) {
         let start = Bytes::copy_from_slice(span.start());
+        if !matches!(span, Span::Key(_)) {
+            self.outer_ranges.take();
+        }
         match span {
             Span::Key(_) => update_count(&mut self.keys, start, change),
             Span::Range { end, .. } => update_count(&mut self.ranges, Span::Range { start, end: Bytes::copy_from_slice(end) }, change),
@@ -70,8 +76,21 @@ impl SpanCounts {
 
     fn intersects(&self, span: &Span) -> bool {
         let has_key = || self.keys.range::<Bytes, _>(span.start()..).next().is_some_and(|(key, _)| span.contains(key));
-        !span.start().is_empty() && (has_key() || self.ranges.keys().any(|range| range.intersects(span)))
+        let ranges = self.outer_ranges.get_or_init(|| self.find_outer_ranges());
+        let next_range = ranges.get(ranges.partition_point(|range| ends_by(range, span.start())));
+        !span.start().is_empty() && (has_key() || next_range.is_some_and(|range| range.intersects(span)))
     }
+
+    fn find_outer_ranges(&self) -> Vec<Span> {
+        let mut ranges: Vec<Span> = self.ranges.keys().filter(|range| !ends_by(range, range.start())).cloned().collect();
+        ranges.sort_by(|a, b| a.start().cmp(b.start()));
+        ranges.dedup_by(|next, previous| !matches!(previous, Span::Range { end, .. } if !ends_by(next, end)));
+        ranges
+    }
+}
+
+fn ends_by(range: &Span, key: &Bytes) -> bool {
+    matches!(range, Span::Range { end, .. } if end <= key)
 }
 
 fn update_count<K: Ord>(counts: &mut BTreeMap<K, isize>, key: K, change: isize) {

@@ -25,6 +25,7 @@ const PARTS_BYTES_MAX: u64 = 64 << 20;
 const LOCKED_RANGES_MAX: usize = 1024;
 /// Beyond these limits, the youngest reservations are dropped.
 const RESERVATIONS_MAX: usize = 256;
+const RESERVED_SPANS_MAX: usize = 4096;
 const RESERVATIONS_BYTES_MAX: u64 = 4 << 20;
 /// A member whose waiting requests name more keys reserves the whole store.
 const MEMBER_RESERVATION_BYTES_MAX: usize = 8 << 10;
@@ -182,12 +183,23 @@ impl CrossState {
             return false;
         }
         self.reservations.insert(age, &Reservation { owner: owner.to_owned(), keys, renewal });
-        while (self.reservations.len() > RESERVATIONS_MAX || self.reservations.size_bytes > RESERVATIONS_BYTES_MAX)
+        while (self.reservations.len() > RESERVATIONS_MAX
+            || self.reservations.size_bytes > RESERVATIONS_BYTES_MAX
+            || self.reserved_span_count() > RESERVED_SPANS_MAX)
             && let Some((&youngest, _)) = self.reservations.last_key_value()
         {
             self.reservations.remove(&youngest);
         }
         true
+    }
+
+    fn reserved_span_count(&self) -> usize {
+        self.reservations.values().map(|reservation| span_count(&reservation.keys)).sum()
+    }
+
+    /// An upper bound on the comparisons that [`can_prepare`](Self::can_prepare) makes beyond its lookups.
+    pub(super) fn comparison_count(&self, keys: &Footprint) -> u64 {
+        (span_count(keys) * self.reserved_span_count() + self.locks.range_count()) as u64
     }
 
     /// Drops the reservations that conflict with these keys.
@@ -304,6 +316,11 @@ impl KeyLocks for CrossState {
     fn release_command(&self, holder: u64) -> Bytes {
         encode_for_member(&CrossCommand::Release { age: Age::oldest(holder.into()) })
     }
+}
+
+fn span_count(keys: &Footprint) -> usize {
+    let (reads, writes) = split_spans(keys);
+    reads.len() + writes.len()
 }
 
 /// Reservations do not depend on the store's id.

@@ -144,6 +144,8 @@ fn owner_resolves_and_aborts_despite_alarms_and_lost_permissions() {
     for (kind, error) in [(AlarmKind::NoSpace, KvError::NoSpace), (AlarmKind::Corrupt, KvError::Corrupt)] {
         store.0.run(Command::AlarmArm { alarm: Alarm { member: 0, kind } }.by_node());
         assert_eq!(store.prepare(1, write("b")), refused(error));
+        let reply = store.prepare(2 + kind as u128, txn_of(vec![Op::Range(range("b", ""))]));
+        assert_eq!(matches!(reply, CrossReply::Prepared { .. }), kind == AlarmKind::NoSpace);
     }
     assert_eq!(store.send_as(&ada, resolve), CrossReply::Done { revision: Revision(2) });
     assert!(matches!(store.send_as(&ada, Abort { id: TxnId { home: PARTICIPANT, ..ID } }), CrossReply::Decided { .. }));
@@ -165,6 +167,22 @@ fn erasure_waits_without_naming_its_key_and_drops_reservations() {
 }
 
 #[test]
+fn nested_and_overlapping_range_locks_cover_exactly_their_keys() {
+    let (mut store, ranges) =
+        (ScopedStore::new(PARTICIPANT), [("b", "h"), ("c", "d"), ("g", "j"), ("p", "l"), ("m", "n"), ("u", "\0"), ("w", "x")]);
+    let parts = ranges.map(|(start, end)| txn_of(vec![Op::Range(range(start, end))]));
+    (0..).zip(&parts).for_each(|(nonce, part)| drop(store.prepare(nonce, part.clone())));
+    for first in 0..parts.len() {
+        for (start, end) in ('a'..='z').flat_map(|start| ["", "f", "m", "q", "\0"].map(|end| (start, end))) {
+            let keys = txn_of(vec![Op::DeleteRange(delete(&start.to_string(), end))]).footprint();
+            let expected = parts[first..].iter().any(|part| part.footprint().interferes(&keys));
+            assert_eq!(store.kv().locks().unwrap().is_locked(&keys), expected, "{first} {keys:?}");
+        }
+        store.send(Resolve { id: TxnId { nonce: first as u128, ..ID }, votes: Vec::new() });
+    }
+}
+
+#[test]
 fn overdue_part_blocks_only_its_own_keys() {
     let (mut store, reserve) = (ScopedStore::prepared(), ReserveKeys { nonce: 1, keys: all_keys() });
     store.send(reserve.clone());
@@ -176,6 +194,7 @@ fn overdue_part_blocks_only_its_own_keys() {
 #[test]
 fn home_is_drained_and_forgets_only_after_its_participants_have_resolved() {
     let (mut home, mut participant) = (ScopedStore::new(HOME), ScopedStore::prepared());
+    assert_eq!(home.send(Commit { id: ID, part: write("a"), votes: vec![VOTE; 2] }), refused(CrossError::InvalidParts));
     home.send(Commit { id: ID, part: write("a"), votes: vec![VOTE] });
     home.send(SetScope { scope: None });
     home.resolve_with(|command| InquiryAnswer::Reply(participant.send(command)));
