@@ -72,8 +72,8 @@ pub enum Command {
     ResumeAfterRecovery,
     /// Orders a store to join or leave a transaction scope. From feature level 5, like the next two.
     SetTxnScope { id: GroupId, scope: Option<String> },
-    /// Lists the scope of a restored store, unless it has an order.
-    AdoptTxnScope { id: GroupId, scope: String },
+    /// Lists the scope of a restored store, or its unfinished departure, unless it has an order.
+    AdoptTxnScope { id: GroupId, scope: Option<String> },
     /// A store's leader has found the order of this version carried out, or not.
     ReportTxnScope { id: GroupId, version: u64, is_applied: bool },
     /// Changes the operators.
@@ -230,7 +230,7 @@ impl Directory {
             Command::ResumeAfterRecovery => self.recovery.is_paused = false,
             Command::SetTxnScope { id, scope } => self.order_txn_scope(id, scope)?,
             Command::AdoptTxnScope { id, .. } if self.scope_order(id).is_some() => return Err(DirectoryError::Conflict),
-            Command::AdoptTxnScope { id, scope } => self.order_txn_scope(id, Some(scope))?,
+            Command::AdoptTxnScope { id, scope } => self.order_txn_scope(id, scope)?,
             Command::ReportTxnScope { id, version, is_applied } => self.confirm_txn_scope(id, version, is_applied)?,
             Command::ChangeOperators(change) => self.change_operators(change, author)?,
             Command::RecordAccess { id, node } => {

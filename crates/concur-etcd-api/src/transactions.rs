@@ -107,7 +107,7 @@ impl Transactions for Etcd {
         };
         let part = self.read_as_root(&context, find).await?;
         let (vote, state, inquiry) = part.ok_or_else(|| Status::not_found("the namespace has no prepared part of this transaction"))?;
-        match (store.inquire(directory, inquiry).await, request.get_ref().commit) {
+        match (store.inquire_for_operator(directory, inquiry).await?, request.get_ref().commit) {
             (Some(CrossCommand::Resolve { votes, .. }), _) => {
                 Ok(Response::new(pb::RecoverPartResponse { committed: votes.contains(&vote), forced: false }))
             }

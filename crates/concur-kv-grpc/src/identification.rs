@@ -57,7 +57,17 @@ impl AccessControl {
         if self.may_be_operator(credentials) && Box::pin(self.acts_as_root(group, credentials, access)).await? {
             return Ok(Account::User { name: ROOT.into(), revision: store.serving_state().auth().revision() });
         }
-        self.authenticator.identify(store, self.token_scope(group), credentials, deadline).await.map_err(auth_status)
+        let account = self.authenticator.identify(store, self.token_scope(group), credentials, deadline).await.map_err(auth_status)?;
+        // The store would refuse a read only after it has waited for locks, and reserved its keys.
+        let may_have_locks = || self.namespaces.directory.local_copy().is_some_and(|copy| copy.scope_order(group.id).is_some());
+        if account == Account::Nobody
+            && matches!(access, StoreAccess::Data)
+            && store.serving_state().auth().is_enabled()
+            && may_have_locks()
+        {
+            return Err(kv_error_status(KvError::UserEmpty));
+        }
+        Ok(account)
     }
 
     /// Identifies an operator from this node's copy of the directory.

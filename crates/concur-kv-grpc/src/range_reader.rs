@@ -3,6 +3,7 @@
 use crate::range_budget::RangeCharge;
 use crate::status::{kv_error_status, oversized_status, rejection_status};
 use bytes::Bytes;
+use concur_core::StateMachine;
 use concur_kv::{Account, Kv, LazyRange, RangeQuery, Revision, SortTarget};
 use concur_kv_service::StoreHandle;
 use concur_node::handle::Level;
@@ -27,6 +28,8 @@ pub struct RangeReader<'a> {
 impl RangeReader<'_> {
     /// Reads a range. A long one is read in batches at the first batch's revision, so that other requests can run in between.
     /// Long ranges take turns for their batches, so that many of them delay other requests no more than a few.
+    ///
+    /// With per-key order, a strong read must follow a committed query of the same range. It fails if that has been locked since.
     pub async fn read(&self, query: RangeQuery, level: Level) -> Result<LazyRange, Status> {
         let charge = &mut RangeCharge::default();
         let is_in_key_order = query.is_in_default_order() && query.sort_target == SortTarget::Key && !query.is_filtered();
@@ -68,8 +71,13 @@ impl RangeReader<'_> {
         charge: &mut RangeCharge,
     ) -> Result<LazyRange, Status> {
         let (account, footprint, mut new_charge) = (self.account.clone(), query.footprint(), std::mem::take(charge));
+        let checks_locks = level == Level::Strong && self.store.serving_state().is_per_key();
+        let level = if checks_locks { Level::Eventual } else { level };
         // The store's thread checks the budget, because it may answer many reads before their tasks run.
         let read_range = move |kv: &Kv| {
+            if checks_locks && kv.locks().is_some_and(|locks| locks.is_locked(&query.footprint())) {
+                return Err(Status::unavailable("a transaction has locked the range; retry"));
+            }
             if let Err(oversized) = kv.check_sort_size(&query) {
                 kv.auth().check_read(&account, &query.key, &query.range_end).map_err(kv_error_status)?;
                 return Err(oversized_status(oversized));

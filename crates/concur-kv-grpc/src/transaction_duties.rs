@@ -73,7 +73,8 @@ async fn apply_scope(store: TransactionStore, directory: DirectoryHandle) -> Opt
     let (copy, id) = (directory.current_copy().await?, store.id.group);
     let mut status = store.status(Level::Strong).await.ok()?;
     let Some(order) = copy.scope_order(id) else {
-        return directory.report(Command::AdoptTxnScope { id, scope: status.scope? }, TRANSACTION_LEVEL).await.then_some(());
+        let adoption = (!status.is_drained()).then_some(Command::AdoptTxnScope { id, scope: status.scope })?;
+        return directory.report(adoption, TRANSACTION_LEVEL).await.then_some(());
     };
     if status.scope != order.scope {
         store.execute(&CrossCommand::SetScope { scope: order.scope.clone() }).await.ok()?;

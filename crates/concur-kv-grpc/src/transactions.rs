@@ -4,7 +4,7 @@ use crate::metadata::rejection;
 use crate::status::{kv_error_status, rejection_status};
 use bytes::Bytes;
 use concur_core::{Epoch, Wire};
-use concur_directory::{Directory, StoreFate};
+use concur_directory::{AdminRequest, Directory, StoreFate};
 use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, CrossStatus, Inquiry, InquiryAnswer, STORES_MAX, StoreId};
 use concur_kv::{Account, Kv, KvError};
 use concur_kv_service::StoreHandle;
@@ -91,8 +91,17 @@ impl TransactionStore {
         self.execute(&command).await.ok().map(|_| command)
     }
 
+    /// Like [`inquire`](Self::inquire), for an operator. A store that was restored alone first needs a directory, to find its homes lost.
+    pub async fn inquire_for_operator(&self, directory: &DirectoryHandle, inquiry: Inquiry) -> Result<Option<CrossCommand>, Status> {
+        if directory.local_copy().is_none() {
+            directory.request(AdminRequest::Bootstrap, false, Vec::new(), "").await.map_err(|error| rejection(Reason::NotReady, error))?;
+        }
+        Ok(self.inquire(directory, inquiry).await)
+    }
+
     fn check_scope(&self, directory: Option<Arc<Directory>>, others: &[StoreId]) -> Result<(), Status> {
-        let directory = directory.unwrap_or_default();
+        let no_directory = || format!("{}. A restored cluster regains its scopes once all its nodes have started", CrossError::NotInScope);
+        let directory = directory.ok_or_else(|| rejection(Reason::NotReady, no_directory()))?;
         let scope = directory.txn_scope(self.id.group).ok_or_else(|| cross_error_status(CrossError::NotInScope))?;
         if others.iter().all(|other| directory.is_in_txn_scope(other.group, other.history, scope)) {
             return Ok(());

@@ -73,7 +73,8 @@ pub(crate) fn lock_warnings(kv: &Kv, namespace: &str) -> Vec<String> {
         let advice = match state {
             PartState::InDoubt => format!("is in doubt, and locks keys until `concur txn resolve {id} --commit` or `--abort`"),
             _ => format!(
-                "locks keys, because its home does not answer; start or recover the home, which `concur txn list -n {namespace}` names"
+                "locks keys, because its home does not answer; `concur txn list -n {namespace}` names the home: start it, or run \
+                 `concur namespace recover HOME`"
             ),
         };
         Some(format!("a transaction {advice}{}", if other_count > 0 { format!(" ({other_count} more likewise)") } else { String::new() }))

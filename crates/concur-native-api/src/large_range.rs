@@ -1,7 +1,7 @@
 //! Streams a range that exceeds the response size limit in chunks, as a single message.
 
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_core::{Freshness, Wire};
 use concur_kv::{Answer, KeyValue, LazyRange, Oversized, Query, RangeAnswer, Reply};
 use concur_kv_grpc::RangeReader;
 use concur_kv_grpc::chunked_body::{ChunkedBody, Encoding, grpc_prefix, ok_trailers};
@@ -27,12 +27,15 @@ pub(super) async fn reread_oversized_range(
     store: Option<&StoreHandle>,
     query: &Bytes,
     answer: &Bytes,
+    level: Freshness,
     timeout: Duration,
 ) -> Result<Option<LazyRange>, Status> {
     let Some(store) = store.filter(|_| Oversized::from_reply(answer).is_some()) else { return Ok(None) };
     let Ok(query) = Query::from_bytes(query) else { return Ok(None) };
     let (account, Query::Range(range)) = query.split_account() else { return Ok(None) };
-    RangeReader { store, account, deadline: Instant::now() + timeout }.read(range.clone(), Level::Eventual).await.map(Some)
+    // That state may have new locks.
+    let level = if level == Freshness::Strong { Level::Strong } else { Level::Eventual };
+    RangeReader { store, account, deadline: Instant::now() + timeout }.read(range.clone(), level).await.map(Some)
 }
 
 /// Replaces a response's body if its extensions hold a [`StreamedRange`].

@@ -177,7 +177,11 @@ impl Concur for NativeFrontend {
             || Status::resource_exhausted("this node is sending another snapshot; retry when it has finished, or use another member");
         let permit = self.shared.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy_status())?;
         let source = match metadata.get(concur_proto::metadata::CUT) {
-            Some(cut) => snapshot::Source::Pinned(self.shared.pinned_views.get(group.id, cut.to_str().unwrap_or_default())?),
+            Some(cut) => {
+                // An erasure ends the cut.
+                self.shared.directory.catch_up().await;
+                snapshot::Source::Pinned(self.shared.pinned_views.get(group.id, cut.to_str().unwrap_or_default())?)
+            }
             None => snapshot::Source::Current(handle.snapshot_source(CATCH_UP_TIMEOUT).await.map_err(rejection_status)?),
         };
         // The member may have learnt only while it caught up that auth is enabled.
@@ -308,7 +312,7 @@ impl Concur for NativeFrontend {
         meter.record_read(&summary, served_level, || summaries::answer_fingerprint(&reply.body));
         record_success((name, served_level == Freshness::Strong), deadline - timeout, deadline);
         let mut response = namespace_response(group.id, pb::ReadReply::default());
-        match large_range::reread_oversized_range(store_of(&group), &body, &reply.body, timeout).await? {
+        match large_range::reread_oversized_range(store_of(&group), &body, &reply.body, served_level, timeout).await? {
             None => *response.get_mut() = pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, served_level, &token) },
             Some(range) => {
                 let refresh_result = handle.with_token(token, TokenRequest::Refresh { is_write: false }, timeout).await;

@@ -27,11 +27,18 @@ struct PinnedView {
     id: ViewId,
     view: SharedView,
     expires_at: Instant,
+    must_drop: Box<dyn FnMut() -> bool + Send>,
+}
+
+impl PinnedView {
+    fn is_valid(&mut self) -> bool {
+        Instant::now() < self.expires_at && !(self.must_drop)()
+    }
 }
 
 impl PinnedViews {
     /// Keeps a view for `ttl`, or until `must_drop` holds. A delayed or repeated request never replaces a view.
-    pub(crate) fn pin(self: &Arc<Self>, id: ViewId, view: StateView, ttl: Duration, must_drop: impl Fn() -> bool + Send + 'static) {
+    pub(crate) fn pin(self: &Arc<Self>, id: ViewId, view: StateView, ttl: Duration, must_drop: impl FnMut() -> bool + Send + 'static) {
         let (mut views, is_same_cut) = (self.lock(), |other: ViewId| (other.group, other.cut) == (id.group, id.cut));
         if views.iter().any(|pinned| is_same_cut(pinned.id) && pinned.id.attempt >= id.attempt) {
             return;
@@ -39,10 +46,10 @@ impl PinnedViews {
         views.retain(|pinned| !is_same_cut(pinned.id));
         let excess = views.iter().rev().map(|pinned| pinned.id).filter(|other| other.group == id.group).nth(VIEWS_PER_STORE_MAX - 1);
         views.retain(|pinned| Some(pinned.id) != excess);
-        views.push(PinnedView { id, view: Arc::new(Mutex::new(view)), expires_at: Instant::now() + ttl });
+        views.push(PinnedView { id, view: Arc::new(Mutex::new(view)), expires_at: Instant::now() + ttl, must_drop: Box::new(must_drop) });
         let views = Arc::downgrade(self);
         tokio::spawn(async move {
-            while views.upgrade().is_some_and(|views| views.retain(id, |pinned| Instant::now() < pinned.expires_at && !must_drop())) {
+            while views.upgrade().is_some_and(|views| views.retain(id, PinnedView::is_valid)) {
                 tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
             }
         });
@@ -61,10 +68,10 @@ impl PinnedViews {
         let parse = |(cut, attempt)| {
             Some(ViewId { group, cut: u64::from_str_radix(cut, 16).ok()?, attempt: u32::from_str_radix(attempt, 16).ok()? })
         };
-        let id = cut.split_once('-').and_then(parse);
+        let id = cut.split_once('-').and_then(parse).filter(|id| self.retain(*id, PinnedView::is_valid));
         let view = self.lock().iter().find(|pinned| Some(pinned.id) == id).map(|pinned| pinned.view.clone());
         view.ok_or_else(|| {
-            Status::unavailable("the member lacks the cut, which ends with its --ttl, a restart, a scrub or a full disk; make a new cut")
+            Status::unavailable("the member lacks the cut, which ends with its --ttl, a restart, an erasure or a full disk; make a new cut")
         })
     }
 

@@ -266,7 +266,8 @@ impl<M: StateMachine> Handle<M> {
     }
 
     /// Calls `read_state` with the state, at a [`Level`] or a [`Consistency`]. In a partial order a strong (linearizable) read covers one
-    /// key.
+    /// key. A strong read waits for the locks on the keys that `footprint` names, and [`Footprint::Everything`] names none: to read a whole
+    /// store that is in a transaction scope, pass `cross_txn::all_keys()`.
     ///
     /// # Errors
     ///

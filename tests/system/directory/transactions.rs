@@ -30,7 +30,7 @@ fn value_in(fleet: &Fleet, namespace: &str) -> String {
     fleet.retry(&format!("get k --value-only -n {namespace}")).trim().into()
 }
 
-/// Calls the JSON API of `eu` at n0, or of `us` at n1.
+/// Calls the JSON API of `us` at n1, or of another namespace at n0.
 fn call(fleet: &Fleet, namespace: &str, path: &str, request: Value) -> Value {
     let (address, header) = (fleet.cluster.client_address(usize::from(namespace == "us")), format!("concur-namespace: {namespace}\r\n"));
     let response = http::post_with_headers(address, &format!("/v3/{path}"), &header, &request.to_string());
@@ -42,10 +42,10 @@ fn new_id(fleet: &Fleet, nonce: u32) -> String {
     fleet.cluster.wait_for("a ticket", begin)
 }
 
-/// Prepares `put k new` in `eu`, and returns the vote.
-fn prepare(fleet: &Fleet, id: &str) -> Value {
+/// Prepares `put k new`, and returns the vote.
+fn prepare_in(fleet: &Fleet, namespace: &str, id: &str) -> Value {
     let request = json!({"id": id, "age": {"started_ms": 1}, "part": {"success": [{"request_put": {"key": "aw==", "value": "bmV3"}}]}});
-    fleet.cluster.wait_for("a vote", || call(fleet, "eu", "concur/txn/prepare", request.clone()).get("vote").cloned())
+    fleet.cluster.wait_for("a vote", || call(fleet, namespace, "concur/txn/prepare", request.clone()).get("vote").cloned())
 }
 
 fn wait_for_warning(fleet: &Fleet, warning: &str) {
@@ -69,12 +69,12 @@ fn cluster_finishes_the_transactions_of_a_crashed_client() {
     assert!(invented_home.to_string().contains("is not in the scope"), "{invented_home}");
 
     let id = new_id(&fleet, 0);
-    let vote = prepare(&fleet, &id);
+    let vote = prepare_in(&fleet, "eu", &id);
     assert_eq!(value_in(&fleet, "eu"), "old");
     assert_eq!(call(&fleet, "us", "concur/txn/commit", json!({"id": id, "votes": [vote]}))["outcome"], "ABORTED");
 
     // On a slow machine, the cluster may abort an attempt first.
-    let commit = |id: String| call(&fleet, "us", "concur/txn/commit", json!({"votes": [prepare(&fleet, &id)], "id": id}));
+    let commit = |id: String| call(&fleet, "us", "concur/txn/commit", json!({"votes": [prepare_in(&fleet, "eu", &id)], "id": id}));
     assert!((1..50).any(|nonce| commit(new_id(&fleet, nonce))["outcome"] == "COMMITTED"));
     let range = || call(&fleet, "eu", "kv/range", json!({"key": "YQ==", "range_end": "eg=="})).get("kvs").cloned();
     assert_eq!(fleet.cluster.wait_for("a range", range)[0]["value"], "bmV3");
@@ -126,7 +126,7 @@ async fn matrix_only_an_operator_decides_a_lost_outcome() {
     assert!(matches!(reset.commit().await.unwrap(), TransactionOutcome::Committed { .. }));
     let id = new_id(&fleet, 0);
     (1..3).for_each(|i| fleet.cluster.kill(i));
-    prepare(&fleet, &id);
+    prepare_in(&fleet, "eu", &id);
     let has_state = |fleet: &Fleet, state: &str| (fleet.json("txn list -n eu")["parts"][0]["state"] == state).then_some(());
     fleet.cluster.wait_for("the part to be overdue", || has_state(&fleet, "overdue"));
     fleet.command(&format!("txn resolve {id} -n eu --abort")).assert_fails_with(1, &["only the transaction's home can decide"]);
@@ -147,7 +147,7 @@ async fn matrix_only_an_operator_decides_a_lost_outcome() {
     let id = new_id(&fleet, 1);
     fleet.start_node(2);
     fleet.cluster.kill(1);
-    prepare(&fleet, &id);
+    prepare_in(&fleet, "eu", &id);
     fleet.retry("namespace remove us --force --wait false");
     wait_for_warning(&fleet, &format!("concur txn resolve {id} --commit"));
     fleet.command(&format!("txn resolve {id}")).assert_fails_with(1, &["in doubt"]);
@@ -171,7 +171,8 @@ fn matrix_each_region_saves_its_share_of_one_cut() {
     put_both(&old, "", "later").assert_success();
     old.run(&format!("backup save {us} --region virginia --cut {cut}"));
     old.run(&format!("backup save {later} --region virginia"));
-    old.command(&format!("backup save {expired} --region virginia --cut bank:1-1")).assert_fails_with(2, &["make a new cut"]);
+    old.run("erase k -n us");
+    old.command(&format!("backup save {expired} --region virginia --cut {cut}")).assert_fails_with(2, &["make a new cut"]);
     let assert_restored = |fleet: &Fleet| {
         assert_eq!(["eu", "us"].map(|name| value_in(fleet, name)), ["saved"; 2]);
         fleet.cluster.wait_for("the scope", || put_both(fleet, "", "again").output().unwrap().status.success().then_some(()));
@@ -194,4 +195,32 @@ fn matrix_each_region_saves_its_share_of_one_cut() {
         new.cluster.start(i);
     }
     assert_restored(&new);
+}
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_locks_of_a_store_that_is_restored_alone_can_be_released() {
+    let mut old = start_bank("n1");
+    old.run("namespace set default --txn-scope bank");
+    let (id, snapshot) = (new_id(&old, 0), old.cluster.dir().file("snapshot"));
+    old.cluster.kill(1);
+    prepare_in(&old, "default", &id);
+    old.retry("namespace set default --txn-scope none --wait false");
+    let has_left = || call(&old, "default", "concur/txn/begin", json!({})).to_string().contains("not in a transaction scope");
+    old.cluster.wait_for("the departure", || has_left().then_some(()));
+    old.run(&format!("snapshot save {snapshot}"));
+    old.command(&format!("snapshot save {snapshot}.db --format etcd")).assert_fails_with(1, &["etcd's format cannot hold"]);
+    ["user add root:secret", "role add root", "user grant-role root root", "auth enable"].iter().for_each(|command| drop(old.run(command)));
+    // An anonymous read does not wait for the lock.
+    old.command("get k").assert_fails_with(3, &["user name is empty"]);
+
+    let mut new = Fleet { founders: [0; 3], ..Fleet::in_regions("transactions-alone", &["ohio"], "") };
+    let (config, data_dir) = (new.cluster.dir().file("system.toml"), new.cluster.data_dir(0));
+    new.run(&format!("snapshot restore {snapshot} --name n0 --config {config} --data-dir {}", data_dir.display()));
+    new.cluster.start(0);
+    assert!(new.retry("txn list").contains(&id));
+    new.command(&format!("txn resolve {id}")).assert_fails_with(1, &["in doubt"]);
+    new.cluster.wait_for("the directory to list the store", || new.run("txn list").contains("in-doubt").then_some(()));
+    new.run(&format!("txn resolve {id} --commit"));
+    assert_eq!(value_in(&new, "default"), "new");
 }

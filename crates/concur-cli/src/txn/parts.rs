@@ -94,7 +94,10 @@ impl PartsArgs {
         let (mut names, mut parts, mut failures) = (Vec::from_iter(self.only.namespace.clone()), Vec::new(), Failures::new());
         if names.is_empty() {
             let view = admin.list().await?;
-            let scoped = view.serving_namespaces().filter(|namespace| namespace.txn_scope.is_some() || namespace.is_txn_scope_pending);
+            let scoped = view.serving_namespaces().filter(|namespace| {
+                // A restored store can have parts before its cluster has a directory.
+                namespace.txn_scope.is_some() || namespace.is_txn_scope_pending || (!view.has_directory && namespace.kind.is_empty())
+            });
             names.extend(scoped.map(|namespace| namespace.name.clone()));
         }
         for name in names {

@@ -174,6 +174,10 @@ impl BackupWriter<'_> {
     async fn choose_cuts(&self, cluster: &ClusterView, sources: &BTreeMap<String, Source>) -> (BTreeMap<String, CutId>, Vec<PinnedCut>) {
         let (mut cuts, mut own_cuts) = (BTreeMap::new(), Vec::new());
         let scopes = group_by_scope(sources.values().filter(|(namespace, _)| self.may_hold(cluster, &namespace.spec.regions)));
+        for (namespace, _) in sources.values().filter(|(namespace, _)| namespace.txn_scope.is_none() && namespace.is_txn_scope_pending) {
+            self.connector
+                .warn(&format!("{} is leaving its transaction scope, so it is in no cut, and may have prepared parts", namespace.name));
+        }
         for (scope, mut stores) in scopes {
             let mut id = self.options.cuts.iter().find(|cut| cut.scope == scope).cloned();
             if id.is_none() {

@@ -85,6 +85,10 @@ impl Client {
         if rejection_reason(status) == Some(Reason::NotReady) {
             return Err(ClientError::Refused(format!("namespace {}: {}", self.namespace(), status.message())));
         }
+        // `Begin` refers to the members with etcd's code, which would hide their own errors.
+        if rejection_reason(status) == Some(Reason::NotMember) {
+            return retry_state.handle_failure(&Status::failed_precondition(status.message())).await;
+        }
         retry_state.handle_failure(status).await
     }
 }

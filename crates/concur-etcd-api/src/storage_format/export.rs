@@ -50,6 +50,9 @@ pub(crate) enum ExportError {
     /// The stored state cannot be decoded.
     #[error(transparent)]
     Corrupt(#[from] Corrupt),
+    /// The store has a prepared part.
+    #[error("etcd's format cannot hold a transaction across namespaces that is in progress; retry, or see `concur txn list`")]
+    PreparedPart,
 }
 
 /// A prepared export of a store.
@@ -85,7 +88,7 @@ fn write_buckets<W: Write>(mut writer: Writer<W>, view: &StateView, metadata: &E
     for entry in view.entries()? {
         let (key, value) = entry?;
         let Some(key) = machine_key(&key) else { continue };
-        if concur_kv::cross_txn::is_omitted_from_export(&key)? {
+        if concur_kv::cross_txn::is_omitted_from_export(&key).map_err(|_| ExportError::PreparedPart)? {
             continue;
         }
         match PortableEntry::read(&key, &value)? {

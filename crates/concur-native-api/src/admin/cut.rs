@@ -4,11 +4,13 @@ use super::{CallResult, Reason, pb};
 use crate::access::{credentials_of, store_of};
 use crate::pinned_views::ViewId;
 use crate::{CATCH_UP_TIMEOUT, NativeFrontend, rejection_status};
+use concur_core::GroupId;
+use concur_directory::AuditEvent;
 use concur_kv::KvError;
 use concur_kv::cross_txn::{Age, CrossCommand, CrossReply, all_keys_exclusively};
 use concur_kv_grpc::{AdminScope, Caller, TransactionStore, check_namespace_id, kv_error_status, namespace_response, rejection};
-use concur_node::GroupEntry;
 use concur_node::handle::Level;
+use concur_node::{DirectoryHandle, GroupEntry};
 use pb::cut_backup_request::Step;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,15 +57,29 @@ impl NativeFrontend {
     }
 
     async fn pin_view(&self, group: Arc<GroupEntry>, id: ViewId, ttl: Duration) -> Result<(), Status> {
+        let mut was_erased = erasure_detector(self.shared.directory.clone(), group.id);
         let source = group.any_handle().snapshot_source(CATCH_UP_TIMEOUT).await.map_err(rejection_status)?;
         if !source.caught_up {
             return Err(Status::unavailable("this member has no quorum"));
         }
         let view = tokio::task::spawn_blocking(move || source.view()).await.map_err(|_| Status::unavailable("the node is stopping"))?;
-        // A scrub makes the view unreadable by itself.
-        let must_drop =
-            move || store_of(&group).is_none_or(|store| store.serving_state().is_stopping() || store.serving_state().is_disk_full());
+        let must_drop = move || {
+            was_erased() || store_of(&group).is_none_or(|store| store.serving_state().is_stopping() || store.serving_state().is_disk_full())
+        };
         self.shared.pinned_views.pin(id, view.map_err(|error| Status::internal(error.to_string()))?, ttl, must_drop);
         Ok(())
+    }
+}
+
+/// Returns a function that tells whether the group's keys may have been erased since its last call. This node has an erasure's audit entry
+/// before it scrubs, so no view outlasts the receipt.
+fn erasure_detector(directory: DirectoryHandle, group: GroupId) -> impl FnMut() -> bool {
+    let mut previous = directory.local_copy().unwrap_or_default();
+    move || {
+        let current = directory.local_copy().unwrap_or_default();
+        let previous = std::mem::replace(&mut previous, current.clone());
+        let mut entries = current.audit.entries_from(previous.audit.len()).filter(|entry| entry.namespace_id == group.0);
+        // A recovered directory may have a shorter log.
+        current.position().0 != previous.position().0 || entries.any(|entry| matches!(entry.event, AuditEvent::KeysErased { .. }))
     }
 }
