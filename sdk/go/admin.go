@@ -44,7 +44,7 @@ func (c *Cluster) Wait(ctx context.Context, operation *adminpb.Operation) error 
 // memberCalls are served only by the members of the request's namespace.
 var memberCalls = []string{
 	"ListMembers", "AddMember", "RemoveMember", "PromoteMember", "RebuildMember", "SetMemberAddresses", "SetMemberWeight",
-	"TransferLeadership", "SwitchStrategy", "SetQuorums", "Erase", "Scrub", "ConvertRootPassword",
+	"TransferLeadership", "SwitchStrategy", "SetQuorums", "Erase", "Scrub", "ConvertRootPassword", "CutBackup",
 }
 
 // idempotentPrefixes begin the names of the calls that may be repeated after an unknown outcome.

@@ -83,7 +83,7 @@ func isWriteThatEtcdRepeats(request any) bool {
 
 // isIdempotent reports whether a call may be repeated, although clientv3 does not know that.
 func isIdempotent(method string) bool {
-	return method == etcdserverpb.Auth_Authenticate_FullMethodName ||
+	return method == etcdserverpb.Auth_Authenticate_FullMethodName || isTransactionStep(method) ||
 		strings.HasPrefix(method, "/concur.lock.v1.Locks/") && method != lockpb.Locks_Proclaim_FullMethodName
 }
 

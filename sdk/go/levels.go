@@ -122,7 +122,7 @@ type readState struct {
 func prepareRead(ctx context.Context, method string) (context.Context, readState, error) {
 	level, _ := ctx.Value(levelKey{}).(Level)
 	token, _ := ctx.Value(tokenKey{}).(*ReadToken)
-	if level == "" && token == nil || !strings.HasPrefix(method, "/etcdserverpb.KV/") {
+	if level == "" && token == nil || !strings.HasPrefix(method, "/etcdserverpb.KV/") && !isTransactionStep(method) {
 		return ctx, readState{}, nil
 	}
 	read, needsToken := readState{level: level, token: token}, level == Causal || level == Monotonic || level == ReadYourWrites

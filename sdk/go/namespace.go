@@ -44,6 +44,8 @@ type namespaceRouter struct {
 	preferredFailedAt atomic.Pointer[time.Time]
 	// firstToken is a read token from before the first watch.
 	firstToken atomic.Pointer[string]
+	// ticket is for the transactions that have this home.
+	ticket atomic.Pointer[ticket]
 
 	// wake asks follow for a lookup.
 	wake       chan struct{}
@@ -65,7 +67,7 @@ func (c *Cluster) openNamespace(ctx context.Context, name string) (*clientv3.Cli
 	r := &namespaceRouter{cluster: c, name: found.name, id: strconv.FormatUint(found.id, 10), wake: make(chan struct{}, 1)}
 	r.nextLookup = &lookup{done: make(chan struct{})}
 
-	lifetime, cancel := context.WithCancel(c.dialer.Ctx())
+	lifetime, cancel := context.WithCancel(context.WithValue(c.dialer.Ctx(), routerKey{}, r))
 	config := c.config
 	config.Endpoints, config.Context, config.AutoSyncInterval = found.voters, lifetime, 0
 	// Chained interceptors run inside clientv3's own, so they see each attempt and each login.

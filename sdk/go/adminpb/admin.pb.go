@@ -617,7 +617,7 @@ func (x Member_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Member_Role.Descriptor instead.
 func (Member_Role) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{47, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{48, 0}
 }
 
 type Quorums_Rule int32
@@ -672,7 +672,7 @@ func (x Quorums_Rule) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Quorums_Rule.Descriptor instead.
 func (Quorums_Rule) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{48, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{49, 0}
 }
 
 // The comments name the fields that an event sets.
@@ -805,7 +805,7 @@ func (x AuditEntry_Event) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Event.Descriptor instead.
 func (AuditEntry_Event) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{62, 0}
+	return file_concur_admin_proto_rawDescGZIP(), []int{63, 0}
 }
 
 type AuditEntry_Origin int32
@@ -855,7 +855,7 @@ func (x AuditEntry_Origin) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Origin.Descriptor instead.
 func (AuditEntry_Origin) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{62, 1}
+	return file_concur_admin_proto_rawDescGZIP(), []int{63, 1}
 }
 
 type AuditEntry_Cause int32
@@ -905,7 +905,63 @@ func (x AuditEntry_Cause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AuditEntry_Cause.Descriptor instead.
 func (AuditEntry_Cause) EnumDescriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{62, 2}
+	return file_concur_admin_proto_rawDescGZIP(), []int{63, 2}
+}
+
+type CutBackupRequest_Step int32
+
+const (
+	// Refuses new transactions for two election timeouts.
+	CutBackupRequest_RESERVE CutBackupRequest_Step = 0
+	// Keeps this member's present state for `ttl_s`. A Snapshot call with the metadata `concur-cut: ID-ATTEMPT`, in hexadecimal, sends it.
+	CutBackupRequest_PIN CutBackupRequest_Step = 1
+	// Ends the reservation.
+	CutBackupRequest_RELEASE CutBackupRequest_Step = 2
+	// Keeps the pinned state for `ttl_s` from now. 0 drops it.
+	CutBackupRequest_RENEW CutBackupRequest_Step = 3
+)
+
+// Enum value maps for CutBackupRequest_Step.
+var (
+	CutBackupRequest_Step_name = map[int32]string{
+		0: "RESERVE",
+		1: "PIN",
+		2: "RELEASE",
+		3: "RENEW",
+	}
+	CutBackupRequest_Step_value = map[string]int32{
+		"RESERVE": 0,
+		"PIN":     1,
+		"RELEASE": 2,
+		"RENEW":   3,
+	}
+)
+
+func (x CutBackupRequest_Step) Enum() *CutBackupRequest_Step {
+	p := new(CutBackupRequest_Step)
+	*p = x
+	return p
+}
+
+func (x CutBackupRequest_Step) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (CutBackupRequest_Step) Descriptor() protoreflect.EnumDescriptor {
+	return file_concur_admin_proto_enumTypes[14].Descriptor()
+}
+
+func (CutBackupRequest_Step) Type() protoreflect.EnumType {
+	return &file_concur_admin_proto_enumTypes[14]
+}
+
+func (x CutBackupRequest_Step) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use CutBackupRequest_Step.Descriptor instead.
+func (CutBackupRequest_Step) EnumDescriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{64, 0}
 }
 
 type Rejection struct {
@@ -3059,9 +3115,12 @@ type Namespace struct {
 	// The nodes that keep a copy from before a recovery or a restore.
 	FormerHolders []string `protobuf:"bytes,28,rep,name=former_holders,json=formerHolders,proto3" json:"former_holders,omitempty"`
 	// The node from whose copy or snapshot it was last recovered or restored.
-	SourceNode    *string `protobuf:"bytes,29,opt,name=source_node,json=sourceNode,proto3,oneof" json:"source_node,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SourceNode *string `protobuf:"bytes,29,opt,name=source_node,json=sourceNode,proto3,oneof" json:"source_node,omitempty"`
+	TxnScope   *string `protobuf:"bytes,40,opt,name=txn_scope,json=txnScope,proto3,oneof" json:"txn_scope,omitempty"`
+	// Whether it is still joining that scope, or leaving its last one.
+	IsTxnScopePending bool `protobuf:"varint,41,opt,name=is_txn_scope_pending,json=isTxnScopePending,proto3" json:"is_txn_scope_pending,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Namespace) Reset() {
@@ -3295,6 +3354,20 @@ func (x *Namespace) GetSourceNode() string {
 		return *x.SourceNode
 	}
 	return ""
+}
+
+func (x *Namespace) GetTxnScope() string {
+	if x != nil && x.TxnScope != nil {
+		return *x.TxnScope
+	}
+	return ""
+}
+
+func (x *Namespace) GetIsTxnScopePending() bool {
+	if x != nil {
+		return x.IsTxnScopePending
+	}
+	return false
 }
 
 // A list for which being empty differs from being absent.
@@ -4332,6 +4405,75 @@ func (x *ReleaseFormerCopiesRequest) GetIncludeCluster() bool {
 	return false
 }
 
+type SetTransactionScopeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Empty to leave the scope.
+	Scope          string `protobuf:"bytes,2,opt,name=scope,proto3" json:"scope,omitempty"`
+	DryRun         bool   `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	IncludeCluster bool   `protobuf:"varint,4,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *SetTransactionScopeRequest) Reset() {
+	*x = SetTransactionScopeRequest{}
+	mi := &file_concur_admin_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetTransactionScopeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetTransactionScopeRequest) ProtoMessage() {}
+
+func (x *SetTransactionScopeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetTransactionScopeRequest.ProtoReflect.Descriptor instead.
+func (*SetTransactionScopeRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *SetTransactionScopeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetTransactionScopeRequest) GetScope() string {
+	if x != nil {
+		return x.Scope
+	}
+	return ""
+}
+
+func (x *SetTransactionScopeRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *SetTransactionScopeRequest) GetIncludeCluster() bool {
+	if x != nil {
+		return x.IncludeCluster
+	}
+	return false
+}
+
 type NamespaceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Absent once every node has erased it.
@@ -4345,7 +4487,7 @@ type NamespaceResponse struct {
 
 func (x *NamespaceResponse) Reset() {
 	*x = NamespaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[45]
+	mi := &file_concur_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4357,7 +4499,7 @@ func (x *NamespaceResponse) String() string {
 func (*NamespaceResponse) ProtoMessage() {}
 
 func (x *NamespaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[45]
+	mi := &file_concur_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4370,7 +4512,7 @@ func (x *NamespaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamespaceResponse.ProtoReflect.Descriptor instead.
 func (*NamespaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{45}
+	return file_concur_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *NamespaceResponse) GetNamespace() *Namespace {
@@ -4409,7 +4551,7 @@ type Configuration struct {
 
 func (x *Configuration) Reset() {
 	*x = Configuration{}
-	mi := &file_concur_admin_proto_msgTypes[46]
+	mi := &file_concur_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4421,7 +4563,7 @@ func (x *Configuration) String() string {
 func (*Configuration) ProtoMessage() {}
 
 func (x *Configuration) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[46]
+	mi := &file_concur_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4434,7 +4576,7 @@ func (x *Configuration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Configuration.ProtoReflect.Descriptor instead.
 func (*Configuration) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{46}
+	return file_concur_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Configuration) GetNamespace() string {
@@ -4497,7 +4639,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_concur_admin_proto_msgTypes[47]
+	mi := &file_concur_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4509,7 +4651,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[47]
+	mi := &file_concur_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4522,7 +4664,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{47}
+	return file_concur_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Member) GetName() string {
@@ -4595,7 +4737,7 @@ type Quorums struct {
 
 func (x *Quorums) Reset() {
 	*x = Quorums{}
-	mi := &file_concur_admin_proto_msgTypes[48]
+	mi := &file_concur_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4607,7 +4749,7 @@ func (x *Quorums) String() string {
 func (*Quorums) ProtoMessage() {}
 
 func (x *Quorums) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[48]
+	mi := &file_concur_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4620,7 +4762,7 @@ func (x *Quorums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quorums.ProtoReflect.Descriptor instead.
 func (*Quorums) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{48}
+	return file_concur_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Quorums) GetRule() Quorums_Rule {
@@ -4661,7 +4803,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_concur_admin_proto_msgTypes[49]
+	mi := &file_concur_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4673,7 +4815,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[49]
+	mi := &file_concur_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4686,7 +4828,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{49}
+	return file_concur_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListMembersRequest) GetNamespace() string {
@@ -4715,7 +4857,7 @@ type MemberRequest struct {
 
 func (x *MemberRequest) Reset() {
 	*x = MemberRequest{}
-	mi := &file_concur_admin_proto_msgTypes[50]
+	mi := &file_concur_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4727,7 +4869,7 @@ func (x *MemberRequest) String() string {
 func (*MemberRequest) ProtoMessage() {}
 
 func (x *MemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[50]
+	mi := &file_concur_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4740,7 +4882,7 @@ func (x *MemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberRequest.ProtoReflect.Descriptor instead.
 func (*MemberRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{50}
+	return file_concur_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *MemberRequest) GetNamespace() string {
@@ -4790,7 +4932,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_concur_admin_proto_msgTypes[51]
+	mi := &file_concur_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4802,7 +4944,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[51]
+	mi := &file_concur_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4815,7 +4957,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{51}
+	return file_concur_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *AddMemberRequest) GetNamespace() string {
@@ -4896,7 +5038,7 @@ type SetMemberAddressesRequest struct {
 
 func (x *SetMemberAddressesRequest) Reset() {
 	*x = SetMemberAddressesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[52]
+	mi := &file_concur_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4908,7 +5050,7 @@ func (x *SetMemberAddressesRequest) String() string {
 func (*SetMemberAddressesRequest) ProtoMessage() {}
 
 func (x *SetMemberAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[52]
+	mi := &file_concur_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4921,7 +5063,7 @@ func (x *SetMemberAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberAddressesRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{52}
+	return file_concur_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SetMemberAddressesRequest) GetNamespace() string {
@@ -4979,7 +5121,7 @@ type SetMemberWeightRequest struct {
 
 func (x *SetMemberWeightRequest) Reset() {
 	*x = SetMemberWeightRequest{}
-	mi := &file_concur_admin_proto_msgTypes[53]
+	mi := &file_concur_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4991,7 +5133,7 @@ func (x *SetMemberWeightRequest) String() string {
 func (*SetMemberWeightRequest) ProtoMessage() {}
 
 func (x *SetMemberWeightRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[53]
+	mi := &file_concur_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5004,7 +5146,7 @@ func (x *SetMemberWeightRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMemberWeightRequest.ProtoReflect.Descriptor instead.
 func (*SetMemberWeightRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{53}
+	return file_concur_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SetMemberWeightRequest) GetNamespace() string {
@@ -5054,7 +5196,7 @@ type SwitchStrategyRequest struct {
 
 func (x *SwitchStrategyRequest) Reset() {
 	*x = SwitchStrategyRequest{}
-	mi := &file_concur_admin_proto_msgTypes[54]
+	mi := &file_concur_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5066,7 +5208,7 @@ func (x *SwitchStrategyRequest) String() string {
 func (*SwitchStrategyRequest) ProtoMessage() {}
 
 func (x *SwitchStrategyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[54]
+	mi := &file_concur_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5079,7 +5221,7 @@ func (x *SwitchStrategyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchStrategyRequest.ProtoReflect.Descriptor instead.
 func (*SwitchStrategyRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{54}
+	return file_concur_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SwitchStrategyRequest) GetNamespace() string {
@@ -5122,7 +5264,7 @@ type SetQuorumsRequest struct {
 
 func (x *SetQuorumsRequest) Reset() {
 	*x = SetQuorumsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[55]
+	mi := &file_concur_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5134,7 +5276,7 @@ func (x *SetQuorumsRequest) String() string {
 func (*SetQuorumsRequest) ProtoMessage() {}
 
 func (x *SetQuorumsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[55]
+	mi := &file_concur_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5147,7 +5289,7 @@ func (x *SetQuorumsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuorumsRequest.ProtoReflect.Descriptor instead.
 func (*SetQuorumsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{55}
+	return file_concur_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SetQuorumsRequest) GetNamespace() string {
@@ -5191,7 +5333,7 @@ type ConfigurationResponse struct {
 
 func (x *ConfigurationResponse) Reset() {
 	*x = ConfigurationResponse{}
-	mi := &file_concur_admin_proto_msgTypes[56]
+	mi := &file_concur_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5203,7 +5345,7 @@ func (x *ConfigurationResponse) String() string {
 func (*ConfigurationResponse) ProtoMessage() {}
 
 func (x *ConfigurationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[56]
+	mi := &file_concur_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5216,7 +5358,7 @@ func (x *ConfigurationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigurationResponse.ProtoReflect.Descriptor instead.
 func (*ConfigurationResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{56}
+	return file_concur_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ConfigurationResponse) GetConfiguration() *Configuration {
@@ -5260,7 +5402,7 @@ type EraseRequest struct {
 
 func (x *EraseRequest) Reset() {
 	*x = EraseRequest{}
-	mi := &file_concur_admin_proto_msgTypes[57]
+	mi := &file_concur_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5272,7 +5414,7 @@ func (x *EraseRequest) String() string {
 func (*EraseRequest) ProtoMessage() {}
 
 func (x *EraseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[57]
+	mi := &file_concur_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5285,7 +5427,7 @@ func (x *EraseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseRequest.ProtoReflect.Descriptor instead.
 func (*EraseRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{57}
+	return file_concur_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *EraseRequest) GetNamespace() string {
@@ -5360,7 +5502,7 @@ type ScrubRequest struct {
 
 func (x *ScrubRequest) Reset() {
 	*x = ScrubRequest{}
-	mi := &file_concur_admin_proto_msgTypes[58]
+	mi := &file_concur_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5372,7 +5514,7 @@ func (x *ScrubRequest) String() string {
 func (*ScrubRequest) ProtoMessage() {}
 
 func (x *ScrubRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[58]
+	mi := &file_concur_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5385,7 +5527,7 @@ func (x *ScrubRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubRequest.ProtoReflect.Descriptor instead.
 func (*ScrubRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{58}
+	return file_concur_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ScrubRequest) GetNamespace() string {
@@ -5454,7 +5596,7 @@ type EraseResponse struct {
 
 func (x *EraseResponse) Reset() {
 	*x = EraseResponse{}
-	mi := &file_concur_admin_proto_msgTypes[59]
+	mi := &file_concur_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5466,7 +5608,7 @@ func (x *EraseResponse) String() string {
 func (*EraseResponse) ProtoMessage() {}
 
 func (x *EraseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[59]
+	mi := &file_concur_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5479,7 +5621,7 @@ func (x *EraseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseResponse.ProtoReflect.Descriptor instead.
 func (*EraseResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{59}
+	return file_concur_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *EraseResponse) GetErasureId() uint64 {
@@ -5530,7 +5672,7 @@ type ListAuditEntriesRequest struct {
 
 func (x *ListAuditEntriesRequest) Reset() {
 	*x = ListAuditEntriesRequest{}
-	mi := &file_concur_admin_proto_msgTypes[60]
+	mi := &file_concur_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5542,7 +5684,7 @@ func (x *ListAuditEntriesRequest) String() string {
 func (*ListAuditEntriesRequest) ProtoMessage() {}
 
 func (x *ListAuditEntriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[60]
+	mi := &file_concur_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5555,7 +5697,7 @@ func (x *ListAuditEntriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditEntriesRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditEntriesRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{60}
+	return file_concur_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListAuditEntriesRequest) GetOffset() uint64 {
@@ -5592,7 +5734,7 @@ type ListAuditEntriesResponse struct {
 
 func (x *ListAuditEntriesResponse) Reset() {
 	*x = ListAuditEntriesResponse{}
-	mi := &file_concur_admin_proto_msgTypes[61]
+	mi := &file_concur_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5604,7 +5746,7 @@ func (x *ListAuditEntriesResponse) String() string {
 func (*ListAuditEntriesResponse) ProtoMessage() {}
 
 func (x *ListAuditEntriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[61]
+	mi := &file_concur_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5617,7 +5759,7 @@ func (x *ListAuditEntriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditEntriesResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditEntriesResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{61}
+	return file_concur_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListAuditEntriesResponse) GetEntries() []*AuditEntry {
@@ -5677,7 +5819,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_concur_admin_proto_msgTypes[62]
+	mi := &file_concur_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5689,7 +5831,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[62]
+	mi := &file_concur_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5702,7 +5844,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{62}
+	return file_concur_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *AuditEntry) GetTimeMs() uint64 {
@@ -5831,6 +5973,156 @@ func (x *AuditEntry) GetPredecessorId() uint64 {
 	return 0
 }
 
+// A client repeats RESERVE until no store has a part, and then sends PIN. The cut is valid if no store's response has changed.
+type CutBackupRequest struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Namespace   string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	NamespaceId *uint64                `protobuf:"varint,2,opt,name=namespace_id,json=namespaceId,proto3,oneof" json:"namespace_id,omitempty"`
+	Step        CutBackupRequest_Step  `protobuf:"varint,3,opt,name=step,proto3,enum=concur.admin.v1.CutBackupRequest_Step" json:"step,omitempty"`
+	// A random number.
+	Id uint64 `protobuf:"varint,4,opt,name=id,proto3" json:"id,omitempty"`
+	// The number of rounds of PIN so far. A later one replaces the earlier.
+	Attempt uint32 `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// At most 3600.
+	TtlS          uint32 `protobuf:"varint,6,opt,name=ttl_s,json=ttlS,proto3" json:"ttl_s,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CutBackupRequest) Reset() {
+	*x = CutBackupRequest{}
+	mi := &file_concur_admin_proto_msgTypes[64]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CutBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CutBackupRequest) ProtoMessage() {}
+
+func (x *CutBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[64]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CutBackupRequest.ProtoReflect.Descriptor instead.
+func (*CutBackupRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{64}
+}
+
+func (x *CutBackupRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *CutBackupRequest) GetNamespaceId() uint64 {
+	if x != nil && x.NamespaceId != nil {
+		return *x.NamespaceId
+	}
+	return 0
+}
+
+func (x *CutBackupRequest) GetStep() CutBackupRequest_Step {
+	if x != nil {
+		return x.Step
+	}
+	return CutBackupRequest_RESERVE
+}
+
+func (x *CutBackupRequest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *CutBackupRequest) GetAttempt() uint32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *CutBackupRequest) GetTtlS() uint32 {
+	if x != nil {
+		return x.TtlS
+	}
+	return 0
+}
+
+type CutBackupResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A counter of the store's transactions.
+	Version   uint64 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	PartCount uint64 `protobuf:"varint,2,opt,name=part_count,json=partCount,proto3" json:"part_count,omitempty"`
+	// Whether an overdue part prevents the reservation.
+	IsBlocked     bool `protobuf:"varint,3,opt,name=is_blocked,json=isBlocked,proto3" json:"is_blocked,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CutBackupResponse) Reset() {
+	*x = CutBackupResponse{}
+	mi := &file_concur_admin_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CutBackupResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CutBackupResponse) ProtoMessage() {}
+
+func (x *CutBackupResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CutBackupResponse.ProtoReflect.Descriptor instead.
+func (*CutBackupResponse) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *CutBackupResponse) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *CutBackupResponse) GetPartCount() uint64 {
+	if x != nil {
+		return x.PartCount
+	}
+	return 0
+}
+
+func (x *CutBackupResponse) GetIsBlocked() bool {
+	if x != nil {
+		return x.IsBlocked
+	}
+	return false
+}
+
 type ConfirmBackupRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Namespace   string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -5845,7 +6137,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_concur_admin_proto_msgTypes[63]
+	mi := &file_concur_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5857,7 +6149,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[63]
+	mi := &file_concur_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5870,7 +6162,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{63}
+	return file_concur_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ConfirmBackupRequest) GetNamespace() string {
@@ -5911,7 +6203,7 @@ type ConfirmBackupResponse struct {
 
 func (x *ConfirmBackupResponse) Reset() {
 	*x = ConfirmBackupResponse{}
-	mi := &file_concur_admin_proto_msgTypes[64]
+	mi := &file_concur_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5923,7 +6215,7 @@ func (x *ConfirmBackupResponse) String() string {
 func (*ConfirmBackupResponse) ProtoMessage() {}
 
 func (x *ConfirmBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[64]
+	mi := &file_concur_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5936,7 +6228,7 @@ func (x *ConfirmBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{64}
+	return file_concur_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ConfirmBackupResponse) GetIsRecorded() bool {
@@ -5958,7 +6250,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_concur_admin_proto_msgTypes[65]
+	mi := &file_concur_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5970,7 +6262,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[65]
+	mi := &file_concur_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5983,7 +6275,7 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{65}
+	return file_concur_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *LoginRequest) GetName() string {
@@ -6019,7 +6311,7 @@ type LoginResponse struct {
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_concur_admin_proto_msgTypes[66]
+	mi := &file_concur_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6031,7 +6323,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[66]
+	mi := &file_concur_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6044,7 +6336,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{66}
+	return file_concur_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *LoginResponse) GetToken() string {
@@ -6075,7 +6367,7 @@ type Operator struct {
 
 func (x *Operator) Reset() {
 	*x = Operator{}
-	mi := &file_concur_admin_proto_msgTypes[67]
+	mi := &file_concur_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6087,7 +6379,7 @@ func (x *Operator) String() string {
 func (*Operator) ProtoMessage() {}
 
 func (x *Operator) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[67]
+	mi := &file_concur_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6100,7 +6392,7 @@ func (x *Operator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operator.ProtoReflect.Descriptor instead.
 func (*Operator) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{67}
+	return file_concur_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Operator) GetName() string {
@@ -6140,7 +6432,7 @@ type RecoverDirectoryRequest struct {
 
 func (x *RecoverDirectoryRequest) Reset() {
 	*x = RecoverDirectoryRequest{}
-	mi := &file_concur_admin_proto_msgTypes[68]
+	mi := &file_concur_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6152,7 +6444,7 @@ func (x *RecoverDirectoryRequest) String() string {
 func (*RecoverDirectoryRequest) ProtoMessage() {}
 
 func (x *RecoverDirectoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[68]
+	mi := &file_concur_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6165,7 +6457,7 @@ func (x *RecoverDirectoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverDirectoryRequest.ProtoReflect.Descriptor instead.
 func (*RecoverDirectoryRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{68}
+	return file_concur_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RecoverDirectoryRequest) GetDryRun() bool {
@@ -6195,7 +6487,7 @@ type RecoverDirectoryResponse struct {
 
 func (x *RecoverDirectoryResponse) Reset() {
 	*x = RecoverDirectoryResponse{}
-	mi := &file_concur_admin_proto_msgTypes[69]
+	mi := &file_concur_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6207,7 +6499,7 @@ func (x *RecoverDirectoryResponse) String() string {
 func (*RecoverDirectoryResponse) ProtoMessage() {}
 
 func (x *RecoverDirectoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[69]
+	mi := &file_concur_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6220,7 +6512,7 @@ func (x *RecoverDirectoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverDirectoryResponse.ProtoReflect.Descriptor instead.
 func (*RecoverDirectoryResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{69}
+	return file_concur_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RecoverDirectoryResponse) GetSource() string {
@@ -6273,7 +6565,7 @@ type ResumeDirectoryRequest struct {
 
 func (x *ResumeDirectoryRequest) Reset() {
 	*x = ResumeDirectoryRequest{}
-	mi := &file_concur_admin_proto_msgTypes[70]
+	mi := &file_concur_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6285,7 +6577,7 @@ func (x *ResumeDirectoryRequest) String() string {
 func (*ResumeDirectoryRequest) ProtoMessage() {}
 
 func (x *ResumeDirectoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[70]
+	mi := &file_concur_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6298,7 +6590,7 @@ func (x *ResumeDirectoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeDirectoryRequest.ProtoReflect.Descriptor instead.
 func (*ResumeDirectoryRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{70}
+	return file_concur_admin_proto_rawDescGZIP(), []int{73}
 }
 
 type ResumeDirectoryResponse struct {
@@ -6309,7 +6601,7 @@ type ResumeDirectoryResponse struct {
 
 func (x *ResumeDirectoryResponse) Reset() {
 	*x = ResumeDirectoryResponse{}
-	mi := &file_concur_admin_proto_msgTypes[71]
+	mi := &file_concur_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6321,7 +6613,7 @@ func (x *ResumeDirectoryResponse) String() string {
 func (*ResumeDirectoryResponse) ProtoMessage() {}
 
 func (x *ResumeDirectoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[71]
+	mi := &file_concur_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6334,7 +6626,7 @@ func (x *ResumeDirectoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeDirectoryResponse.ProtoReflect.Descriptor instead.
 func (*ResumeDirectoryResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{71}
+	return file_concur_admin_proto_rawDescGZIP(), []int{74}
 }
 
 type RestoreTarget struct {
@@ -6354,7 +6646,7 @@ type RestoreTarget struct {
 
 func (x *RestoreTarget) Reset() {
 	*x = RestoreTarget{}
-	mi := &file_concur_admin_proto_msgTypes[72]
+	mi := &file_concur_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6366,7 +6658,7 @@ func (x *RestoreTarget) String() string {
 func (*RestoreTarget) ProtoMessage() {}
 
 func (x *RestoreTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[72]
+	mi := &file_concur_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6379,7 +6671,7 @@ func (x *RestoreTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTarget.ProtoReflect.Descriptor instead.
 func (*RestoreTarget) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{72}
+	return file_concur_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RestoreTarget) GetCreation() *CreateNamespaceRequest {
@@ -6423,7 +6715,7 @@ type PlanRestoreResponse struct {
 
 func (x *PlanRestoreResponse) Reset() {
 	*x = PlanRestoreResponse{}
-	mi := &file_concur_admin_proto_msgTypes[73]
+	mi := &file_concur_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6435,7 +6727,7 @@ func (x *PlanRestoreResponse) String() string {
 func (*PlanRestoreResponse) ProtoMessage() {}
 
 func (x *PlanRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[73]
+	mi := &file_concur_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6448,7 +6740,7 @@ func (x *PlanRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRestoreResponse.ProtoReflect.Descriptor instead.
 func (*PlanRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{73}
+	return file_concur_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *PlanRestoreResponse) GetId() uint64 {
@@ -6484,7 +6776,7 @@ type RestoreNamespaceRequest struct {
 
 func (x *RestoreNamespaceRequest) Reset() {
 	*x = RestoreNamespaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[74]
+	mi := &file_concur_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6496,7 +6788,7 @@ func (x *RestoreNamespaceRequest) String() string {
 func (*RestoreNamespaceRequest) ProtoMessage() {}
 
 func (x *RestoreNamespaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[74]
+	mi := &file_concur_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6509,7 +6801,7 @@ func (x *RestoreNamespaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreNamespaceRequest.ProtoReflect.Descriptor instead.
 func (*RestoreNamespaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{74}
+	return file_concur_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RestoreNamespaceRequest) GetTarget() *RestoreTarget {
@@ -6535,7 +6827,7 @@ type GetRestoreRequest struct {
 
 func (x *GetRestoreRequest) Reset() {
 	*x = GetRestoreRequest{}
-	mi := &file_concur_admin_proto_msgTypes[75]
+	mi := &file_concur_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6547,7 +6839,7 @@ func (x *GetRestoreRequest) String() string {
 func (*GetRestoreRequest) ProtoMessage() {}
 
 func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[75]
+	mi := &file_concur_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6560,7 +6852,7 @@ func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRestoreRequest.ProtoReflect.Descriptor instead.
 func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{75}
+	return file_concur_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *GetRestoreRequest) GetId() uint64 {
@@ -6582,7 +6874,7 @@ type RestoreProgress struct {
 
 func (x *RestoreProgress) Reset() {
 	*x = RestoreProgress{}
-	mi := &file_concur_admin_proto_msgTypes[76]
+	mi := &file_concur_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6594,7 +6886,7 @@ func (x *RestoreProgress) String() string {
 func (*RestoreProgress) ProtoMessage() {}
 
 func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[76]
+	mi := &file_concur_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6607,7 +6899,7 @@ func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreProgress.ProtoReflect.Descriptor instead.
 func (*RestoreProgress) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{76}
+	return file_concur_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RestoreProgress) GetDone() bool {
@@ -6636,7 +6928,7 @@ type SavedOperator struct {
 
 func (x *SavedOperator) Reset() {
 	*x = SavedOperator{}
-	mi := &file_concur_admin_proto_msgTypes[77]
+	mi := &file_concur_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6648,7 +6940,7 @@ func (x *SavedOperator) String() string {
 func (*SavedOperator) ProtoMessage() {}
 
 func (x *SavedOperator) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[77]
+	mi := &file_concur_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6661,7 +6953,7 @@ func (x *SavedOperator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedOperator.ProtoReflect.Descriptor instead.
 func (*SavedOperator) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{77}
+	return file_concur_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *SavedOperator) GetName() string {
@@ -6694,7 +6986,7 @@ type SavedOperators struct {
 
 func (x *SavedOperators) Reset() {
 	*x = SavedOperators{}
-	mi := &file_concur_admin_proto_msgTypes[78]
+	mi := &file_concur_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6706,7 +6998,7 @@ func (x *SavedOperators) String() string {
 func (*SavedOperators) ProtoMessage() {}
 
 func (x *SavedOperators) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[78]
+	mi := &file_concur_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6719,7 +7011,7 @@ func (x *SavedOperators) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedOperators.ProtoReflect.Descriptor instead.
 func (*SavedOperators) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{78}
+	return file_concur_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SavedOperators) GetOperators() []*SavedOperator {
@@ -6737,7 +7029,7 @@ type ListOperatorsRequest struct {
 
 func (x *ListOperatorsRequest) Reset() {
 	*x = ListOperatorsRequest{}
-	mi := &file_concur_admin_proto_msgTypes[79]
+	mi := &file_concur_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6749,7 +7041,7 @@ func (x *ListOperatorsRequest) String() string {
 func (*ListOperatorsRequest) ProtoMessage() {}
 
 func (x *ListOperatorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[79]
+	mi := &file_concur_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6762,7 +7054,7 @@ func (x *ListOperatorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperatorsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperatorsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{79}
+	return file_concur_admin_proto_rawDescGZIP(), []int{82}
 }
 
 type ListOperatorsResponse struct {
@@ -6778,7 +7070,7 @@ type ListOperatorsResponse struct {
 
 func (x *ListOperatorsResponse) Reset() {
 	*x = ListOperatorsResponse{}
-	mi := &file_concur_admin_proto_msgTypes[80]
+	mi := &file_concur_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6790,7 +7082,7 @@ func (x *ListOperatorsResponse) String() string {
 func (*ListOperatorsResponse) ProtoMessage() {}
 
 func (x *ListOperatorsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[80]
+	mi := &file_concur_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6803,7 +7095,7 @@ func (x *ListOperatorsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperatorsResponse.ProtoReflect.Descriptor instead.
 func (*ListOperatorsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{80}
+	return file_concur_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListOperatorsResponse) GetOperators() []*Operator {
@@ -6840,7 +7132,7 @@ type AddOperatorRequest struct {
 
 func (x *AddOperatorRequest) Reset() {
 	*x = AddOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[81]
+	mi := &file_concur_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6852,7 +7144,7 @@ func (x *AddOperatorRequest) String() string {
 func (*AddOperatorRequest) ProtoMessage() {}
 
 func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[81]
+	mi := &file_concur_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6865,7 +7157,7 @@ func (x *AddOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorRequest.ProtoReflect.Descriptor instead.
 func (*AddOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{81}
+	return file_concur_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *AddOperatorRequest) GetName() string {
@@ -6904,7 +7196,7 @@ type AddOperatorResponse struct {
 
 func (x *AddOperatorResponse) Reset() {
 	*x = AddOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[82]
+	mi := &file_concur_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6916,7 +7208,7 @@ func (x *AddOperatorResponse) String() string {
 func (*AddOperatorResponse) ProtoMessage() {}
 
 func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[82]
+	mi := &file_concur_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6929,7 +7221,7 @@ func (x *AddOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddOperatorResponse.ProtoReflect.Descriptor instead.
 func (*AddOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{82}
+	return file_concur_admin_proto_rawDescGZIP(), []int{85}
 }
 
 // A field that is not set keeps its value.
@@ -6945,7 +7237,7 @@ type UpdateOperatorRequest struct {
 
 func (x *UpdateOperatorRequest) Reset() {
 	*x = UpdateOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[83]
+	mi := &file_concur_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6957,7 +7249,7 @@ func (x *UpdateOperatorRequest) String() string {
 func (*UpdateOperatorRequest) ProtoMessage() {}
 
 func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[83]
+	mi := &file_concur_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6970,7 +7262,7 @@ func (x *UpdateOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorRequest.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{83}
+	return file_concur_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *UpdateOperatorRequest) GetName() string {
@@ -7009,7 +7301,7 @@ type UpdateOperatorResponse struct {
 
 func (x *UpdateOperatorResponse) Reset() {
 	*x = UpdateOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[84]
+	mi := &file_concur_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7021,7 +7313,7 @@ func (x *UpdateOperatorResponse) String() string {
 func (*UpdateOperatorResponse) ProtoMessage() {}
 
 func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[84]
+	mi := &file_concur_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7034,7 +7326,7 @@ func (x *UpdateOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateOperatorResponse.ProtoReflect.Descriptor instead.
 func (*UpdateOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{84}
+	return file_concur_admin_proto_rawDescGZIP(), []int{87}
 }
 
 type RemoveOperatorRequest struct {
@@ -7046,7 +7338,7 @@ type RemoveOperatorRequest struct {
 
 func (x *RemoveOperatorRequest) Reset() {
 	*x = RemoveOperatorRequest{}
-	mi := &file_concur_admin_proto_msgTypes[85]
+	mi := &file_concur_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7058,7 +7350,7 @@ func (x *RemoveOperatorRequest) String() string {
 func (*RemoveOperatorRequest) ProtoMessage() {}
 
 func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[85]
+	mi := &file_concur_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7071,7 +7363,7 @@ func (x *RemoveOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorRequest.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{85}
+	return file_concur_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *RemoveOperatorRequest) GetName() string {
@@ -7089,7 +7381,7 @@ type RemoveOperatorResponse struct {
 
 func (x *RemoveOperatorResponse) Reset() {
 	*x = RemoveOperatorResponse{}
-	mi := &file_concur_admin_proto_msgTypes[86]
+	mi := &file_concur_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7101,7 +7393,7 @@ func (x *RemoveOperatorResponse) String() string {
 func (*RemoveOperatorResponse) ProtoMessage() {}
 
 func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[86]
+	mi := &file_concur_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7114,7 +7406,7 @@ func (x *RemoveOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveOperatorResponse.ProtoReflect.Descriptor instead.
 func (*RemoveOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{86}
+	return file_concur_admin_proto_rawDescGZIP(), []int{89}
 }
 
 type ConvertRootPasswordRequest struct {
@@ -7126,7 +7418,7 @@ type ConvertRootPasswordRequest struct {
 
 func (x *ConvertRootPasswordRequest) Reset() {
 	*x = ConvertRootPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[87]
+	mi := &file_concur_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7138,7 +7430,7 @@ func (x *ConvertRootPasswordRequest) String() string {
 func (*ConvertRootPasswordRequest) ProtoMessage() {}
 
 func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[87]
+	mi := &file_concur_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7151,7 +7443,7 @@ func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordRequest.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{87}
+	return file_concur_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ConvertRootPasswordRequest) GetNamespace() string {
@@ -7171,7 +7463,7 @@ type ConvertRootPasswordResponse struct {
 
 func (x *ConvertRootPasswordResponse) Reset() {
 	*x = ConvertRootPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[88]
+	mi := &file_concur_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7183,7 +7475,7 @@ func (x *ConvertRootPasswordResponse) String() string {
 func (*ConvertRootPasswordResponse) ProtoMessage() {}
 
 func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[88]
+	mi := &file_concur_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7196,7 +7488,7 @@ func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordResponse.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{88}
+	return file_concur_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ConvertRootPasswordResponse) GetConverted() bool {
@@ -7440,7 +7732,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\fNodeResponse\x12)\n" +
 	"\x04node\x18\x01 \x01(\v2\x15.concur.admin.v1.NodeR\x04node\x128\n" +
 	"\toperation\x18\x02 \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\x122\n" +
-	"\acluster\x18\x03 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xe7\t\n" +
+	"\acluster\x18\x03 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xc8\n" +
+	"\n" +
 	"\tNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x126\n" +
@@ -7475,7 +7768,9 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\fplacement_id\x18\x1b \x01(\x04R\vplacementId\x12%\n" +
 	"\x0eformer_holders\x18\x1c \x03(\tR\rformerHolders\x12$\n" +
 	"\vsource_node\x18\x1d \x01(\tH\x05R\n" +
-	"sourceNode\x88\x01\x01\"Y\n" +
+	"sourceNode\x88\x01\x01\x12 \n" +
+	"\ttxn_scope\x18( \x01(\tH\x06R\btxnScope\x88\x01\x01\x12/\n" +
+	"\x14is_txn_scope_pending\x18) \x01(\bR\x11isTxnScopePending\"Y\n" +
 	"\x05State\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\f\n" +
 	"\bCREATING\x10\x01\x12\t\n" +
@@ -7495,7 +7790,9 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\n" +
 	"\b_waitingB\r\n" +
 	"\v_withdrawalB\x0e\n" +
-	"\f_source_node\" \n" +
+	"\f_source_nodeB\f\n" +
+	"\n" +
+	"_txn_scope\" \n" +
 	"\bNameList\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"\xec\x02\n" +
 	"\bSettings\x12$\n" +
@@ -7602,7 +7899,12 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x1aReleaseFormerCopiesRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\"\xbb\x01\n" +
+	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\"\x88\x01\n" +
+	"\x1aSetTransactionScopeRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05scope\x18\x02 \x01(\tR\x05scope\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12'\n" +
+	"\x0finclude_cluster\x18\x04 \x01(\bR\x0eincludeCluster\"\xbb\x01\n" +
 	"\x11NamespaceResponse\x128\n" +
 	"\tnamespace\x18\x01 \x01(\v2\x1a.concur.admin.v1.NamespaceR\tnamespace\x128\n" +
 	"\toperation\x18\x02 \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\x122\n" +
@@ -7815,7 +8117,26 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\t_revisionB\x10\n" +
 	"\x0e_operator_nameB\x10\n" +
 	"\x0e_operator_roleB\x11\n" +
-	"\x0f_predecessor_id\"\xa0\x01\n" +
+	"\x0f_predecessor_id\"\x9a\x02\n" +
+	"\x10CutBackupRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12&\n" +
+	"\fnamespace_id\x18\x02 \x01(\x04H\x00R\vnamespaceId\x88\x01\x01\x12:\n" +
+	"\x04step\x18\x03 \x01(\x0e2&.concur.admin.v1.CutBackupRequest.StepR\x04step\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\x04R\x02id\x12\x18\n" +
+	"\aattempt\x18\x05 \x01(\rR\aattempt\x12\x13\n" +
+	"\x05ttl_s\x18\x06 \x01(\rR\x04ttlS\"4\n" +
+	"\x04Step\x12\v\n" +
+	"\aRESERVE\x10\x00\x12\a\n" +
+	"\x03PIN\x10\x01\x12\v\n" +
+	"\aRELEASE\x10\x02\x12\t\n" +
+	"\x05RENEW\x10\x03B\x0f\n" +
+	"\r_namespace_id\"k\n" +
+	"\x11CutBackupResponse\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x1d\n" +
+	"\n" +
+	"part_count\x18\x02 \x01(\x04R\tpartCount\x12\x1d\n" +
+	"\n" +
+	"is_blocked\x18\x03 \x01(\bR\tisBlocked\"\xa0\x01\n" +
 	"\x14ConfirmBackupRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12&\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04H\x00R\vnamespaceId\x88\x01\x01\x12\x16\n" +
@@ -7917,7 +8238,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x06VIEWER\x10\x01\x12\n" +
 	"\n" +
 	"\x06BACKUP\x10\x02\x12\t\n" +
-	"\x05ADMIN\x10\x032\xdf!\n" +
+	"\x05ADMIN\x10\x032\x9b#\n" +
 	"\x05Admin\x12F\n" +
 	"\x05Login\x12\x1d.concur.admin.v1.LoginRequest\x1a\x1e.concur.admin.v1.LoginResponse\x12I\n" +
 	"\x06Locate\x12\x1e.concur.admin.v1.LocateRequest\x1a\x1f.concur.admin.v1.LocateResponse\x12I\n" +
@@ -7942,7 +8263,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x0fRemoveNamespace\x12'.concur.admin.v1.RemoveNamespaceRequest\x1a\".concur.admin.v1.NamespaceResponse\x12j\n" +
 	"\x15CancelNamespaceChange\x12-.concur.admin.v1.CancelNamespaceChangeRequest\x1a\".concur.admin.v1.NamespaceResponse\x12g\n" +
 	"\x10RecoverNamespace\x12(.concur.admin.v1.RecoverNamespaceRequest\x1a).concur.admin.v1.RecoverNamespaceResponse\x12f\n" +
-	"\x13ReleaseFormerCopies\x12+.concur.admin.v1.ReleaseFormerCopiesRequest\x1a\".concur.admin.v1.NamespaceResponse\x12R\n" +
+	"\x13ReleaseFormerCopies\x12+.concur.admin.v1.ReleaseFormerCopiesRequest\x1a\".concur.admin.v1.NamespaceResponse\x12f\n" +
+	"\x13SetTransactionScope\x12+.concur.admin.v1.SetTransactionScopeRequest\x1a\".concur.admin.v1.NamespaceResponse\x12R\n" +
 	"\vListMembers\x12#.concur.admin.v1.ListMembersRequest\x1a\x1e.concur.admin.v1.Configuration\x12V\n" +
 	"\tAddMember\x12!.concur.admin.v1.AddMemberRequest\x1a&.concur.admin.v1.ConfigurationResponse\x12V\n" +
 	"\fRemoveMember\x12\x1e.concur.admin.v1.MemberRequest\x1a&.concur.admin.v1.ConfigurationResponse\x12W\n" +
@@ -7957,7 +8279,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x05Erase\x12\x1d.concur.admin.v1.EraseRequest\x1a\x1e.concur.admin.v1.EraseResponse\x12F\n" +
 	"\x05Scrub\x12\x1d.concur.admin.v1.ScrubRequest\x1a\x1e.concur.admin.v1.EraseResponse\x12g\n" +
 	"\x10ListAuditEntries\x12(.concur.admin.v1.ListAuditEntriesRequest\x1a).concur.admin.v1.ListAuditEntriesResponse\x12^\n" +
-	"\rConfirmBackup\x12%.concur.admin.v1.ConfirmBackupRequest\x1a&.concur.admin.v1.ConfirmBackupResponse\x12S\n" +
+	"\rConfirmBackup\x12%.concur.admin.v1.ConfirmBackupRequest\x1a&.concur.admin.v1.ConfirmBackupResponse\x12R\n" +
+	"\tCutBackup\x12!.concur.admin.v1.CutBackupRequest\x1a\".concur.admin.v1.CutBackupResponse\x12S\n" +
 	"\vPlanRestore\x12\x1e.concur.admin.v1.RestoreTarget\x1a$.concur.admin.v1.PlanRestoreResponse\x12`\n" +
 	"\x10RestoreNamespace\x12(.concur.admin.v1.RestoreNamespaceRequest\x1a .concur.admin.v1.RestoreProgress(\x01\x12R\n" +
 	"\n" +
@@ -7984,8 +8307,8 @@ func file_concur_admin_proto_rawDescGZIP() []byte {
 	return file_concur_admin_proto_rawDescData
 }
 
-var file_concur_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 14)
-var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 89)
+var file_concur_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
+var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
 var file_concur_admin_proto_goTypes = []any{
 	(NodeHealth)(0),                      // 0: concur.admin.v1.NodeHealth
 	(NamespaceHealth)(0),                 // 1: concur.admin.v1.NamespaceHealth
@@ -8001,267 +8324,276 @@ var file_concur_admin_proto_goTypes = []any{
 	(AuditEntry_Event)(0),                // 11: concur.admin.v1.AuditEntry.Event
 	(AuditEntry_Origin)(0),               // 12: concur.admin.v1.AuditEntry.Origin
 	(AuditEntry_Cause)(0),                // 13: concur.admin.v1.AuditEntry.Cause
-	(*Rejection)(nil),                    // 14: concur.admin.v1.Rejection
-	(*LocateRequest)(nil),                // 15: concur.admin.v1.LocateRequest
-	(*LocateResponse)(nil),               // 16: concur.admin.v1.LocateResponse
-	(*MemberLocation)(nil),               // 17: concur.admin.v1.MemberLocation
-	(*StatusRequest)(nil),                // 18: concur.admin.v1.StatusRequest
-	(*StatusResponse)(nil),               // 19: concur.admin.v1.StatusResponse
-	(*NodeStatus)(nil),                   // 20: concur.admin.v1.NodeStatus
-	(*ReplicaStatus)(nil),                // 21: concur.admin.v1.ReplicaStatus
-	(*NamespaceStatus)(nil),              // 22: concur.admin.v1.NamespaceStatus
-	(*Problem)(nil),                      // 23: concur.admin.v1.Problem
-	(*GetClusterRequest)(nil),            // 24: concur.admin.v1.GetClusterRequest
-	(*BootstrapRequest)(nil),             // 25: concur.admin.v1.BootstrapRequest
-	(*Cluster)(nil),                      // 26: concur.admin.v1.Cluster
-	(*Succession)(nil),                   // 27: concur.admin.v1.Succession
-	(*Move)(nil),                         // 28: concur.admin.v1.Move
-	(*PendingErasure)(nil),               // 29: concur.admin.v1.PendingErasure
-	(*GetOperationRequest)(nil),          // 30: concur.admin.v1.GetOperationRequest
-	(*Operation)(nil),                    // 31: concur.admin.v1.Operation
-	(*Region)(nil),                       // 32: concur.admin.v1.Region
-	(*ListRegionsRequest)(nil),           // 33: concur.admin.v1.ListRegionsRequest
-	(*ListRegionsResponse)(nil),          // 34: concur.admin.v1.ListRegionsResponse
-	(*AddRegionRequest)(nil),             // 35: concur.admin.v1.AddRegionRequest
-	(*RegionResponse)(nil),               // 36: concur.admin.v1.RegionResponse
-	(*Node)(nil),                         // 37: concur.admin.v1.Node
-	(*ListNodesRequest)(nil),             // 38: concur.admin.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),            // 39: concur.admin.v1.ListNodesResponse
-	(*AddNodeRequest)(nil),               // 40: concur.admin.v1.AddNodeRequest
-	(*NodeRequest)(nil),                  // 41: concur.admin.v1.NodeRequest
-	(*RemoveNodeRequest)(nil),            // 42: concur.admin.v1.RemoveNodeRequest
-	(*NodeResponse)(nil),                 // 43: concur.admin.v1.NodeResponse
-	(*Namespace)(nil),                    // 44: concur.admin.v1.Namespace
-	(*NameList)(nil),                     // 45: concur.admin.v1.NameList
-	(*Settings)(nil),                     // 46: concur.admin.v1.Settings
-	(*Outage)(nil),                       // 47: concur.admin.v1.Outage
-	(*ListNamespacesRequest)(nil),        // 48: concur.admin.v1.ListNamespacesRequest
-	(*ListNamespacesResponse)(nil),       // 49: concur.admin.v1.ListNamespacesResponse
-	(*GetNamespaceRequest)(nil),          // 50: concur.admin.v1.GetNamespaceRequest
-	(*GetNamespaceResponse)(nil),         // 51: concur.admin.v1.GetNamespaceResponse
-	(*CreateNamespaceRequest)(nil),       // 52: concur.admin.v1.CreateNamespaceRequest
-	(*UpdateNamespaceRequest)(nil),       // 53: concur.admin.v1.UpdateNamespaceRequest
-	(*RemoveNamespaceRequest)(nil),       // 54: concur.admin.v1.RemoveNamespaceRequest
-	(*CancelNamespaceChangeRequest)(nil), // 55: concur.admin.v1.CancelNamespaceChangeRequest
-	(*RecoverNamespaceRequest)(nil),      // 56: concur.admin.v1.RecoverNamespaceRequest
-	(*RecoverNamespaceResponse)(nil),     // 57: concur.admin.v1.RecoverNamespaceResponse
-	(*ReleaseFormerCopiesRequest)(nil),   // 58: concur.admin.v1.ReleaseFormerCopiesRequest
-	(*NamespaceResponse)(nil),            // 59: concur.admin.v1.NamespaceResponse
-	(*Configuration)(nil),                // 60: concur.admin.v1.Configuration
-	(*Member)(nil),                       // 61: concur.admin.v1.Member
-	(*Quorums)(nil),                      // 62: concur.admin.v1.Quorums
-	(*ListMembersRequest)(nil),           // 63: concur.admin.v1.ListMembersRequest
-	(*MemberRequest)(nil),                // 64: concur.admin.v1.MemberRequest
-	(*AddMemberRequest)(nil),             // 65: concur.admin.v1.AddMemberRequest
-	(*SetMemberAddressesRequest)(nil),    // 66: concur.admin.v1.SetMemberAddressesRequest
-	(*SetMemberWeightRequest)(nil),       // 67: concur.admin.v1.SetMemberWeightRequest
-	(*SwitchStrategyRequest)(nil),        // 68: concur.admin.v1.SwitchStrategyRequest
-	(*SetQuorumsRequest)(nil),            // 69: concur.admin.v1.SetQuorumsRequest
-	(*ConfigurationResponse)(nil),        // 70: concur.admin.v1.ConfigurationResponse
-	(*EraseRequest)(nil),                 // 71: concur.admin.v1.EraseRequest
-	(*ScrubRequest)(nil),                 // 72: concur.admin.v1.ScrubRequest
-	(*EraseResponse)(nil),                // 73: concur.admin.v1.EraseResponse
-	(*ListAuditEntriesRequest)(nil),      // 74: concur.admin.v1.ListAuditEntriesRequest
-	(*ListAuditEntriesResponse)(nil),     // 75: concur.admin.v1.ListAuditEntriesResponse
-	(*AuditEntry)(nil),                   // 76: concur.admin.v1.AuditEntry
-	(*ConfirmBackupRequest)(nil),         // 77: concur.admin.v1.ConfirmBackupRequest
-	(*ConfirmBackupResponse)(nil),        // 78: concur.admin.v1.ConfirmBackupResponse
-	(*LoginRequest)(nil),                 // 79: concur.admin.v1.LoginRequest
-	(*LoginResponse)(nil),                // 80: concur.admin.v1.LoginResponse
-	(*Operator)(nil),                     // 81: concur.admin.v1.Operator
-	(*RecoverDirectoryRequest)(nil),      // 82: concur.admin.v1.RecoverDirectoryRequest
-	(*RecoverDirectoryResponse)(nil),     // 83: concur.admin.v1.RecoverDirectoryResponse
-	(*ResumeDirectoryRequest)(nil),       // 84: concur.admin.v1.ResumeDirectoryRequest
-	(*ResumeDirectoryResponse)(nil),      // 85: concur.admin.v1.ResumeDirectoryResponse
-	(*RestoreTarget)(nil),                // 86: concur.admin.v1.RestoreTarget
-	(*PlanRestoreResponse)(nil),          // 87: concur.admin.v1.PlanRestoreResponse
-	(*RestoreNamespaceRequest)(nil),      // 88: concur.admin.v1.RestoreNamespaceRequest
-	(*GetRestoreRequest)(nil),            // 89: concur.admin.v1.GetRestoreRequest
-	(*RestoreProgress)(nil),              // 90: concur.admin.v1.RestoreProgress
-	(*SavedOperator)(nil),                // 91: concur.admin.v1.SavedOperator
-	(*SavedOperators)(nil),               // 92: concur.admin.v1.SavedOperators
-	(*ListOperatorsRequest)(nil),         // 93: concur.admin.v1.ListOperatorsRequest
-	(*ListOperatorsResponse)(nil),        // 94: concur.admin.v1.ListOperatorsResponse
-	(*AddOperatorRequest)(nil),           // 95: concur.admin.v1.AddOperatorRequest
-	(*AddOperatorResponse)(nil),          // 96: concur.admin.v1.AddOperatorResponse
-	(*UpdateOperatorRequest)(nil),        // 97: concur.admin.v1.UpdateOperatorRequest
-	(*UpdateOperatorResponse)(nil),       // 98: concur.admin.v1.UpdateOperatorResponse
-	(*RemoveOperatorRequest)(nil),        // 99: concur.admin.v1.RemoveOperatorRequest
-	(*RemoveOperatorResponse)(nil),       // 100: concur.admin.v1.RemoveOperatorResponse
-	(*ConvertRootPasswordRequest)(nil),   // 101: concur.admin.v1.ConvertRootPasswordRequest
-	(*ConvertRootPasswordResponse)(nil),  // 102: concur.admin.v1.ConvertRootPasswordResponse
+	(CutBackupRequest_Step)(0),           // 14: concur.admin.v1.CutBackupRequest.Step
+	(*Rejection)(nil),                    // 15: concur.admin.v1.Rejection
+	(*LocateRequest)(nil),                // 16: concur.admin.v1.LocateRequest
+	(*LocateResponse)(nil),               // 17: concur.admin.v1.LocateResponse
+	(*MemberLocation)(nil),               // 18: concur.admin.v1.MemberLocation
+	(*StatusRequest)(nil),                // 19: concur.admin.v1.StatusRequest
+	(*StatusResponse)(nil),               // 20: concur.admin.v1.StatusResponse
+	(*NodeStatus)(nil),                   // 21: concur.admin.v1.NodeStatus
+	(*ReplicaStatus)(nil),                // 22: concur.admin.v1.ReplicaStatus
+	(*NamespaceStatus)(nil),              // 23: concur.admin.v1.NamespaceStatus
+	(*Problem)(nil),                      // 24: concur.admin.v1.Problem
+	(*GetClusterRequest)(nil),            // 25: concur.admin.v1.GetClusterRequest
+	(*BootstrapRequest)(nil),             // 26: concur.admin.v1.BootstrapRequest
+	(*Cluster)(nil),                      // 27: concur.admin.v1.Cluster
+	(*Succession)(nil),                   // 28: concur.admin.v1.Succession
+	(*Move)(nil),                         // 29: concur.admin.v1.Move
+	(*PendingErasure)(nil),               // 30: concur.admin.v1.PendingErasure
+	(*GetOperationRequest)(nil),          // 31: concur.admin.v1.GetOperationRequest
+	(*Operation)(nil),                    // 32: concur.admin.v1.Operation
+	(*Region)(nil),                       // 33: concur.admin.v1.Region
+	(*ListRegionsRequest)(nil),           // 34: concur.admin.v1.ListRegionsRequest
+	(*ListRegionsResponse)(nil),          // 35: concur.admin.v1.ListRegionsResponse
+	(*AddRegionRequest)(nil),             // 36: concur.admin.v1.AddRegionRequest
+	(*RegionResponse)(nil),               // 37: concur.admin.v1.RegionResponse
+	(*Node)(nil),                         // 38: concur.admin.v1.Node
+	(*ListNodesRequest)(nil),             // 39: concur.admin.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),            // 40: concur.admin.v1.ListNodesResponse
+	(*AddNodeRequest)(nil),               // 41: concur.admin.v1.AddNodeRequest
+	(*NodeRequest)(nil),                  // 42: concur.admin.v1.NodeRequest
+	(*RemoveNodeRequest)(nil),            // 43: concur.admin.v1.RemoveNodeRequest
+	(*NodeResponse)(nil),                 // 44: concur.admin.v1.NodeResponse
+	(*Namespace)(nil),                    // 45: concur.admin.v1.Namespace
+	(*NameList)(nil),                     // 46: concur.admin.v1.NameList
+	(*Settings)(nil),                     // 47: concur.admin.v1.Settings
+	(*Outage)(nil),                       // 48: concur.admin.v1.Outage
+	(*ListNamespacesRequest)(nil),        // 49: concur.admin.v1.ListNamespacesRequest
+	(*ListNamespacesResponse)(nil),       // 50: concur.admin.v1.ListNamespacesResponse
+	(*GetNamespaceRequest)(nil),          // 51: concur.admin.v1.GetNamespaceRequest
+	(*GetNamespaceResponse)(nil),         // 52: concur.admin.v1.GetNamespaceResponse
+	(*CreateNamespaceRequest)(nil),       // 53: concur.admin.v1.CreateNamespaceRequest
+	(*UpdateNamespaceRequest)(nil),       // 54: concur.admin.v1.UpdateNamespaceRequest
+	(*RemoveNamespaceRequest)(nil),       // 55: concur.admin.v1.RemoveNamespaceRequest
+	(*CancelNamespaceChangeRequest)(nil), // 56: concur.admin.v1.CancelNamespaceChangeRequest
+	(*RecoverNamespaceRequest)(nil),      // 57: concur.admin.v1.RecoverNamespaceRequest
+	(*RecoverNamespaceResponse)(nil),     // 58: concur.admin.v1.RecoverNamespaceResponse
+	(*ReleaseFormerCopiesRequest)(nil),   // 59: concur.admin.v1.ReleaseFormerCopiesRequest
+	(*SetTransactionScopeRequest)(nil),   // 60: concur.admin.v1.SetTransactionScopeRequest
+	(*NamespaceResponse)(nil),            // 61: concur.admin.v1.NamespaceResponse
+	(*Configuration)(nil),                // 62: concur.admin.v1.Configuration
+	(*Member)(nil),                       // 63: concur.admin.v1.Member
+	(*Quorums)(nil),                      // 64: concur.admin.v1.Quorums
+	(*ListMembersRequest)(nil),           // 65: concur.admin.v1.ListMembersRequest
+	(*MemberRequest)(nil),                // 66: concur.admin.v1.MemberRequest
+	(*AddMemberRequest)(nil),             // 67: concur.admin.v1.AddMemberRequest
+	(*SetMemberAddressesRequest)(nil),    // 68: concur.admin.v1.SetMemberAddressesRequest
+	(*SetMemberWeightRequest)(nil),       // 69: concur.admin.v1.SetMemberWeightRequest
+	(*SwitchStrategyRequest)(nil),        // 70: concur.admin.v1.SwitchStrategyRequest
+	(*SetQuorumsRequest)(nil),            // 71: concur.admin.v1.SetQuorumsRequest
+	(*ConfigurationResponse)(nil),        // 72: concur.admin.v1.ConfigurationResponse
+	(*EraseRequest)(nil),                 // 73: concur.admin.v1.EraseRequest
+	(*ScrubRequest)(nil),                 // 74: concur.admin.v1.ScrubRequest
+	(*EraseResponse)(nil),                // 75: concur.admin.v1.EraseResponse
+	(*ListAuditEntriesRequest)(nil),      // 76: concur.admin.v1.ListAuditEntriesRequest
+	(*ListAuditEntriesResponse)(nil),     // 77: concur.admin.v1.ListAuditEntriesResponse
+	(*AuditEntry)(nil),                   // 78: concur.admin.v1.AuditEntry
+	(*CutBackupRequest)(nil),             // 79: concur.admin.v1.CutBackupRequest
+	(*CutBackupResponse)(nil),            // 80: concur.admin.v1.CutBackupResponse
+	(*ConfirmBackupRequest)(nil),         // 81: concur.admin.v1.ConfirmBackupRequest
+	(*ConfirmBackupResponse)(nil),        // 82: concur.admin.v1.ConfirmBackupResponse
+	(*LoginRequest)(nil),                 // 83: concur.admin.v1.LoginRequest
+	(*LoginResponse)(nil),                // 84: concur.admin.v1.LoginResponse
+	(*Operator)(nil),                     // 85: concur.admin.v1.Operator
+	(*RecoverDirectoryRequest)(nil),      // 86: concur.admin.v1.RecoverDirectoryRequest
+	(*RecoverDirectoryResponse)(nil),     // 87: concur.admin.v1.RecoverDirectoryResponse
+	(*ResumeDirectoryRequest)(nil),       // 88: concur.admin.v1.ResumeDirectoryRequest
+	(*ResumeDirectoryResponse)(nil),      // 89: concur.admin.v1.ResumeDirectoryResponse
+	(*RestoreTarget)(nil),                // 90: concur.admin.v1.RestoreTarget
+	(*PlanRestoreResponse)(nil),          // 91: concur.admin.v1.PlanRestoreResponse
+	(*RestoreNamespaceRequest)(nil),      // 92: concur.admin.v1.RestoreNamespaceRequest
+	(*GetRestoreRequest)(nil),            // 93: concur.admin.v1.GetRestoreRequest
+	(*RestoreProgress)(nil),              // 94: concur.admin.v1.RestoreProgress
+	(*SavedOperator)(nil),                // 95: concur.admin.v1.SavedOperator
+	(*SavedOperators)(nil),               // 96: concur.admin.v1.SavedOperators
+	(*ListOperatorsRequest)(nil),         // 97: concur.admin.v1.ListOperatorsRequest
+	(*ListOperatorsResponse)(nil),        // 98: concur.admin.v1.ListOperatorsResponse
+	(*AddOperatorRequest)(nil),           // 99: concur.admin.v1.AddOperatorRequest
+	(*AddOperatorResponse)(nil),          // 100: concur.admin.v1.AddOperatorResponse
+	(*UpdateOperatorRequest)(nil),        // 101: concur.admin.v1.UpdateOperatorRequest
+	(*UpdateOperatorResponse)(nil),       // 102: concur.admin.v1.UpdateOperatorResponse
+	(*RemoveOperatorRequest)(nil),        // 103: concur.admin.v1.RemoveOperatorRequest
+	(*RemoveOperatorResponse)(nil),       // 104: concur.admin.v1.RemoveOperatorResponse
+	(*ConvertRootPasswordRequest)(nil),   // 105: concur.admin.v1.ConvertRootPasswordRequest
+	(*ConvertRootPasswordResponse)(nil),  // 106: concur.admin.v1.ConvertRootPasswordResponse
 }
 var file_concur_admin_proto_depIdxs = []int32{
-	17,  // 0: concur.admin.v1.LocateResponse.members:type_name -> concur.admin.v1.MemberLocation
-	20,  // 1: concur.admin.v1.StatusResponse.nodes:type_name -> concur.admin.v1.NodeStatus
-	22,  // 2: concur.admin.v1.StatusResponse.namespaces:type_name -> concur.admin.v1.NamespaceStatus
+	18,  // 0: concur.admin.v1.LocateResponse.members:type_name -> concur.admin.v1.MemberLocation
+	21,  // 1: concur.admin.v1.StatusResponse.nodes:type_name -> concur.admin.v1.NodeStatus
+	23,  // 2: concur.admin.v1.StatusResponse.namespaces:type_name -> concur.admin.v1.NamespaceStatus
 	0,   // 3: concur.admin.v1.NodeStatus.health:type_name -> concur.admin.v1.NodeHealth
-	21,  // 4: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
+	22,  // 4: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
 	1,   // 5: concur.admin.v1.NamespaceStatus.health:type_name -> concur.admin.v1.NamespaceHealth
-	23,  // 6: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
+	24,  // 6: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
 	4,   // 7: concur.admin.v1.Problem.kind:type_name -> concur.admin.v1.Problem.Kind
-	32,  // 8: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
-	37,  // 9: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
-	44,  // 10: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
-	28,  // 11: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
-	29,  // 12: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
-	27,  // 13: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
+	33,  // 8: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
+	38,  // 9: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
+	45,  // 10: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
+	29,  // 11: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
+	30,  // 12: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
+	28,  // 13: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
 	5,   // 14: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
-	32,  // 15: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
-	32,  // 16: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
-	26,  // 17: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
+	33,  // 15: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
+	33,  // 16: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
+	27,  // 17: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
 	6,   // 18: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
-	37,  // 19: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
-	37,  // 20: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
-	31,  // 21: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
-	26,  // 22: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
+	38,  // 19: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
+	38,  // 20: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
+	32,  // 21: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
+	27,  // 22: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
 	7,   // 23: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
 	8,   // 24: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
-	45,  // 25: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
-	46,  // 26: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
-	46,  // 27: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
-	47,  // 28: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
-	45,  // 29: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
-	44,  // 30: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
-	44,  // 31: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	46,  // 25: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
+	47,  // 26: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
+	47,  // 27: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
+	48,  // 28: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
+	46,  // 29: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
+	45,  // 30: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
+	45,  // 31: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
 	8,   // 32: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	45,  // 33: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	46,  // 34: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	46,  // 33: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	47,  // 34: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
 	8,   // 35: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	45,  // 36: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	46,  // 37: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	27,  // 38: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
-	31,  // 39: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	26,  // 40: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	44,  // 41: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	31,  // 42: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	26,  // 43: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	61,  // 44: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
-	62,  // 45: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
+	46,  // 36: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	47,  // 37: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	28,  // 38: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
+	32,  // 39: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	27,  // 40: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	45,  // 41: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	32,  // 42: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	27,  // 43: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	63,  // 44: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
+	64,  // 45: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
 	9,   // 46: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
 	10,  // 47: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
-	62,  // 48: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
-	60,  // 49: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
-	31,  // 50: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 51: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
-	26,  // 52: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
-	76,  // 53: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
-	26,  // 54: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
+	64,  // 48: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
+	62,  // 49: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
+	32,  // 50: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
+	32,  // 51: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
+	27,  // 52: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
+	78,  // 53: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
+	27,  // 54: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
 	11,  // 55: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
-	45,  // 56: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
-	45,  // 57: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
+	46,  // 56: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
+	46,  // 57: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
 	12,  // 58: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
 	13,  // 59: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
-	2,   // 60: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
-	2,   // 61: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
-	52,  // 62: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
-	86,  // 63: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
-	2,   // 64: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
-	91,  // 65: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
-	81,  // 66: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
-	2,   // 67: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	2,   // 68: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	79,  // 69: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
-	15,  // 70: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
-	18,  // 71: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
-	24,  // 72: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
-	25,  // 73: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
-	30,  // 74: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
-	33,  // 75: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
-	35,  // 76: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
-	38,  // 77: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
-	40,  // 78: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
-	41,  // 79: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
-	41,  // 80: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
-	42,  // 81: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
-	41,  // 82: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
-	48,  // 83: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
-	50,  // 84: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
-	52,  // 85: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
-	53,  // 86: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
-	54,  // 87: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
-	55,  // 88: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
-	56,  // 89: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
-	58,  // 90: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
-	63,  // 91: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
-	65,  // 92: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
-	64,  // 93: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
-	64,  // 94: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
-	64,  // 95: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
-	66,  // 96: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
-	67,  // 97: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
-	64,  // 98: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
-	68,  // 99: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
-	69,  // 100: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
-	71,  // 101: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
-	72,  // 102: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
-	74,  // 103: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
-	77,  // 104: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
-	86,  // 105: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
-	88,  // 106: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
-	89,  // 107: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
-	93,  // 108: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	92,  // 109: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
-	82,  // 110: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
-	84,  // 111: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
-	93,  // 112: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	95,  // 113: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
-	97,  // 114: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
-	99,  // 115: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
-	101, // 116: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
-	80,  // 117: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
-	16,  // 118: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
-	19,  // 119: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
-	26,  // 120: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
-	26,  // 121: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
-	31,  // 122: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
-	34,  // 123: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
-	36,  // 124: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
-	39,  // 125: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
-	43,  // 126: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
-	43,  // 127: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
-	43,  // 128: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
-	43,  // 129: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
-	43,  // 130: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
-	49,  // 131: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
-	51,  // 132: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
-	59,  // 133: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	59,  // 134: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	59,  // 135: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	59,  // 136: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
-	57,  // 137: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
-	59,  // 138: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
-	60,  // 139: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
-	70,  // 140: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
-	70,  // 141: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
-	70,  // 142: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
-	70,  // 143: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
-	70,  // 144: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
-	70,  // 145: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
-	70,  // 146: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
-	70,  // 147: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
-	70,  // 148: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
-	73,  // 149: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
-	73,  // 150: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
-	75,  // 151: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
-	78,  // 152: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
-	87,  // 153: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
-	90,  // 154: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
-	90,  // 155: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
-	92,  // 156: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
-	92,  // 157: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
-	83,  // 158: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
-	85,  // 159: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
-	94,  // 160: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
-	96,  // 161: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
-	98,  // 162: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
-	100, // 163: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
-	102, // 164: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
-	117, // [117:165] is the sub-list for method output_type
-	69,  // [69:117] is the sub-list for method input_type
-	69,  // [69:69] is the sub-list for extension type_name
-	69,  // [69:69] is the sub-list for extension extendee
-	0,   // [0:69] is the sub-list for field type_name
+	14,  // 60: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
+	2,   // 61: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
+	2,   // 62: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
+	53,  // 63: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
+	90,  // 64: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
+	2,   // 65: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
+	95,  // 66: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
+	85,  // 67: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
+	2,   // 68: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	2,   // 69: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	83,  // 70: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
+	16,  // 71: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
+	19,  // 72: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
+	25,  // 73: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
+	26,  // 74: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
+	31,  // 75: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
+	34,  // 76: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
+	36,  // 77: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
+	39,  // 78: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
+	41,  // 79: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
+	42,  // 80: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
+	42,  // 81: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
+	43,  // 82: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
+	42,  // 83: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
+	49,  // 84: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
+	51,  // 85: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
+	53,  // 86: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
+	54,  // 87: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
+	55,  // 88: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
+	56,  // 89: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
+	57,  // 90: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
+	59,  // 91: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
+	60,  // 92: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
+	65,  // 93: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
+	67,  // 94: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
+	66,  // 95: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
+	66,  // 96: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
+	66,  // 97: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
+	68,  // 98: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
+	69,  // 99: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
+	66,  // 100: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
+	70,  // 101: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
+	71,  // 102: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
+	73,  // 103: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
+	74,  // 104: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
+	76,  // 105: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
+	81,  // 106: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
+	79,  // 107: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
+	90,  // 108: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
+	92,  // 109: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
+	93,  // 110: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
+	97,  // 111: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	96,  // 112: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
+	86,  // 113: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
+	88,  // 114: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
+	97,  // 115: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	99,  // 116: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
+	101, // 117: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
+	103, // 118: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
+	105, // 119: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
+	84,  // 120: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
+	17,  // 121: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
+	20,  // 122: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
+	27,  // 123: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
+	27,  // 124: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
+	32,  // 125: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
+	35,  // 126: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
+	37,  // 127: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
+	40,  // 128: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
+	44,  // 129: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
+	44,  // 130: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
+	44,  // 131: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
+	44,  // 132: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
+	44,  // 133: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
+	50,  // 134: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
+	52,  // 135: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
+	61,  // 136: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	61,  // 137: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	61,  // 138: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	61,  // 139: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
+	58,  // 140: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
+	61,  // 141: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
+	61,  // 142: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
+	62,  // 143: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
+	72,  // 144: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 145: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 146: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 147: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 148: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 149: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 150: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 151: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 152: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
+	75,  // 153: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
+	75,  // 154: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
+	77,  // 155: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
+	82,  // 156: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
+	80,  // 157: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
+	91,  // 158: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
+	94,  // 159: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
+	94,  // 160: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
+	96,  // 161: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
+	96,  // 162: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
+	87,  // 163: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
+	89,  // 164: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
+	98,  // 165: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
+	100, // 166: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
+	102, // 167: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
+	104, // 168: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
+	106, // 169: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
+	120, // [120:170] is the sub-list for method output_type
+	70,  // [70:120] is the sub-list for method input_type
+	70,  // [70:70] is the sub-list for extension type_name
+	70,  // [70:70] is the sub-list for extension extendee
+	0,   // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_concur_admin_proto_init() }
@@ -8280,7 +8612,6 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[40].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[41].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[42].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[48].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[49].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[50].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[51].OneofWrappers = []any{}
@@ -8290,16 +8621,18 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[55].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[56].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[57].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[62].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[58].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[63].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[72].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[64].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[66].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[75].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_concur_admin_proto_rawDesc), len(file_concur_admin_proto_rawDesc)),
-			NumEnums:      14,
-			NumMessages:   89,
+			NumEnums:      15,
+			NumMessages:   92,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

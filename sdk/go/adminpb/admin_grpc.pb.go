@@ -40,6 +40,7 @@ const (
 	Admin_CancelNamespaceChange_FullMethodName = "/concur.admin.v1.Admin/CancelNamespaceChange"
 	Admin_RecoverNamespace_FullMethodName      = "/concur.admin.v1.Admin/RecoverNamespace"
 	Admin_ReleaseFormerCopies_FullMethodName   = "/concur.admin.v1.Admin/ReleaseFormerCopies"
+	Admin_SetTransactionScope_FullMethodName   = "/concur.admin.v1.Admin/SetTransactionScope"
 	Admin_ListMembers_FullMethodName           = "/concur.admin.v1.Admin/ListMembers"
 	Admin_AddMember_FullMethodName             = "/concur.admin.v1.Admin/AddMember"
 	Admin_RemoveMember_FullMethodName          = "/concur.admin.v1.Admin/RemoveMember"
@@ -54,6 +55,7 @@ const (
 	Admin_Scrub_FullMethodName                 = "/concur.admin.v1.Admin/Scrub"
 	Admin_ListAuditEntries_FullMethodName      = "/concur.admin.v1.Admin/ListAuditEntries"
 	Admin_ConfirmBackup_FullMethodName         = "/concur.admin.v1.Admin/ConfirmBackup"
+	Admin_CutBackup_FullMethodName             = "/concur.admin.v1.Admin/CutBackup"
 	Admin_PlanRestore_FullMethodName           = "/concur.admin.v1.Admin/PlanRestore"
 	Admin_RestoreNamespace_FullMethodName      = "/concur.admin.v1.Admin/RestoreNamespace"
 	Admin_GetRestore_FullMethodName            = "/concur.admin.v1.Admin/GetRestore"
@@ -123,6 +125,8 @@ type AdminClient interface {
 	RecoverNamespace(ctx context.Context, in *RecoverNamespaceRequest, opts ...grpc.CallOption) (*RecoverNamespaceResponse, error)
 	// Erases the copies that a namespace had before it was recovered or restored. Their nodes are `leavers` until they have.
 	ReleaseFormerCopies(ctx context.Context, in *ReleaseFormerCopiesRequest, opts ...grpc.CallOption) (*NamespaceResponse, error)
+	// Makes a store join or leave a scope, within which transactions may span namespaces. Leaving is done once its transactions have ended.
+	SetTransactionScope(ctx context.Context, in *SetTransactionScopeRequest, opts ...grpc.CallOption) (*NamespaceResponse, error)
 	// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to Erase; other nodes reject them
 	// with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
 	ListMembers(ctx context.Context, in *ListMembersRequest, opts ...grpc.CallOption) (*Configuration, error)
@@ -147,6 +151,8 @@ type AdminClient interface {
 	// Reports that a snapshot is stored, to the member that sent it. Only a snapshot that was requested with the metadata
 	// `concur-backup-confirms` awaits this call. It needs the same right as the snapshot.
 	ConfirmBackup(ctx context.Context, in *ConfirmBackupRequest, opts ...grpc.CallOption) (*ConfirmBackupResponse, error)
+	// Performs one step of a consistent cut of a transaction scope, at a member of one of its stores. It needs the role BACKUP.
+	CutBackup(ctx context.Context, in *CutBackupRequest, opts ...grpc.CallOption) (*CutBackupResponse, error)
 	// Validates a restore, and names the nodes that may receive its snapshot. The cluster needs a directory.
 	PlanRestore(ctx context.Context, in *RestoreTarget, opts ...grpc.CallOption) (*PlanRestoreResponse, error)
 	// Uploads a snapshot to one of those nodes. Once that has verified all of it, the cluster restores it in the background.
@@ -399,6 +405,16 @@ func (c *adminClient) ReleaseFormerCopies(ctx context.Context, in *ReleaseFormer
 	return out, nil
 }
 
+func (c *adminClient) SetTransactionScope(ctx context.Context, in *SetTransactionScopeRequest, opts ...grpc.CallOption) (*NamespaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(NamespaceResponse)
+	err := c.cc.Invoke(ctx, Admin_SetTransactionScope_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) ListMembers(ctx context.Context, in *ListMembersRequest, opts ...grpc.CallOption) (*Configuration, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Configuration)
@@ -533,6 +549,16 @@ func (c *adminClient) ConfirmBackup(ctx context.Context, in *ConfirmBackupReques
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ConfirmBackupResponse)
 	err := c.cc.Invoke(ctx, Admin_ConfirmBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) CutBackup(ctx context.Context, in *CutBackupRequest, opts ...grpc.CallOption) (*CutBackupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CutBackupResponse)
+	err := c.cc.Invoke(ctx, Admin_CutBackup_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -717,6 +743,8 @@ type AdminServer interface {
 	RecoverNamespace(context.Context, *RecoverNamespaceRequest) (*RecoverNamespaceResponse, error)
 	// Erases the copies that a namespace had before it was recovered or restored. Their nodes are `leavers` until they have.
 	ReleaseFormerCopies(context.Context, *ReleaseFormerCopiesRequest) (*NamespaceResponse, error)
+	// Makes a store join or leave a scope, within which transactions may span namespaces. Leaving is done once its transactions have ended.
+	SetTransactionScope(context.Context, *SetTransactionScopeRequest) (*NamespaceResponse, error)
 	// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to Erase; other nodes reject them
 	// with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
 	ListMembers(context.Context, *ListMembersRequest) (*Configuration, error)
@@ -741,6 +769,8 @@ type AdminServer interface {
 	// Reports that a snapshot is stored, to the member that sent it. Only a snapshot that was requested with the metadata
 	// `concur-backup-confirms` awaits this call. It needs the same right as the snapshot.
 	ConfirmBackup(context.Context, *ConfirmBackupRequest) (*ConfirmBackupResponse, error)
+	// Performs one step of a consistent cut of a transaction scope, at a member of one of its stores. It needs the role BACKUP.
+	CutBackup(context.Context, *CutBackupRequest) (*CutBackupResponse, error)
 	// Validates a restore, and names the nodes that may receive its snapshot. The cluster needs a directory.
 	PlanRestore(context.Context, *RestoreTarget) (*PlanRestoreResponse, error)
 	// Uploads a snapshot to one of those nodes. Once that has verified all of it, the cluster restores it in the background.
@@ -839,6 +869,9 @@ func (UnimplementedAdminServer) RecoverNamespace(context.Context, *RecoverNamesp
 func (UnimplementedAdminServer) ReleaseFormerCopies(context.Context, *ReleaseFormerCopiesRequest) (*NamespaceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReleaseFormerCopies not implemented")
 }
+func (UnimplementedAdminServer) SetTransactionScope(context.Context, *SetTransactionScopeRequest) (*NamespaceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetTransactionScope not implemented")
+}
 func (UnimplementedAdminServer) ListMembers(context.Context, *ListMembersRequest) (*Configuration, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListMembers not implemented")
 }
@@ -880,6 +913,9 @@ func (UnimplementedAdminServer) ListAuditEntries(context.Context, *ListAuditEntr
 }
 func (UnimplementedAdminServer) ConfirmBackup(context.Context, *ConfirmBackupRequest) (*ConfirmBackupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConfirmBackup not implemented")
+}
+func (UnimplementedAdminServer) CutBackup(context.Context, *CutBackupRequest) (*CutBackupResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CutBackup not implemented")
 }
 func (UnimplementedAdminServer) PlanRestore(context.Context, *RestoreTarget) (*PlanRestoreResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PlanRestore not implemented")
@@ -1334,6 +1370,24 @@ func _Admin_ReleaseFormerCopies_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_SetTransactionScope_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetTransactionScopeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).SetTransactionScope(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_SetTransactionScope_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).SetTransactionScope(ctx, req.(*SetTransactionScopeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_ListMembers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListMembersRequest)
 	if err := dec(in); err != nil {
@@ -1582,6 +1636,24 @@ func _Admin_ConfirmBackup_Handler(srv interface{}, ctx context.Context, dec func
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).ConfirmBackup(ctx, req.(*ConfirmBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_CutBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CutBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).CutBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_CutBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).CutBackup(ctx, req.(*CutBackupRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1887,6 +1959,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Admin_ReleaseFormerCopies_Handler,
 		},
 		{
+			MethodName: "SetTransactionScope",
+			Handler:    _Admin_SetTransactionScope_Handler,
+		},
+		{
 			MethodName: "ListMembers",
 			Handler:    _Admin_ListMembers_Handler,
 		},
@@ -1941,6 +2017,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ConfirmBackup",
 			Handler:    _Admin_ConfirmBackup_Handler,
+		},
+		{
+			MethodName: "CutBackup",
+			Handler:    _Admin_CutBackup_Handler,
 		},
 		{
 			MethodName: "PlanRestore",

@@ -7,11 +7,13 @@ from ._client.blocking import Lock as Lock
 from ._client.blocking import Store as Store
 from ._client.blocking import Stream as Stream
 from ._client.blocking import connect as connect
+from ._client.blocking import transact as transact
 from ._client.cluster import NamespaceInfo as NamespaceInfo
 from ._client.cluster import NamespaceOptions as NamespaceOptions
 from ._client.cluster import NodeInfo as NodeInfo
 from ._client.errors import Closed as Closed
 from ._client.errors import Compacted as Compacted
+from ._client.errors import Conflict as Conflict
 from ._client.errors import LockBusy as LockBusy
 from ._client.errors import LockLost as LockLost
 from ._client.errors import NamespaceReplaced as NamespaceReplaced
@@ -37,4 +39,5 @@ from ._client.messages import Txn as Txn
 from ._client.messages import TxnResult as TxnResult
 from ._client.streams import Event as Event
 from ._client.streams import Leader as Leader
+from ._client.transaction import TransactionResult as TransactionResult
 from ._error import ConcurError as ConcurError

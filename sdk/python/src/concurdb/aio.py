@@ -9,8 +9,9 @@ from ._client.lock import Lock
 from ._client.runtime import AsyncioRuntime
 from ._client.store import Store
 from ._client.streams import Stream
+from ._client.transaction import transact
 
-__all__ = ["Cluster", "Lease", "Lock", "Store", "Stream", "connect"]
+__all__ = ["Cluster", "Lease", "Lock", "Store", "Stream", "connect", "transact"]
 
 
 def connect(

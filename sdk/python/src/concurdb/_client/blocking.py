@@ -3,7 +3,7 @@
 import functools
 import math
 import ssl
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from . import cluster as _cluster
@@ -11,6 +11,8 @@ from . import lease as _lease
 from . import lock as _lock
 from . import store as _store
 from . import streams as _streams
+from . import transaction as _transaction
+from .messages import Txn
 from .runtime import ThreadRuntime, run_blocking
 
 P = ParamSpec("P")
@@ -38,6 +40,15 @@ def connect(
         endpoints_only: Treats the endpoints as the members of every namespace, for tunnels and port forwarding.
     """
     return Cluster(_cluster.Cluster(ThreadRuntime(), endpoints, user, password, tls, timeout, endpoints_only))
+
+
+def transact(parts: Mapping["Store", Txn], *, home: "Store | None" = None) -> _transaction.TransactionResult:
+    if not isinstance(parts, Mapping) or not all(isinstance(store, Store) for store in parts) or not isinstance(home, Store | None):
+        raise TypeError("`parts` must map each Store to a Txn, and `home` must be one of those stores; with asyncio, use `concurdb.aio.transact`")
+    return run_blocking(_transaction.transact({store._inner: part for store, part in parts.items()}, home=home._inner if home else None))
+
+
+transact.__doc__ = _transaction.transact.__doc__
 
 
 def _wrapping(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], wrap: Callable[[T], W]) -> Callable[Concatenate[Any, P], W]:
@@ -152,6 +163,7 @@ class Cluster(_ContextManager):
     create_namespace = _wrapping(_cluster.Cluster.create_namespace, Store)
     update_namespace = _blocking(_cluster.Cluster.update_namespace)
     remove_namespace = _blocking(_cluster.Cluster.remove_namespace)
+    set_txn_scope = _blocking(_cluster.Cluster.set_txn_scope)
     switch_strategy = _blocking(_cluster.Cluster.switch_strategy)
     namespaces = _blocking(_cluster.Cluster.namespaces)
     nodes = _blocking(_cluster.Cluster.nodes)

@@ -129,6 +129,10 @@ class Cluster:
         """Removes a namespace and its data. `force` frees the name although a node is unreachable."""
         await self._change("namespace/remove", {"name": name, "id": (await self._describe(name))["id"], "force": force}, Effect.IDEMPOTENT, wait)
 
+    async def set_txn_scope(self, name: str, scope: str | None, *, wait: float = _WAIT_SECONDS) -> None:
+        """Makes a store join a scope, within which transactions may span namespaces. With None it leaves, once its transactions have ended."""
+        await self._change("namespace/txn-scope", {"name": name, "scope": scope or ""}, Effect.WRITE, wait)
+
     async def switch_strategy(self, name: str, strategy: str) -> None:
         """Changes a namespace's consensus protocol."""
         await self.admin("strategy/switch", namespace=name, strategy=strategy)

@@ -15,6 +15,10 @@ class Overloaded(Unavailable):
     """The members rejected the request as overload until its timeout."""
 
 
+class Conflict(Unavailable):
+    """Other transactions held the keys of a transaction across namespaces."""
+
+
 class Rejected(ConcurError):
     """The cluster refused the request. `code` is the gRPC status code, and `reason` the administration API's, such as `NOT_READY`."""
 

@@ -13,7 +13,7 @@ from .runtime import PerProcess, now
 from .status import Json
 
 # Bounds a store's connections, and its tokens: a member accepts 100 headers.
-_CALLS_MAX = 64
+_CALLS_MAX, TRANSACTIONS_MAX = 64, 16
 _TOKEN_CHARACTERS_MAX = 32 << 10
 _LEVEL = re.compile(r"strong|causal|monotonic|read-your-writes|eventual|bounded=[0-9a-z.]+")
 
@@ -22,6 +22,8 @@ class TokenTracker:
     def __init__(self, router: Router) -> None:
         self._router = router
         self._slots = PerProcess(lambda: router.context.runtime.semaphore(_CALLS_MAX))
+        # Transactions across namespaces have their own, because all other calls may be waiting for their locks.
+        self.transaction_slots = PerProcess(lambda: router.context.runtime.semaphore(TRANSACTIONS_MAX))
         self._tokens: set[str] = set()
         # A strong read replaces a token from before a restore silently. The first token is always sent, so that the next call fails.
         self._first_token = ""
@@ -35,18 +37,22 @@ class TokenTracker:
         if not await slots.acquire(timeout * 0.75):
             raise Unavailable(f"the request timed out behind {_CALLS_MAX} concurrent calls of this store; make fewer at once")
         try:
-            sent, is_local = self._tokens.copy(), level != "strong"
-            headers = "\r\nconcur-token: ".join([f"concur-level: {level}", *({*sent, self._first_token, other_token} - {""})])
-            headers += "\r\n" if is_local else f"\r\n{REQUIRE_LEADER}"
-            reply = await self._router.call(Request(path, message, effect, headers, is_local), deadline)
-            if token := reply.response.metadata(b"token"):
-                self._first_token = self._first_token or token
-                # In this order, another thread never sees a set that covers less.
-                self._tokens.add(token)
-                self._tokens.difference_update(sent - {token})
-            return reply
+            return await self.send(path, message, effect, deadline, level, other_token)
         finally:
             slots.release()
+
+    async def send(self, path: str, message: Json, effect: Effect, deadline: float, level: str = "strong", other_token: str = "") -> Reply:
+        """For a caller that holds a slot."""
+        sent, is_local = self._tokens.copy(), level != "strong"
+        headers = "\r\nconcur-token: ".join([f"concur-level: {level}", *({*sent, self._first_token, other_token} - {""})])
+        headers += "\r\n" if is_local else f"\r\n{REQUIRE_LEADER}"
+        reply = await self._router.call(Request(path, message, effect, headers, is_local), deadline)
+        if token := reply.response.metadata(b"token"):
+            self._first_token = self._first_token or token
+            # In this order, another thread never sees a set that covers less.
+            self._tokens.add(token)
+            self._tokens.difference_update(sent - {token})
+        return reply
 
     async def synchronize(self) -> int:
         """Returns a revision that covers all tokens. An empty transaction needs no permission and no quorum."""

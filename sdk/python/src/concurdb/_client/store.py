@@ -37,6 +37,8 @@ class Store:
     def __init__(self, router: MemberRouter) -> None:
         self.name, self.id = router.namespace, router.namespace_id
         self._router, self._tokens = router, TokenTracker(router)
+        # For the transactions that have this home, with the time of its request.
+        self._ticket: tuple[str, float] | None = None
 
     async def get(self, key: Data, *, level: str = "strong") -> KeyValue | None:
         """Reads a key. The level is `strong`, `bounded=2s`, `causal`, `monotonic`, `read-your-writes` or `eventual`."""

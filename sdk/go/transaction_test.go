@@ -1,0 +1,180 @@
+package concur_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"concur"
+	"concur/txnpb"
+)
+
+// mockParts returns a home and a participant, and a log of their calls. Commit and Abort take their outcomes or errors from the script.
+func mockParts(t *testing.T, op clientv3.Op, onCall func(string), script ...any) (parts []concur.Part, log func() string) {
+	var mutex sync.Mutex
+	var calls []string
+	handle := func(stream grpc.ServerStream, call int32) error {
+		mutex.Lock()
+		defer mutex.Unlock()
+		method, _ := grpc.MethodFromServerStream(stream)
+		method = path.Base(method)
+		onCall(method)
+		switch method {
+		case "Prepare":
+			return stream.SendMsg(&txnpb.PrepareResponse{Outcome: txnpb.Outcome_PREPARED, Vote: []byte("vote")})
+		case "Reserve":
+			return stream.SendMsg(&txnpb.ReserveResponse{Reserved: true})
+		case "Resolve":
+			var request txnpb.ResolveRequest
+			stream.RecvMsg(&request)
+			calls = append(calls, []string{"discard", "apply"}[len(request.Votes)])
+		case "Commit", "Abort":
+			reply := script[0]
+			calls, script = append(calls, method), script[1:]
+			if err, ok := reply.(error); ok {
+				return reject(stream, err)
+			}
+			decision := &txnpb.Decision{Outcome: reply.(txnpb.Outcome)}
+			if reply == txnpb.Outcome_COMMITTED {
+				decision.Votes = [][]byte{[]byte("vote")}
+			}
+			return stream.SendMsg(decision)
+		}
+		return succeed(stream, call)
+	}
+	for _, name := range []string{"us", "eu"} {
+		member := startNode(t, handle)
+		member.location.Load().Namespace = name
+		_, _, store := open(t, member)
+		parts = append(parts, concur.Part{Store: store})
+	}
+	parts[0].Then, parts[0].IsHome = []clientv3.Op{op}, true
+	return parts, func() string {
+		mutex.Lock()
+		defer mutex.Unlock()
+		return strings.Join(calls, " ")
+	}
+}
+
+func TestOnlyTheHomesDecisionReleasesParts(t *testing.T) {
+	const committed, aborted = txnpb.Outcome_COMMITTED, txnpb.Outcome_ABORTED
+	put, get, denied := clientv3.OpPut("k", "v"), clientv3.OpGet("k"), rpctypes.ErrGRPCPermissionDenied
+	for _, test := range []struct {
+		op             clientv3.Op
+		script         []any
+		calls, outcome string
+	}{
+		{put, []any{aborted, txnpb.Outcome_CONFLICT, committed}, "Commit discard Commit discard Commit apply", "true"},
+		{put, []any{txnpb.Outcome_CONDITION_FAILED}, "Commit discard", "false"},
+		{put, []any{denied, committed}, "Commit Abort apply", "true"},
+		{put, []any{denied, aborted}, "Commit Abort discard", "not applied"},
+		{put, []any{denied, denied}, "Commit Abort", "unknown"},
+		{put, []any{txnpb.Outcome_UNKNOWN}, "Commit", "unknown"},
+		{get, []any{denied, denied}, "Commit Abort discard", "not applied"},
+		{get, []any{committed, committed, committed}, "Commit apply Commit apply Commit apply", "not applied"},
+	} {
+		parts, log := mockParts(t, test.op, func(string) {}, test.script...)
+		result, err := concur.Transact(t.Context(), parts...)
+		outcome := "not applied"
+		if err == nil {
+			outcome = strconv.FormatBool(result.Succeeded)
+		} else if concur.IsOutcomeUnknown(err) {
+			outcome = "unknown"
+		}
+		if outcome != test.outcome || log() != test.calls {
+			t.Errorf("%v: %s (%v) after %s", test.script, outcome, err, log())
+		}
+	}
+}
+
+func TestCancellationBeforeTheCommitReleasesParts(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	parts, log := mockParts(t, clientv3.OpPut("k", "v"), func(method string) {
+		if method == "Prepare" {
+			cancel()
+		}
+	})
+	if _, err := concur.Transact(ctx, parts...); !errors.Is(err, context.Canceled) || concur.IsOutcomeUnknown(err) || log() != "discard" {
+		t.Errorf("%v after %s", err, log())
+	}
+}
+
+func TestInvalidPartsAreNotSent(t *testing.T) {
+	valid, _ := mockParts(t, clientv3.OpGet("k"), func(method string) { t.Error(method) })
+	us, eu := valid[0], valid[1]
+	for _, parts := range [][]concur.Part{nil, {{}}, {eu, eu}, {us, {Store: eu.Store, IsHome: true}}, {{Store: eu.Store, Then: []clientv3.Op{{}}}}} {
+		if _, err := concur.Transact(t.Context(), parts...); status.Code(err) != codes.InvalidArgument || concur.IsOutcomeUnknown(err) {
+			t.Errorf("%v: %v", parts, err)
+		}
+	}
+}
+
+func TestContendingTransactionsOnARealCluster(t *testing.T) {
+	endpoint := os.Getenv("CONCUR_TEST_BANK")
+	if endpoint == "" {
+		t.Skip("sdk/python/tests/client/test_transactions.py provides the cluster")
+	}
+	var token concur.ReadToken
+	ctx, cancel := context.WithTimeout(concur.WithReadToken(t.Context(), &token), 2*time.Minute)
+	defer cancel()
+	cluster, err := concur.Connect(ctx, clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop()})
+	check(t, err)
+	defer cluster.Close()
+	var stores []*clientv3.Client
+	for _, name := range []string{"eu", "us", "asia"} {
+		store, err := cluster.Namespace(ctx, name)
+		check(t, err)
+		stores = append(stores, store)
+	}
+	inAll := func(home int, ops ...clientv3.Op) (parts []concur.Part) {
+		for index, store := range stores {
+			parts = append(parts, concur.Part{Store: store, Then: ops, IsHome: index == home})
+		}
+		return parts
+	}
+	const writerCount = 12
+	var writers sync.WaitGroup
+	for writer := range writerCount {
+		writers.Go(func() {
+			if result, err := concur.Transact(ctx, inAll(writer%4, clientv3.OpPut("go", strconv.Itoa(writer)))...); err != nil || !result.Succeeded {
+				t.Error(result, err)
+			}
+		})
+	}
+	writers.Wait()
+	if token.String() == "" {
+		t.Error("the transactions have not extended the read token")
+	}
+	for home := range 2 {
+		parts := inAll(home, clientv3.OpDelete("go"))
+		parts[1].If = []clientv3.Cmp{clientv3.Compare(clientv3.Version("go"), "=", 0)}
+		if result, err := concur.Transact(ctx, parts...); err != nil || result.Succeeded || result.FailedNamespace != "us" {
+			t.Error(result, err)
+		}
+		parts[1].Then = []clientv3.Op{clientv3.OpPut("", "")}
+		if _, err := concur.Transact(ctx, parts...); !errors.Is(err, rpctypes.ErrEmptyKey) || concur.IsOutcomeUnknown(err) {
+			t.Error(err)
+		}
+	}
+	result, err := concur.Transact(ctx, inAll(0, clientv3.OpGet("go"))...)
+	check(t, err)
+	for _, part := range result.Parts {
+		if key := part.Reads[0].Kvs[0]; key.Version != writerCount || string(key.Value) != string(result.Parts[0].Reads[0].Kvs[0].Value) {
+			t.Error(result)
+		}
+	}
+}
