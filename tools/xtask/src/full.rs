@@ -30,6 +30,7 @@ const PARTS: &[Part] = &[
     Part { name: "nodes", minutes: Some((8, 5)), count: Some(("strategies", 7, 1)), run: run_node_list_tests },
     Part { name: "residency", minutes: Some((4, 1)), count: Some(("strategies", 7, 1)), run: run_auditor_search },
     Part { name: "drill", minutes: Some((5, 5)), count: None, run: run_drill },
+    Part { name: "transactions", minutes: Some((10, 5)), count: Some(("rounds of faults", 3, 1)), run: run_transaction_tests },
     Part { name: "scrub", minutes: Some((3, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
     Part { name: "backups", minutes: Some((4, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_backups },
     Part { name: "locks", minutes: Some((4, 1)), count: Some(("real rounds, and ten times as many simulated", 100, 12)), run: run_lock_tests },
@@ -59,8 +60,8 @@ struct Options {
 
 pub(crate) fn describe_parts() -> String {
     let describe = |part: &Part| match part.count {
-        Some((unit, default, quick)) if default != quick => format!("  {:<11}{unit}: {default} (--quick: {quick})\n", part.name),
-        Some((unit, default, _)) => format!("  {:<11}{unit}: {default}\n", part.name),
+        Some((unit, default, quick)) if default != quick => format!("  {:<14}{unit}: {default} (--quick: {quick})\n", part.name),
+        Some((unit, default, _)) => format!("  {:<14}{unit}: {default}\n", part.name),
         None => format!("  {}\n", part.name),
     };
     format!("parts, with their counts:\n{}", PARTS.iter().map(describe).collect::<String>())
@@ -278,6 +279,25 @@ fn run_drill(_: &Options) -> Result<()> {
     tools::require(&["openssl", "python3"])?;
     system_tests("directory_recovery:: --ignored").run()?;
     script("tests/drill/drill.py").arg(tools::build_concur()?).run()
+}
+
+fn run_transaction_tests(options: &Options) -> Result<()> {
+    tools::require(&["etcdctl"])?;
+    let (python, current_binary, rounds) = (sdk::install_from_source()?, tools::build_concur()?, options.count.to_string());
+    let test = |name: &str| {
+        let mut test = command(&python);
+        test.arg(format!("tests/transactions/{name}.py")).arg(&current_binary);
+        test
+    };
+    for name in ["bank", "list_append", "etcd_clients"] {
+        test(name).args(["--rounds", &rounds]).run()?;
+    }
+    test("residency").run()?;
+    test("latency").run()?;
+    // Release 87b69355 is the last without transactions.
+    let released_binary = released::build_binary("87b69355")?;
+    test("upgrade").arg(&released_binary).run()?;
+    test("throughput").arg(&released_binary).args(["--rounds", &rounds]).run()
 }
 
 fn run_power_loss_tests(options: &Options) -> Result<()> {

@@ -1,0 +1,62 @@
+"""Upgrades three nodes in turn, under the released client's writes. Scopes are refused until the last one, and then work for the old stores."""
+
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+from deployment import MIXED_NAMESPACES, Deployment, parse_arguments, wait_for
+from throughput import measure
+from transfers import ACCOUNT_COUNT, Transfers, audit
+
+
+def main():
+    arguments, stopping = parse_arguments(__doc__, needs_release=True), threading.Event()
+    with ThreadPoolExecutor() as pool, Deployment(arguments.released_concur, 3) as deployment:
+        deployment.callback(stopping.set)
+        deployment.start()
+        deployment.run("namespace create paxos --strategy multipaxos")
+        deployment.run("namespace create per-key --strategy epaxos --order per-key")
+        deployment.program = arguments.concur
+
+        def run_released(*words):
+            return subprocess.check_output([arguments.released_concur, *words, "--endpoints", ",".join(deployment.endpoints), "--timeout", "60"])
+
+        def write():
+            count = 0
+            while not stopping.wait(0.1):
+                for name in MIXED_NAMESPACES:
+                    run_released("put", f"plain/{count}", "value", "--namespace", name)
+                count += 1
+            return count
+
+        def report_throughput(upgraded_count):
+            print("{} upgraded: {:,.0f} puts/s, at {:.0f} µs of server CPU".format(upgraded_count, *measure(deployment, "put")))
+
+        writer = pool.submit(write)
+        for upgraded_count, node in enumerate(deployment.nodes.values()):
+            report_throughput(upgraded_count)
+            if upgraded_count:
+                refusal = deployment.attempt("namespace set paxos --txn-scope bank --timeout 5")
+                assert refusal.returncode != 0 and "upgrade" in refusal.stderr, refusal
+            node.stop()
+            deployment.start(node.name)
+        for name in reversed(MIXED_NAMESPACES):
+            if name == "default":
+                report_throughput(len(deployment.nodes))
+            wait_for(f"{name} to join", lambda name=name: deployment.attempt(f"namespace set {name} --txn-scope bank").returncode == 0)
+
+        stores = [deployment.client.namespace(name) for name in MIXED_NAMESPACES]
+        transfers = Transfers(deployment, stores, process_count=1)
+        transfers.wait_for_progress()
+        audit(stores)
+        for name in MIXED_NAMESPACES:
+            assert run_released("get", "account/", "--prefix", "--namespace", name).count(b"account/") == ACCOUNT_COUNT
+        stopping.set()
+        transfers.finish()
+        for store in stores:
+            assert [item.version for item in store.range(prefix="plain/")] == [1] * writer.result(), f"{store.name} has lost or repeated a write"
+        print(f"ok: each store has the released client's {writer.result()} writes")
+
+
+if __name__ == "__main__":
+    main()
