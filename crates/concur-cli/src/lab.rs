@@ -285,10 +285,10 @@ fn namespaces_text(result: &SearchResult) -> String {
     if result.recommendations.len() < 2 {
         return String::new();
     }
-    let mut table = Table::new(&["NAMESPACE", "STRATEGY", "ORDER", "ETCD CLIENTS", "LEADER", "WRITE MEDIAN", "READ MEDIAN"]);
+    let mut table = Table::new(&["NAMESPACE", "STRATEGY", "ORDER", "ETCD DEFAULT", "LEADER", "WRITE MEDIAN", "READ MEDIAN"]);
     for namespace in &result.recommendations {
         let median = |summary: Option<LatencySummary>| format_millis(summary.map_or(f64::NAN, |summary| summary.median_ms));
-        let api = if namespace.serves_etcd_api { "by default" } else { "by name" };
+        let api = if namespace.serves_etcd_api { "yes" } else { "no" };
         let (name, leader) = (namespace.namespace.clone(), namespace.leader.clone().unwrap_or_else(|| "-".into()));
         table.add_row([
             name,

@@ -48,7 +48,7 @@ impl<'s> Baseline<'s> {
         let constraints = [
             (space.allows(candidate), "does not survive the required losses"),
             (space.order != Some(Order::Total) || candidate.order == Order::Total, "lacks the total order that the clients need"),
-            (is_searched, "is outside the search space"),
+            (is_searched, "is not among the `[candidates]` that the file allows"),
         ];
         constraints.into_iter().find(|(is_met, _)| !is_met).map(|(_, predicate)| predicate.into())
     }

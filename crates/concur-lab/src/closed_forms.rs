@@ -31,13 +31,15 @@ impl SearchSpace<'_> {
         let QuorumShape::Sizes([prepare, accept, _]) = shape else {
             let regions = || replicas.chunk_by(PartialEq::eq);
             let lost_counts = self.losses.iter().map(|lost_regions| regions().filter(|region| lost_regions.contains(&region[0])).count());
-            return lost_counts.fold(self.goals.regions_lost, usize::max) < regions().count().div_ceil(2);
+            let goal_count = self.goals.regions_lost.max(self.correlated_loss_count(regions().map(|region| region[0])));
+            return lost_counts.fold(goal_count, usize::max) < regions().count().div_ceil(2);
         };
         let tolerated_failures = replicas.len().saturating_sub(prepare.max(accept));
         let mut by_region = [0; REPLICAS_MAX];
         by_region.iter_mut().zip(replicas.chunk_by(PartialEq::eq)).for_each(|(count, group)| *count = group.len());
         by_region.sort_unstable();
         by_region.iter().rev().take(self.goals.regions_lost).sum::<usize>() <= tolerated_failures
+            && self.correlated_loss_count(replicas.iter().copied()) <= tolerated_failures
             && (!self.needs_only_zones() || by_region[REPLICAS_MAX - 1].div_ceil(ZONES_PER_REGION) <= tolerated_failures)
             && self
                 .losses
@@ -252,6 +254,8 @@ pub(crate) struct ReplicaRtts {
     sorted_rtts: [[f64; REPLICAS_MAX]; REPLICAS_MAX],
     /// The round trip from each replica to the farthest one that survives.
     farthest_ms: [f64; REPLICAS_MAX],
+    /// The same to the farthest stated observer. The search adds none where writes would wait for them.
+    farthest_observer_ms: [f64; REPLICAS_MAX],
     execution: Execution,
     /// The round trip from each replica to its nearest quorum, by phase.
     quorum_ms: [[f64; REPLICAS_MAX]; 3],
@@ -268,6 +272,12 @@ impl ReplicaRtts {
         }
         let mut rtts = Self::new(space, &candidate.replicas, lost_regions);
         rtts.set_quorums(&candidate.replicas, QuorumShape::of(candidate));
+        if let Some((_, observers)) = space.stated_observers.as_ref().filter(|(stated, _)| stated == candidate) {
+            for (farthest_ms, &region) in rtts.farthest_observer_ms.iter_mut().zip(&candidate.replicas) {
+                let survivors = observers.iter().filter(|observer| !lost_regions.contains(observer));
+                *farthest_ms = survivors.map(|&observer| space.rtt_ms[region][observer]).fold(0.0, f64::max);
+            }
+        }
         rtts.leader = candidate.leader.unwrap_or_default();
         if lost_regions.contains(&candidate.replicas[rtts.leader]) {
             // The replica that serves the remaining clients best becomes leader.
@@ -290,6 +300,7 @@ impl ReplicaRtts {
             rtts_between: [[0.0; REPLICAS_MAX]; REPLICAS_MAX],
             sorted_rtts: [[0.0; REPLICAS_MAX]; REPLICAS_MAX],
             farthest_ms: [0.0; REPLICAS_MAX],
+            farthest_observer_ms: [0.0; REPLICAS_MAX],
             execution: space.execution,
             quorum_ms: [[0.0; REPLICAS_MAX]; 3],
             leader: 0,
@@ -414,7 +425,7 @@ impl ReplicaRtts {
     fn write_ms(&self, delay: CommitPath, entry_replica: usize, conflict_rate: f64) -> f64 {
         let confirmation_ms = match self.execution {
             Execution::OnCommit => 0.0,
-            Execution::Everywhere => self.farthest_ms[entry_replica],
+            Execution::Everywhere => self.farthest_ms[entry_replica].max(self.farthest_observer_ms[entry_replica]),
         };
         self.commit_ms(delay, entry_replica, conflict_rate) + confirmation_ms
     }

@@ -51,8 +51,14 @@ impl ClusterCommands {
             recommendations.iter().flat_map(|recommendation| recommendation.regions.iter().chain(&recommendation.observers)).collect();
         let is_refused = |name: &str| to_valid_name(name) != name;
         let new_regions = regions.iter().filter(|name| is_refused(name) && members.iter().all(|member| member.region != ***name));
-        let renamed_regions: BTreeMap<String, String> =
-            new_regions.map(|&name| (name.clone(), to_valid_name(canonical_name(name)))).collect();
+        let mut renamed_regions = BTreeMap::<String, String>::new();
+        for &name in new_regions {
+            // Two regions under one name would share their jurisdictions.
+            let stem = to_valid_name(canonical_name(name));
+            let mut choices = std::iter::once(stem.clone()).chain((2..=regions.len() + 1).map(|number| format!("{stem:.60}-{number}")));
+            let unused = choices.find(|choice| !regions.contains(choice) && renamed_regions.values().all(|taken| taken != choice));
+            renamed_regions.extend(unused.map(|choice| (name.clone(), choice)));
+        }
         let add_region = |name: &String| {
             let declared = system.regions.get(name).filter(|region| !region.jurisdiction.is_empty());
             let flags = declared.map(|region| flag("jurisdiction", &region.jurisdiction)).unwrap_or_default();
@@ -76,11 +82,14 @@ impl NamespaceCommands {
         let (specification, selector) =
             (specification_flags(system, recommendation, renamed_regions), flag("namespace", name) + " --if-different");
         let set_quorums = quorum_flags(recommendation).map(|flags| format!("concur quorums set{flags}{selector}"));
+        // A node that still votes would satisfy the list of observers and then leave, so the list follows the voters.
+        let set_observers = command("namespace set", name, &flag("observers", &node_names(system, recommendation).1.join(",")));
         let mut create = Vec::new();
         if name != DEFAULT_NAMESPACE {
             let is_tree = system.namespaces.iter().any(|namespace| namespace.name == *name && namespace.kind == NamespaceKind::Tree);
             let kind = if is_tree { flag("kind", "tree") } else { String::new() };
             create.push(command("namespace create", name, &(kind + &flag("strategy", strategy) + &flag("order", order) + &specification)));
+            create.extend((!recommendation.observers.is_empty()).then(|| set_observers.clone()));
             create.extend(set_quorums.clone());
         }
         // Custom quorums may suit neither the new strategy nor the new voters.
@@ -89,6 +98,7 @@ impl NamespaceCommands {
             command("strategy switch", strategy, &selector),
             command("namespace set", name, &specification),
         ];
+        change.push(set_observers);
         change.extend(set_quorums);
         Self { namespace: name.clone(), create, change, limits: limits(recommendation) }
     }
@@ -128,19 +138,25 @@ fn specification_flags(system: &System, recommendation: &Recommendation, renamed
         None => flag("regions", &Vec::from_iter(BTreeSet::from_iter(regions.iter().chain(observers).map(rename))).join(",")),
     };
     let configured = system.namespaces.iter().find(|configured| configured.name == *namespace);
-    let reads = configured.map(|configured| flag("reads", &configured.read_level().to_string()));
+    // A file without a level must not reset that of a running namespace.
+    let level = configured.map(|configured| configured.read_level()).filter(|level| *level != concur::Freshness::Strong);
+    let reads = level.map(|level| flag("reads", &level.to_string()));
     let placement = if observers.is_empty() {
         flag("replicas", &regions.len().to_string()) + &flag("survive", if survives_region { "region" } else { "node" })
     } else {
         // The planner would also place voters in the observers' regions.
-        let (voters, observers) =
-            assign_roles(&system.members, &Design { regions: regions.clone(), observers: observers.clone(), ..Design::default() });
-        flag("members", &voters.join(",")) + &flag("observers", &observers.join(","))
+        flag("members", &node_names(system, recommendation).0.join(","))
     };
     [placement, rule, flag("lead", &leader.as_ref().map(rename).unwrap_or_default()), reads.unwrap_or_default()].concat()
 }
 
-/// A name that the directory accepts. Characters outside ASCII become their codes, so that different names stay different.
+/// The names of the recommended voters and observers.
+fn node_names(system: &System, recommendation: &Recommendation) -> (Vec<String>, Vec<String>) {
+    let (regions, observers) = (recommendation.regions.clone(), recommendation.observers.clone());
+    assign_roles(&system.members, &Design { regions, observers, ..Design::default() })
+}
+
+/// A name that the directory accepts. Characters outside ASCII become their codes.
 fn to_valid_name(name: &str) -> String {
     const NAME_BYTES_MAX: usize = 64;
     let convert = |(index, character): (usize, char)| match character {
@@ -169,8 +185,12 @@ fn limits(recommendation: &Recommendation) -> Vec<String> {
     let mut limits = Vec::new();
     if !recommendation.observers.is_empty() {
         limits.push(format!("the nodes of {namespace} have their names from system.toml; substitute yours in the same regions"));
+        limits.push(format!("observers forward writes to the voter with the lowest id, which the latencies assume in {}", regions[0]));
     } else if jurisdiction.is_some() || counts.len() > 1 {
         limits.push(format!("the planner chooses the nodes of {namespace}; to get exactly {}, pass --members", regions.join(", ")));
+    }
+    if counts.iter().any(|count| *count > 1) {
+        limits.push(format!("the planner does not know zones; keep the voters of {namespace} that share a region in separate ones"));
     }
     if *order != "total" {
         limits.push(format!("{namespace} is ordered {order}, and an existing namespace cannot change its order"));

@@ -56,6 +56,8 @@ pub struct SearchSpace<'s> {
     pub(crate) stated_quorums: Option<Quorums>,
     /// By region, how many nodes there are, if the namespace must use existing ones.
     pub(crate) member_counts: Option<Vec<usize>>,
+    /// The [`correlated_zones`](Self::correlated_zones).
+    pub(crate) zone_groups: Vec<Vec<usize>>,
     /// A candidate whose observers are given, and their regions.
     pub(crate) stated_observers: Option<(Candidate, Vec<usize>)>,
     /// The longest round trip between the nodes of all namespaces, once they are placed. They share their timeouts.
@@ -104,7 +106,7 @@ impl<'s> SearchSpace<'s> {
             counts: match (&candidates.replicas[..], stated_quorums) {
                 ([], None) => DEFAULT_REPLICA_COUNTS.to_vec(),
                 // The quorums were written for this number of voters.
-                ([], Some(_)) => vec![scenario.system.quorum_size],
+                ([], Some(_)) => vec![scenario.system.quorum_system().voters.len()],
                 (counts, _) => sorted_unique(counts.to_vec()),
             },
             strategies: if candidates.strategies.is_empty() { strategies } else { candidates.strategies.clone() },
@@ -124,6 +126,7 @@ impl<'s> SearchSpace<'s> {
             stated_quorums,
 
             member_counts: None,
+            zone_groups: Vec::new(),
             stated_observers: None,
             cluster_diameter: Duration::ZERO,
             shared_key_conflicts: shared_key_conflict_rate(&scenario.workload),
@@ -140,7 +143,7 @@ impl<'s> SearchSpace<'s> {
     /// Sets the regions that may hold replicas, and the losses that follow from them.
     pub(crate) fn set_regions(&mut self, regions: Vec<usize>) {
         self.regions = sorted_unique(regions);
-        self.losses = self.required_losses();
+        (self.losses, self.zone_groups) = (self.required_losses(), self.correlated_zones());
     }
 
     pub(crate) fn objective(&self) -> Objective {

@@ -78,9 +78,16 @@ impl Comparison<'_> {
             )
         };
         let (removed, added) = (names_missing(before, &after), names_missing(&after, before));
+        let (old_observers, new_observers) = (&self.space.scenario.system.observers, self.system().observers);
+        let kept_names = before.iter().map(|member| &member.name).filter(|name| after.iter().any(|member| member.name == **name));
+        let reassigned = join_list(
+            kept_names.filter(|name| old_observers.contains(name) != new_observers.contains(name)).map(|name| format!("`{name}`")),
+            "and",
+        );
         let changes = [
             (!removed.is_empty()).then(|| format!("removes {removed}")),
             (!added.is_empty()).then(|| format!("adds {added}, at 127.0.0.1 until you set real addresses")),
+            (!reassigned.is_empty()).then(|| format!("changes whether {reassigned} may vote in `default`")),
             before.iter().any(|member| member.weight != 1).then(|| "gives every member the weight 1".into()),
         ];
         let changes = join_list(changes.into_iter().flatten(), "and");
@@ -133,7 +140,10 @@ impl Comparison<'_> {
     /// The best system if all clients use the etcd API, unless the implicit etcd namespace is as good.
     fn etcd_api_sentence(&self) -> Option<String> {
         let implicit_result = &self.assignments.iter().find(|assignment| assignment.is_implicit)?.result;
-        let best = self.standings.iter().find(|result| result.ranked.candidate.order == Order::Total)?;
+        let totally_ordered = self.standings.iter().filter(|result| result.ranked.candidate.order == Order::Total);
+        let fastest = totally_ordered.clone().next()?;
+        let best =
+            totally_ordered.filter(|result| result.can_replace(fastest)).min_by_key(|result| result.ranked.candidate.complexity())?;
         let is_better = best.ranked.candidate != implicit_result.ranked.candidate && !implicit_result.is_as_good_as(best);
         (self.space.workload.api.is_none() && is_better).then(|| {
             let best = if self.runner_up().is_some_and(|runner_up| std::ptr::eq(runner_up, best)) {
@@ -153,8 +163,15 @@ impl Comparison<'_> {
         let node_count = self.system().members.len();
         let added_count = node_count - default.regions.len() - default.observers.len();
         let effect = match self.space.execution {
-            Execution::OnCommit => "",
-            Execution::Everywhere => " Its writes wait for them too, until you remove them with the commands for a running cluster.",
+            Execution::OnCommit => String::new(),
+            Execution::Everywhere => {
+                let slowest = self.system().predict().latencies.iter().map(|latency| latency.usual).max().unwrap_or_default();
+                let goal = if self.space.goals.write_latency.is_some_and(|goal| slowest > goal) { ", which misses the goal" } else { "" };
+                format!(
+                    " Its writes then wait for them too, for up to {}{goal}, until you run `concur namespace set default --observers ''`.",
+                    format_latency(to_ms(slowest))
+                )
+            }
         };
         (added_count > 0).then(|| format!("The cluster has {node_count} nodes, {added_count} of them for other namespaces. In system.toml those observe `default` without voting.{effect}"))
     }
@@ -289,7 +306,7 @@ fn setting_sentences(space: &SearchSpace<'_>, result: &CandidateResult) -> Vec<S
         farthest_ms.filter(|_| space.workload.reads > 0.0 && space.workload.read_level() != concur::Freshness::Strong)
     {
         sentences.push(format!(
-            "Observers do not vote. Clients that connect to one save up to {} on each {} read.",
+            "Clients that connect to an observer save up to {} on each read for which they request the level `{}`.",
             format_latency(farthest_ms),
             space.workload.read_level().name()
         ));
@@ -339,8 +356,10 @@ fn namespace_sentence(space: &SearchSpace<'_>, result: &CandidateResult, recomme
     }
     text.extend(setting_sentences(space, result).into_iter().map(|sentence| format!(" {sentence}")));
     if let Some(jurisdiction) = &recommendation.jurisdiction {
-        let cost =
-            recommendation.jurisdiction_cost_ms.map(|cost_ms| format!(", which adds {} to its mean", format_latency(cost_ms.round())));
+        let cost = recommendation
+            .jurisdiction_cost_ms
+            .filter(|_| recommendation.critical_regions.is_empty())
+            .map(|cost_ms| format!(", which adds {} to its mean", format_latency(cost_ms.round())));
         text += &format!(" Its data stays in the jurisdiction {jurisdiction}{}.", cost.unwrap_or_default());
     }
     text

@@ -20,12 +20,33 @@ impl SearchSpace<'_> {
         regions::find_by_zone(&self.places.names[place]).is_some()
     }
 
+    fn is_zone_of(&self, place: usize, name: &str) -> bool {
+        regions::find_by_zone(&self.places.names[place]).is_some_and(|region| region.id == regions::canonical_name(name))
+    }
+
+    /// The named zones of each region, if `regions_lost` counts them together. With fewer than three regions, it counts zones.
+    pub(crate) fn correlated_zones(&self) -> Vec<Vec<usize>> {
+        Some(self.whole_regions(&self.regions))
+            .filter(|groups| groups.len() >= 3 && groups.iter().any(|zones| zones.len() > 1))
+            .unwrap_or_default()
+    }
+
+    /// How many of these places the loss of `regions_lost` regions takes at worst, by their correlated zones.
+    pub(crate) fn correlated_loss_count(&self, places: impl Iterator<Item = usize> + Clone) -> usize {
+        let mut counts: Vec<usize> =
+            self.zone_groups.iter().map(|zones| places.clone().filter(|place| zones.contains(place)).count()).collect();
+        counts.sort_unstable();
+        counts.iter().rev().take(self.goals.regions_lost).sum()
+    }
+
     /// The losses that follow from the scenario and the allowed regions.
     pub(crate) fn required_losses(&self) -> Vec<Vec<usize>> {
         let lost_regions = |failure: &FailureScenario| match failure {
-            FailureScenario::Lose(names) => {
-                Some((0..self.places.names.len()).filter(|&place| names.iter().any(|name| self.places.find(name) == Some(place))).collect())
-            }
+            FailureScenario::Lose(names) => Some(
+                (0..self.places.names.len())
+                    .filter(|&place| names.iter().any(|name| self.places.find(name) == Some(place) || self.is_zone_of(place, name)))
+                    .collect(),
+            ),
             _ => None,
         };
         let mut losses: Vec<Vec<usize>> = self.scenario.fears.iter().filter_map(lost_regions).collect();
@@ -37,7 +58,7 @@ impl SearchSpace<'_> {
         }
         if self.needs_only_zones() {
             losses.extend(self.regions.iter().filter(|&&place| self.is_zone(place)).map(|&zone| vec![zone]));
-        } else if losses.is_empty() && self.regions.len() >= 3 {
+        } else if losses.is_empty() && self.regions.len() >= 3 && self.scenario.candidates.survive.is_none() {
             losses.extend(self.regions.iter().map(|&place| vec![place]));
         }
         if self.scenario.candidates.survive == Some(FailureDomain::Region) || (self.goals.regions_lost > 0 && can_survive_regions) {

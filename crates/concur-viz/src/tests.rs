@@ -114,6 +114,7 @@ impl Generator {
                     client_share: generator.number(),
                     replica_count: generator.next_below(3),
                     is_leader: generator.next_below(4) == 0,
+                    has_observer: generator.next_below(4) == 0,
                     coordinator: Some(generator.next_below(7)),
                     quorum: generator.vec_of(4, |generator| generator.next_below(7)),
                 }),

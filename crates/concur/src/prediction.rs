@@ -6,7 +6,7 @@
 
 use crate::group_spec::GroupSpec;
 use crate::regions::canonical_name;
-use crate::validation::{DURATION_MAX, VOTERS_MAX};
+use crate::system::{DURATION_MAX, VOTERS_MAX};
 use crate::{Execution, Fanout, Network, RoundTripSource, RoundTrips, System, Transport};
 use concur_core::{CommitPath, Phase, QuorumSystem, ReplicaId, ReplicaSet};
 use serde::{Serialize, Serializer};

@@ -37,7 +37,7 @@ pub(crate) const TABLES: &[Table] = &[
 ];
 
 const SYSTEM: &[Key<System>] = &[
-    key!("quorum_size", Count, System.quorum_size, "The number of voters"),
+    key!("quorum_size", Count, System.quorum_size, "The number of voters and observers"),
     key!("decision_making", Strategy, System.decision_making, "The consensus protocol").always_written(),
     key!("lead", Names, System.lead, "The preferred leaders, as region or member names"),
     key!("observers", Texts, System.observers, "The members that do not vote in the default namespace"),

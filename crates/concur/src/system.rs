@@ -9,6 +9,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// The longest duration that a system may specify. A sum of a few of these cannot overflow.
+pub(crate) const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// The maximum number of voters in a group. Beyond this, the extra messages per write outweigh the gain.
+pub(crate) const VOTERS_MAX: usize = 9;
+
 /// A replicated system. Write a literal that ends in `..System::default()`, or read one with [`System::from_toml`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct System {

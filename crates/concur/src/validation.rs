@@ -9,16 +9,11 @@ mod observers;
 use crate::regions::canonical_name;
 use crate::schema::{self, Field};
 use crate::spelling::closest_match;
+use crate::system::{DURATION_MAX, VOTERS_MAX};
 use crate::{Execution, Finding, NamespaceKind, Network, Order, Prediction, Quorums, RoundTripSource, System, ValidationError};
 use concur_core::{Ordering, Phase, ReplicaId, ReplicaSet, duration_to_string};
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// The longest duration that a system may specify. A sum of a few of these cannot overflow.
-pub(crate) const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-
-/// The maximum number of voters in a group. Beyond this, the extra messages per write outweigh the gain.
-pub(crate) const VOTERS_MAX: usize = 9;
 
 pub(crate) fn check_system(system: &System) -> Vec<Finding> {
     let mut findings = Vec::new();

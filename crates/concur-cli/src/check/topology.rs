@@ -64,9 +64,12 @@ fn parse_table(text: &str, sites_max: usize, needs_all_pairs: bool) -> Result<To
     let number_format = |rows: &[Row]| NumberFormat {
         decimal_mark: rows.iter().flat_map(|row| &row.cells).find_map(|cell| decimal_mark(split_unit(cell).0)),
         separator: table.separator,
+        unit_ms: 1.0,
     };
     if let Some((rows, columns)) = find_pair_list(&table.rows) {
-        return parse_pair_list(rows, columns, &number_format(rows), sites_max, needs_all_pairs);
+        let heading = table.rows[..table.rows.len() - rows.len()].last().and_then(|header| header.cells.get(columns[2]));
+        let format = NumberFormat { unit_ms: heading.map_or(1.0, |heading| heading_unit_ms(heading)), ..number_format(rows) };
+        return parse_pair_list(rows, columns, &format, sites_max, needs_all_pairs);
     }
     let (header, name_column) = find_header(&table.rows);
     let Some((header, rows)) = table.rows[header..].split_first() else {
@@ -98,6 +101,7 @@ fn parse_table(text: &str, sites_max: usize, needs_all_pairs: bool) -> Result<To
                 filled_cell(rows.iter().find(|other| eq_ignore_case(other.cells.get(name_column), to))?, column)
             };
             match filled_cell(row, *column).or_else(opposite) {
+                Some((_, cell)) if *to == site && !cell.contains(|c: char| c.is_ascii_digit()) => Ok(0.0),
                 Some((line, cell)) => number_format.parse_millis(cell).map_err(|reason| format!("line {line}: {reason}")),
                 None if *to == site => Ok(0.0),
                 None => Err(format!("line {}: the round trip from `{site}` to `{to}` is missing", row.line)),
@@ -146,7 +150,18 @@ fn find_pair_list(rows: &[Row]) -> Option<(&[Row], [usize; 3])> {
     rows.iter().take(HEADER_SEARCH_ROWS_MAX).enumerate().find_map(by_header).or_else(by_shape).filter(|(rows, _)| !rows.is_empty())
 }
 
-/// Parses `from,to,rtt` rows. One direction stands for both, and repeated measurements are averaged.
+/// The milliseconds per unit in a heading such as `rtt (s)`.
+fn heading_unit_ms(heading: &str) -> f64 {
+    let unit_ms = |word: &str| match word {
+        "s" | "sec" | "secs" | "seconds" => Some(1e3),
+        "us" | "µs" | "μs" | "usec" | "micros" | "microseconds" => Some(1e-3),
+        "ns" | "nanos" | "nanoseconds" => Some(1e-6),
+        _ => None,
+    };
+    heading.to_lowercase().split(|c: char| !c.is_alphabetic()).find_map(unit_ms).unwrap_or(1.0)
+}
+
+/// Parses `from,to,rtt` rows. One direction stands for both, and of repeated measurements the lower median counts.
 fn parse_pair_list(
     rows: &[Row],
     [from, to, rtt]: [usize; 3],
@@ -174,8 +189,9 @@ fn parse_pair_list(
         }
         samples.entry(pair).or_default().push(format.parse_millis(cell(rtt)?).map_err(|reason| format!("line {}: {reason}", row.line))?);
     }
+    samples.values_mut().for_each(|samples| samples.sort_by(f64::total_cmp));
     let round_trip_ms = |a: usize, b: usize| match samples.get(&[a, b]).or(samples.get(&[b, a])) {
-        Some(samples) => Ok(samples.iter().sum::<f64>() / samples.len() as f64),
+        Some(samples) => Ok(samples[(samples.len() - 1) / 2]),
         None if a == b || !needs_all_pairs => Ok(0.0),
         None => Err(format!("the round trip between `{}` and `{}` is missing", sites[a], sites[b])),
     };
@@ -214,12 +230,15 @@ struct NumberFormat {
     /// The decimal mark, if any number in the table reveals it.
     decimal_mark: Option<char>,
     separator: char,
+    /// The milliseconds that a number without a unit stands for.
+    unit_ms: f64,
 }
 
 impl NumberFormat {
     /// Parses a cell into milliseconds: `90`, `90.5`, `90,5`, `1.234,5`, `90 ms` or `0.09 s`.
     fn parse_millis(&self, cell: &str) -> Result<f64, String> {
         let (number, factor) = split_unit(cell);
+        let factor = if number == cell { self.unit_ms } else { factor };
         let parse_with_mark = |mark: char| {
             let thousands_separator = if mark == ',' { '.' } else { ',' };
             number

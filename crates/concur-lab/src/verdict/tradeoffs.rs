@@ -15,9 +15,15 @@ impl Comparison<'_> {
         let (noun, [before, before_fault], [after, after_fault]) =
             (objective_noun(objective), self.format_values(&baseline.result), self.format_values(self.best()));
         if baseline.is_kept {
+            let quickest = self.standings.iter().min_by(|a, b| a.mean_ms().total_cmp(&b.mean_ms()))?;
+            let aside = (quickest.mean_ms() < self.best().mean_ms() * (1.0 - MODEL_ERROR)).then(|| {
+                let [own, other] = [self.best(), quickest].map(|result| format_latency(result.mean_ms()));
+                format!(" For the healthy mean latency alone, {other} instead of {own}, choose {}.", system_phrase(&self.space, quickest))
+            });
             return Some(format!(
-                "Keep today's system: no change gains more than the model's error of {}. Its {noun} is {before}.",
-                format_percent(MODEL_ERROR)
+                "Keep today's system: no change gains more than the model's error of {}. Its {noun} is {before}.{}",
+                format_percent(MODEL_ERROR),
+                aside.unwrap_or_default()
             ));
         }
         let verb = if (gain > 0.0) == (objective == Objective::Throughput) { "raises" } else { "lowers" };
@@ -44,7 +50,11 @@ impl Comparison<'_> {
         let ([own, own_fault], [other, other_fault]) = (self.format_values(best), self.format_values(faster));
         let under_fault =
             if faster.after.is_empty() { String::new() } else { format!(", and {other_fault} instead of {own_fault} under failure") };
-        let extent = match best.is_within_model_error_of(faster) { true if faster.after.is_empty() => "That", true => "With failures weighted by a quarter, that", false => "While nothing fails, that" };
+        let extent = match best.is_within_model_error_of(faster) {
+            true if faster.after.is_empty() => "That",
+            true => "With failures weighted by a quarter, that",
+            false => "While nothing fails, that",
+        };
         Some(format!(
             "The {} would be {other} instead of {own}{under_fault}, with {}. {extent} gains less than the model's error of {}, so the \
              simpler system is recommended.",

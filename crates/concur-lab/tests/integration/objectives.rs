@@ -60,7 +60,7 @@ fn simpler_system_wins_within_the_error_of_the_model() {
 fn skewed_keys_slow_a_leaderless_protocol() {
     let [uniform_ms, skewed_ms] = [0.0, 1.2].map(|skew| {
         search(&format!(
-            "{THREE_REGIONS}candidates = {{ strategies = 'epaxos', replicas = 3 }}\nworkload = {{ keys = 100000, skew = {skew} }}"
+            "{THREE_REGIONS}candidates = {{ strategies = 'epaxos', replicas = 3 }}\nworkload = {{ keys = 10000, skew = {skew} }}"
         ))
         .rows[0]
             .p99_ms

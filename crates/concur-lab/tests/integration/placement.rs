@@ -82,5 +82,17 @@ fn named_zones_fail_with_their_region() {
     assert_eq!(result.recommendations[0].regions.iter().filter(|zone| zone.starts_with("us-east-1")).count(), 1);
     System::from_toml(&result.system_toml).unwrap();
     assert_verdict_contains(&search(&format!("clients = {{ {zones} }}\n{RAFT}")), "any one availability zone");
+    let only_zones = format!("clients = {{ {zones} }}\n{RAFT}regions = ['us-east-1a', 'us-east-1b', 'us-east-1c']\n");
+    assert!(rejection(&format!("{only_zones}[[failure]]\nlose = 'virginia'")).contains("C082"));
+    let three_regions = format!("clients = {{ {zones}, ohio = 1, oregon = 1, us-west-2a = 1 }}\ngoals = {{ regions_lost = 2 }}");
+    assert!(rejection(&three_regions).contains("C082"));
     assert!(rejection(&format!("clients = {{ {zones} }}\n{RAFT}survive = 'region'")).contains("C082"));
+}
+
+#[test]
+fn commands_keep_regions_apart_and_leave_unstated_read_levels_alone() {
+    let regions = "clients = { 'dc 1' = 1, 'dc/1' = 1 }\nlink = [{ between = ['dc 1', 'dc/1'], round_trip = '40 ms' }]";
+    let commands = search(&format!("{regions}\nnamespace = [{{ name = 'a' }}]\n{RAFT}")).commands;
+    assert_eq!(commands.regions, ["concur region add dc-1", "concur region add dc-1-2"]);
+    assert!(!commands.to_string().contains("--reads"), "{commands}");
 }

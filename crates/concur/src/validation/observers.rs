@@ -2,12 +2,25 @@
 
 use super::{VOTERS_MAX, check_jurisdiction};
 use crate::{Finding, System};
+use concur_core::ReplicaId;
 
 const OBSERVERS_MAX: usize = 32;
 
 pub(super) fn check_observers(system: &System, findings: &mut Vec<Finding>) {
     check_names(system, "system.observers", &system.observers, findings);
     let members = system.numbered_members();
+    for group in system.groups().filter(|group| group.strategy.0.traits.has_leader && (group.name == "default" || group.lead.is_some())) {
+        let is_preferred = |id: ReplicaId| {
+            let member = &members[usize::from(id.0)];
+            group.lead.as_ref().unwrap_or(&system.lead).iter().any(|name| *name == member.name || *name == member.region)
+        };
+        if group.observers.iter().any(is_preferred) && !group.voters.iter().any(is_preferred) {
+            let index = system.namespaces.iter().position(|namespace| namespace.name == group.name);
+            let field = index.map_or("system.lead".into(), |index| format!("namespace[{index}].lead"));
+            let what = format!("`lead` names only observers of `{}`", group.name);
+            findings.push(Finding::warning("C053", field, what, "only a voter can lead", "name a voter, or its region"));
+        }
+    }
     for (index, namespace) in system.namespaces.iter().enumerate() {
         let (field, group) = (format!("namespace[{index}].observers"), system.namespace_group(namespace));
         check_names(system, &field, &namespace.observers, findings);
