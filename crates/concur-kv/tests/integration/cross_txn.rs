@@ -144,7 +144,7 @@ fn owner_resolves_and_aborts_despite_alarms_and_lost_permissions() {
     for (kind, error) in [(AlarmKind::NoSpace, KvError::NoSpace), (AlarmKind::Corrupt, KvError::Corrupt)] {
         store.0.run(Command::AlarmArm { alarm: Alarm { member: 0, kind } }.by_node());
         assert_eq!(store.prepare(1, write("b")), refused(error));
-        let reply = store.prepare(2 + kind as u128, txn_of(vec![Op::Range(range("b", ""))]));
+        let reply = store.prepare(2 + kind as u128, txn_of(vec![Op::Range(range("c", ""))]));
         assert_eq!(matches!(reply, CrossReply::Prepared { .. }), kind == AlarmKind::NoSpace);
     }
     assert_eq!(store.send_as(&ada, resolve), CrossReply::Done { revision: Revision(2) });

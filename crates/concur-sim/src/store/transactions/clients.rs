@@ -30,6 +30,7 @@ impl World<'_> {
         if operation.is_none() {
             state.started_at = self.now;
             operation = self.next_operation(client);
+            self.run.clients[client].replay_delay = self.strikes(0, Fault::Duplicate, 150_000).then(|| self.random_millis(100, 600));
         } else if !matches!(operation, Some(Operation::Writes { .. })) && self.strikes(0, Fault::CrashLoop, 50_000) {
             self.note(0, |_| format!("c{client} crashes"));
             operation = None;
@@ -48,7 +49,8 @@ impl World<'_> {
                 if let Phase::Contention(count) = &mut self.run.phase {
                     *count += usize::from(client == 0 && has_succeeded);
                 }
-                self.random_millis(0, 20)
+                // The others must take their locks again before the next wide operation.
+                if client == 0 && self.is_healed { self.random_millis(200, 300) } else { self.random_millis(0, 20) }
             }
         };
         self.run.clients[client].operation = operation;
@@ -61,11 +63,18 @@ impl World<'_> {
         (state.replies, state.awaited_count) = (vec![None; requests.len()], requests.len());
         let round = state.round;
         for (slot, (group, request)) in requests.into_iter().enumerate() {
-            let sender = Sender::Client { client, round, slot, pins_view: matches!(request, Request::Read { .. }) };
+            if let Some(delay) = self.run.clients[client].replay_delay {
+                self.schedule_after(delay, Event::Request { group, request: request.clone(), sender: Sender::Nobody });
+            }
+            let pins_view = matches!(request, Request::Read { footprint: Footprint::Everything, .. });
+            let sender = Sender::Client { client, round, slot, pins_view };
             let is_commit = matches!(&request, Request::Command { body, .. } if matches!(CrossCommand::decode(body), Some((.., CrossCommand::Commit { .. }))));
             if is_commit && client > 0 && matches!(self.run.phase, Phase::Contention(_)) {
                 let delay = self.random_millis(200, 400);
                 self.schedule_after(delay, Event::Request { group, request, sender });
+            } else if pins_view && group == 0 && self.run.has_fixed_home && self.strikes(0, Fault::Stale, 800_000) {
+                // The reservations may expire, so that a transaction commits between the views.
+                self.schedule_after(REQUEST_TIMEOUT * 7 / 8, Event::Request { group, request, sender });
             } else if is_commit && self.strikes(0, Fault::Duplicate, 50_000) {
                 // A member with a full disk refuses the command, while a copy is on its way to another.
                 self.run.clients[client].replies[slot] = Some(CrossReply::Refused(KvError::NoSpace.into()).to_bytes());

@@ -166,8 +166,12 @@ impl Ledger {
     pub(super) fn check_state(&self, group: usize, kv: &Kv) -> Result<(), Violation> {
         (0..KEY_COUNT).map(|number| marked(group, number)).try_for_each(|key| {
             let (actual, expected) = (kv.get(&key).map(|kv| kv.value), self.latest(group).value(&key));
-            let is_locked = || kv.locks().is_some_and(|locks| locks.is_locked(&Footprint::read(key.clone())));
-            require(actual == expected || is_locked(), "atomicity", || format!("{key:?} is {actual:?} instead of {expected:?}"))
+            let is_locked = |keys: Footprint| kv.locks().is_some_and(|locks| locks.is_locked(&keys));
+            let is_leased = self.latest(group).0.get(&key).is_some_and(|(_, lease)| *lease != LeaseId::NONE);
+            require(!(is_leased && is_locked(Footprint::write(key.clone()))), "lease", || format!("{key:?} may expire under a lock"))?;
+            require(actual == expected || is_locked(Footprint::read(key.clone())), "atomicity", || {
+                format!("{key:?} is {actual:?} instead of {expected:?}")
+            })
         })
     }
 

@@ -15,7 +15,7 @@ impl World<'_> {
         let (key, range_end) = (marked(0, 0), marked(0, KEY_COUNT));
         let read_all = txn_of(Op::Range(RangeQuery { key: key.clone(), range_end: range_end.clone(), ..RangeQuery::default() }));
         match self.run.phase {
-            Phase::Active(since) if self.run.turns.take(client, self.now.since(since), &mut self.rng) => self.random_operation(),
+            Phase::Active(since) if self.run.turns.take(client, self.now.since(since), &mut self.rng) => self.random_operation(client),
             Phase::Active(_) | Phase::Quiet => None,
             Phase::Contention(_) if client > 0 => {
                 let parts = [1, 0].map(|group| txn_of(Op::Put(self.put(group, client as u64))));
@@ -28,10 +28,11 @@ impl World<'_> {
         }
     }
 
-    fn random_operation(&mut self) -> Option<Operation> {
+    fn random_operation(&mut self, client: usize) -> Option<Operation> {
         let group_count = self.run.groups.len();
         let (group, number) = (self.rng.below(group_count as u64) as usize, self.rng.below(KEY_COUNT));
-        let commands = match self.rng.below(40) {
+        // A stale read is possible only between a `Commit` and its `Resolve`, so one client reads most of the time.
+        let commands = match if client == 0 && self.rng.chance(800_000) { 20 } else { self.rng.below(40) } {
             0..20 => {
                 let (home, is_read_only) = (if self.run.has_fixed_home { 0 } else { group }, self.rng.chance(150_000));
                 let others = (0..group_count).filter(|&other| other != home && self.rng.chance(850_000));

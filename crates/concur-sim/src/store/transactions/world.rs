@@ -62,6 +62,8 @@ pub(super) struct Group {
 pub(super) struct Client {
     pub(super) operation: Option<Operation>,
     pub(super) started_at: Time,
+    /// If set, every request of the operation is repeated this much later.
+    pub(super) replay_delay: Option<Duration>,
     /// Numbers the client's rounds and pauses, so that it ignores late replies and timers.
     pub(super) round: u64,
     /// The replies of this round, and how many are outstanding.
