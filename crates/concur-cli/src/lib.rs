@@ -89,7 +89,7 @@ enum Command {
     Del(kv::DelArgs),
     Erase(directory::EraseArgs),
     Watch(watch::WatchArgs),
-    Txn(txn::TxnArgs),
+    Txn(Box<txn::TxnArgs>),
     #[command(subcommand)]
     Tree(Box<tree::TreeCommand>),
     #[command(subcommand)]

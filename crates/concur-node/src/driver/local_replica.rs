@@ -32,6 +32,9 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(3600);
 const READ_TIME_PER_STEP_MAX: Duration = Duration::from_millis(20);
 const READ_BYTES_PER_STEP_MAX: usize = 8 << 20;
 
+/// A request's waiter, with its query if this driver evaluates it, and the check for locks on its keys.
+type PendingRequest<M> = (Waiter<M>, Option<Bytes>, Option<Box<LockCheck>>);
+
 /// A replica and its pending requests.
 pub struct LocalReplica<M> {
     pub(crate) id: GroupId,
@@ -60,8 +63,7 @@ pub struct LocalReplica<M> {
     pub(crate) has_stale_disk: bool,
     /// Requests that the driver must pass to the engine.
     pub(crate) engine_requests: Vec<EngineRequest>,
-    /// Each request's waiter, with its query if this driver evaluates it.
-    waiters: Slab<(Waiter<M>, Option<Bytes>, Option<Box<LockCheck>>)>,
+    waiters: Slab<PendingRequest<M>>,
     /// The reads whose level is reached. They wait for their turn, and until a partly applied command is complete.
     ready_reads: VecDeque<ReadyRead<M>>,
     request_timeout: Duration,

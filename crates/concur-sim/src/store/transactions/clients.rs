@@ -64,17 +64,17 @@ impl World<'_> {
         let round = state.round;
         for (slot, (group, request)) in requests.into_iter().enumerate() {
             if let Some(delay) = self.run.clients[client].replay_delay {
-                self.schedule_after(delay, Event::Request { group, request: request.clone(), sender: Sender::Nobody });
+                self.schedule_after(delay, Event::Request { group, request: Box::new(request.clone()), sender: Sender::Nobody });
             }
             let pins_view = matches!(request, Request::Read { footprint: Footprint::Everything, .. });
             let sender = Sender::Client { client, round, slot, pins_view };
             let is_commit = matches!(&request, Request::Command { body, .. } if matches!(CrossCommand::decode(body), Some((.., CrossCommand::Commit { .. }))));
             if is_commit && client > 0 && matches!(self.run.phase, Phase::Contention(_)) {
                 let delay = self.random_millis(200, 400);
-                self.schedule_after(delay, Event::Request { group, request, sender });
+                self.schedule_after(delay, Event::Request { group, request: Box::new(request), sender });
             } else if pins_view && group == 0 && self.run.has_fixed_home && self.strikes(0, Fault::Stale, 800_000) {
                 // The reservations may expire, so that a transaction commits between the views.
-                self.schedule_after(REQUEST_TIMEOUT * 7 / 8, Event::Request { group, request, sender });
+                self.schedule_after(REQUEST_TIMEOUT * 7 / 8, Event::Request { group, request: Box::new(request), sender });
             } else if is_commit && self.strikes(0, Fault::Duplicate, 50_000) {
                 // A member with a full disk refuses the command, while a copy is on its way to another.
                 self.run.clients[client].replies[slot] = Some(CrossReply::Refused(KvError::NoSpace.into()).to_bytes());

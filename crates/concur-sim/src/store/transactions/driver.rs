@@ -28,7 +28,7 @@ impl<'a> Mode<'a> for TransactionRun {
 
     fn handle_event(world: &mut World, event: Event) -> Result<(), Violation> {
         match event {
-            Event::Request { group, request, sender } => world.submit(group, request, sender),
+            Event::Request { group, request, sender } => world.submit(group, *request, sender),
             Event::WakeClient { client, round } if world.run.clients[client].round == round => world.wake_client(client)?,
             Event::LeaderTick => {
                 (0..world.run.groups.len()).for_each(|group| world.run_leader_tasks(group));

@@ -20,11 +20,11 @@ impl World<'_> {
     pub(super) fn send(&mut self, group: usize, request: Request, sender: Sender) {
         if self.strikes(0, Fault::Duplicate, 100_000) {
             let delay = self.random_millis(0, 600);
-            self.schedule_after(delay, Event::Request { group, request: request.clone(), sender: Sender::Nobody });
+            self.schedule_after(delay, Event::Request { group, request: Box::new(request.clone()), sender: Sender::Nobody });
         }
         let delay = if self.strikes(0, Fault::Stale, 80_000) { self.random_millis(50, 700) } else { self.random_millis(0, 10) };
         if !self.strikes(0, Fault::Loss, 10_000) {
-            self.schedule_after(delay, Event::Request { group, request, sender });
+            self.schedule_after(delay, Event::Request { group, request: Box::new(request), sender });
         }
     }
 

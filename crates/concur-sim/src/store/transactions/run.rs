@@ -176,7 +176,7 @@ impl World<'_> {
         let (body, timeout) =
             (CrossCommand::SetScope { scope: Some("all".into()) }.encode(&Account::Node, store_id(group)), RECOVERY_TIMEOUT);
         for request in [Request::OpenSession { session: SESSION, timeout }, Request::Command { session: None, body, timeout }] {
-            self.schedule_after(Duration::from_millis(1), Event::Request { group, request, sender: Sender::Nobody });
+            self.schedule_after(Duration::from_millis(1), Event::Request { group, request: Box::new(request), sender: Sender::Nobody });
         }
     }
 

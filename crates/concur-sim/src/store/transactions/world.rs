@@ -102,7 +102,7 @@ pub(super) enum Sender {
 }
 
 pub(super) enum Event {
-    Request { group: usize, request: Request, sender: Sender },
+    Request { group: usize, request: Box<Request>, sender: Sender },
     WakeClient { client: usize, round: u64 },
     LeaderTick,
     StartReplica { group: usize, node: usize },
