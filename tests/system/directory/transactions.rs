@@ -103,7 +103,7 @@ async fn each_part_needs_its_own_permission() {
     }
     let users = "--namespace-user eu=ada:eu --namespace-user us=ada:us";
     put_both(&fleet, users, "old").assert_success();
-    put_both(&fleet, "", "wrong").assert_fails_with(3, &["user name is empty"]);
+    put_both(&fleet, "--namespace-user uss=ada:us", "wrong").assert_fails_with(3, &["user name is empty", "not in this transaction"]);
     for home in ["eu", "us"] {
         txn(&fleet, &format!("{users} --home {home}"), &["eu: put k wrong", "us: put other wrong"])
             .assert_fails_with(1, &["permission denied"]);
@@ -136,6 +136,7 @@ async fn matrix_only_an_operator_decides_a_lost_outcome() {
 
     fleet.start_node(1);
     wait_for_warning(&fleet, "its home does not answer");
+    fleet.command(&format!("txn resolve {id} -n eu --abort --timeout 3")).assert_fails_with(1, &["only the transaction's home can decide"]);
     fleet.retry("namespace recover us --yes");
     // The survivor's log may have an abort, which then counts.
     let is_decided = || fleet.json("txn list -n eu")["parts"][0]["state"] != "overdue";
@@ -182,6 +183,9 @@ fn matrix_each_region_saves_its_share_of_one_cut() {
     old.command(&format!("namespace restore --all --from {eu} --from {later} --yes")).assert_fails_with(3, &["--allow-mixed-cuts"]);
     old.run("namespace set us --txn-scope none");
     old.run("namespace remove us");
+    for sources in [later.clone(), format!("{later} --from {eu}")] {
+        old.command(&format!("namespace restore --all --from {sources} --skip-existing")).assert_fails_with(3, &["--allow-mixed-cuts"]);
+    }
     old.run(&format!("namespace restore --all --from {eu} --from {us} --yes"));
     assert_restored(&old);
     (0..3).for_each(|i| old.cluster.kill(i));

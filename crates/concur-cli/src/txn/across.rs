@@ -31,6 +31,10 @@ impl AcrossArgs {
         if let Some(home) = &self.home {
             parts.entry(home.clone()).or_default();
         }
+        if !users.keys().all(|name| parts.contains_key(*name)) {
+            // The text before `=` may be part of a password.
+            print_message(MessageKind::Warning, "--namespace-user names a namespace that is not in this transaction");
+        }
         let (mut transaction, names) = (Transaction::new(), Vec::from_iter(parts.keys().cloned()));
         for (name, part) in parts {
             let mut connect_args = connect_args.clone();

@@ -136,16 +136,24 @@ impl Admin {
         let (entries, view) = self.audit_entries().await?;
         let existing = |saved: &str| view.namespace(options.new_name.as_deref().unwrap_or(saved)).map(|namespace| namespace.name.as_str());
         let existing_names = Vec::from_iter(merged.snapshots().filter_map(|(_, entry)| existing(&entry.name))).join(", ");
+        // A skipped namespace may come from an earlier run with the same backups, so its cut counts too.
+        if !options.allow_mixed_cuts {
+            merged.check_cuts().map_err(input_error)?;
+        }
+        let saved_names = BTreeSet::from_iter(merged.snapshots().map(|(_, entry)| entry.name.clone()));
         merged.retain(|saved| !options.skip_existing || existing(saved).is_none());
         let history = History::replay(entries.iter().cloned());
         merged.add_audit_entries(entries);
         merged.warnings(options.audit_log.as_deref()).map_err(input_error)?.into_iter().for_each(|warning| report.warn(self, &warning));
-        if !options.allow_mixed_cuts {
-            merged.check_cuts().map_err(input_error)?;
-        }
         let scopes = BTreeSet::from_iter(merged.snapshots().filter_map(|(_, entry)| entry.txn_scope.as_ref()));
         for NamespaceView { name, txn_scope, .. } in view.serving_namespaces().filter(|_| options.new_name.is_none()) {
             if txn_scope.as_ref().is_some_and(|scope| scopes.contains(scope)) && merged.snapshots().all(|(_, entry)| entry.name != *name) {
+                if options.namespace.is_none() && !options.allow_mixed_cuts && !saved_names.contains(name) {
+                    return Err(Error::invalid(format!(
+                        "{name} is in the same transaction scope but not in these backups, so transactions may be partial; add its \
+                         backup, or pass --allow-mixed-cuts if it was restored from the same cut"
+                    )));
+                }
                 report.warn(
                     self,
                     &format!("{name} is in the same transaction scope, and keeps its parts of the transactions that are undone"),

@@ -9,6 +9,10 @@ pub use concur_proto::concur::txn::v1::part::State as PartState;
 use concur_proto::concur::txn::v1::transactions_client::TransactionsClient;
 use concur_proto::concur::txn::v1::{ListPartsRequest, RecoverPartRequest};
 pub use concur_proto::concur::txn::v1::{Part as PreparedPart, RecoverPartResponse as RecoveredPart};
+use std::time::Duration;
+
+/// The extra time for a member that first waits for a home without a quorum.
+const HOME_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Admin {
     /// Lists the parts that hold locks in a namespace.
@@ -27,7 +31,9 @@ impl Admin {
     ///
     /// As for [`prepared_parts`](Self::prepared_parts), and if there is no such part, the home does not answer, or `commit` is needed.
     pub async fn recover_part(&self, namespace: &str, id: TxnId, commit: Option<bool>) -> Result<RecoveredPart> {
-        let (connection, request) = (self.connect(Target::Namespace(namespace)).await?, RecoverPartRequest { id: id.to_string(), commit });
+        let mut connection = self.connect(Target::Namespace(namespace)).await?;
+        connection.timeout = connection.timeout.saturating_add(HOME_TIMEOUT);
+        let request = RecoverPartRequest { id: id.to_string(), commit };
         connection.call(RequestKind::Write, client!(TransactionsClient, connection).recover_part(request)).await
     }
 }
