@@ -723,6 +723,8 @@ const (
 	// predecessor_id: the id that the namespace had before it was recovered or restored.
 	AuditEntry_NAMESPACE_REPLACED     AuditEntry_Event = 70
 	AuditEntry_FORMER_COPIES_RELEASED AuditEntry_Event = 71
+	// erasure_id. It replaces ERASURE_COMPLETED if a recovery or a restore may have brought the keys back.
+	AuditEntry_ERASURE_UNDONE AuditEntry_Event = 72
 )
 
 // Enum value maps for AuditEntry_Event.
@@ -752,6 +754,7 @@ var (
 		20: "BACKUP_STARTED",
 		70: "NAMESPACE_REPLACED",
 		71: "FORMER_COPIES_RELEASED",
+		72: "ERASURE_UNDONE",
 	}
 	AuditEntry_Event_value = map[string]int32{
 		"UNSPECIFIED":            0,
@@ -778,6 +781,7 @@ var (
 		"BACKUP_STARTED":         20,
 		"NAMESPACE_REPLACED":     70,
 		"FORMER_COPIES_RELEASED": 71,
+		"ERASURE_UNDONE":         72,
 	}
 )
 
@@ -4204,7 +4208,9 @@ type RecoverNamespaceRequest struct {
 	// The survivor whose copy is used. The default is the most advanced.
 	SourceNode *string `protobuf:"bytes,3,opt,name=source_node,json=sourceNode,proto3,oneof" json:"source_node,omitempty"`
 	// Recovers the namespace although a quorum of its voters is reachable.
-	IgnoreQuorum   bool `protobuf:"varint,4,opt,name=ignore_quorum,json=ignoreQuorum,proto3" json:"ignore_quorum,omitempty"`
+	IgnoreQuorum bool `protobuf:"varint,4,opt,name=ignore_quorum,json=ignoreQuorum,proto3" json:"ignore_quorum,omitempty"`
+	// Accepts a copy from before authentication was enabled, which leaves the namespace open to all clients.
+	AcceptOpen     bool `protobuf:"varint,7,opt,name=accept_open,json=acceptOpen,proto3" json:"accept_open,omitempty"`
 	DryRun         bool `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	IncludeCluster bool `protobuf:"varint,6,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -4265,6 +4271,13 @@ func (x *RecoverNamespaceRequest) GetSourceNode() string {
 func (x *RecoverNamespaceRequest) GetIgnoreQuorum() bool {
 	if x != nil {
 		return x.IgnoreQuorum
+	}
+	return false
+}
+
+func (x *RecoverNamespaceRequest) GetAcceptOpen() bool {
+	if x != nil {
+		return x.AcceptOpen
 	}
 	return false
 }
@@ -7879,14 +7892,16 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\x04H\x00R\x02id\x88\x01\x01\x12\x17\n" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12'\n" +
 	"\x0finclude_cluster\x18\x04 \x01(\bR\x0eincludeClusterB\x05\n" +
-	"\x03_id\"\xe9\x01\n" +
+	"\x03_id\"\x8a\x02\n" +
 	"\x17RecoverNamespaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x02 \x01(\x04R\trequestId\x12$\n" +
 	"\vsource_node\x18\x03 \x01(\tH\x00R\n" +
 	"sourceNode\x88\x01\x01\x12#\n" +
-	"\rignore_quorum\x18\x04 \x01(\bR\fignoreQuorum\x12\x17\n" +
+	"\rignore_quorum\x18\x04 \x01(\bR\fignoreQuorum\x12\x1f\n" +
+	"\vaccept_open\x18\a \x01(\bR\n" +
+	"acceptOpen\x12\x17\n" +
 	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x12'\n" +
 	"\x0finclude_cluster\x18\x06 \x01(\bR\x0eincludeClusterB\x0e\n" +
 	"\f_source_node\"\xc5\x01\n" +
@@ -8046,7 +8061,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vtotal_count\x18\x02 \x01(\x04R\n" +
 	"totalCount\x12\x19\n" +
 	"\bis_stale\x18\x03 \x01(\bR\aisStale\x122\n" +
-	"\acluster\x18\x04 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xdb\v\n" +
+	"\acluster\x18\x04 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xef\v\n" +
 	"\n" +
 	"AuditEntry\x12\x17\n" +
 	"\atime_ms\x18\x01 \x01(\x04R\x06timeMs\x12\x1a\n" +
@@ -8069,7 +8084,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\roperator_name\x18\x10 \x01(\tH\bR\foperatorName\x88\x01\x01\x12(\n" +
 	"\roperator_role\x18\x11 \x01(\tH\tR\foperatorRole\x88\x01\x01\x12*\n" +
 	"\x0epredecessor_id\x18F \x01(\x04H\n" +
-	"R\rpredecessorId\x88\x01\x01\"\xe4\x03\n" +
+	"R\rpredecessorId\x88\x01\x01\"\xf8\x03\n" +
 	"\x05Event\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +
@@ -8096,7 +8111,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\rDATA_ACCESSED\x10\x13\x12\x12\n" +
 	"\x0eBACKUP_STARTED\x10\x14\x12\x16\n" +
 	"\x12NAMESPACE_REPLACED\x10F\x12\x1a\n" +
-	"\x16FORMER_COPIES_RELEASED\x10G\"0\n" +
+	"\x16FORMER_COPIES_RELEASED\x10G\x12\x12\n" +
+	"\x0eERASURE_UNDONE\x10H\"0\n" +
 	"\x06Origin\x12\v\n" +
 	"\aCREATED\x10\x00\x12\v\n" +
 	"\aADOPTED\x10\x01\x12\f\n" +
