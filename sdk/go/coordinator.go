@@ -1,6 +1,7 @@
 package concur
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,19 +30,19 @@ const (
 	// A call outlasts its context by callGraceTime, to release locks. It has a limit, because other namespaces hold locks meanwhile.
 	callGraceTime, callTimeMax = time.Second, 4 * time.Second
 	resolveAttemptsMax         = 3
-	// The home omits its reads if they are too large, but also from the reply to a repeated call.
-	missingReadsMax = 3
 )
 
-var errConditionFailed = errors.New("a condition is false")
+var (
+	errConditionFailed = errors.New("a condition is false")
+	errOversizedReads  = rejectf(codes.ResourceExhausted, "the reads exceed the size limit; read fewer keys")
+)
 
 // A coordinator runs the two-phase commit of txn.proto.
 type coordinator struct {
-	parts             []*partState
-	home              *partState
-	age               *txnpb.Age
-	isReadOnly        bool
-	missingReadsCount int
+	parts      []*partState
+	home       *partState
+	age        *txnpb.Age
+	isReadOnly bool
 }
 
 // A partState is a part, and its progress in the current attempt.
@@ -79,7 +80,7 @@ func (c *coordinator) run(ctx context.Context) (*TransactionResult, error) {
 		} else if err == errConditionFailed {
 			return &TransactionResult{FailedNamespace: failed.router.name}, nil
 		}
-		delay, shouldRetry := unavailableBackoff, isUnavailable(err) && c.missingReadsCount < missingReadsMax
+		delay, shouldRetry := unavailableBackoff, isUnavailable(err)
 		if err == ErrConflict {
 			delay, shouldRetry = rand.N(time.Millisecond<<min(retryCount, 5)), true
 			if time.Now().After(reservesAt) && ctx.Err() == nil {
@@ -119,10 +120,6 @@ func (c *coordinator) attempt(ctx context.Context) (*partState, error) {
 		}
 	}
 	inParallel(participants, func(p *partState) error { return p.resolve(ctx, id, committedVotes) })
-	if err == nil && c.isReadOnly && len(c.home.result.Reads) != c.home.readCount {
-		c.missingReadsCount++
-		err = rejectf(codes.Unavailable, "the reads were lost, or exceed the size limit")
-	}
 	return failed, err
 }
 
@@ -156,6 +153,9 @@ func (c *coordinator) decide(ctx context.Context, id string, participants []*par
 	switch decision.Outcome {
 	case txnpb.Outcome_COMMITTED:
 		c.home.result = PartResult{Reads: decision.Reads, Revision: decision.Revision, IsPending: !isConfirmed}
+		if c.isReadOnly && len(decision.Reads) != c.home.readCount {
+			err = cmp.Or(commitError, errOversizedReads)
+		}
 	case txnpb.Outcome_CONDITION_FAILED, txnpb.Outcome_CONFLICT, txnpb.Outcome_ABORTED:
 		if err = outcomeError(decision.Outcome); isUnavailable(err) && commitError != nil {
 			err = commitError
@@ -204,7 +204,7 @@ func (p *partState) prepare(ctx context.Context, id string, age *txnpb.Age) erro
 	case response.Outcome != txnpb.Outcome_PREPARED:
 		return outcomeError(response.Outcome)
 	case len(response.Reads) != p.readCount:
-		return rejectf(codes.ResourceExhausted, "the reads exceed the size limit; read fewer keys")
+		return errOversizedReads
 	}
 	return nil
 }

@@ -16,6 +16,7 @@ import (
 
 	"concur/adminpb"
 	"concur/lockpb"
+	"concur/txnpb"
 )
 
 func (r *namespaceRouter) withNamespace(ctx context.Context) context.Context {
@@ -81,9 +82,10 @@ func isWriteThatEtcdRepeats(request any) bool {
 	return false
 }
 
-// isIdempotent reports whether a call may be repeated, although clientv3 does not know that.
+// isIdempotent reports whether a call may be repeated, although clientv3 does not know that. A repeated Commit would return no
+// reads, as if they were too large.
 func isIdempotent(method string) bool {
-	return method == etcdserverpb.Auth_Authenticate_FullMethodName || isTransactionStep(method) ||
+	return method == etcdserverpb.Auth_Authenticate_FullMethodName || isTransactionStep(method) && method != txnpb.Transactions_Commit_FullMethodName ||
 		strings.HasPrefix(method, "/concur.lock.v1.Locks/") && method != lockpb.Locks_Proclaim_FullMethodName
 }
 

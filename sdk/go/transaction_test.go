@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -21,6 +22,8 @@ import (
 	"concur"
 	"concur/txnpb"
 )
+
+var errLostReply = status.Error(codes.Unavailable, "lost")
 
 // mockParts returns a home and a participant, and a log of their calls. Commit and Abort take their outcomes or errors from the script.
 func mockParts(t *testing.T, op clientv3.Op, onCall func(string), script ...any) (parts []concur.Part, log func() string) {
@@ -44,7 +47,9 @@ func mockParts(t *testing.T, op clientv3.Op, onCall func(string), script ...any)
 		case "Commit", "Abort":
 			reply := script[0]
 			calls, script = append(calls, method), script[1:]
-			if err, ok := reply.(error); ok {
+			if reply == errLostReply {
+				return errLostReply
+			} else if err, ok := reply.(error); ok {
 				return reject(stream, err)
 			}
 			decision := &txnpb.Decision{Outcome: reply.(txnpb.Outcome)}
@@ -84,7 +89,9 @@ func TestOnlyTheHomesDecisionReleasesParts(t *testing.T) {
 		{put, []any{denied, denied}, "Commit Abort", "unknown"},
 		{put, []any{txnpb.Outcome_UNKNOWN}, "Commit", "unknown"},
 		{get, []any{denied, denied}, "Commit Abort discard", "not applied"},
-		{get, []any{committed, committed, committed}, "Commit apply Commit apply Commit apply", "not applied"},
+		{get, []any{committed}, "Commit apply", "not applied"},
+		{put, []any{errLostReply, committed}, "Commit Abort apply", "true"},
+		{get, append(slices.Repeat([]any{errLostReply, committed}, 4), txnpb.Outcome_CONDITION_FAILED), strings.Repeat("Commit Abort apply ", 4) + "Commit discard", "false"},
 	} {
 		parts, log := mockParts(t, test.op, func(string) {}, test.script...)
 		result, err := concur.Transact(t.Context(), parts...)
@@ -175,6 +182,51 @@ func TestContendingTransactionsOnARealCluster(t *testing.T) {
 	for _, part := range result.Parts {
 		if key := part.Reads[0].Kvs[0]; key.Version != writerCount || string(key.Value) != string(result.Parts[0].Reads[0].Kvs[0].Value) {
 			t.Error(result)
+		}
+	}
+}
+
+func TestEachPartUsesItsOwnCredentialsOnARealCluster(t *testing.T) {
+	endpoint := os.Getenv("CONCUR_TEST_PROTECTED_BANK")
+	if endpoint == "" {
+		t.Skip("sdk/python/tests/client/test_transactions.py provides the cluster")
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	logIn := func(name, user, password string, options ...grpc.DialOption) *clientv3.Client {
+		cluster, err := concur.Connect(ctx, clientv3.Config{Endpoints: []string{endpoint}, Username: user, Password: password, DialOptions: options, Logger: zap.NewNop()})
+		check(t, err)
+		t.Cleanup(func() { cluster.Close() })
+		store, err := cluster.Namespace(ctx, name)
+		check(t, err)
+		return store
+	}
+	roots := map[string]*clientv3.Client{"eu": logIn("eu", "root", "root"), "us": logIn("us", "root", "root")}
+	endTokens := sync.OnceFunc(func() {
+		for name, root := range roots {
+			_, err := root.UserChangePassword(ctx, name, "secret")
+			check(t, err)
+		}
+	})
+	beforeCommit := func(ctx context.Context, method string, request, reply any, connection *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+		if path.Base(method) == "Commit" {
+			endTokens()
+		}
+		return invoke(ctx, method, request, reply, connection, options...)
+	}
+	eu := concur.Part{Store: logIn("eu", "eu", "secret", grpc.WithChainUnaryInterceptor(beforeCommit)), Then: []clientv3.Op{clientv3.OpPut("k", "go")}, IsHome: true}
+	us := concur.Part{Store: logIn("us", "us", "secret"), Then: eu.Then}
+	if result, err := concur.Transact(ctx, eu, us); err != nil || !result.Succeeded || result.Parts[1].IsPending {
+		t.Error(result, err)
+	}
+	us.Then = []clientv3.Op{clientv3.OpPut("other", "")}
+	for range 2 {
+		eu.IsHome, us.IsHome = us.IsHome, eu.IsHome
+		if _, err := concur.Transact(ctx, eu, us); !errors.Is(err, rpctypes.ErrPermissionDenied) || concur.IsOutcomeUnknown(err) {
+			t.Error(err)
+		}
+		if held, err := txnpb.NewTransactionsClient(roots["eu"].ActiveConnection()).ListParts(ctx, &txnpb.ListPartsRequest{}); err != nil || len(held.Parts) > 0 {
+			t.Error(held, err)
 		}
 	}
 }

@@ -3,7 +3,7 @@ import os
 
 import concurdb
 import pytest
-from client_support import ROOT, OnLoop, error_response, in_background, run
+from client_support import ROOT, OnLoop, error_response, in_background, run, running_nodes
 from concurdb import Compare, Delete, Put, Range, Txn
 
 NAMES = ["eu", "us", "asia"]
@@ -72,8 +72,15 @@ def test_lost_reads_are_repeated_only_without_writes(node, stores):
     eu, us, _ = stores
     for part, names in [(READ, ["eu", "us"]), (WRITE, ["eu"])]:
         node.reset()
-        node.on_reply = lambda request, reply: b"" if b"txn/commit" in request and len(node.times(b"txn/commit")) == 1 else reply
+        node.on_reply = lambda request, reply: b"" if b"txn/commit" in request and len(node.times(b"txn/commit")) <= 4 else reply
         assert list(transact({eu: part, us: READ}, us).reads) == names
+
+
+def test_oversized_reads_are_rejected_at_once(node, stores):
+    node.on_request = lambda request: replying(b'{"outcome":"COMMITTED"}') if b"txn/commit" in request else None
+    with pytest.raises(concurdb.Rejected, match="size limit"):
+        transact(dict.fromkeys(stores, READ))
+    assert len(node.times(b"txn/commit")) == 1 and not any(store.call("concur/txn/list") for store in stores)
 
 
 def test_rejected_commit_may_have_succeeded(node, stores):
@@ -118,7 +125,51 @@ def test_invalid_transaction_leaves_no_lock(node, stores, connect):
     assert versions(stores) == [0, 0, 0]
 
 
-def test_go_transactions(bank, node):
-    environment = {**os.environ, "CGO_ENABLED": "0", "CONCUR_TEST_BANK": node.address}
+@pytest.fixture(scope="module")
+def protected_bank(tmp_path_factory):
+    """A node, and `root`'s stores. Each has a user of its own name, who may use only the key `k`."""
+    with running_nodes(tmp_path_factory.mktemp("protected"), 1) as [node]:
+        with concurdb.connect(node.client, user="root", password="root", timeout=60, endpoints_only=True) as cluster:
+            primary = cluster.namespace()
+            primary.call("auth/user/add", name="root", password="root")
+            primary.call("auth/user/grant", user="root", role="root")
+            primary.call("auth/enable")
+            stores = [cluster.create_namespace(name, replicas=1) for name in NAMES[:2]]
+            for store in stores:
+                cluster.set_txn_scope(store.name, "bank")
+                store.call("auth/role/add", name="teller")
+                store.call("auth/role/grant", name="teller", perm={"permType": "READWRITE", "key": b"k"})
+                store.call("auth/user/add", name=store.name, password="secret")
+                store.call("auth/user/grant", user=store.name, role="teller")
+            yield node, stores
+
+
+def test_each_part_uses_its_own_credentials(protected_bank, connect):
+    node, roots = protected_bank
+    node.reset()
+    for root in roots:
+        root.delete("k")
+    eu, us = (connect(node.address, user=name, password="secret").namespace(name) for name in NAMES[:2])
+    with pytest.raises(concurdb.Unauthenticated, match="namespace us"):
+        transact({eu: WRITE, connect(node.address, user="eu", password="secret").namespace("us"): WRITE}, eu)
+    assert not node.times(b"txn/")
+    for home in (eu, us):
+        with pytest.raises(concurdb.PermissionDenied, match="namespace us"):
+            transact({eu: WRITE, us: Txn(success=[Put("other", "")])}, home)
+        assert not any(root.call("concur/txn/list") for root in roots)
+
+    def end_tokens(request):
+        if b"txn/commit" in request and len(node.times(b"txn/commit")) == 1:
+            for root in roots:
+                root.call("auth/user/changepw", name=root.name, password="secret")
+
+    node.reset()
+    node.on_request = end_tokens
+    assert transact({eu: WRITE, us: WRITE}).pending == []
+    assert len(node.times(b"admin/login")) >= 2 and versions(roots) == [1, 1]
+
+
+def test_go_transactions(bank, node, protected_bank):
+    environment = {**os.environ, "CGO_ENABLED": "0", "CONCUR_TEST_BANK": node.address, "CONCUR_TEST_PROTECTED_BANK": protected_bank[0].address}
     run("go", "test", "-count=1", "-run=OnARealCluster", cwd=ROOT / "sdk/go", env=environment)
     assert all(store.get("go") for store in bank)

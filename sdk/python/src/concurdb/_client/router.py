@@ -26,6 +26,8 @@ _DISTANCE_STEP_SECONDS = 0.01
 _WAIT_CHECK_SECONDS = 0.5
 _encode_json = json.JSONEncoder(separators=(",", ":"), default=encode_data).encode
 
+# The logins that one call makes at once. More would time out in the members' queues, and be repeated.
+LOGINS_MAX = 8
 # With this header, a member without a leader refuses a write at once, instead of leaving its outcome unknown.
 REQUIRE_LEADER = "grpc-metadata-hasleader: true\r\n"
 
@@ -114,7 +116,7 @@ class Router:
             await self._prepare(deadline)
             while not context.is_closed and now() < deadline:
                 if can_log_in and self._login_count == rejected_login:
-                    await self._log_in(rejected_login, deadline)
+                    await self.log_in(rejected_login, deadline)
                 node, login = self._choose_node(request.is_local), self._login_count
                 try:
                     return await self.attempt(node, request, body, attempt_seconds, deadline)
@@ -206,7 +208,10 @@ class Router:
 
         return min(self.nodes, key=rank)
 
-    async def _log_in(self, rejected_login: int, deadline: float) -> None:
+    def needs_login(self) -> bool:
+        return self.context.credentials is not None and self._login_count == 0
+
+    async def log_in(self, rejected_login: int, deadline: float) -> None:
         """Concurrent calls share one login, because each costs the member a password hash."""
         mutex = self._login_mutex.get()
         if not await mutex.acquire(deadline - now()):

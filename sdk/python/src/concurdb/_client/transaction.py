@@ -8,11 +8,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from .._error import ConcurError
-from .errors import Conflict, OutcomeUnknown, Rejected, Unavailable
+from .errors import Closed, Conflict, OutcomeUnknown, Rejected, Unavailable
 from .messages import Put, Range, RangeResult, Txn
+from .parallel import in_parallel
 from .read_tokens import TRANSACTIONS_MAX
-from .router import Effect
-from .runtime import Signal, now
+from .router import LOGINS_MAX, Effect
+from .runtime import now
 from .status import Code, Json
 from .store import Store
 
@@ -24,8 +25,6 @@ _RESERVATION_RENEWAL_SECONDS = 0.5
 _CONFLICT_BACKOFF_SECONDS_MIN, _CONFLICT_BACKOFF_SECONDS_MAX = 0.002, 0.032
 # A round may follow the deadline, to release locks. It never takes all the time, because other namespaces hold locks meanwhile.
 _ROUND_SECONDS_MIN, _ROUND_SECONDS_MAX = 1.0, 4.0
-# The home omits its reads if they are too large, but also from the reply to a repeated call.
-_MISSING_READS_MAX = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,10 +84,12 @@ class _Coordinator:
         self._encoded = {store: part.encode() for store, part in parts.items()}
         self._is_read_only = all(part.is_read_only() for part in parts.values())
         self._age = {"started_ms": max(int(time.time() * 1000), 1), "nonce": str(secrets.randbits(64))}
-        self._has_reserved, self._missing_reads_count = False, 0
+        self._has_reserved = False
         self.deadline = now() + min(store._router.context.timeout for store in parts)
 
     async def run(self) -> TransactionResult:
+        # A password hash can take longer than the other namespaces keep their locks.
+        await in_parallel(self._context, self._log_in, [store for store in self._parts if store._router.needs_login()], LOGINS_MAX)
         try:
             result = await self._retry()
         except ConcurError:
@@ -97,6 +98,12 @@ class _Coordinator:
             raise
         await self._release()
         return result
+
+    async def _log_in(self, store: Store) -> None:
+        try:
+            await store._router.log_in(0, self.deadline)
+        except ConcurError as error:
+            raise _with_namespace(store, error) from None
 
     async def _retry(self) -> TransactionResult:
         reserves_at, backoff_seconds = now() + _RESERVATION_DELAY_SECONDS, _CONFLICT_BACKOFF_SECONDS_MIN
@@ -113,7 +120,7 @@ class _Coordinator:
                 await self._context.sleep(random.uniform(0, backoff_seconds))
                 backoff_seconds = min(2 * backoff_seconds, _CONFLICT_BACKOFF_SECONDS_MAX)
             except Unavailable:
-                if now() >= self.deadline or self._missing_reads_count == _MISSING_READS_MAX:
+                if now() >= self.deadline:
                     raise
                 await self._context.sleep(_UNAVAILABLE_BACKOFF_SECONDS)
 
@@ -133,7 +140,7 @@ class _Coordinator:
         failures = [_failure(store, reply) for store, reply in replies.items() if store not in prepared]
         for store, reply in prepared.items():
             if self._decode_reads(store, reply) is None:
-                failures.append(Rejected(f"namespace {store.name}: the reads exceed the size limit; read fewer keys", Code.RESOURCE_EXHAUSTED))
+                failures.append(_oversized_reads(store))
         # Without a commit the attempt cannot take effect, so the home need not know of its failure.
         if not failures:
             decision = await self._decide(txn_id, [reply["vote"] for reply in prepared.values()])
@@ -157,6 +164,8 @@ class _Coordinator:
                 break
             await self._context.sleep(_UNAVAILABLE_BACKOFF_SECONDS)
         if isinstance(reply, dict):
+            if reply.get("outcome") == "COMMITTED" and self._is_read_only and self._decode_reads(self._home, reply) is None:
+                return first_reply if isinstance(first_reply, ConcurError) else _oversized_reads(self._home)
             if reply.get("outcome") in ("COMMITTED", "CONDITION_FAILED", "CONFLICT"):
                 return reply
             if reply.get("outcome") == "ABORTED":
@@ -168,9 +177,6 @@ class _Coordinator:
 
     def _committed_result(self, evaluated: dict[Store, Json], applied: dict[Store, Json | ConcurError]) -> TransactionResult:
         reads = {store.name: results for store in self._parts if (results := self._decode_reads(store, evaluated[store])) is not None}
-        if self._is_read_only and self._home.name not in reads:
-            self._missing_reads_count += 1
-            raise Unavailable(f"namespace {self._home.name}: the reads were lost, or exceed the size limit")
         revisions = {store.name: int(reply.get("revision", 0)) for store, reply in applied.items() if isinstance(reply, dict)}
         pending = [store.name for store, reply in applied.items() if isinstance(reply, ConcurError) or reply["unconfirmed"]]
         return TransactionResult(None, reads, revisions, pending)
@@ -190,36 +196,38 @@ class _Coordinator:
             await self._call_all("release", dict.fromkeys(self._parts, {"age": self._age}))
 
     async def _call_all(self, method: str, requests: Mapping[Store, Json]) -> dict[Store, Json | ConcurError]:
-        """Makes the calls in parallel. The last one runs in the caller, so a single participant needs no thread."""
-        replies: dict[Store, Json | ConcurError] = {store: Unavailable(f"namespace {store.name}: no response in time") for store in requests}
-        stores, done = list(requests), {store: Signal(self._context.runtime) for store in requests}
+        replies: dict[Store, Json | ConcurError] = dict.fromkeys(requests, Closed("the client is closed"))
 
         async def call(store: Store) -> None:
-            try:
-                replies[store] = await self._call(store, method, requests[store])
-            finally:
-                done[store].set()
+            replies[store] = await self._call(store, method, requests[store])
 
-        for store in stores[:-1]:
-            self._context.runtime.spawn(call(store))
-        if stores:
-            await call(stores[-1])
-        deadline = now() + _ROUND_SECONDS_MAX
-        for signal in done.values():
-            await signal.wait(deadline - now())
+        # An exception would claim that nothing was applied.
+        with contextlib.suppress(Closed):
+            await in_parallel(self._context, call, requests)
         return replies.copy()
 
     async def _call(self, store: Store, method: str, request: Json) -> Json | ConcurError:
         deadline = now() + min(max(self.deadline - now(), _ROUND_SECONDS_MIN), _ROUND_SECONDS_MAX)
+        # Every call may be repeated, but a repeated commit returns no reads, as if they were too large.
+        effect = Effect.WRITE if method == "commit" and self._is_read_only else Effect.NONE
         try:
-            # Every call may be repeated, and only the home's decision tells whether the transaction has had an effect.
-            reply = await store._tokens.send(f"concur/txn/{method}", request, Effect.NONE, deadline)
+            reply = await store._tokens.send(f"concur/txn/{method}", request, effect, deadline)
+        except OutcomeUnknown:
+            return Unavailable(f"namespace {store.name}: the reply with the reads was lost")
         except ConcurError as error:
-            error.args = (f"namespace {store.name}: {error}",)
-            return error
+            return _with_namespace(store, error)
         if ticket := reply.message.get("ticket"):
             store._ticket = ticket, reply.sent_at
         return {**reply.message, "unconfirmed": reply.response.metadata(b"unconfirmed")}
+
+
+def _with_namespace(store: Store, error: ConcurError) -> ConcurError:
+    error.args = (f"namespace {store.name}: {error}",)
+    return error
+
+
+def _oversized_reads(store: Store) -> Rejected:
+    return Rejected(f"namespace {store.name}: the reads exceed the size limit; read fewer keys", Code.RESOURCE_EXHAUSTED)
 
 
 def _failure(store: Store, reply: Json | ConcurError) -> TransactionResult | ConcurError:
