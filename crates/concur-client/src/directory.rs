@@ -15,9 +15,9 @@ use transport::{AttemptError, DirectoryReply};
 
 pub use concur_directory::{
     AuditChain, AuditEntry, AuditEvent, AuditFileError, AuditFinding, AuditLogError, Backup, ClusterView, CopyState, DirectoryError,
-    DirectoryRequest, ErasureReceipt, ErasureView, History, HolderCause, HoldingPeriod, NamespaceHistory, NamespaceSettings, NamespaceSpec,
-    NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NodeState, NodeView, Origin, Outage, Placement, PlannedMove,
-    RegionChange, RegionRule, RegionView, SuccessionView, Survival, VerifiedLog,
+    DirectoryRequest, ErasureReceipt, ErasureView, History, HolderCause, HoldingPeriod, KeyspaceChange, KeyspaceView, NamespaceHistory,
+    NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NewRoute, NodeState, NodeView,
+    Origin, Outage, Placement, PlannedMove, RegionChange, RegionRule, RegionView, RouteView, SuccessionView, Survival, VerifiedLog,
 };
 
 #[doc(hidden)]

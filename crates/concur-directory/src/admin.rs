@@ -5,7 +5,7 @@ use crate::scrub::ERASURES_MAX;
 use crate::withdrawal::placement_command;
 use crate::{
     AuditPage, Availability, Command, Directory, DirectoryError, GroupReport, Lifecycle, NAMESPACES_MAX, NAMESPACES_PER_NODE_MAX,
-    NODES_MAX, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, Placement, Plan, REPLICAS_PER_NAMESPACE_MAX,
+    NODES_MAX, Namespace, NamespaceSettings, NamespaceSpec, NewRoute, Node, NodeState, Outage, Placement, Plan, REPLICAS_PER_NAMESPACE_MAX,
     RegionRule,
 };
 use DirectoryError::{AlreadyExists, Impossible, Invalid, NotFound, NotReady};
@@ -117,6 +117,15 @@ pub enum AdminRequest {
         /// The scope; `None` to leave.
         scope: Option<String>,
     },
+    /// Changes a keyspace.
+    ChangeKeyspace {
+        /// Its name.
+        name: String,
+        /// The change.
+        change: KeyspaceChange,
+        /// A random number, from which a new route and its shards get their ids.
+        seed: u64,
+    },
     /// Bootstraps the directory, if the cluster has none.
     Bootstrap,
     /// Reads a page of the audit log, from the entry with this index.
@@ -147,6 +156,11 @@ impl AdminRequest {
         }
     }
 
+    /// Whether it creates namespaces, which need the [initial commands](Environment::initial_commands).
+    pub fn is_creation(&self) -> bool {
+        matches!(self, Self::CreateNamespace { .. } | Self::ChangeKeyspace { change: KeyspaceChange::AddRoute(_), .. })
+    }
+
     /// Whether it only reads.
     pub fn is_read_only(&self) -> bool {
         matches!(self, Self::List | Self::ReadAudit(_))
@@ -167,6 +181,35 @@ pub struct NamespaceUpdate {
     pub observers: Option<Vec<String>>,
     /// Its settings.
     pub settings: NamespaceSettings,
+}
+
+/// A change of a keyspace. The directory records it for all shards at once, and they follow in the background.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyspaceChange {
+    /// Creates it without routes, unless it exists.
+    Create,
+    /// Adds a route and creates its shards, unless it has that route.
+    AddRoute(NewRoute),
+    /// Changes the placement or the settings of each shard.
+    Update {
+        /// The prefix of the route; `None` for all routes.
+        prefix: Option<Bytes>,
+        /// The changes, without members or ports.
+        update: NamespaceUpdate,
+    },
+    /// Removes a route once its transactions have ended, and erases its data.
+    RemoveRoute {
+        /// Its prefix.
+        prefix: Bytes,
+        /// Whether to wait neither for unreachable nodes nor for transactions, which may then stay in doubt in other routes.
+        force: bool,
+    },
+    /// Removes the keyspace, and erases its data.
+    Remove {
+        /// Whether to proceed although some holders cannot be reached.
+        force: bool,
+    },
 }
 
 /// The state of the cluster after a request, or after a dry run of it.
@@ -206,6 +249,8 @@ pub struct Environment {
     pub primary_group: GroupId,
     /// The commands that a new namespace executes before any client's.
     pub initial_commands: Vec<Bytes>,
+    /// Whether namespaces of the default kind are stores, and not a custom state machine.
+    pub has_stores: bool,
 }
 
 impl Directory {
@@ -216,6 +261,11 @@ impl Directory {
     ///
     /// A [`DirectoryError`] that names the cause and the remedy.
     pub fn prepare(&self, request: AdminRequest, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
+        self.check_shard_request(&request)?;
+        self.prepare_request(request, environment)
+    }
+
+    pub(crate) fn prepare_request(&self, request: AdminRequest, environment: &Environment) -> Result<Option<Command>, DirectoryError> {
         match request {
             AdminRequest::List | AdminRequest::Bootstrap | AdminRequest::ReadAudit(_) => Ok(None),
             AdminRequest::AddRegion { name, jurisdictions } => self.prepare_region(name, &jurisdictions),
@@ -228,6 +278,9 @@ impl Directory {
             AdminRequest::RestoreNamespace(request) => self.prepare_restore(&request, environment),
             AdminRequest::ReleaseFormerCopies(name) => self.prepare_release(name, environment),
             AdminRequest::SetTxnScope { name, scope } => self.prepare_txn_scope(&name, scope, environment),
+            AdminRequest::ChangeKeyspace { name, change, seed } => {
+                Ok(self.prepare_keyspace(&name, change, seed, environment)?.map(|step| Command::Keyspace(name, step)))
+            }
             AdminRequest::DrainNode(name) => {
                 let state = self.require_node(&name)?.state;
                 let is_new_order = state == NodeState::Active || (state == NodeState::Draining && self.is_retiring(&name));
@@ -412,7 +465,7 @@ impl Directory {
         }
     }
 
-    fn check_new_namespace(&self, id: GroupId, name: &str) -> Result<(), DirectoryError> {
+    pub(crate) fn check_new_namespace(&self, id: GroupId, name: &str) -> Result<(), DirectoryError> {
         check_name("namespace", name, NAME_CHARS_MAX)?;
         match self.namespace(name) {
             Some((_, namespace)) if namespace.is_live() => return Err(AlreadyExists(format!("the namespace `{name}` already exists"))),
@@ -441,7 +494,7 @@ impl Directory {
         }
     }
 
-    fn check_spec(&self, id: GroupId, spec: &NamespaceSpec) -> Result<(), DirectoryError> {
+    pub(crate) fn check_spec(&self, id: GroupId, spec: &NamespaceSpec) -> Result<(), DirectoryError> {
         let settings = &spec.settings;
         match &spec.regions {
             RegionRule::Regions(regions) if regions.is_empty() || regions.len() > REGIONS_MAX => {
@@ -526,7 +579,7 @@ impl Directory {
         Ok(())
     }
 
-    fn first_configuration(
+    pub(crate) fn first_configuration(
         &self,
         strategy_name: &str,
         is_per_key: bool,
@@ -560,7 +613,7 @@ impl Directory {
         Ok(configuration)
     }
 
-    fn prepare_update(&self, name: &str, update: NamespaceUpdate, environment: &Environment) -> Result<Command, DirectoryError> {
+    pub(crate) fn prepare_update(&self, name: &str, update: NamespaceUpdate, environment: &Environment) -> Result<Command, DirectoryError> {
         let (id, namespace) = self.require_namespace(name)?;
         if !namespace.is_live() {
             return Err(NotReady(format!("the namespace `{name}` is being erased")));
@@ -694,6 +747,14 @@ wire_enum!(AdminRequest {
     71 => RestoreNamespace(request),
     72 => ReleaseFormerCopies(name),
     110 => SetTxnScope { name, scope },
+    120 => ChangeKeyspace { name, change, seed },
+});
+wire_enum!(KeyspaceChange {
+    0 => Create,
+    1 => AddRoute(route),
+    2 => Update { prefix, update },
+    3 => RemoveRoute { prefix, force },
+    4 => Remove { force },
 });
 wire_struct!(NamespaceUpdate { placement, members, regions, observers, settings });
 wire_struct!(AdminReply { directory, directory_members, availability, plan, is_stale, configured_settings, outages, audit });

@@ -5,7 +5,7 @@
 
 use crate::{
     AuditEvent, Author, Directory, DirectoryError, Holder, HolderCause, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node,
-    NodeState, OperatorChange, Placement, Region, RegionRule, SuccessionStep,
+    NodeState, OperatorChange, Placement, Region, RegionRule, Route, SuccessionStep,
 };
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, Wire, wire_enum, wire_struct};
@@ -86,7 +86,34 @@ pub enum Command {
     Succession(GroupId, SuccessionStep),
     /// Orders the holders of a namespace's replaced groups to erase them. From feature level 5.
     ReleaseFormerCopies { name: String },
+    /// Changes the keyspace with this name. From feature level 5.
+    Keyspace(String, KeyspaceStep),
 }
+
+/// A change of a keyspace. A `route_id` of `None` stands for the whole keyspace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the fields are described with their variants")]
+#[allow(clippy::large_enum_variant, reason = "other commands are as large")]
+pub enum KeyspaceStep {
+    /// Lists it, without routes.
+    Create,
+    /// Lists a route, and [creates](Command::Create) its shards.
+    AddRoute { route: Route, shards: Vec<GroupReport>, spec: NamespaceSpec, initial_commands: Vec<Bytes> },
+    /// Applies [`Command::ChangePlacement`] to the shards whose flag is set, and [`Command::Update`] to the others.
+    Update(Vec<(bool, ShardUpdate)>),
+    /// Orders a route's shards to leave their transaction scope.
+    Drain { route_id: u32 },
+    /// Removes that route, if they have.
+    RemoveDrained { route_id: u32 },
+    /// Deletes the entry, and [removes](Command::Remove) the shards.
+    Remove { route_id: Option<u32>, frees_names: bool },
+    /// Lists the route that this shard has stored, and orders the shard into the route's scope.
+    Adopt { id: GroupId, route: Route },
+}
+
+/// A shard's id, specification and target.
+type ShardUpdate = (GroupId, NamespaceSpec, Option<BTreeSet<String>>);
 
 impl Command {
     /// The only namespace that the command can change, if there is one.
@@ -176,7 +203,7 @@ impl Directory {
         Ok(())
     }
 
-    fn change(&mut self, command: Command, author: &Author) -> Result<(), DirectoryError> {
+    pub(crate) fn change(&mut self, command: Command, author: &Author) -> Result<(), DirectoryError> {
         match command {
             Command::SetRegion { name, jurisdictions } => drop(self.regions.insert(name, Region { jurisdictions })),
             Command::AddNode(newcomer) => {
@@ -212,6 +239,7 @@ impl Directory {
             }
             Command::Succession(id, step) => self.advance_succession(id, step, author)?,
             Command::ReleaseFormerCopies { name } => self.release_former_copies(&name, author)?,
+            Command::Keyspace(name, step) => self.change_keyspace(&name, step, author)?,
             Command::Report(report) => self.record_report(report, author),
             Command::ConfirmErase { id, node, epoch } => self.confirm_erase(id, &node, epoch, author),
             Command::ReportOrphan { id, node, .. } if self.successions.replaced_ids.contains(&id) => self.add_former_holder(id, node)?,
@@ -263,6 +291,9 @@ impl Directory {
         }
         self.successions.pending.keys().for_each(|id| id.put(&mut bytes));
         self.scope_orders.values().for_each(|order| order.put(&mut bytes));
+        if !self.keyspaces.is_empty() {
+            self.keyspaces.put(&mut bytes);
+        }
         concur_core::internal::fnv1a(bytes)
     }
 
@@ -397,7 +428,7 @@ impl Directory {
         }
     }
 
-    fn create(&mut self, group: GroupReport, spec: NamespaceSpec, initial_commands: Vec<Bytes>) -> Result<(), DirectoryError> {
+    pub(crate) fn create(&mut self, group: GroupReport, spec: NamespaceSpec, initial_commands: Vec<Bytes>) -> Result<(), DirectoryError> {
         let id = group.id;
         if self.namespaces.contains_key(&id) || self.removed_ids.contains(&id) {
             return Ok(());
@@ -610,4 +641,14 @@ wire_enum!(Command {
     110 => SetTxnScope { id, scope },
     111 => AdoptTxnScope { id, scope },
     112 => ReportTxnScope { id, version, is_applied },
+    120 => Keyspace(name, step),
+});
+wire_enum!(KeyspaceStep {
+    0 => Create,
+    1 => AddRoute { route, shards, spec, initial_commands },
+    2 => Update(updates),
+    3 => Drain { route_id },
+    4 => RemoveDrained { route_id },
+    5 => Remove { route_id, frees_names },
+    6 => Adopt { id, route },
 });

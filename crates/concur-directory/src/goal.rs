@@ -51,6 +51,12 @@ pub enum Goal<'a> {
     },
     /// Every node that can scrub has done so for the erasure with this id. The others keep their orders.
     KeysScrubbed(u64),
+    /// The keyspace is listed, every shard has confirmed the state of its route, and the removed routes are gone.
+    KeyspaceReady(&'a str),
+    /// The keyspace is ready, and its shards have the specified members.
+    KeyspaceSettled(&'a str),
+    /// The holders have deleted the keyspace's removed shards.
+    KeyspaceRemoved(&'a str),
 }
 
 /// The state of an operation.
@@ -108,13 +114,28 @@ impl Goal<'_> {
                 awaited.map_or(Progress::Done, |node| Progress::Waiting(format!("{node} is deleting its copy")))
             }
             Self::KeysScrubbed(id) => scrub_progress(view, id),
+            Self::KeyspaceReady(name) => keyspace_progress(view, name),
+            Self::KeyspaceSettled(name) => match keyspace_progress(view, name) {
+                Progress::Done => shards_progress(
+                    "move",
+                    shards_of(view, name).filter(|shard| !is_removed(shard)).map(|shard| move_progress(view, shard)),
+                ),
+                progress => progress,
+            },
+            Self::KeyspaceRemoved(name) => {
+                let erasure =
+                    |shard: &NamespaceView| removal_progress(view, &shard.name, shard.id, shard.state == NamespaceState::Abandoned);
+                shards_progress("erase", shards_of(view, name).filter(|shard| is_removed(shard)).map(erasure))
+            }
         }
     }
 
     /// A sentence that says how to withdraw the operation, or why that is impossible.
     pub fn withdrawal(self, view: &ClusterView) -> Option<String> {
         let command = match self {
-            Self::Settled | Self::NamespaceListed(_) | Self::TxnScopeApplied(_) => return None,
+            Self::Settled | Self::NamespaceListed(_) | Self::TxnScopeApplied(_) | Self::KeyspaceReady(_) | Self::KeyspaceSettled(_) => {
+                return None;
+            }
             Self::NodeRebuilt(name) => {
                 return (!view.node(name)?.has_joined).then(|| format!("To withdraw it, start {name} with its old data directory"));
             }
@@ -129,7 +150,7 @@ impl Goal<'_> {
             Self::NamespaceReplaced { name, id } => {
                 return (view.succession(name)?.id == id).then(|| format!("To withdraw it, run `concur namespace cancel {name}`"));
             }
-            Self::NamespaceErased { .. } | Self::CopiesReleased(_) | Self::KeysScrubbed(_) => {
+            Self::NamespaceErased { .. } | Self::CopiesReleased(_) | Self::KeysScrubbed(_) | Self::KeyspaceRemoved(_) => {
                 return Some("It cannot be withdrawn, because the holders delete the data at once".into());
             }
         };
@@ -235,6 +256,41 @@ fn scrub_progress(view: &ClusterView, id: u64) -> Progress {
         None if scrubbing.is_empty() => Progress::Done,
         None => Progress::Waiting(format!("scrubbing the files of {}", scrubbing.join(", "))),
     }
+}
+
+fn keyspace_progress(view: &ClusterView, name: &str) -> Progress {
+    let Some(keyspace) = view.keyspace(name) else { return Progress::Waiting(format!("the directory does not list the keyspace {name}")) };
+    let (ready_count, count) = (keyspace.routes.iter().map(|route| route.ready_count as usize).sum::<usize>(), keyspace.shards().count());
+    let summary = match keyspace.routes.iter().any(|route| route.is_removing) {
+        true => "the removed route is finishing its transactions; see `concur txn list`".into(),
+        false if ready_count == count => return Progress::Done,
+        false => format!("{ready_count} of {count} shards are ready"),
+    };
+    let outage = shards_of(view, name).find_map(|shard| Some(shard.outage.as_ref()?.message.clone()));
+    let missing = || keyspace.shards().find(|shard| view.namespace(shard).is_none()).map(|shard| format!("{shard} is not restored yet"));
+    Progress::Waiting(outage.or_else(missing).into_iter().fold(summary, |summary, reason| format!("{summary}; {reason}")))
+}
+
+/// A keyspace's shards, including those that are being erased.
+fn shards_of<'a>(view: &'a ClusterView, name: &str) -> impl Iterator<Item = &'a NamespaceView> {
+    view.namespaces.iter().filter(move |namespace| crate::keyspace_of_shard(&namespace.name) == Some(name))
+}
+
+fn is_removed(namespace: &NamespaceView) -> bool {
+    matches!(namespace.state, NamespaceState::Erasing | NamespaceState::Abandoned)
+}
+
+/// The first failure of a shard, or else the number of waiting shards with one's reason.
+fn shards_progress(verb: &str, shards: impl Iterator<Item = Progress>) -> Progress {
+    let mut reasons = Vec::new();
+    for progress in shards {
+        match progress {
+            Progress::Done => {}
+            Progress::Waiting(reason) => reasons.push(reason),
+            Progress::Failed(_) => return progress,
+        }
+    }
+    reasons.first().map_or(Progress::Done, |reason| Progress::Waiting(format!("shards left to {verb}: {}; {reason}", reasons.len())))
 }
 
 fn node_wait(node: &NodeView) -> String {

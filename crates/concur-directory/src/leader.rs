@@ -52,6 +52,7 @@ impl LeaderView {
             .chain(placing)
             .chain(listing)
             .chain(directory.seed_orders())
+            .chain(directory.route_removals())
             .map(Operation::execute)
             .chain(change.map(|change| self.propose(change)))
     }

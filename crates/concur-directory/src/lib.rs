@@ -22,6 +22,7 @@
 //! - [`hosting_action`] tells a node when to start or erase its copy of a namespace.
 //! - [`next_change`] and [`next_directory_change`] tell a leader how to bring its group closer to the target.
 //! - [`Erasure`] and [`UnscrubbedCopy`] tell a node when to scrub its files.
+//! - [`Route`] makes namespaces the shards of a keyspace.
 //! - [`Succession`] replaces a namespace that is recovered or restored.
 //! - [`Lineage`] tells a node which peers belong to its own history.
 //! - [`plan_directory_recovery`] replaces a directory that has lost its quorum.
@@ -45,6 +46,7 @@ mod goal;
 #[cfg(feature = "proto")]
 pub mod health;
 mod hosting;
+mod keyspace;
 mod leader;
 mod lineage;
 mod machine;
@@ -60,6 +62,7 @@ pub mod proto;
 mod reconcile;
 mod redaction;
 mod request;
+mod route;
 mod scrub;
 mod spec;
 mod state;
@@ -69,7 +72,7 @@ mod view;
 mod waits;
 mod withdrawal;
 
-pub use admin::{AdminReply, AdminRequest, Environment, NamespaceUpdate};
+pub use admin::{AdminReply, AdminRequest, Environment, KeyspaceChange, NamespaceUpdate};
 pub use agent::{Agent, Job, JobId, LocalNode, Pass};
 #[cfg(feature = "audit-file")]
 pub use audit::{AuditChain, AuditFileError, AuditLogError, VerifiedLog};
@@ -79,7 +82,7 @@ pub use audit::{
 };
 pub use bootstrap::{Applicant, BootstrapRecord, BootstrapStep, EmptyNode, PollReplies, Presence};
 pub use cluster_identity::ClusterIdentity;
-pub use commands::{Command, GroupReport};
+pub use commands::{Command, GroupReport, KeyspaceStep};
 pub use concur_peers::TRANSACTION_LEVEL;
 pub use directory_recovery::{DIRECTORY_HISTORY_MAX, DirectoryRecoveryPlan, DirectoryReport, plan_directory_recovery};
 pub use error::DirectoryError;
@@ -98,13 +101,14 @@ pub use outage::Outage;
 pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
 pub use reconcile::{next_change, next_directory_change};
 pub use request::{DirectoryRequest, NewNamespace, NewNode};
+pub use route::{NewRoute, Route, SHARDS_PER_ROUTE_MAX, keyspace_of_shard};
 pub use spec::{NamespaceSettings, NamespaceSpec, Placement, RegionRule, Survival};
 pub use state::{Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, Region, ScopeOrder, UnscrubbedCopy};
 pub use succession::{
     CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep, SuccessionView, Successions, clock_epoch,
 };
 pub use txn_scope::StoreFate;
-pub use view::{ClusterView, ErasureView, NamespaceState, NamespaceView, NodeView, RegionView};
+pub use view::{ClusterView, ErasureView, KeyspaceView, NamespaceState, NamespaceView, NodeView, RegionView, RouteView};
 
 /// The name of the directory's group. No namespace can have it.
 pub const DIRECTORY_NAME: &str = "@directory";

@@ -7,6 +7,8 @@ use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, Wire};
 
 /// The key of the state without the audit log. Its number is the version of the encoding.
 const STATE_KEY: Bytes = Bytes::from_static(b"directory/2");
+/// The key of the keyspaces. It exists only while there are any.
+const KEYSPACES_KEY: Bytes = Bytes::from_static(b"keyspaces/1");
 /// The key of the listings. It exists only while there are any.
 const LISTINGS_KEY: Bytes = Bytes::from_static(b"node-list/1");
 /// The key of the operators. It is absent until there are any, because earlier releases reject it.
@@ -66,6 +68,7 @@ impl StateMachine for Directory {
 
     fn changes(&mut self) -> Vec<Change> {
         let blocks = self.audit.take_changed_blocks().into_iter().map(|(number, block)| (block_key(number), block));
+        let keyspaces = (self.version > 0 && self.keyspaces.is_empty()).then_some(Change { key: KEYSPACES_KEY, value: None });
         let listings = (self.version > 0 && self.listings.is_empty()).then_some(Change { key: LISTINGS_KEY, value: None });
         let placements = (self.version > 0).then(|| Change { key: PLACEMENTS_KEY, value: self.placements_entry().map(|(_, value)| value) });
         let successions =
@@ -73,6 +76,7 @@ impl StateMachine for Directory {
         blocks
             .chain(self.state_entries())
             .map(|(key, value)| Change { key, value: Some(value) })
+            .chain(keyspaces)
             .chain(listings)
             .chain(placements)
             .chain(successions)
@@ -101,6 +105,8 @@ impl StateMachine for Directory {
                 directory = Self::from_bytes(&value)?;
             } else if key == RECOVERY_KEY {
                 directory.recovery = Wire::from_bytes(&value)?;
+            } else if key == KEYSPACES_KEY {
+                directory.keyspaces = Wire::from_bytes(&value)?;
             } else if key == LISTINGS_KEY {
                 directory.listings = Wire::from_bytes(&value)?;
             } else if key == OPERATORS_KEY {
@@ -140,6 +146,7 @@ impl Directory {
         state
             .into_iter()
             .chain(recovery)
+            .chain((!self.keyspaces.is_empty()).then(|| (KEYSPACES_KEY, self.keyspaces.to_bytes())))
             .chain(listings)
             .chain((self.operators.change_count > 0).then(|| (OPERATORS_KEY, self.operators.to_bytes())))
     }

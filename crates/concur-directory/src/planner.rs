@@ -2,7 +2,7 @@
 //!
 //! A step changes one member of one namespace. Broken rules come first, then absent nodes, then drains, then differences in load. A namespace
 //! that must survive the loss of a region is never moved to voters that would not, and balancing never concentrates voters in fewer regions.
-//! A node's load is the number of its namespaces.
+//! A node's load is the number of its namespaces. Each route of a keyspace is balanced first, because one route may have all the traffic.
 //!
 //! The planner runs on a node's main thread, so it numbers the nodes and works on bit sets.
 
@@ -135,30 +135,32 @@ pub(crate) fn choose_voters(
     current: &BTreeSet<String>,
     availability: &Availability,
 ) -> Result<BTreeSet<String>, DirectoryError> {
-    let Placement::Planned { replicas, survive } = spec.placement else { return Ok(current.clone()) };
+    if spec.placement == Placement::Pinned {
+        return Ok(current.clone());
+    }
     let planner = Planner::new(directory, availability, false);
-    let (current, mut voters) = (planner.set_of(current), NodeSet::MIN);
-    let usable = planner.allowed_nodes(&spec.regions) & (current | planner.receivers());
-    while voters.count_ones() < replicas {
-        let key = |&node: &usize| {
-            let is_last_resort = (planner.short_of_space | planner.learners) & bit(node) != 0;
-            (planner.count_in_region_of(node, voters), current & bit(node) == 0, is_last_resort, planner.loads[node])
-        };
-        let Some(next) = nodes_in(usable & !voters).min_by_key(key) else {
-            let names = if voters == 0 { "none".to_owned() } else { Vec::from_iter(planner.names_of(voters)).join(", ") };
-            return Err(DirectoryError::Impossible(format!(
-                "{replicas} replicas need as many nodes that are active, reachable, in an allowed region and below {NAMESPACES_PER_NODE_MAX} \
-                 namespaces, and those are: {names}; add nodes, or ask for fewer replicas"
-            )));
-        };
-        voters |= bit(next);
-    }
-    if survive == Survival::Region && !planner.survives_region(voters) {
-        return Err(DirectoryError::Impossible(format!(
-            "{replicas} replicas on the usable nodes cannot survive the loss of a region: that takes at least three replicas, in three regions"
-        )));
-    }
-    Ok(planner.names_of(voters))
+    Ok(planner.names_of(planner.choose_voters(spec, planner.set_of(current), &[])?))
+}
+
+/// The voters of each shard of a new route.
+pub(crate) fn choose_shard_voters(
+    directory: &Directory,
+    spec: &NamespaceSpec,
+    shard_count: u32,
+    availability: &Availability,
+) -> Result<Vec<BTreeSet<String>>, DirectoryError> {
+    let mut planner = Planner::new(directory, availability, false);
+    let mut route_loads = vec![0; planner.names.len()];
+    let place_shard = |_| {
+        let voters = planner.choose_voters(spec, 0, &route_loads)?;
+        for node in nodes_in(voters) {
+            planner.loads[node] += 1;
+            route_loads[node] += 1;
+        }
+        planner.rank_nodes();
+        Ok(planner.names_of(voters))
+    };
+    (0..shard_count).map(place_shard).collect()
 }
 
 /// A set of nodes, by their numbers. It has room for twice the limit, because members of pinned namespaces become nodes unconditionally.
@@ -182,13 +184,15 @@ enum Phase {
     BrokenRule,
     Absence,
     Drain,
+    /// Balancing of the shards of one route.
+    Route,
     /// Balancing that relieves only the nodes above the mean load. It goes first, so that few namespaces move twice.
     Overload,
     Balance,
 }
 
 /// The phases, most urgent first.
-const PHASES: [Phase; 5] = [Phase::BrokenRule, Phase::Absence, Phase::Drain, Phase::Overload, Phase::Balance];
+const PHASES: [Phase; 6] = [Phase::BrokenRule, Phase::Absence, Phase::Drain, Phase::Route, Phase::Overload, Phase::Balance];
 
 #[derive(Debug, Clone, Copy)]
 enum Reason {
@@ -197,6 +201,7 @@ enum Reason {
     /// This voter must leave.
     Unfit(usize),
     Load(usize, usize),
+    RouteLoad(usize, usize),
 }
 
 struct Step {
@@ -216,6 +221,8 @@ struct Group<'a> {
     allowed: NodeSet,
     diverged: NodeSet,
     lacks_quorum: bool,
+    /// The number of a shard's route.
+    route: Option<usize>,
 }
 
 impl Group<'_> {
@@ -237,6 +244,8 @@ struct Planner<'a> {
     /// For each node, the nodes of its region.
     neighbours: Vec<NodeSet>,
     loads: Vec<usize>,
+    /// For each route, the number of its shards on each node.
+    route_loads: Vec<Vec<usize>>,
     nodes_by_region: BTreeMap<&'a str, NodeSet>,
     nodes_by_jurisdiction: BTreeMap<&'a str, NodeSet>,
     unreachable: NodeSet,
@@ -280,7 +289,7 @@ impl<'a> Planner<'a> {
         planner.learners = planner.set_of(directory.learner_nodes());
         let rebuilt = planner.set_of(nodes().filter(|(_, node)| node.lost_incarnation.is_some()).map(|(name, _)| name));
         planner.loads = vec![0; planner.names.len()];
-        let mut transfers = planner.loads.clone();
+        let (mut transfers, mut routes) = (planner.loads.clone(), BTreeMap::new());
         for (id, namespace) in directory.live_namespaces() {
             let members = |has_role: fn(Role) -> bool| {
                 planner.set_of(namespace.configuration.members.iter().filter(|member| has_role(member.role)).map(|member| &member.name))
@@ -292,7 +301,13 @@ impl<'a> Planner<'a> {
                 planner.set_of(namespace.holders.iter().filter(|(_, holder)| **holder == Holder::Diverged).map(|(name, _)| name));
             nodes_in(planner.set_of(transfer_nodes(directory, availability, id))).for_each(|node| transfers[node] += 1);
             nodes_in(voters).for_each(|node| planner.loads[node] += 1);
+            let route = directory.route_key(&namespace.name).map(|key| *routes.entry(key).or_insert(planner.route_loads.len()));
+            if let Some(route) = route {
+                planner.route_loads.resize_with(routes.len(), || vec![0; transfers.len()]);
+                nodes_in(voters).for_each(|node| planner.route_loads[route][node] += 1);
+            }
             planner.groups.push(Group {
+                route,
                 id,
                 namespace,
                 voters,
@@ -306,6 +321,32 @@ impl<'a> Planner<'a> {
         planner.busy = (0..transfers.len()).filter(|&node| is_paced && transfers[node] >= TRANSFERS_PER_NODE_MAX).map(bit).sum();
         planner.rank_nodes();
         planner
+    }
+
+    fn choose_voters(&self, spec: &NamespaceSpec, current: NodeSet, route_loads: &[usize]) -> Result<NodeSet, DirectoryError> {
+        let Placement::Planned { replicas, survive } = spec.placement else { return Ok(current) };
+        let mut voters = NodeSet::MIN;
+        let usable = self.allowed_nodes(&spec.regions) & (current | self.receivers());
+        while voters.count_ones() < replicas {
+            let key = |&node: &usize| {
+                let is_last_resort = (self.short_of_space | self.learners) & bit(node) != 0;
+                (self.count_in_region_of(node, voters), current & bit(node) == 0, is_last_resort, route_loads.get(node), self.loads[node])
+            };
+            let Some(next) = nodes_in(usable & !voters).min_by_key(key) else {
+                let names = if voters == 0 { "none".to_owned() } else { Vec::from_iter(self.names_of(voters)).join(", ") };
+                return Err(DirectoryError::Impossible(format!(
+                    "{replicas} replicas need as many nodes that are active, reachable, in an allowed region and below {NAMESPACES_PER_NODE_MAX} \
+                 namespaces, and those are: {names}; add nodes, or ask for fewer replicas"
+                )));
+            };
+            voters |= bit(next);
+        }
+        if survive == Survival::Region && !self.survives_region(voters) {
+            return Err(DirectoryError::Impossible(format!(
+                "{replicas} replicas on the usable nodes cannot survive the loss of a region: that takes at least three replicas, in three regions"
+            )));
+        }
+        Ok(voters)
     }
 
     fn rank_nodes(&mut self) {
@@ -324,8 +365,10 @@ impl<'a> Planner<'a> {
             let Some(step) = self.step(group, phase).filter(|_| moves.len() < PLAN_STEPS_MAX) else { continue };
             moves.push(self.describe(group, &step));
             self.groups[index].voters = group.voters_after(step.from, step.to);
-            step.from.into_iter().for_each(|node| self.loads[node] -= 1);
-            step.to.into_iter().for_each(|node| self.loads[node] += 1);
+            for loads in self.groups[index].route.map(|route| &mut self.route_loads[route]).into_iter().chain([&mut self.loads]) {
+                step.from.into_iter().for_each(|node| loads[node] -= 1);
+                step.to.into_iter().for_each(|node| loads[node] += 1);
+            }
             self.rank_nodes();
         }
         moves.len() > initial_count
@@ -363,7 +406,9 @@ impl<'a> Planner<'a> {
                 replace_any(self.out_of_space & group.newcomers).filter(|step| step.to.map_or(0, bit) & self.short_of_space == 0)
             }),
             Phase::Drain => replace_any(self.draining),
-            Phase::Overload | Phase::Balance if is_moving => None,
+            // A move briefly needs every member, and balance is not worth the risk.
+            _ if is_moving || group.voters & self.unreachable != 0 || group.lacks_quorum => None,
+            Phase::Route => self.balance_route(group),
             Phase::Overload => self.balance(group, self.mean_load + 1),
             Phase::Balance => self.balance(group, 0),
         }
@@ -401,7 +446,15 @@ impl<'a> Planner<'a> {
             let (is_in, crowding) = (|set: NodeSet| set & bit(node) != 0, self.count_in_region_of(node, group.voters));
             let required_spread = if survive == Survival::Region { crowding } else { 0 };
             let is_lost = is_in(!group.allowed | self.absent);
-            (is_lost, required_spread, is_in(self.unreachable), is_in(self.leaving | self.draining), crowding, self.loads[node])
+            (
+                is_lost,
+                required_spread,
+                is_in(self.unreachable),
+                is_in(self.leaving | self.draining),
+                crowding,
+                self.route_load(group, node),
+                self.loads[node],
+            )
         };
         Step { from: nodes_in(group.voters).max_by_key(key), to: None, reason: Reason::ReplicaCount }
     }
@@ -415,6 +468,7 @@ impl<'a> Planner<'a> {
                 self.count_in_region_of(node, staying),
                 is_in(self.short_of_space),
                 is_in(self.learners),
+                self.route_load(group, node),
                 self.loads[node],
                 is_in(self.busy),
             )
@@ -432,24 +486,41 @@ impl<'a> Planner<'a> {
 
     /// Moves a voter with at least `load_min` to a node whose load is lower by more than a tenth, and by more than one namespace.
     fn balance(&self, group: &Group<'_>, load_min: usize) -> Option<Step> {
-        // A move briefly needs every member, and balance is not worth the risk.
-        if group.voters & self.unreachable != 0 || group.lacks_quorum {
-            return None;
-        }
         let candidates = self.candidates(group) & !(self.busy | self.short_of_space | self.learners);
         let best_pair = |from: usize| {
             let is_worthwhile = |to: &usize| {
                 let difference = self.loads[from].saturating_sub(self.loads[*to]);
                 difference > 1 && 10 * difference > self.loads[from]
             };
-            let staying = group.voters & !bit(from);
-            let keeps_spread = |to: &usize| self.count_in_region_of(*to, staying) <= self.count_in_region_of(from, staying);
+            let keeps_route_balance = |to: usize| group.route.is_none() || self.route_load(group, to) < self.route_load(group, from);
             let mut receivers = self.receivers_by_load.iter().copied().take_while(is_worthwhile);
-            receivers.find(|to| candidates & bit(*to) != 0 && keeps_spread(to)).map(|to| (from, to))
+            receivers
+                .find(|to| candidates & bit(*to) != 0 && self.keeps_spread(group, from, *to) && keeps_route_balance(*to))
+                .map(|to| (from, to))
         };
         let pairs = nodes_in(group.voters & !self.busy).filter(|&from| self.loads[from] >= load_min).filter_map(best_pair);
         let (from, to) = pairs.min_by_key(|&(from, to)| (self.loads[to], Reverse(self.loads[from])))?;
         Some(Step { from: Some(from), to: Some(to), reason: Reason::Load(from, to) })
+    }
+
+    /// Moves a shard to a node that has at least two fewer of its route. Busy nodes are awaited, so that few shards move twice.
+    fn balance_route(&self, group: &Group<'_>) -> Option<Step> {
+        let (loads, candidates) = (&self.route_loads[group.route?], self.candidates(group) & !(self.short_of_space | self.learners));
+        let is_busy = |(from, to): (usize, usize)| self.busy & (bit(from) | bit(to)) != 0;
+        let pairs = nodes_in(group.voters).flat_map(|from| nodes_in(candidates).map(move |to| (from, to)));
+        let pairs = pairs.filter(|&(from, to)| loads[from] > loads[to] + 1 && self.keeps_spread(group, from, to));
+        let (from, to) = pairs.min_by_key(|&(from, to)| (loads[to], Reverse(loads[from]), is_busy((from, to)), self.loads[to]))?;
+        (!is_busy((from, to))).then_some(Step { from: Some(from), to: Some(to), reason: Reason::RouteLoad(from, to) })
+    }
+
+    fn route_load(&self, group: &Group<'_>, node: usize) -> usize {
+        group.route.map_or(0, |route| self.route_loads[route][node])
+    }
+
+    /// Whether a move leaves the voters in at least as many regions.
+    fn keeps_spread(&self, group: &Group<'_>, from: usize, to: usize) -> bool {
+        let staying = group.voters & !bit(from);
+        self.count_in_region_of(to, staying) <= self.count_in_region_of(from, staying)
     }
 
     fn describe(&self, group: &Group<'_>, step: &Step) -> PlannedMove {
@@ -475,6 +546,10 @@ impl<'a> Planner<'a> {
                 ];
                 let cause = causes.into_iter().find(|(set, _)| set & bit(node) != 0).map_or("unreachable", |(_, cause)| cause);
                 format!("{} is {cause}", self.names[node])
+            }
+            Reason::RouteLoad(from, to) => {
+                let [from_load, to_load] = [from, to].map(|node| self.route_load(group, node));
+                format!("{} has {from_load} shards of its route, and {} has {to_load}", self.names[from], self.names[to])
             }
             Reason::Load(from, to) => {
                 format!("{} has {} namespaces, and {} has {}", self.names[from], self.loads[from], self.names[to], self.loads[to])

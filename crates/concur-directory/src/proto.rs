@@ -3,9 +3,11 @@
 mod audit;
 mod cluster;
 mod configuration;
+mod keyspace;
 mod requests;
 
 pub use configuration::{change_reason, configuration_from_proto, configuration_to_proto};
+pub use keyspace::route_to_proto;
 pub use requests::{creation_to_proto, update_to_proto};
 
 use crate::{DirectoryError, NamespaceSettings, RegionRule, Survival};

@@ -30,6 +30,7 @@ impl AdminReply {
         directory.successions.pending.retain(|_, succession| succession.predecessor == Some(id));
         directory.namespaces.retain(|other, _| *other == id || directory.successions.replaced_ids.contains(other));
         directory.erasures.retain(|_, erasure| erasure.group == id);
+        directory.keyspaces.retain(|keyspace, _| crate::keyspace_of_shard(&name) == Some(keyspace));
         directory.removed_ids.clear();
         directory.nodes.retain(|name, node| {
             node.unscrubbed_copies.retain(|other, _| *other == id);

@@ -1,6 +1,6 @@
 //! [`DirectoryRequest`] is the form in which programs build requests to the directory.
 
-use crate::{AdminRequest, NamespaceSettings, NamespaceSpec, NamespaceUpdate, Placement, RegionRule};
+use crate::{AdminRequest, KeyspaceChange, NamespaceSettings, NamespaceSpec, NamespaceUpdate, Placement, RegionRule};
 use concur_core::GroupId;
 use concur_peers::{FIRST_STRATEGIES, Newcomer};
 
@@ -136,6 +136,11 @@ impl DirectoryRequest {
         Self::new(AdminRequest::SetTxnScope { name: name.into(), scope })
     }
 
+    /// Creates, changes or removes a keyspace.
+    pub fn change_keyspace(name: impl Into<String>, change: KeyspaceChange) -> Self {
+        Self::new(AdminRequest::ChangeKeyspace { name: name.into(), change, seed: 0 })
+    }
+
     /// Removes a namespace and erases its data. With `force`, its name is free at once, and unreachable nodes erase it when they return.
     pub fn remove_namespace(name: impl Into<String>, force: bool) -> Self {
         Self::new(AdminRequest::RemoveNamespace { name: name.into(), force })
@@ -199,8 +204,10 @@ impl DirectoryRequest {
     /// The request as it is sent, and whether it is a dry run. A new namespace gets `random_id`.
     #[doc(hidden)]
     pub fn into_parts(mut self, random_id: u64) -> (AdminRequest, bool) {
-        if let AdminRequest::CreateNamespace { id, .. } | AdminRequest::RecoverNamespace { id, .. } = &mut self.request {
-            *id = GroupId(random_id);
+        match &mut self.request {
+            AdminRequest::CreateNamespace { id, .. } | AdminRequest::RecoverNamespace { id, .. } => *id = GroupId(random_id),
+            AdminRequest::ChangeKeyspace { seed, .. } => *seed = random_id,
+            _ => {}
         }
         (self.request, self.is_dry_run)
     }

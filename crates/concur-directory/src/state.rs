@@ -1,6 +1,6 @@
 //! The directory's replicated state.
 
-use crate::{AuditLog, NamespaceSpec, Operators, Placement, RegionRule, Successions};
+use crate::{AuditLog, NamespaceSpec, Operators, Placement, RegionRule, Route, Successions};
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId, Malformed, Reader, Wire, wire_enum, wire_struct};
 use concur_peers::{Configuration, Newcomer, Role};
@@ -33,6 +33,8 @@ pub struct Directory {
     pub successions: Successions,
     /// The stores' transaction scopes. The directory's encoding omits them, because earlier releases decode it.
     pub(crate) scope_orders: BTreeMap<GroupId, ScopeOrder>,
+    /// Each keyspace's routes, in key order. The directory's encoding omits them, because earlier releases decode it.
+    pub(crate) keyspaces: BTreeMap<String, Vec<Route>>,
     /// The operators. The directory's encoding omits them, because clients receive it.
     pub operators: Operators,
     /// The audit log. The directory's encoding omits it, because it is stored in blocks and read in pages.
@@ -368,6 +370,7 @@ impl Wire for Directory {
             previous_placements: _,
             listings: _,
             scope_orders: _,
+            keyspaces: _,
         } = self;
         version.put(out);
         regions.put(out);

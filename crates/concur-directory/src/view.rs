@@ -2,8 +2,10 @@
 
 use crate::waits::Waits;
 use crate::{
-    AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, PlannedMove, SuccessionView,
+    AdminReply, Holder, Lifecycle, Namespace, NamespaceSettings, NamespaceSpec, Node, NodeState, Outage, PlannedMove, RegionRule,
+    SuccessionView,
 };
+use bytes::Bytes;
 use concur_core::internal::fnv1a;
 use concur_core::{GroupId, Wire};
 use std::collections::BTreeMap;
@@ -32,6 +34,34 @@ pub struct ClusterView {
     pub erasures: Vec<ErasureView>,
     /// The recoveries and restores of namespaces that have not switched the name yet.
     pub successions: Vec<SuccessionView>,
+    /// The keyspaces. Their shards are among the namespaces.
+    pub keyspaces: Vec<KeyspaceView>,
+}
+
+/// A keyspace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyspaceView {
+    /// Its name.
+    pub name: String,
+    /// Its routes, in key order.
+    pub routes: Vec<RouteView>,
+}
+
+/// A route of a keyspace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RouteView {
+    /// The prefix of its keys.
+    pub prefix: Bytes,
+    /// The namespaces of its shards, by index. Some may be missing during a restore.
+    pub shards: Vec<String>,
+    /// The regions in which they may be.
+    pub regions: RegionRule,
+    /// The number of shards that have started, and have confirmed the route's present state.
+    pub ready_count: u32,
+    /// Whether its shards are finishing their transactions, after which they are erased.
+    pub is_removing: bool,
 }
 
 /// An erasure of keys that has not completed.
@@ -150,6 +180,8 @@ pub struct NamespaceView {
     pub txn_scope: Option<String>,
     /// Whether it is still joining that scope, or leaving its last one.
     pub is_txn_scope_pending: bool,
+    /// The keyspace of which it is a shard.
+    pub keyspace: Option<String>,
 }
 
 /// A namespace's stage of life.
@@ -177,6 +209,11 @@ impl ClusterView {
     /// The namespace that has this name, unless it is abandoned.
     pub fn namespace(&self, name: &str) -> Option<&NamespaceView> {
         self.namespaces.iter().find(|namespace| namespace.name == name && namespace.state != NamespaceState::Abandoned)
+    }
+
+    /// The keyspace that has this name.
+    pub fn keyspace(&self, name: &str) -> Option<&KeyspaceView> {
+        self.keyspaces.iter().find(|keyspace| keyspace.name == name)
     }
 
     /// The pending recovery or restore of the namespace with this name.
@@ -245,6 +282,23 @@ impl ClusterView {
     pub fn is_settled(&self, namespace: &str) -> bool {
         let has_no_move = |id| self.moves.iter().all(|planned_move| planned_move.id != id);
         self.namespace(namespace).is_some_and(|namespace| namespace.state == NamespaceState::Ready && has_no_move(namespace.id))
+    }
+}
+
+impl KeyspaceView {
+    /// The namespaces of all its shards.
+    pub fn shards(&self) -> impl Iterator<Item = &str> {
+        self.routes.iter().flat_map(|route| &route.shards).map(String::as_str)
+    }
+
+    /// The route that has this prefix.
+    pub fn route(&self, prefix: &[u8]) -> Option<&RouteView> {
+        self.routes.iter().find(|route| route.prefix == prefix)
+    }
+
+    /// The transaction scope of its shards.
+    pub fn txn_scope(&self) -> String {
+        format!("{}{}", crate::route::SCOPE_PREFIX, self.name)
     }
 }
 
@@ -328,6 +382,7 @@ impl AdminReply {
                 is_protected: namespace.is_protected,
                 txn_scope: directory.txn_scope(id).map(String::from),
                 is_txn_scope_pending: directory.is_txn_scope_pending(id),
+                keyspace: directory.keyspace_of(name).map(String::from),
             }
         };
         // A replaced group is shown as a part of its successor.
@@ -369,6 +424,7 @@ impl AdminReply {
         let regions = directory.regions.iter();
         ClusterView {
             successions,
+            keyspaces: directory.keyspace_views(),
             has_directory: !directory_members.members.is_empty(),
             is_stale: *is_stale,
             regions: regions

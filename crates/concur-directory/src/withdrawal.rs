@@ -33,6 +33,7 @@ impl Directory {
             }
             // Removing a successor would erase the former copies too.
             Lifecycle::Creating(_) if namespace.configuration.history.0 > 0 => None,
+            _ if self.route_of(&namespace.name).is_some() => None,
             Lifecycle::Creating(_) => Some(format!("concur namespace remove {} --force", namespace.name)),
             _ => {
                 let is_withdrawable = |(spec, voters): &(_, _)| !namespace.is_ordered_to(spec, voters);

@@ -56,7 +56,7 @@ pub(crate) fn is_gateway_path(path: &str) -> bool {
 
 /// Whether a path belongs to the JSON form of `concur.admin.v1.Admin`.
 pub fn is_admin_api_path(path: &str) -> bool {
-    path.starts_with("/v3/concur/admin/")
+    path.starts_with("/v3/concur/admin/") || path == "/v3/concur/keyspace/locate"
 }
 
 /// Whether a browser or a proxy has sent a request for somebody else, whom the connection's certificate does not identify.

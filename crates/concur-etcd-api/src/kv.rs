@@ -71,6 +71,9 @@ impl Etcd {
         let level = read_level(freshness != Freshness::Strong);
         convert::check_range(&request).map_err(kv_error_status)?;
         let query = convert::range(request).map_err(kv_error_status)?;
+        // `etcdctl endpoint health` reads this key.
+        let is_health_check = || query.key == "health" && query.range_end.is_empty();
+        self.check_shard(|shard| if is_health_check() { Ok(()) } else { shard.check_range(&query.key, &query.range_end) })?;
         let (meter, summary) = (self.meter(head.metadata().as_ref()), ReadSummary::of(&query));
         if let Some(read_metadata) = &read_metadata {
             self.wait_for_level(read_metadata, freshness, &context).await?;

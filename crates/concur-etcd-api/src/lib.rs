@@ -69,6 +69,7 @@ use crate::metrics::Metrics;
 use bytes::Bytes;
 use concur_core::{Footprint, GroupId, Wire};
 use concur_http::scheduling::connection_id;
+use concur_kv::keyspace::{ForeignKey, ShardAssignment};
 use concur_kv::{Answer, Command, Oversized, Query, RESPONSE_BYTES_MAX, Reply, Revision};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::{Authenticator, TokenScope};
@@ -187,6 +188,10 @@ impl Etcd {
         self.hosting.as_ref().map(|hosting| RequestMeter::start(&hosting.group, headers))
     }
 
+    fn check_shard(&self, check: impl FnOnce(&ShardAssignment) -> Result<(), ForeignKey>) -> Result<(), Status> {
+        self.hosting.as_ref().map_or(Ok(()), |hosting| hosting.access.namespaces.check_shard(&hosting.group, check))
+    }
+
     fn is_per_key(&self) -> bool {
         self.store.serving_state().is_per_key()
     }
@@ -221,6 +226,7 @@ impl Etcd {
 
     fn encode(&self, command: &Command, context: &RequestContext) -> Result<Bytes, Status> {
         concur_kv::check(command, self.limits.txn_ops_max).map_err(kv_error_status)?;
+        self.check_shard(|shard| shard.check_command(command))?;
         let bytes = command.to_bytes_as(&context.account);
         if bytes.len() > self.limits.request_bytes_max { Err(errors::REQUEST_TOO_LARGE.into()) } else { Ok(bytes) }
     }
@@ -244,6 +250,7 @@ impl Etcd {
         level: Level,
         context: &RequestContext,
     ) -> Result<Result<Answer, Oversized>, Status> {
+        self.check_shard(|shard| shard.check_query(&query))?;
         if level == Level::Strong && self.is_per_key() {
             return Box::pin(self.query_per_key(query, context)).await;
         }

@@ -344,6 +344,7 @@ impl Caller {
         }
         let footprint = if self.etcd.is_per_key() { Footprint::read(name.clone()) } else { txn.footprint() };
         let (account, query) = (context.account.clone(), Query::Txn(txn));
+        self.etcd.check_shard(|shard| shard.check_query(&query))?;
         let read = move |kv: &concur_kv::Kv| kv.serve_query_with_limit(&account, &query, RESPONSE_BYTES_MAX);
         let (answer, epoch) = self.etcd.store.read_with_epoch(footprint, context.deadline, read).await.map_err(rejection_status)?;
         match answer.map_err(crate::oversized_status)? {

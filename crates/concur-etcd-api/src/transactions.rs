@@ -140,6 +140,7 @@ impl Etcd {
         respond: impl FnOnce(CrossReply) -> Result<T, Status>,
     ) -> CallResult<T> {
         let (context, (store, directory)) = (self.authorize_request(Call::Txn, head).await?, self.transaction_store()?);
+        self.check_shard(|shard| command.check_shard(shard))?;
         let (meter, bytes) = (self.meter(head.metadata().as_ref()), store.admit(directory, &context.account, &command).await?);
         if bytes.len() > self.limits.request_bytes_max {
             return Err(errors::REQUEST_TOO_LARGE.into());

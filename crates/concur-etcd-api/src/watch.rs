@@ -78,6 +78,11 @@ impl Etcd {
         Ok(Response::new(WatchResponseStream(receiver)))
     }
 
+    async fn admit_watch(&self, credentials: &Credentials, request: &WatchCreateRequest) -> Result<concur_kv::Account, Status> {
+        self.check_shard(|shard| shard.check_range(&request.key, &request.range_end))?;
+        Ok(self.reauthenticate(Call::Watch, credentials).await?.account)
+    }
+
     async fn read_requests(self, stream: StreamId, credentials: Credentials, mut requests: Streaming<PbRequest>, mut backlog: Backlog) {
         loop {
             // Apply backpressure until the client has read its responses.
@@ -99,8 +104,8 @@ impl Etcd {
                 }
             };
             let action = match request.request_union {
-                Some(RequestUnion::CreateRequest(create_request)) => match self.reauthenticate(Call::Watch, &credentials).await {
-                    Ok(context) => WatchAction::Create(WatchSpec { account: context.account, ..to_watch_spec(create_request) }),
+                Some(RequestUnion::CreateRequest(create_request)) => match self.admit_watch(&credentials, &create_request).await {
+                    Ok(account) => WatchAction::Create(WatchSpec { account, ..to_watch_spec(create_request) }),
                     Err(status) => WatchAction::Create(WatchSpec {
                         auth_error: Some(errors::format_cancel_reason(&status)),
                         ..to_watch_spec(create_request)

@@ -60,7 +60,7 @@ pub(crate) fn applied_version(store: &StoreHandle) -> AuthVersion {
 }
 
 /// Calls `read_fn` with a store's users. Afterwards the store's auth cache is at least as recent as they were.
-pub(crate) async fn read_auth<T: Send + 'static>(
+pub async fn read_auth<T: Send + 'static>(
     store: &StoreHandle,
     level: Level,
     timeout: Duration,

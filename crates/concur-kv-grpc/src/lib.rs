@@ -10,6 +10,7 @@ mod backups;
 pub mod chunked_body;
 mod credentials;
 mod identification;
+mod keyspaces;
 mod login;
 mod metadata;
 mod namespaces;
@@ -22,7 +23,7 @@ mod status;
 mod transaction_duties;
 mod transactions;
 
-pub use access_control::{AccessControl, ConfiguredSuperusers, is_auth_enabled};
+pub use access_control::{AccessControl, ConfiguredSuperusers, is_auth_enabled, read_auth};
 pub use access_log::AccessLog;
 pub use authorization::{AdminScope, Caller};
 pub use backups::{BackupDestination, BackupRecorder};

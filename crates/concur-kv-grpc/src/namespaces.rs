@@ -102,13 +102,7 @@ impl Namespaces {
             return self.configured_locations.iter().find(|location| location.namespace == name).cloned();
         };
         let (id, namespace) = if name == PRIMARY_ALIAS { directory.primary_namespace() } else { directory.namespace(name) }?;
-        let members = namespace.configuration.members.iter().filter_map(|member| {
-            let (node, is_voter) = (directory.nodes.get(&member.name)?, member.role.votes());
-            Some(MemberLocation { name: member.name.clone(), region: node.region.clone(), client_url: url_of(&node.client), is_voter })
-        });
-        let mut members: Vec<_> = members.collect();
-        members.sort_by_key(|member| !member.is_voter);
-        (namespace.lifecycle == Lifecycle::Ready).then(|| LocateResponse { namespace: namespace.name.clone(), namespace_id: id.0, members })
+        location_of(directory, id, namespace)
     }
 
     /// The rejection that sends a client to a namespace's members.
@@ -154,6 +148,16 @@ pub fn planned_members_message(name: &str) -> String {
     format!(
         "the planner chooses the members of `{name}`: use `concur node drain`, or pin them with `concur namespace set {name} --members`"
     )
+}
+
+pub(crate) fn location_of(directory: &Directory, id: GroupId, namespace: &Namespace) -> Option<LocateResponse> {
+    let members = namespace.configuration.members.iter().filter_map(|member| {
+        let (node, is_voter) = (directory.nodes.get(&member.name)?, member.role.votes());
+        Some(MemberLocation { name: member.name.clone(), region: node.region.clone(), client_url: url_of(&node.client), is_voter })
+    });
+    let mut members: Vec<_> = members.collect();
+    members.sort_by_key(|member| !member.is_voter);
+    (namespace.lifecycle == Lifecycle::Ready).then(|| LocateResponse { namespace: namespace.name.clone(), namespace_id: id.0, members })
 }
 
 fn configured_locations(config: &NodeConfig) -> Vec<LocateResponse> {

@@ -1,9 +1,10 @@
-//! The node's task for the stores that it leads: it applies their transaction scopes, and carries their resolvers' inquiries.
+//! The node's task for the stores that it leads: it applies their scopes and shard assignments, and carries their resolvers' inquiries.
 
 use crate::access_control::AccessControl;
+use crate::keyspaces::listed_assignment;
 use crate::transactions::{TransactionStore, answer_inquiry};
 use concur_core::GroupId;
-use concur_directory::{Command, TRANSACTION_LEVEL};
+use concur_directory::{Command, Directory, TRANSACTION_LEVEL};
 use concur_kv::cross_txn::{CrossCommand, CrossStatus, Inquiry};
 use concur_kv_service::StoreHandle;
 use concur_node::handle::Level;
@@ -45,7 +46,9 @@ impl Jobs {
         let (state, directory) = (group.service::<StoreHandle>()?.serving_state(), &access.namespaces.directory);
         state.identity().filter(|identity| identity.member == state.leader())?;
         let (copy, mut duties) = (directory.local_copy()?, state.transaction_duties());
-        let needs_scope = copy.is_txn_scope_pending(group.id) || !has_scope(&duties.status, copy.txn_scope(group.id));
+        let needs_scope = copy.is_txn_scope_pending(group.id)
+            || !has_scope(&duties.status, copy.txn_scope(group.id))
+            || shard_adoption(&copy, group.id, &duties.status).is_some();
         if !needs_scope && duties.status.is_drained() {
             return None;
         }
@@ -68,10 +71,26 @@ fn has_scope(status: &CrossStatus, scope: Option<&str>) -> bool {
     status.scope.as_deref() == scope && (scope.is_some() || status.is_drained())
 }
 
+fn shard_adoption(directory: &Directory, id: GroupId, status: &CrossStatus) -> Option<Command> {
+    status.shard.as_ref().and_then(|shard| directory.shard_adoption(id, &shard.prefix, shard.count))
+}
+
 /// Carries out the directory's order, and reports the result. Both reads need a quorum, because this node may have been deposed.
 async fn apply_scope(store: TransactionStore, directory: DirectoryHandle) -> Option<()> {
     let (copy, id) = (directory.current_copy().await?, store.id.group);
     let mut status = store.status(Level::Strong).await.ok()?;
+    let name = &copy.namespaces.get(&id)?.name;
+    // A shard's copy under another name first drops its assignment.
+    if status.shard.as_ref().is_some_and(|shard| shard.namespace != *name) {
+        return None;
+    }
+    if let Some(adoption) = shard_adoption(&copy, id, &status) {
+        return directory.report(adoption, TRANSACTION_LEVEL).await.then_some(());
+    }
+    if let Some(shard) = listed_assignment(&copy, name).filter(|shard| status.shard.as_deref() != Some(shard)) {
+        store.execute(&CrossCommand::SetShard { shard: Some(shard) }).await.ok()?;
+        status = store.status(Level::Eventual).await.ok()?;
+    }
     let Some(order) = copy.scope_order(id) else {
         let adoption = (!status.is_drained()).then_some(Command::AdoptTxnScope { id, scope: status.scope })?;
         return directory.report(adoption, TRANSACTION_LEVEL).await.then_some(());
@@ -81,6 +100,8 @@ async fn apply_scope(store: TransactionStore, directory: DirectoryHandle) -> Opt
         status = store.status(Level::Eventual).await.ok()?;
     }
     let is_applied = has_scope(&status, order.scope.as_deref());
+    // Otherwise this job would repeat until the store's next tick.
+    store.handle.serving_state().transaction_duties().status = status;
     if is_applied == copy.is_txn_scope_pending(id) {
         directory.report(Command::ReportTxnScope { id, version: order.version, is_applied }, TRANSACTION_LEVEL).await;
     }

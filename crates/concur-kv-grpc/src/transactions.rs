@@ -21,7 +21,7 @@ use tonic::Status;
 pub struct TransactionStore {
     /// Its id in transactions.
     pub id: StoreId,
-    handle: StoreHandle,
+    pub(crate) handle: StoreHandle,
     timeout: Duration,
 }
 

@@ -45,6 +45,10 @@ impl ResolverTask {
                 }
             }
             duties.inquiries.truncate(INQUIRIES_MAX);
+            // A shard that was restored under another name is an ordinary store, even in a cluster without a directory.
+            if duties.status.shard.as_ref().is_some_and(|shard| shard.namespace != local.name()) {
+                local.propose_urgently(CrossCommand::SetShard { shard: None }.encode(&Account::Node, store));
+            }
         }
     }
 }

@@ -4,6 +4,7 @@
 use crate::auth::AuthCommand;
 use crate::command::{Command, FORMAT, Query, Txn};
 use crate::cost::KEY_NS;
+use crate::cross_txn::CrossCommand;
 use crate::{Kv, KvError};
 use bytes::Bytes;
 use concur_core::Wire;
@@ -25,8 +26,12 @@ impl Kv {
     /// # Errors
     ///
     /// [`KvError::TooManyOps`] if a transaction would take too long, and [`KvError::NoSpace`] at the limit on users and roles, or on alarms.
+    /// [`KvError::PermissionDenied`] if the store is a shard, and the command names a foreign key.
     #[doc(hidden)]
     pub fn check_limits(&self, encoded: &Bytes) -> Result<(), KvError> {
+        if self.has_foreign_key(encoded) {
+            return Err(KvError::PermissionDenied);
+        }
         // Most commands are puts and deletes, which need not be decoded.
         if matches!(encoded[..], [FORMAT, 0 | 1, ..]) {
             return Ok(());
@@ -48,6 +53,17 @@ impl Kv {
         };
         // A rejection must not reveal the size of a range to a user who may not read it. Applying the command rejects that user.
         if result.is_err() && self.auth.is_enabled() && self.authorise(account, command).is_err() { Ok(()) } else { result }
+    }
+
+    /// Frontends check this first, with a clearer error. This check also covers embedding programs, and shards that the directory does not
+    /// list yet.
+    fn has_foreign_key(&self, encoded: &Bytes) -> bool {
+        let Some(shard) = self.cross.shard() else { return false };
+        let result = match Command::from_bytes(encoded) {
+            Ok(command) => shard.check_command(&command),
+            Err(_) => CrossCommand::decode(encoded).map_or(Ok(()), |(_, _, command)| command.check_shard(shard)),
+        };
+        result.is_err()
     }
 
     pub(crate) fn check_txn_cost(&self, txn: &Txn) -> Result<(), KvError> {

@@ -48,6 +48,7 @@ mod history;
 mod incremental_apply;
 mod index;
 mod job;
+pub mod keyspace;
 mod kv;
 mod last_erasure;
 mod lease;

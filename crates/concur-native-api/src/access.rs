@@ -104,6 +104,10 @@ impl NativeFrontend {
         if CrossCommand::is_encoded(&command) {
             return Box::pin(self.transaction_command(group, credentials, &command)).await;
         }
+        self.shared
+            .access
+            .namespaces
+            .check_shard(group, |shard| Command::from_bytes(&command).map_or(Ok(()), |command| shard.check_command(&command)))?;
         if let Some(command) = decode_administrative(&command) {
             Box::pin(self.authorize_administrative(group, credentials, command)).await?;
         }
@@ -115,6 +119,7 @@ impl NativeFrontend {
         let account = self.shared.access.identify(group, credentials).await?;
         let decoded = TransactionStore::of(group, self.shared.request_timeout).zip(CrossCommand::decode(command));
         let (store, (_, _, command)) = decoded.ok_or_else(|| Status::invalid_argument("cannot decode the transaction's command"))?;
+        self.shared.access.namespaces.check_shard(group, |shard| command.check_shard(shard))?;
         store.admit(&self.shared.directory, &account, &command).await
     }
 
@@ -140,6 +145,10 @@ impl NativeFrontend {
             return Ok(query);
         }
         reject_tree_request(group, &query)?;
+        self.shared
+            .access
+            .namespaces
+            .check_shard(group, |shard| Query::from_bytes(&query).map_or(Ok(()), |query| shard.check_query(&query)))?;
         let account = self.shared.access.identify_for(group, credentials, store_access_of(&query)).await?;
         concur_kv::query_with_account(&account, &query).ok_or_else(embedded_user_error)
     }

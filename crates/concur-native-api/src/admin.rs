@@ -7,15 +7,17 @@
 mod cluster;
 mod cut;
 mod erasure;
+mod keyspaces;
 mod members;
 mod operation;
 mod restore;
 mod restored_users;
 mod tree_erasure;
+mod users;
 
 use crate::NativeFrontend;
 use crate::access::credentials_of;
-use concur_directory::{AdminRequest, NamespaceChange};
+use concur_directory::{AdminRequest, KeyspaceChange, NamespaceChange};
 use concur_kv_grpc::{AdminScope, rejection};
 use concur_peers::{Change, Newcomer};
 use concur_proto::concur::admin::v1 as pb;
@@ -141,6 +143,39 @@ impl Admin for NativeFrontend {
     async fn set_transaction_scope(&self, request: Request<pb::SetTransactionScopeRequest>) -> CallResult<pb::NamespaceResponse> {
         let pb::SetTransactionScopeRequest { name, scope, dry_run, include_cluster } = request.get_ref().clone();
         self.directory_call(&request).with_options(dry_run, include_cluster).set_txn_scope(name, scope).await
+    }
+
+    async fn locate_keyspace(&self, request: Request<pb::LocateKeyspaceRequest>) -> CallResult<pb::LocateKeyspaceResponse> {
+        self.shared.access.namespaces.locate_keyspace(&request.get_ref().keyspace).await.map(Response::new)
+    }
+
+    async fn create_keyspace(&self, request: Request<pb::CreateKeyspaceRequest>) -> CallResult<pb::KeyspaceResponse> {
+        let pb::CreateKeyspaceRequest { name, dry_run, include_cluster } = request.get_ref().clone();
+        self.directory_call(&request).with_options(dry_run, include_cluster).change_keyspace(name, KeyspaceChange::Create).await
+    }
+
+    async fn add_route(&self, request: Request<pb::AddRouteRequest>) -> CallResult<pb::KeyspaceResponse> {
+        let message = request.get_ref().clone();
+        self.directory_call(&request).with_options(message.dry_run, message.include_cluster).add_route(message).await
+    }
+
+    async fn update_keyspace(&self, request: Request<pb::UpdateKeyspaceRequest>) -> CallResult<pb::KeyspaceResponse> {
+        let message = request.get_ref().clone();
+        self.directory_call(&request).with_options(message.dry_run, message.include_cluster).update_keyspace(message).await
+    }
+
+    async fn remove_route(&self, request: Request<pb::RemoveRouteRequest>) -> CallResult<pb::KeyspaceResponse> {
+        let pb::RemoveRouteRequest { name, prefix, force, dry_run, include_cluster } = request.get_ref().clone();
+        let prefix = prefix.ok_or_else(|| rejection(Reason::Invalid, "the request needs the route's `prefix`"))?;
+        self.directory_call(&request)
+            .with_options(dry_run, include_cluster)
+            .change_keyspace(name, KeyspaceChange::RemoveRoute { prefix, force })
+            .await
+    }
+
+    async fn remove_keyspace(&self, request: Request<pb::RemoveKeyspaceRequest>) -> CallResult<pb::KeyspaceResponse> {
+        let pb::RemoveKeyspaceRequest { name, force, dry_run, include_cluster } = request.get_ref().clone();
+        self.directory_call(&request).with_options(dry_run, include_cluster).change_keyspace(name, KeyspaceChange::Remove { force }).await
     }
 
     async fn list_members(&self, request: Request<pb::ListMembersRequest>) -> CallResult<pb::Configuration> {
@@ -279,6 +314,14 @@ impl Admin for NativeFrontend {
 
     async fn remove_operator(&self, request: Request<pb::RemoveOperatorRequest>) -> CallResult<pb::RemoveOperatorResponse> {
         self.handle_remove_operator(request).await
+    }
+
+    async fn export_users(&self, request: Request<pb::ExportUsersRequest>) -> CallResult<pb::ExportUsersResponse> {
+        self.handle_export_users(request).await
+    }
+
+    async fn hash_password(&self, request: Request<pb::HashPasswordRequest>) -> CallResult<pb::HashPasswordResponse> {
+        self.handle_hash_password(request).await
     }
 
     async fn convert_root_password(&self, request: Request<pb::ConvertRootPasswordRequest>) -> CallResult<pb::ConvertRootPasswordResponse> {

@@ -191,7 +191,7 @@ impl NativeFrontend {
 
     /// Gives a new directory its operators, and returns the commands that protect a new namespace.
     async fn prepare_protection(&self, request: &AdminRequest) -> Result<Vec<Bytes>, AdminError> {
-        let (directory, is_creation) = (&self.shared.directory, matches!(request, AdminRequest::CreateNamespace { .. }));
+        let (directory, is_creation) = (&self.shared.directory, request.is_creation());
         if (is_creation || directory.local_copy().is_none()) && directory.prepare_operators(request).await? {
             self.shared.access.mirror_operators().await;
             return Ok(reference_commands());

@@ -131,6 +131,7 @@ impl WatchSession {
         let start_revision = i64::try_from(create.revision).map_err(|_| EndReason::Final("the start revision is out of range".into()))?;
         let account = self.frontend.shared.access.identify(&group, &self.credentials).await?;
         let pb::WatchCreate { id, key, range_end, previous, .. } = create;
+        self.frontend.shared.access.namespaces.check_shard(&group, |shard| shard.check_range(&key, &range_end))?;
         let request = WatchSpec { key, range_end, start_revision, prev_kv: previous, account, ..WatchSpec::default() };
         let subscription =
             Subscription::open(store, request, true).await.map_err(|rejection| EndReason::RetryElsewhere(rejection.to_string()))?;

@@ -1,16 +1,15 @@
 //! The cluster's directory, which lists and changes regions, nodes and namespaces while the cluster runs.
 
 use crate::RunningMember;
-use concur_directory::AdminRequest;
 use concur_kv_service::{StoreHandle, reference_commands};
 use concur_node::DirectoryHandle;
 use concur_node::handle::Refused;
 use std::time::Instant;
 
 pub use concur_directory::{
-    ClusterView, DirectoryError, DirectoryRequest, ErasureView, NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate,
-    NamespaceView, NewNamespace, NewNode, NodeState, NodeView, Outage, Placement, PlannedMove, RegionRule, RegionView, SuccessionView,
-    Survival,
+    ClusterView, DirectoryError, DirectoryRequest, ErasureView, KeyspaceChange, KeyspaceView, NamespaceSettings, NamespaceSpec,
+    NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NewRoute, NodeState, NodeView, Outage, Placement, PlannedMove,
+    RegionRule, RegionView, RouteView, SuccessionView, Survival,
 };
 pub use concur_node::AdminError;
 
@@ -49,7 +48,7 @@ impl Directory {
     pub async fn send(&self, request: DirectoryRequest) -> Result<ClusterView, AdminError> {
         let (request, is_dry_run) = request.into_parts(concur_node::random::random_id());
         let mut initial_commands = Vec::new();
-        if matches!(request, AdminRequest::CreateNamespace { .. }) {
+        if request.is_creation() {
             let not_a_member = || DirectoryError::NotReady("only a member of the primary namespace can create a namespace".into());
             if let Some(store) = self.0.primary_entry().ok_or_else(not_a_member)?.service::<StoreHandle>() {
                 let deadline = Instant::now() + crate::store::REQUEST_TIMEOUT;

@@ -5,8 +5,8 @@ use crate::ClientError;
 use crate::error::{lacks_admin_service, rejection_reason};
 use crate::members::{AdminServiceClient, NodeChannel};
 use concur_core::{Malformed, Wire};
-use concur_directory::proto::{creation_to_proto, error_from_reason, update_to_proto, url_of};
-use concur_directory::{AdminReply, AdminRequest};
+use concur_directory::proto::{creation_to_proto, error_from_reason, route_to_proto, update_to_proto, url_of};
+use concur_directory::{AdminReply, AdminRequest, KeyspaceChange};
 use concur_proto::concur::admin::v1 as pb;
 use concur_proto::concur::v1::AdministerRequest;
 use tonic::{Code, Status};
@@ -101,6 +101,10 @@ async fn send_typed(
             let message = pb::SetTransactionScopeRequest { name, scope: scope.unwrap_or_default(), dry_run, include_cluster };
             admin.set_transaction_scope(message).await?.into_inner().cluster
         }
+        AdminRequest::ChangeKeyspace { name, change, .. } => {
+            let Some(response) = Box::pin(change_keyspace(admin, name, change, dry_run)).await? else { return Ok(None) };
+            response.cluster
+        }
         AdminRequest::Erase { id, name, epoch, key_count, revision } => {
             let message = pb::ScrubRequest { namespace: name, erasure_id: id, epoch, key_count, revision, dry_run, include_cluster };
             admin.scrub(message).await?.into_inner().cluster
@@ -113,6 +117,34 @@ async fn send_typed(
         _ => return Ok(None),
     };
     Ok(Some(DirectoryReply { view: cluster.ok_or(Malformed { what: "the cluster is missing" })?.try_into()?, entries, total_count }))
+}
+
+async fn change_keyspace(
+    mut admin: AdminServiceClient,
+    name: String,
+    change: KeyspaceChange,
+    dry_run: bool,
+) -> Result<Option<pb::KeyspaceResponse>, Status> {
+    let include_cluster = true;
+    let response = match change {
+        KeyspaceChange::Create => admin.create_keyspace(pb::CreateKeyspaceRequest { name, dry_run, include_cluster }).await,
+        KeyspaceChange::AddRoute(route) => {
+            let Some(message) = route_to_proto(&route) else { return Ok(None) };
+            admin.add_route(pb::AddRouteRequest { name, dry_run, include_cluster, ..message }).await
+        }
+        KeyspaceChange::Update { prefix, update } => {
+            let update @ Some(_) = update_to_proto(&update) else { return Ok(None) };
+            admin.update_keyspace(pb::UpdateKeyspaceRequest { name, prefix, update, dry_run, include_cluster }).await
+        }
+        KeyspaceChange::RemoveRoute { prefix, force } => {
+            admin.remove_route(pb::RemoveRouteRequest { name, prefix: Some(prefix), force, dry_run, include_cluster }).await
+        }
+        KeyspaceChange::Remove { force } => {
+            admin.remove_keyspace(pb::RemoveKeyspaceRequest { name, force, dry_run, include_cluster }).await
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(response?.into_inner()))
 }
 
 async fn send_encoded(node: &NodeChannel, request: &AdminRequest, dry_run: bool) -> Result<DirectoryReply, AttemptError> {

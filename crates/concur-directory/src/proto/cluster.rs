@@ -32,6 +32,7 @@ impl From<ClusterView> for pb::Cluster {
             namespaces: view.namespaces.into_iter().map(Into::into).collect(),
             moves: view.moves.into_iter().map(planned_move).collect(),
             successions: view.successions.into_iter().map(Into::into).collect(),
+            keyspaces: view.keyspaces.into_iter().map(Into::into).collect(),
             erasures: view.erasures.into_iter().map(erasure).collect(),
         }
     }
@@ -60,6 +61,7 @@ impl TryFrom<pb::Cluster> for ClusterView {
             namespaces: cluster.namespaces.into_iter().map(namespace_from_proto).collect::<Result<_, _>>()?,
             moves: cluster.moves.into_iter().map(planned_move).collect(),
             successions: cluster.successions.into_iter().map(Into::into).collect(),
+            keyspaces: cluster.keyspaces.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             erasures: cluster.erasures.into_iter().map(erasure).collect(),
         })
     }
@@ -176,6 +178,7 @@ impl From<NamespaceView> for pb::Namespace {
             is_protected: namespace.is_protected,
             txn_scope: namespace.txn_scope,
             is_txn_scope_pending: namespace.is_txn_scope_pending,
+            keyspace: namespace.keyspace,
             blocked: namespace.blocked,
             waiting: namespace.waiting,
             withdrawal: namespace.withdrawal,
@@ -222,6 +225,7 @@ fn namespace_from_proto(namespace: pb::Namespace) -> Result<NamespaceView, Malfo
         is_protected: namespace.is_protected,
         txn_scope: namespace.txn_scope,
         is_txn_scope_pending: namespace.is_txn_scope_pending,
+        keyspace: namespace.keyspace,
         blocked: namespace.blocked,
         waiting: namespace.waiting,
         withdrawal: namespace.withdrawal,

@@ -99,7 +99,11 @@ pub(super) fn placement_to_proto(placement: &Placement) -> (Option<u32>, Option<
     }
 }
 
-fn placement_from_proto(replicas: Option<u32>, survive: Option<i32>, is_pinned: bool) -> Result<Option<Placement>, DirectoryError> {
+pub(super) fn placement_from_proto(
+    replicas: Option<u32>,
+    survive: Option<i32>,
+    is_pinned: bool,
+) -> Result<Option<Placement>, DirectoryError> {
     if replicas.is_none() && survive.is_none() {
         return Ok(is_pinned.then_some(Placement::Pinned));
     }

@@ -38,6 +38,7 @@ fn cluster_round_trips() {
         former_holders: vec!["n7".into()],
         txn_scope: Some("bank".into()),
         is_txn_scope_pending: true,
+        keyspace: Some("players".into()),
         source_node: Some("n8".into()),
         name: "a".into(),
         id: 7,
@@ -68,7 +69,16 @@ fn cluster_round_trips() {
         placement_id: 11,
     };
     let (from_node, to_node) = (Some("n1".into()), None);
+    let route = pb::Route {
+        prefix: "eu/".into(),
+        shards: names("a"),
+        regions: names("paris"),
+        ready_count: 1,
+        is_removing: true,
+        ..Default::default()
+    };
     let cluster = pb::Cluster {
+        keyspaces: vec![pb::Keyspace { name: "players".into(), routes: vec![route] }],
         successions: vec![pb::Succession { id: 3, namespace: "a".into(), has_failed: true, ..Default::default() }],
         has_directory: true,
         is_stale: false,

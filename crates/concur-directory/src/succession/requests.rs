@@ -149,9 +149,10 @@ impl Directory {
             }
             self.plan_replacement(predecessor, source, wall_ms, environment)?
         } else {
+            self.check_restored_shard(&name, &spec.regions)?;
             let (kind, strategy) = (saved.kind, saved.strategy);
             let creation = AdminRequest::CreateNamespace { id, name, kind, strategy, is_per_key, spec, members };
-            let Some(Command::Create { group, spec, .. }) = self.prepare(creation, environment)? else { return Err(Conflict) };
+            let Some(Command::Create { group, spec, .. }) = self.prepare_request(creation, environment)? else { return Err(Conflict) };
             Succession::new(&crate::commands::new_namespace(group, spec, Holder::Founder), source, wall_ms)
         };
         let base = &mut succession.base;

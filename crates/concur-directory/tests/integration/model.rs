@@ -51,6 +51,7 @@ impl Model {
             feature_level: self.feature_level.unwrap_or(concur_peers::FEATURE_LEVEL),
             primary_group: GroupId(0),
             initial_commands: Vec::new(),
+            has_stores: true,
         }
     }
 

@@ -137,6 +137,12 @@ pub const GATEWAY_PATHS: &[(&str, &str, &str)] = &[
     ("concur/admin/namespace/recover", ADMIN, "RecoverNamespace"),
     ("concur/admin/namespace/release", ADMIN, "ReleaseFormerCopies"),
     ("concur/admin/namespace/txn-scope", ADMIN, "SetTransactionScope"),
+    ("concur/keyspace/locate", ADMIN, "LocateKeyspace"),
+    ("concur/admin/keyspace/create", ADMIN, "CreateKeyspace"),
+    ("concur/admin/keyspace/add-route", ADMIN, "AddRoute"),
+    ("concur/admin/keyspace/update", ADMIN, "UpdateKeyspace"),
+    ("concur/admin/keyspace/remove-route", ADMIN, "RemoveRoute"),
+    ("concur/admin/keyspace/remove", ADMIN, "RemoveKeyspace"),
     ("concur/admin/member/list", ADMIN, "ListMembers"),
     ("concur/admin/member/add", ADMIN, "AddMember"),
     ("concur/admin/member/remove", ADMIN, "RemoveMember"),
@@ -164,6 +170,8 @@ pub const GATEWAY_PATHS: &[(&str, &str, &str)] = &[
     ("concur/admin/operator/update", ADMIN, "UpdateOperator"),
     ("concur/admin/operator/remove", ADMIN, "RemoveOperator"),
     ("concur/admin/operator/convert", ADMIN, "ConvertRootPassword"),
+    ("concur/admin/user/export", ADMIN, "ExportUsers"),
+    ("concur/admin/user/hash", ADMIN, "HashPassword"),
 ];
 
 #[cfg(test)]

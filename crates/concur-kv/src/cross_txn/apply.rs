@@ -105,6 +105,7 @@ impl Kv {
             _ if call.account != Account::Node => return Err(KvError::PermissionDenied.into()),
             CrossCommand::SetScope { scope } if scope == self.cross.summary().scope => {}
             CrossCommand::SetScope { scope } => self.cross.update_summary(|summary| summary.scope = scope),
+            CrossCommand::SetShard { shard } => self.cross.set_shard(shard),
             CrossCommand::MarkPart { id, state } => self.cross.mark_part(id, state),
             CrossCommand::ListParts { home } => {
                 return Ok(CrossReply::Parts(self.cross.parts.keys().filter(|id| id.home.group.is_related_to(home)).copied().collect()));

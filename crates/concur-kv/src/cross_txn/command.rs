@@ -1,6 +1,7 @@
 //! The commands of transactions across stores, and the ids in them.
 
 use crate::command::FORMAT;
+use crate::keyspace::{ForeignKey, ShardAssignment};
 use crate::{Account, Txn};
 use bytes::Bytes;
 use concur_core::wire::encode_to_bytes;
@@ -102,6 +103,11 @@ pub enum CrossCommand {
         /// The lowest valid ticket.
         floor: u64,
     },
+    /// Makes the store a shard of a keyspace.
+    SetShard {
+        /// The assignment. With `None`, a shard becomes an ordinary store, and leaves its scope.
+        shard: Option<ShardAssignment>,
+    },
 }
 
 /// One history of a store. A recovery or a restore gives the store another id.
@@ -175,6 +181,18 @@ impl CrossCommand {
         if Self::is_encoded(bytes) { Wire::from_bytes(&bytes.slice(HEADER.len()..)).ok() } else { None }
     }
 
+    /// Checks the command against a shard's assignment.
+    ///
+    /// # Errors
+    ///
+    /// If a part has a foreign key.
+    pub fn check_shard(&self, shard: &ShardAssignment) -> Result<(), ForeignKey> {
+        match self {
+            Self::Prepare { part, .. } | Self::Commit { part, .. } | Self::Reserve { part, .. } => shard.check_txn(part),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether a member may reject the command under overload or on a full disk. The other commands free locks and space.
     pub fn may_grow_store(&self) -> bool {
         matches!(self, Self::Prepare { .. } | Self::Commit { .. } | Self::Reserve { .. })
@@ -212,7 +230,7 @@ wire_enum!(CrossCommand {
     0 => Prepare { id, age, part }, 1 => Commit { id, part, votes }, 2 => Abort { id }, 3 => Resolve { id, votes },
     4 => Reserve { age, part }, 5 => ReserveKeys { nonce, keys }, 6 => Release { age }, 7 => ForceResolve { id, commit },
     8 => SetScope { scope }, 9 => MarkPart { id, state }, 10 => ListParts { home }, 11 => Settle { participant, counter, held },
-    12 => Forget { floor },
+    12 => Forget { floor }, 15 => SetShard { shard },
 });
 wire_enum!(PartState { 0 => Prepared, 1 => Overdue, 2 => InDoubt });
 wire_struct!(StoreId { group, history });

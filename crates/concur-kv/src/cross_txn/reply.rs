@@ -1,6 +1,7 @@
 //! The replies to [`CrossCommand`](super::CrossCommand)s.
 
 use super::command::{StoreId, TxnId, Vote};
+use crate::keyspace::ShardAssignment;
 use crate::{KvError, RESPONSE_BYTES_MAX, RangeAnswer, Reply, Revision};
 use bytes::Bytes;
 use concur_core::{Wire, wire_enum, wire_struct};
@@ -83,6 +84,8 @@ pub struct CrossStatus {
     pub reservation_count: u64,
     /// The participants that may not have resolved all of this home's commits.
     pub unsettled: Vec<StoreId>,
+    /// The store's place in a keyspace.
+    pub shard: Option<Box<ShardAssignment>>,
 }
 
 /// The reason why a store rejects a command of a transaction.
@@ -150,4 +153,4 @@ wire_enum!(CrossError {
     0 => Store(error), 1 => NotInScope, 2 => UnsupportedPart, 3 => LeasedKey, 4 => TooManyDeletes, 5 => InvalidParts,
     6 => ResponseTooLarge, 7 => NotInDoubt,
 });
-wire_struct!(CrossStatus { scope, ticket, version, part_count, outcome_count, reservation_count, unsettled });
+wire_struct!(CrossStatus { scope, ticket, version, part_count, outcome_count, reservation_count, unsettled, shard });

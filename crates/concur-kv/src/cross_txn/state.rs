@@ -9,6 +9,7 @@ use super::reply::{CrossStatus, Decision};
 pub(crate) use super::table::CROSS_PREFIX;
 use super::table::Table;
 use crate::footprint::key_span;
+use crate::keyspace::ShardAssignment;
 use crate::{Account, Command, Ordering, footprint};
 use bytes::Bytes;
 use concur_core::{Change, Corrupt, Epoch, Footprint, GroupId, KeyLocks, Span, wire_struct};
@@ -17,7 +18,11 @@ const SUMMARY: u8 = b'm';
 const OUTCOMES: u8 = b'o';
 const PARTS: u8 = b'p';
 const RESERVATIONS: u8 = b'r';
+const SHARD: u8 = b's';
 const UNSETTLED: u8 = b'u';
+
+/// The state key of a shard's encoded [`ShardAssignment`].
+pub const SHARD_STATE_KEY: &[u8] = &[CROSS_PREFIX, SHARD];
 
 /// At any of these limits, `Prepare` conflicts.
 const PARTS_MAX: usize = 1024;
@@ -42,6 +47,7 @@ pub(crate) struct CrossState {
     pub(super) reservations: Table<RESERVATIONS, Age, Reservation>,
     /// For each participant, the first and the last number of the commits that it may not have resolved.
     pub(super) unsettled: Table<UNSETTLED, StoreId, (u64, u64)>,
+    shard: Table<SHARD, (), ShardAssignment>,
     locks: LockIndex,
     /// The locks of the parts that are overdue or in doubt. Reserving keys behind them would only spread the outage.
     overdue_locks: LockIndex,
@@ -104,6 +110,21 @@ impl CrossState {
         self.summary.insert((), &summary);
     }
 
+    pub(crate) fn shard(&self) -> Option<&ShardAssignment> {
+        self.shard.get(&())
+    }
+
+    pub(super) fn set_shard(&mut self, shard: Option<ShardAssignment>) {
+        match (shard, self.shard()) {
+            (Some(new), _) => self.shard.insert((), &new),
+            (None, Some(_)) => {
+                self.shard.remove(&());
+                self.update_summary(|summary| summary.scope = None);
+            }
+            (None, None) => {}
+        }
+    }
+
     fn advance(&mut self, counter_step: u64, version_step: u64) {
         self.update_summary(|summary| {
             summary.counter = summary.counter.wrapping_add(counter_step);
@@ -123,6 +144,7 @@ impl CrossState {
             outcome_count,
             reservation_count,
             unsettled: self.unsettled.keys().copied().collect(),
+            shard: self.shard().cloned().map(Box::new),
         }
     }
 
@@ -256,7 +278,7 @@ impl CrossState {
     /// The sum of the entries' hashes, which is 0 outside a scope.
     pub(crate) fn digest(&self) -> u64 {
         let digests = [self.summary.digest, self.outcomes.digest, self.parts.digest, self.reservations.digest, self.unsettled.digest];
-        digests.into_iter().fold(0, u64::wrapping_add)
+        digests.into_iter().fold(self.shard.digest, u64::wrapping_add)
     }
 
     pub(crate) fn take_changes(&mut self, changes: &mut Vec<Change>) {
@@ -264,11 +286,12 @@ impl CrossState {
         self.outcomes.take_changes(changes);
         self.parts.take_changes(changes);
         self.reservations.take_changes(changes);
+        self.shard.take_changes(changes);
         self.unsettled.take_changes(changes);
     }
 
     pub(crate) fn state_entries(&self) -> Vec<(Bytes, Bytes)> {
-        let entries = self.summary.entries().chain(self.outcomes.entries()).chain(self.parts.entries());
+        let entries = self.summary.entries().chain(self.outcomes.entries()).chain(self.parts.entries()).chain(self.shard.entries());
         let mut entries: Vec<_> = entries.chain(self.reservations.entries()).chain(self.unsettled.entries()).collect();
         entries.sort_unstable();
         entries
@@ -281,6 +304,7 @@ impl CrossState {
             [OUTCOMES, key @ ..] => self.outcomes.load(key, value).map(drop),
             [PARTS, key @ ..] => self.parts.load(key, value).cloned().map(|part| self.update_locks(&part, 1)),
             [RESERVATIONS, key @ ..] => self.reservations.load(key, value).map(drop),
+            [SHARD] => self.shard.load(&[], value).map(drop),
             [UNSETTLED, key @ ..] => self.unsettled.load(key, value).map(drop),
             _ => return Err(Corrupt::new("stored state: unknown table of transactions")),
         }?)

@@ -232,6 +232,7 @@ impl DirectoryCall<'_> {
             OperationHandle::Node { goal: NodeGoal::Evacuation, .. } | OperationHandle::Namespace { goal: NamespaceGoal::Removal, .. } => {
                 self.for_tenant("")
             }
+            OperationHandle::Keyspace { .. } => self.for_tenant(""),
             _ => self,
         };
         let (deadline, mut interval) = (Instant::now() + Duration::from_millis(wait_ms.into()).min(WAIT_MAX), POLL_INTERVAL_MIN);

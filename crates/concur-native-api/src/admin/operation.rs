@@ -12,6 +12,14 @@ pub(super) enum OperationHandle {
     Node { name: String, goal: NodeGoal },
     Namespace { name: String, id: GroupId, goal: NamespaceGoal },
     Erasure { namespace: String, id: u64 },
+    Keyspace { name: String, goal: KeyspaceGoal },
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum KeyspaceGoal {
+    Readiness,
+    Placement,
+    Removal,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -58,6 +66,9 @@ impl OperationHandle {
             ("promote", &[name, id, epoch, member]) => {
                 namespace(name, id, NamespaceGoal::Promotion { epoch: epoch.parse().ok()?, member: member.into() })
             }
+            ("keyspace", &["ready", name]) => Some(Self::Keyspace { name: name.into(), goal: KeyspaceGoal::Readiness }),
+            ("keyspace", &["place", name]) => Some(Self::Keyspace { name: name.into(), goal: KeyspaceGoal::Placement }),
+            ("keyspace", &["remove", name]) => Some(Self::Keyspace { name: name.into(), goal: KeyspaceGoal::Removal }),
             ("erase", &[name, id]) => Some(Self::Erasure { namespace: name.into(), id: id.parse().ok()? }),
             _ => None,
         }
@@ -93,6 +104,9 @@ impl OperationHandle {
                 NamespaceGoal::TxnScope => Goal::TxnScopeApplied(name),
                 NamespaceGoal::Promotion { .. } => Goal::NamespaceListed(name),
             },
+            Self::Keyspace { name, goal: KeyspaceGoal::Readiness } => Goal::KeyspaceReady(name),
+            Self::Keyspace { name, goal: KeyspaceGoal::Placement } => Goal::KeyspaceSettled(name),
+            Self::Keyspace { name, goal: KeyspaceGoal::Removal } => Goal::KeyspaceRemoved(name),
             Self::Erasure { id, .. } => Goal::KeysScrubbed(*id),
         }
     }
@@ -100,7 +114,10 @@ impl OperationHandle {
     /// A [`Goal`] ignores the namespace's id, and the nodes that cannot scrub. An operation is done only when nothing is left.
     fn refine(&self, progress: Progress, view: &ClusterView) -> Progress {
         let unscrubbed: Vec<&String> = match self {
-            Self::Node { .. } | Self::Namespace { goal: NamespaceGoal::Replacement, .. } => return progress,
+            Self::Keyspace { name, goal } if *goal != KeyspaceGoal::Removal && view.keyspace(name).is_none() => {
+                return Progress::Failed(format!("the keyspace {name} has been removed"));
+            }
+            Self::Keyspace { .. } | Self::Node { .. } | Self::Namespace { goal: NamespaceGoal::Replacement, .. } => return progress,
             Self::Erasure { id, .. } => {
                 view.erasures.iter().filter(|erasure| erasure.id == *id).flat_map(|erasure| &erasure.awaited).collect()
             }
@@ -155,6 +172,9 @@ impl fmt::Display for OperationHandle {
                 NamespaceGoal::Removal => write!(f, "remove/{name}/{id}"),
                 NamespaceGoal::Promotion { epoch, member } => write!(f, "promote/{name}/{id}/{epoch}/{member}"),
             },
+            Self::Keyspace { name, goal: KeyspaceGoal::Readiness } => write!(f, "keyspace/ready/{name}"),
+            Self::Keyspace { name, goal: KeyspaceGoal::Placement } => write!(f, "keyspace/place/{name}"),
+            Self::Keyspace { name, goal: KeyspaceGoal::Removal } => write!(f, "keyspace/remove/{name}"),
             Self::Erasure { namespace, id } => write!(f, "erase/{namespace}/{id}"),
         }
     }

@@ -6,8 +6,10 @@ use crate::NativeFrontend;
 use crate::access::credentials_of;
 use crate::directory::split_rejection;
 use bytes::{Buf, Bytes};
-use concur_core::GroupId;
+use concur_core::{GroupId, Wire};
 use concur_directory::{AdminRequest, RestoreRequest};
+use concur_kv::cross_txn::SHARD_STATE_KEY;
+use concur_kv::keyspace::ShardAssignment;
 use concur_kv_grpc::{AdminScope, Caller, directory_error_status, rejection};
 use concur_node::handle::Level;
 use concur_node::random::random_id;
@@ -64,7 +66,7 @@ impl NativeFrontend {
         };
         let (sender, chunks) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let stream = ChunkReader { chunk, chunks }.take(target.size_bytes);
-        let writer = tokio::task::spawn_blocking(move || store_snapshot(&mut upload, stream, &policy).map(|()| upload));
+        let writer = tokio::task::spawn_blocking(move || store_snapshot(&mut upload, stream, &restore.name, &policy).map(|()| upload));
         while let Some(message) = next_message(&mut messages).await? {
             if sender.send(message.chunk).await.is_err() {
                 break;
@@ -117,7 +119,7 @@ impl NativeFrontend {
 }
 
 /// A snapshot begins with the replica's entries and a store's users. Only those are held in memory.
-fn store_snapshot(upload: &mut Upload, stream: impl Read, policy: &UserPolicy) -> Result<(), Box<dyn Error + Send + Sync>> {
+fn store_snapshot(upload: &mut Upload, stream: impl Read, name: &str, policy: &UserPolicy) -> Result<(), Box<dyn Error + Send + Sync>> {
     let (mut entries, is_store) = (SnapshotReader::new(stream)?.peekable(), upload.kind() == "store");
     let end_key = if is_store { users_end_key() } else { stored_key(&[]) };
     let head = std::iter::from_fn(|| entries.next_if(|entry| !entry.as_ref().is_ok_and(|(key, _)| *key >= end_key)));
@@ -127,7 +129,19 @@ fn store_snapshot(upload: &mut Upload, stream: impl Read, policy: &UserPolicy) -
     if is_store {
         policy.apply(&mut head)?;
     }
-    upload.write(configuration, head.into_iter().map(Ok).chain(entries))
+    let (shard_key, mut is_same_shard) = (stored_key(SHARD_STATE_KEY), false);
+    let entries = entries.inspect(|entry| {
+        if let Ok((key, value)) = entry
+            && *key == shard_key
+        {
+            is_same_shard = is_store && ShardAssignment::from_bytes(value).is_ok_and(|shard| shard.namespace == name);
+        }
+    });
+    upload.write(configuration, head.into_iter().map(Ok).chain(entries))?;
+    if !is_same_shard && policy.directory.route_of(name).is_some_and(|(route, _)| route.has_stores) {
+        return Err(format!("`{name}` is a shard, and another namespace's snapshot would give it foreign keys").into());
+    }
+    Ok(())
 }
 
 async fn next_message(messages: &mut Streaming<pb::RestoreNamespaceRequest>) -> Result<Option<pb::RestoreNamespaceRequest>, Status> {

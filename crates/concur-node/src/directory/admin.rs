@@ -257,6 +257,7 @@ impl DirectoryHandle {
             feature_level: identifying_group.map_or(0, |group| group.configuration.level).max(concur_peers::DIRECTORY_LEVEL),
             primary_group: self.primary_group(),
             initial_commands,
+            has_stores: self.0.custom_default_kind.is_none(),
         }
     }
 

@@ -26,13 +26,15 @@ pub(crate) struct Agent {
     running_jobs: BTreeSet<JobId>,
     /// The last error of each job, which is logged only once.
     errors: BTreeMap<JobId, String>,
+    /// The shards' preferred leaders, and the position of the directory for which they were computed.
+    shard_leaders: (Option<(concur_core::Epoch, u64)>, BTreeMap<concur_core::GroupId, String>),
 }
 
 impl Agent {
     pub(crate) fn new(context: Arc<DirectoryContext>, changes: Arc<Notify>, hosted: HostedGroups) -> Self {
         let (decisions, (jobs, running_jobs, errors)) = (concur_directory::Agent::new(directory_id(), ABSENCE_TIMEOUT), Default::default());
         let decisions = decisions.with_listing(context.node.config.listing.as_ref().map(|listing| listing.is_listed));
-        Self { context, changes, decisions, hosted, jobs, running_jobs, errors }
+        Self { context, changes, decisions, hosted, jobs, running_jobs, errors, shard_leaders: Default::default() }
     }
 
     /// Runs until the node stops.
@@ -122,6 +124,9 @@ impl Agent {
             // This fails only while the node stops.
             let _ = self.context.control.learn_members(id, configuration).await;
         }
+        if self.shard_leaders.0 != Some(directory.position()) {
+            self.shard_leaders = (Some(directory.position()), directory.shard_leaders());
+        }
         for (namespace, group) in snapshot.groups.iter().filter_map(|(id, group)| Some((directory.namespaces.get(id)?, group))) {
             self.apply_settings(directory, namespace, group).await;
         }
@@ -154,6 +159,9 @@ impl Agent {
         if let Some((_, settings)) = self.hosted.settings.get(&entry.id) {
             let mut settings = settings.or(&self.context.node.config.configured_settings(entry.id));
             settings.lead = settings.lead.map(|preferences| directory.resolve_leaders(&preferences, configuration));
+            if settings.lead.is_none() && self.context.node.config.preferred_leaders.is_empty() {
+                settings.lead = self.shard_leaders.1.get(&entry.id).map(|leader| vec![leader.clone()]);
+            }
             if settings != entry.settings() {
                 // This fails only while the node stops.
                 let _ = self.context.control.configure_group(entry.id, settings).await;

@@ -65,6 +65,7 @@ impl RestorePlanner {
                 feature_level: concur_peers::FEATURE_LEVEL,
                 primary_group,
                 initial_commands: Vec::new(),
+                has_stores: true,
             },
             candidates,
             configured_groups: config.groups.iter().map(|group| group.id).collect(),

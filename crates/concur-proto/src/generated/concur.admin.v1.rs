@@ -314,6 +314,8 @@ pub struct Cluster {
     pub directory_change: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "10")]
     pub successions: ::prost::alloc::vec::Vec<Succession>,
+    #[prost(message, repeated, tag = "11")]
+    pub keyspaces: ::prost::alloc::vec::Vec<Keyspace>,
 }
 /// A recovery or a restore of a namespace that has not switched the name yet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -704,6 +706,9 @@ pub struct Namespace {
     /// Whether it is still joining that scope, or leaving its last one.
     #[prost(bool, tag = "41")]
     pub is_txn_scope_pending: bool,
+    /// The keyspace of which it is a shard.
+    #[prost(string, optional, tag = "42")]
+    pub keyspace: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `Namespace`.
 pub mod namespace {
@@ -1870,6 +1875,61 @@ pub struct RemoveOperatorRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveOperatorResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportUsersRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportUsersResponse {
+    #[prost(bool, tag = "1")]
+    pub auth_enabled: bool,
+    #[prost(message, repeated, tag = "2")]
+    pub users: ::prost::alloc::vec::Vec<StoreUser>,
+    #[prost(message, repeated, tag = "3")]
+    pub roles: ::prost::alloc::vec::Vec<StoreRole>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoreUser {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub password_hash: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub certificate_only: bool,
+    #[prost(string, repeated, tag = "4")]
+    pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoreRole {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub permissions: ::prost::alloc::vec::Vec<KeyPermission>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyPermission {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub range_end: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub read: bool,
+    #[prost(bool, tag = "4")]
+    pub write: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HashPasswordRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub password: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HashPasswordResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub password_hash: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConvertRootPasswordRequest {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
@@ -1879,6 +1939,143 @@ pub struct ConvertRootPasswordResponse {
     /// False if the namespace had no copied hash.
     #[prost(bool, tag = "1")]
     pub converted: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LocateKeyspaceRequest {
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LocateKeyspaceResponse {
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// In key order. No prefix begins another.
+    #[prost(message, repeated, tag = "2")]
+    pub routes: ::prost::alloc::vec::Vec<RouteLocation>,
+}
+/// The index of a key's shard is the CRC-32 (IEEE) of its tag, or else of the whole key, modulo the number of shards. The tag is the bytes
+/// between the first `{` and the next `}`, unless they are empty. A client must clip the bounds of a range to the prefix.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RouteLocation {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// By index. A shard that is being created or restored has only its name.
+    #[prost(message, repeated, tag = "2")]
+    pub shards: ::prost::alloc::vec::Vec<LocateResponse>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Keyspace {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub routes: ::prost::alloc::vec::Vec<Route>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Route {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// The namespaces, by index.
+    #[prost(string, repeated, tag = "2")]
+    pub shards: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub jurisdiction: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of shards that have started, and have confirmed the route's present state.
+    #[prost(uint32, tag = "5")]
+    pub ready_count: u32,
+    #[prost(bool, tag = "6")]
+    pub is_removing: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyspaceResponse {
+    /// Absent after its removal.
+    #[prost(message, optional, tag = "1")]
+    pub keyspace: ::core::option::Option<Keyspace>,
+    /// Absent after a dry run.
+    #[prost(message, optional, tag = "2")]
+    pub operation: ::core::option::Option<Operation>,
+    #[prost(message, optional, tag = "3")]
+    pub cluster: ::core::option::Option<Cluster>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateKeyspaceRequest {
+    /// Up to 48 letters, digits, `-`, `_` and `.`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+    #[prost(bool, tag = "3")]
+    pub include_cluster: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddRouteRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Up to 256 bytes, without `{`.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// From 1 to 256. The next fields apply to each shard, as in CreateNamespaceRequest.
+    #[prost(uint32, tag = "3")]
+    pub shards: u32,
+    #[prost(string, tag = "4")]
+    pub strategy: ::prost::alloc::string::String,
+    #[prost(uint32, optional, tag = "5")]
+    pub replicas: ::core::option::Option<u32>,
+    #[prost(enumeration = "namespace::Survival", optional, tag = "6")]
+    pub survive: ::core::option::Option<i32>,
+    #[prost(string, optional, tag = "7")]
+    pub jurisdiction: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "8")]
+    pub regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "9")]
+    pub settings: ::core::option::Option<Settings>,
+    #[prost(bool, tag = "10")]
+    pub dry_run: bool,
+    #[prost(bool, tag = "11")]
+    pub include_cluster: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateKeyspaceRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Absent for all routes.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub prefix: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Only its placement, rule, observers and settings may be set.
+    #[prost(message, optional, tag = "3")]
+    pub update: ::core::option::Option<UpdateNamespaceRequest>,
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
+    #[prost(bool, tag = "5")]
+    pub include_cluster: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveRouteRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Required, even if it is empty.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub prefix: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Waits neither for unreachable nodes nor for transactions, which may then stay in doubt in other routes.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
+    #[prost(bool, tag = "5")]
+    pub include_cluster: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveKeyspaceRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Proceeds although some holders are unreachable.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+    #[prost(bool, tag = "3")]
+    pub dry_run: bool,
+    #[prost(bool, tag = "4")]
+    pub include_cluster: bool,
 }
 /// The health of a node. It does not depend on that of its namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -2136,6 +2333,31 @@ pub mod admin_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("concur.admin.v1.Admin", "Locate"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a keyspace's routes, and the members of their shards. It needs neither credentials nor a quorum.
+        pub async fn locate_keyspace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LocateKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LocateKeyspaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/LocateKeyspace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "LocateKeyspace"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the health of every node and namespace. The node asks its peers, and needs no quorum.
@@ -2628,6 +2850,131 @@ pub mod admin_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("concur.admin.v1.Admin", "SetTransactionScope"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates a keyspace without routes, unless it exists. GetCluster lists the keyspaces.
+        pub async fn create_keyspace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyspaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/CreateKeyspace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "CreateKeyspace"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds a route, and creates its shards as CreateNamespace would. Repeating the call is harmless.
+        pub async fn add_route(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddRouteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyspaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/AddRoute",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "AddRoute"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes the placement or the settings of each shard.
+        pub async fn update_keyspace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyspaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/UpdateKeyspace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "UpdateKeyspace"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes a route once its transactions have ended, and erases its shards.
+        pub async fn remove_route(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveRouteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyspaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/RemoveRoute",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RemoveRoute"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes a keyspace, and erases its shards.
+        pub async fn remove_keyspace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyspaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/RemoveKeyspace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "RemoveKeyspace"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to Erase; other nodes reject them
@@ -3286,6 +3633,56 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("concur.admin.v1.Admin", "ConvertRootPassword"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a store's users and roles, with the password hashes that its snapshots also have. Only its members serve it.
+        pub async fn export_users(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportUsersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportUsersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/ExportUsers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "ExportUsers"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Hashes a password for a store's user, so that all shards of a keyspace can get one hash. Only its members serve it.
+        pub async fn hash_password(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HashPasswordRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashPasswordResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/HashPassword",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "HashPassword"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -3313,6 +3710,16 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::LocateRequest>,
         ) -> std::result::Result<tonic::Response<super::LocateResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns a keyspace's routes, and the members of their shards. It needs neither credentials nor a quorum.
+        async fn locate_keyspace(
+            &self,
+            request: tonic::Request<super::LocateKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LocateKeyspaceResponse>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Returns the health of every node and namespace. The node asks its peers, and needs no quorum.
@@ -3486,6 +3893,56 @@ pub mod admin_server {
             request: tonic::Request<super::SetTransactionScopeRequest>,
         ) -> std::result::Result<
             tonic::Response<super::NamespaceResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Creates a keyspace without routes, unless it exists. GetCluster lists the keyspaces.
+        async fn create_keyspace(
+            &self,
+            request: tonic::Request<super::CreateKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyspaceResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Adds a route, and creates its shards as CreateNamespace would. Repeating the call is harmless.
+        async fn add_route(
+            &self,
+            request: tonic::Request<super::AddRouteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyspaceResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Changes the placement or the settings of each shard.
+        async fn update_keyspace(
+            &self,
+            request: tonic::Request<super::UpdateKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyspaceResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Removes a route once its transactions have ended, and erases its shards.
+        async fn remove_route(
+            &self,
+            request: tonic::Request<super::RemoveRouteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyspaceResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Removes a keyspace, and erases its shards.
+        async fn remove_keyspace(
+            &self,
+            request: tonic::Request<super::RemoveKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeyspaceResponse>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -3739,6 +4196,26 @@ pub mod admin_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
+        /// Returns a store's users and roles, with the password hashes that its snapshots also have. Only its members serve it.
+        async fn export_users(
+            &self,
+            request: tonic::Request<super::ExportUsersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportUsersResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Hashes a password for a store's user, so that all shards of a keyspace can get one hash. Only its members serve it.
+        async fn hash_password(
+            &self,
+            request: tonic::Request<super::HashPasswordRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HashPasswordResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Administers a cluster. Every node serves it, also as JSON under `/v3/concur/admin/`. In a protected cluster, calls that read need the
     /// role VIEWER and the others ADMIN, unless they say otherwise. The metadata `token` or `authorization` carries the token of `Login`.
@@ -3899,6 +4376,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LocateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/LocateKeyspace" => {
+                    #[allow(non_camel_case_types)]
+                    struct LocateKeyspaceSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::LocateKeyspaceRequest>
+                    for LocateKeyspaceSvc<T> {
+                        type Response = super::LocateKeyspaceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LocateKeyspaceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::locate_keyspace(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LocateKeyspaceSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -4822,6 +5344,227 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetTransactionScopeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/CreateKeyspace" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateKeyspaceSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::CreateKeyspaceRequest>
+                    for CreateKeyspaceSvc<T> {
+                        type Response = super::KeyspaceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateKeyspaceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::create_keyspace(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateKeyspaceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/AddRoute" => {
+                    #[allow(non_camel_case_types)]
+                    struct AddRouteSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::AddRouteRequest>
+                    for AddRouteSvc<T> {
+                        type Response = super::KeyspaceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AddRouteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::add_route(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AddRouteSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/UpdateKeyspace" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateKeyspaceSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::UpdateKeyspaceRequest>
+                    for UpdateKeyspaceSvc<T> {
+                        type Response = super::KeyspaceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateKeyspaceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::update_keyspace(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateKeyspaceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/RemoveRoute" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveRouteSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::RemoveRouteRequest>
+                    for RemoveRouteSvc<T> {
+                        type Response = super::KeyspaceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveRouteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::remove_route(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveRouteSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/RemoveKeyspace" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveKeyspaceSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::RemoveKeyspaceRequest>
+                    for RemoveKeyspaceSvc<T> {
+                        type Response = super::KeyspaceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveKeyspaceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::remove_keyspace(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveKeyspaceSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -6012,6 +6755,94 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ConvertRootPasswordSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/ExportUsers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportUsersSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ExportUsersRequest>
+                    for ExportUsersSvc<T> {
+                        type Response = super::ExportUsersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExportUsersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::export_users(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportUsersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/HashPassword" => {
+                    #[allow(non_camel_case_types)]
+                    struct HashPasswordSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::HashPasswordRequest>
+                    for HashPasswordSvc<T> {
+                        type Response = super::HashPasswordResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HashPasswordRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::hash_password(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HashPasswordSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,0 +1,178 @@
+//! Keyspaces: one name over many namespaces, which are the *shards* of its [routes](Route).
+//!
+//! One command creates, changes or removes all shards of a route. Each shard's leader then stores the shard's assignment, and confirms
+//! that with its [scope order](crate::ScopeOrder). A shard that the directory does not list, after a restore or a recovery, reports its
+//! assignment, and the directory *adopts* the route.
+
+mod leaders;
+mod requests;
+
+use crate::DirectoryError::{self, Conflict};
+use crate::route::{PREFIX_BYTES_MAX, SHARDS_PER_ROUTE_MAX, ShardName};
+use crate::{Author, Command, Directory, KeyspaceStep, KeyspaceView, Lifecycle, Namespace, Route, RouteView};
+use bytes::Bytes;
+use concur_core::GroupId;
+use std::collections::BTreeMap;
+
+/// The live shards of one route, by name.
+type Shards<'a> = BTreeMap<&'a str, (GroupId, &'a Namespace)>;
+
+impl Directory {
+    /// A keyspace's routes, in key order.
+    ///
+    /// # Errors
+    ///
+    /// [`DirectoryError::NotFound`] if there is no such keyspace.
+    pub fn routes(&self, keyspace: &str) -> Result<&[Route], DirectoryError> {
+        let unknown = || DirectoryError::NotFound(format!("there is no keyspace `{keyspace}`; `concur keyspace list` lists them"));
+        self.keyspaces.get(keyspace).map(Vec::as_slice).ok_or_else(unknown)
+    }
+
+    /// The route that has a shard with this name, and the shard's index.
+    pub fn route_of(&self, namespace: &str) -> Option<(&Route, u32)> {
+        let ShardName { keyspace, route_id, index } = ShardName::parse(namespace)?;
+        self.keyspaces.get(keyspace)?.iter().find(|route| route.id == route_id && index < route.shard_count).map(|route| (route, index))
+    }
+
+    /// The command by which the directory learns a shard's stored assignment; `None` if it knows that, or has an overlapping route.
+    pub fn shard_adoption(&self, id: GroupId, prefix: &Bytes, shard_count: u32) -> Option<Command> {
+        let name = ShardName::parse(&self.namespaces.get(&id)?.name)?;
+        let route = Route { id: name.route_id, prefix: prefix.clone(), shard_count, has_stores: true, is_removing: false };
+        let is_valid = name.index < shard_count && shard_count <= SHARDS_PER_ROUTE_MAX && prefix.len() <= PREFIX_BYTES_MAX;
+        (is_valid && self.can_adopt(name.keyspace, id, &route))
+            .then(|| Command::Keyspace(name.keyspace.into(), KeyspaceStep::Adopt { id, route }))
+    }
+
+    pub(crate) fn keyspace_of<'a>(&self, namespace: &'a str) -> Option<&'a str> {
+        self.route_of(namespace).and(crate::keyspace_of_shard(namespace))
+    }
+
+    /// The commands that erase the removed routes whose transactions have ended.
+    pub(crate) fn route_removals(&self) -> impl Iterator<Item = Command> {
+        let routes = self.keyspaces.iter().flat_map(|(name, routes)| routes.iter().map(move |route| (name, route)));
+        let drained = routes.filter(|(name, route)| !self.is_paused() && self.is_route_drained(name, route));
+        drained.map(|(name, route)| Command::Keyspace(name.clone(), KeyspaceStep::RemoveDrained { route_id: route.id }))
+    }
+
+    pub(crate) fn keyspace_views(&self) -> Vec<KeyspaceView> {
+        let shards_by_route = self.shards_by_route();
+        let route_view = |name: &str, route: &Route| {
+            let shards = || shards_by_route.get(&(name, route.id)).into_iter().flat_map(Shards::values);
+            let is_ready =
+                |(id, shard): &&(GroupId, &Namespace)| shard.lifecycle == Lifecycle::Ready && self.has_route_scope(*id, name, route);
+            RouteView {
+                prefix: route.prefix.clone(),
+                shards: route.shard_names(name).collect(),
+                regions: shards().next().map(|(_, shard)| shard.spec.regions.clone()).unwrap_or_default(),
+                ready_count: shards().filter(is_ready).count() as u32,
+                is_removing: route.is_removing,
+            }
+        };
+        let keyspaces = self.keyspaces.iter();
+        keyspaces
+            .map(|(name, routes)| KeyspaceView { name: name.clone(), routes: routes.iter().map(|route| route_view(name, route)).collect() })
+            .collect()
+    }
+
+    /// Applies a step wholly, or not at all.
+    pub(crate) fn change_keyspace(&mut self, name: &str, step: KeyspaceStep, author: &Author) -> Result<(), DirectoryError> {
+        match step {
+            KeyspaceStep::Create => _ = self.keyspaces.entry(name.into()).or_default(),
+            KeyspaceStep::AddRoute { route, shards, spec, initial_commands } => {
+                if self.routes(name)?.iter().any(|other| other.id == route.id || other.overlaps(&route.prefix))
+                    || shards.iter().any(|shard| self.is_id_used(shard.id) || self.namespace(&shard.name).is_some())
+                {
+                    return Err(Conflict);
+                }
+                shards.into_iter().try_for_each(|shard| self.create(shard, spec.clone(), initial_commands.clone()))?;
+                self.set_route(name, route)?;
+            }
+            KeyspaceStep::Update(updates) => {
+                let mut next = self.clone();
+                for (is_placement, (id, spec, target)) in updates {
+                    let command =
+                        if is_placement { Command::ChangePlacement { id, spec, target } } else { Command::Update { id, spec, target } };
+                    next.change(command, author)?;
+                }
+                *self = next;
+            }
+            KeyspaceStep::Drain { route_id } => {
+                let route = self.select_routes(name, Some(route_id)).pop().ok_or(Conflict)?;
+                self.set_route(name, Route { is_removing: true, ..route })?;
+            }
+            KeyspaceStep::RemoveDrained { route_id } => {
+                self.select_routes(name, Some(route_id)).pop().filter(|route| self.is_route_drained(name, route)).ok_or(Conflict)?;
+                self.remove_routes(name, Some(route_id), false, author)?;
+            }
+            KeyspaceStep::Remove { route_id, frees_names } => self.remove_routes(name, route_id, frees_names, author)?,
+            KeyspaceStep::Adopt { id, route } if !self.can_adopt(name, id, &route) => return Err(Conflict),
+            KeyspaceStep::Adopt { id, route } => match self.select_routes(name, Some(route.id)).pop() {
+                Some(known) => self.order_txn_scope(id, known.txn_scope(name))?,
+                None => self.set_route(name, route)?,
+            },
+        }
+        Ok(())
+    }
+
+    /// Lists or replaces a route, and orders its shards to confirm it.
+    fn set_route(&mut self, name: &str, route: Route) -> Result<(), DirectoryError> {
+        let routes = self.keyspaces.entry(name.into()).or_default();
+        routes.retain(|other| other.id != route.id);
+        routes.insert(routes.partition_point(|other| other.prefix < route.prefix), route.clone());
+        let stores = Vec::from_iter(self.shards_of(name, Some(route.id)).map(|(id, _)| id).filter(|_| route.has_stores));
+        stores.into_iter().try_for_each(|id| self.order_txn_scope(id, route.txn_scope(name)))
+    }
+
+    fn remove_routes(&mut self, name: &str, route_id: Option<u32>, frees_name: bool, author: &Author) -> Result<(), DirectoryError> {
+        let ids = Vec::from_iter(self.shards_of(name, route_id).map(|(id, _)| id));
+        ids.into_iter().try_for_each(|id| self.change(Command::Remove { id, frees_name }, author))?;
+        match route_id.zip(self.keyspaces.get_mut(name)) {
+            Some((id, routes)) => routes.retain(|route| route.id != id),
+            None => _ = self.keyspaces.remove(name),
+        }
+        Ok(())
+    }
+
+    fn can_adopt(&self, name: &str, id: GroupId, route: &Route) -> bool {
+        let routes = self.keyspaces.get(name).map_or(&[][..], Vec::as_slice);
+        self.namespaces.get(&id).is_some_and(Namespace::is_live)
+            && match routes.iter().find(|known| known.id == route.id) {
+                Some(known) => self.scope_order(id).is_none_or(|order| order.scope != known.txn_scope(name)),
+                None => !routes.iter().any(|other| other.overlaps(&route.prefix)),
+            }
+    }
+
+    fn has_route_scope(&self, id: GroupId, name: &str, route: &Route) -> bool {
+        !self.is_txn_scope_pending(id) && self.txn_scope(id) == route.txn_scope(name).as_deref()
+    }
+
+    fn is_route_drained(&self, name: &str, route: &Route) -> bool {
+        route.is_removing && self.shards_of(name, Some(route.id)).all(|(id, _)| self.has_route_scope(id, name, route))
+    }
+
+    /// One route of a keyspace, or all.
+    fn select_routes(&self, name: &str, route_id: Option<u32>) -> Vec<Route> {
+        self.keyspaces.get(name).into_iter().flatten().filter(|route| route_id.is_none_or(|id| id == route.id)).cloned().collect()
+    }
+
+    /// The live shards of one route of a keyspace, or of all.
+    fn shards_of(&self, name: &str, route_id: Option<u32>) -> impl Iterator<Item = (GroupId, &Namespace)> {
+        let is_selected = move |(keyspace, id): (&str, u32)| keyspace == name && route_id.is_none_or(|selected| selected == id);
+        self.live_namespaces().filter(move |(_, namespace)| self.route_key(&namespace.name).is_some_and(is_selected))
+    }
+
+    fn shards_by_route(&self) -> BTreeMap<(&str, u32), Shards<'_>> {
+        let mut routes = BTreeMap::<_, Shards<'_>>::new();
+        for (id, namespace) in self.live_namespaces() {
+            if let Some(key) = self.route_key(&namespace.name) {
+                routes.entry(key).or_default().insert(&namespace.name, (id, namespace));
+            }
+        }
+        routes
+    }
+
+    /// A shard's keyspace, and the id of its route.
+    pub(crate) fn route_key<'a>(&self, namespace: &'a str) -> Option<(&'a str, u32)> {
+        Some((crate::keyspace_of_shard(namespace)?, self.route_of(namespace)?.0.id))
+    }
+}

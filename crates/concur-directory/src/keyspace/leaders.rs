@@ -1,0 +1,55 @@
+//! Spreads the leaders of each route's shards over their voters.
+//!
+//! Every node computes the same preferred leaders from its copy of the directory. A shard begins with its highest voter by rendezvous
+//! hashing, so that a move changes few other shards' leaders. Chains of transfers then even out the counts.
+
+use crate::Directory;
+use concur_core::GroupId;
+use concur_peers::{Configuration, Member};
+use std::collections::{BTreeMap, VecDeque};
+
+impl Directory {
+    /// The node that should lead each shard for which no operator prefers a leader.
+    pub fn shard_leaders(&self) -> BTreeMap<GroupId, String> {
+        let mut leaders = BTreeMap::new();
+        for shards in self.shards_by_route().into_values() {
+            let shards = Vec::from_iter(shards.into_values().map(|(id, shard)| (id, &shard.configuration)));
+            leaders.extend(spread_leaders(&shards).into_iter().map(|(id, member)| (id, member.name.clone())));
+        }
+        leaders
+    }
+}
+
+pub(super) fn spread_leaders<'a>(shards: &[(GroupId, &'a Configuration)]) -> BTreeMap<GroupId, &'a Member> {
+    let voters = |shard: usize| shards[shard].1.members.iter().filter(|member| member.role.votes());
+    let mut led: BTreeMap<&str, Vec<usize>> = (0..shards.len()).flat_map(voters).map(|voter| (voter.name.as_str(), Vec::new())).collect();
+    for (shard, (id, _)) in shards.iter().enumerate() {
+        let rank = |voter: &&Member| concur_core::internal::fnv1a([voter.name.as_bytes(), &id.0.to_le_bytes()].concat());
+        voters(shard).max_by_key(rank).into_iter().for_each(|voter| led.entry(&voter.name).or_default().push(shard));
+    }
+    // A node from which no chain leads to a less busy one is final, provided that no busier node is left.
+    let mut open_nodes = Vec::from_iter(led.keys().copied());
+    while let Some(&busiest) = open_nodes.iter().max_by_key(|node| led[*node].len()) {
+        let (mut queue, mut transfers) = (VecDeque::from([busiest]), BTreeMap::new());
+        while let Some(from) = queue.front().copied().filter(|node| led[node].len() + 1 >= led[busiest].len()) {
+            queue.pop_front();
+            for (shard, to) in led[from].iter().flat_map(|&shard| voters(shard).map(move |voter| (shard, voter.name.as_str()))) {
+                if to != busiest && !transfers.contains_key(to) {
+                    transfers.insert(to, (from, shard));
+                    queue.push_back(to);
+                }
+            }
+        }
+        let Some(mut to) = queue.pop_front() else {
+            open_nodes.retain(|node| *node != busiest);
+            continue;
+        };
+        while let Some(&(from, shard)) = transfers.get(to) {
+            led.entry(from).or_default().retain(|other| *other != shard);
+            led.entry(to).or_default().push(shard);
+            to = from;
+        }
+    }
+    let assignments = led.into_iter().flat_map(|(node, own)| own.into_iter().map(move |shard| (shards[shard], node)));
+    assignments.filter_map(|((id, configuration), node)| Some((id, configuration.member_by_name(node)?))).collect()
+}

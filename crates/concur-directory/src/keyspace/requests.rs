@@ -1,0 +1,195 @@
+//! Validates the changes of keyspaces, and refuses the changes that would separate a shard from its route.
+
+use super::leaders::spread_leaders;
+use crate::DirectoryError::{self, AlreadyExists, Conflict, Impossible, Invalid, NotFound, NotReady};
+use crate::admin::check_name;
+use crate::planner::choose_shard_voters;
+use crate::route::{KEYSPACES_MAX, PREFIX_BYTES_MAX, ROUTES_MAX, SCOPE_PREFIX, SHARDS_PER_ROUTE_MAX};
+use crate::{
+    AdminRequest, Command, Directory, Environment, GroupReport, KeyspaceChange, KeyspaceStep, NAMESPACES_MAX, NamespaceSettings,
+    NamespaceSpec, NamespaceUpdate, NewRoute, Placement, RegionRule, Route,
+};
+use bytes::Bytes;
+use concur_core::internal::fnv1a;
+use concur_core::{GroupId, Wire};
+use concur_peers::TRANSACTION_LEVEL;
+
+/// It leaves room for the rest of a shard's name.
+const KEYSPACE_NAME_CHARS_MAX: usize = 48;
+
+type Prepared = Result<Option<KeyspaceStep>, DirectoryError>;
+
+impl Directory {
+    pub(crate) fn prepare_keyspace(&self, name: &str, change: KeyspaceChange, seed: u64, environment: &Environment) -> Prepared {
+        check_name("keyspace", name, KEYSPACE_NAME_CHARS_MAX)?;
+        if environment.feature_level < TRANSACTION_LEVEL {
+            return Err(NotReady(format!("keyspaces need feature level {TRANSACTION_LEVEL}; upgrade and start every node")));
+        }
+        match change {
+            KeyspaceChange::Create if self.keyspaces.contains_key(name) => Ok(None),
+            KeyspaceChange::Create if self.keyspaces.len() >= KEYSPACES_MAX => {
+                Err(Impossible(format!("the cluster has reached its limit of {KEYSPACES_MAX} keyspaces")))
+            }
+            KeyspaceChange::Create => Ok(Some(KeyspaceStep::Create)),
+            KeyspaceChange::AddRoute(new) => match self.routes(name)?.iter().find(|route| route.overlaps(&new.prefix)) {
+                Some(route) => self.check_repeated_route(name, route, &new).map(|()| None),
+                None => self.prepare_route(name, new, seed, environment),
+            },
+            KeyspaceChange::Update { prefix, update } => {
+                self.prepare_shard_updates(name, self.find_route(name, prefix)?, &update, environment)
+            }
+            KeyspaceChange::RemoveRoute { prefix, force } => self.prepare_route_removal(name, Some(prefix), force, environment),
+            KeyspaceChange::Remove { force } => self.prepare_route_removal(name, None, force, environment),
+        }
+    }
+
+    /// Refuses a request that would create, remove or re-scope a single shard, or change its rule.
+    pub(crate) fn check_shard_request(&self, request: &AdminRequest) -> Result<(), DirectoryError> {
+        let live = |name: &str| self.namespace(name).filter(|(_, namespace)| namespace.is_live());
+        let changes_rule = |name: &str, rule: &RegionRule| live(name).is_some_and(|(_, namespace)| namespace.spec.regions != *rule);
+        let withdraws_rule = |name: &str| {
+            let previous = live(name).and_then(|(id, _)| self.previous_placements.get(&id));
+            self.succession(name).is_none() && previous.is_some_and(|(spec, _)| changes_rule(name, &spec.regions))
+        };
+        let rule_advice = "it has the regions of its route; change them with `concur keyspace set`";
+        let (name, advice) = match request {
+            AdminRequest::CreateNamespace { name, .. } => (name, "choose another name"),
+            AdminRequest::RemoveNamespace { name, .. } if live(name).is_some() => (name, "remove its route or its keyspace instead"),
+            AdminRequest::SetTxnScope { scope: Some(scope), .. } if scope.starts_with(SCOPE_PREFIX) => {
+                return Err(Invalid(format!("scopes that begin with `{SCOPE_PREFIX}` are reserved for shards; choose another name")));
+            }
+            AdminRequest::SetTxnScope { name, .. } => (name, "its transaction scope cannot change"),
+            AdminRequest::UpdateNamespace { name, update } if update.regions.as_ref().is_some_and(|rule| changes_rule(name, rule)) => {
+                (name, rule_advice)
+            }
+            AdminRequest::CancelNamespaceChange(name) if withdraws_rule(name) => (name, rule_advice),
+            _ => return Ok(()),
+        };
+        self.keyspace_of(name)
+            .map_or(Ok(()), |keyspace| Err(Invalid(format!("`{name}` is a shard of the keyspace `{keyspace}`: {advice}"))))
+    }
+
+    /// Checks that a missing shard is restored to the regions of the rest of its route.
+    pub(crate) fn check_restored_shard(&self, name: &str, rule: &RegionRule) -> Result<(), DirectoryError> {
+        match self.route_key(name).and_then(|(keyspace, route_id)| self.shards_of(keyspace, Some(route_id)).next()) {
+            Some((_, other)) if self.allowed_regions(&other.spec.regions) != self.allowed_regions(rule) => Err(NotReady(format!(
+                "the shard `{name}` would have other regions ({rule}) than its route ({}); first run `concur keyspace set`",
+                other.spec.regions
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// The id of the route with this prefix. `None` stands for all routes.
+    fn find_route(&self, name: &str, prefix: Option<Bytes>) -> Result<Option<u32>, DirectoryError> {
+        let routes = self.routes(name)?;
+        let Some(prefix) = prefix else { return Ok(None) };
+        let unknown =
+            || NotFound(format!("the keyspace `{name}` has no route `{}`; `concur keyspace show {name}` lists them", show(&prefix)));
+        routes.iter().find(|route| route.prefix == prefix).map(|route| Some(route.id)).ok_or_else(unknown)
+    }
+
+    fn check_repeated_route(&self, name: &str, route: &Route, new: &NewRoute) -> Result<(), DirectoryError> {
+        let (subject, shards) =
+            (format!("the route `{}` of `{name}`", show(&route.prefix)), Vec::from_iter(self.shards_of(name, Some(route.id))));
+        let is_as_requested = |spec: &NamespaceSpec| {
+            (&spec.regions, &spec.placement) == (&new.regions, &new.placement) && new.settings.or(&spec.settings) == spec.settings
+        };
+        Err(if route.is_removing {
+            NotReady(format!("{subject} is being removed; retry when it is gone"))
+        } else if route.prefix != new.prefix {
+            AlreadyExists(format!("the prefix `{}` overlaps {subject}; a key's route never changes", show(&new.prefix)))
+        } else if route.shard_count != new.shard_count {
+            AlreadyExists(format!("{subject} exists, and its number of shards is fixed at {}", route.shard_count))
+        } else if shards.len() < route.shard_count as usize {
+            NotReady(format!("{subject} is only partly restored; restore its other shards, or remove it"))
+        } else if !shards.iter().any(|(_, shard)| is_as_requested(&shard.spec)) {
+            AlreadyExists(format!("{subject} exists with another placement or other settings; change them with `concur keyspace set`"))
+        } else {
+            return Ok(());
+        })
+    }
+
+    fn prepare_route(&self, name: &str, new: NewRoute, seed: u64, environment: &Environment) -> Prepared {
+        let NewRoute { prefix, shard_count, strategy, placement, regions, settings } = new;
+        if !(1..=SHARDS_PER_ROUTE_MAX).contains(&shard_count) {
+            return Err(Invalid(format!("a route must have 1 to {SHARDS_PER_ROUTE_MAX} shards")));
+        }
+        if prefix.len() > PREFIX_BYTES_MAX || prefix.contains(&b'{') {
+            return Err(Invalid(format!("a route's prefix has at most {PREFIX_BYTES_MAX} bytes, and no `{{`, which begins a hash tag")));
+        }
+        if self.routes(name)?.len() >= ROUTES_MAX || self.namespaces.len() + shard_count as usize > NAMESPACES_MAX {
+            return Err(Impossible(format!("a keyspace has at most {ROUTES_MAX} routes, and a cluster {NAMESPACES_MAX} namespaces")));
+        }
+        // A shard that the recovered copy lacks may still report an overlapping route.
+        if self.is_paused() {
+            return Err(NotReady("the recovered directory is paused; run `concur namespace recover @directory --resume` first".into()));
+        }
+        check_shared_spec(placement == Placement::Pinned, &settings, environment)?;
+        let spec = NamespaceSpec { placement, regions, observers: None, settings };
+        self.check_spec(GroupId(0), &spec)?;
+        let random = |index: u32| fnv1a((index, fnv1a(seed.to_le_bytes())).to_bytes());
+        let route = Route { id: random(u32::MAX) as u32, prefix, shard_count, has_stores: environment.has_stores, is_removing: false };
+        let (pinned, mut shards) = (NamespaceSpec { placement: Placement::Pinned, ..spec.clone() }, Vec::new());
+        for (name, voters) in route.shard_names(name).zip(choose_shard_voters(self, &spec, shard_count, &environment.availability)?) {
+            let id = GroupId(random(shards.len() as u32));
+            self.check_new_namespace(id, &name)?;
+            let configuration = self.first_configuration(&strategy, false, &pinned, &Vec::from_iter(voters), environment)?;
+            shards.push(GroupReport { id, name, is_per_key: false, configuration });
+        }
+        if (environment.find_strategy)(&strategy).is_some_and(|strategy| strategy.traits.has_leader) {
+            assign_first_leaders(&mut shards);
+        }
+        Ok(Some(KeyspaceStep::AddRoute { route, shards, spec, initial_commands: environment.initial_commands.clone() }))
+    }
+
+    fn prepare_shard_updates(&self, name: &str, route_id: Option<u32>, update: &NamespaceUpdate, environment: &Environment) -> Prepared {
+        check_shared_spec(update.members.is_some(), &update.settings, environment)?;
+        if update.regions.is_some() && self.select_routes(name, route_id).len() > 1 {
+            return Err(Invalid(format!("each route of `{name}` has its own regions; name the route to change")));
+        }
+        let updates =
+            self.shards_of(name, route_id).map(|(_, shard)| match self.prepare_update(&shard.name, update.clone(), environment)? {
+                Command::Update { id, spec, target } => Ok((false, (id, spec, target))),
+                Command::ChangePlacement { id, spec, target } => Ok((true, (id, spec, target))),
+                _ => Err(Conflict),
+            });
+        Ok(Some(KeyspaceStep::Update(updates.collect::<Result<_, _>>()?)))
+    }
+
+    fn prepare_route_removal(&self, name: &str, prefix: Option<Bytes>, force: bool, environment: &Environment) -> Prepared {
+        let route_id = self.find_route(name, prefix)?;
+        let mut holders = self.shards_of(name, route_id).flat_map(|(_, shard)| shard.holders.keys());
+        if let Some(node) = holders.find(|node| !force && environment.availability.unreachable.contains(*node)) {
+            return Err(NotReady(format!(
+                "{node} cannot be reached, and would keep shards of `{name}`; add --force to have them erased when the node returns"
+            )));
+        }
+        // The other routes may need the outcomes of this one's transactions.
+        Ok(Some(match route_id.filter(|_| !force) {
+            Some(route_id) => KeyspaceStep::Drain { route_id },
+            None => KeyspaceStep::Remove { route_id, frees_names: force },
+        }))
+    }
+}
+
+/// Spares each new shard an election and a transfer.
+fn assign_first_leaders(shards: &mut [GroupReport]) {
+    let leaders = spread_leaders(&Vec::from_iter(shards.iter().map(|shard| (shard.id, &shard.configuration))));
+    let leaders = Vec::from_iter(shards.iter().map(|shard| leaders.get(&shard.id).map(|leader| leader.id)));
+    shards.iter_mut().zip(leaders).for_each(|(shard, leader)| shard.configuration.first = leader);
+}
+
+fn check_shared_spec(names_members: bool, settings: &NamespaceSettings, environment: &Environment) -> Result<(), DirectoryError> {
+    if names_members || settings.own_port().is_some() {
+        return Err(Invalid("shards cannot share members or a port; set those for a single shard with `concur namespace set`".into()));
+    }
+    if settings.quota_bytes.is_some() && !environment.has_stores {
+        return Err(Invalid("the shards are custom state machines, which have no quota".into()));
+    }
+    Ok(())
+}
+
+fn show(prefix: &[u8]) -> String {
+    String::from_utf8_lossy(prefix).escape_debug().take(PREFIX_BYTES_MAX).collect()
+}

@@ -1,0 +1,45 @@
+//! A node's part in routing: it tells clients a keyspace's routes, and rejects the requests that do not belong to a shard.
+
+use crate::metadata::{directory_error_status, rejection};
+use crate::namespaces::{Namespaces, location_of};
+use concur_directory::{Directory, keyspace_of_shard};
+use concur_kv::keyspace::{ForeignKey, ShardAssignment};
+use concur_node::GroupEntry;
+use concur_proto::concur::admin::v1::rejection::Reason;
+use concur_proto::concur::admin::v1::{LocateKeyspaceResponse, LocateResponse, RouteLocation};
+use std::collections::BTreeMap;
+use tonic::Status;
+
+impl Namespaces {
+    /// Runs a check of a request if its store is a shard. This must precede any proposal.
+    pub fn check_shard(&self, group: &GroupEntry, check: impl FnOnce(&ShardAssignment) -> Result<(), ForeignKey>) -> Result<(), Status> {
+        let directory = keyspace_of_shard(&group.name).and_then(|_| self.directory.local_copy());
+        let Some(shard) = directory.and_then(|directory| listed_assignment(&directory, &group.name)) else { return Ok(()) };
+        check(&shard).map_err(|error| rejection(Reason::Invalid, format!("concur: {error}")))
+    }
+
+    /// A keyspace's routes. They are current unless the directory has no quorum.
+    pub async fn locate_keyspace(&self, keyspace: &str) -> Result<LocateKeyspaceResponse, Status> {
+        let directory = match self.directory.newest_copy().await {
+            None if self.directory.exists().await => {
+                return Err(Status::unavailable("this node has no copy of the directory yet; use another"));
+            }
+            copy => copy.unwrap_or_default(),
+        };
+        let shards = directory.live_namespaces().filter(|(_, namespace)| keyspace_of_shard(&namespace.name) == Some(keyspace));
+        let mut locations = BTreeMap::from_iter(shards.filter_map(|(id, shard)| Some((&shard.name, location_of(&directory, id, shard)?))));
+        let mut locate = |namespace: String| locations.remove(&namespace).unwrap_or(LocateResponse { namespace, ..Default::default() });
+        let routes = directory
+            .routes(keyspace)
+            .map_err(directory_error_status)?
+            .iter()
+            .map(|route| RouteLocation { prefix: route.prefix.clone(), shards: route.shard_names(keyspace).map(&mut locate).collect() });
+        Ok(LocateKeyspaceResponse { keyspace: keyspace.into(), routes: routes.collect() })
+    }
+}
+
+/// The assignment that the directory has for a namespace, if that is a shard.
+pub(crate) fn listed_assignment(directory: &Directory, namespace: &str) -> Option<ShardAssignment> {
+    let (route, index) = directory.route_of(namespace)?;
+    Some(ShardAssignment { namespace: namespace.into(), prefix: route.prefix.clone(), index, count: route.shard_count })
+}

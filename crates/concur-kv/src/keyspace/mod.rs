@@ -1,0 +1,15 @@
+//! A *keyspace* spreads keys over many stores: by prefix to a *route*, and by hash to one of the route's *shards*.
+//!
+//! A key's shard never changes, and a new route has new shard names, so a cached [`KeyspaceMap`] may be incomplete but is never wrong.
+//! [`RangeMerge`] and [`WatchCursor`] combine the shards' responses. They perform no I/O, so clients and the simulator share them. A
+//! member checks requests against its [`ShardAssignment`].
+
+mod assignment;
+mod map;
+mod range_merge;
+mod watch_cursor;
+
+pub use assignment::{ForeignKey, ShardAssignment};
+pub use map::{KeyspaceMap, Route, RoutingError, ShardRange, hash_tag, shard_index};
+pub use range_merge::RangeMerge;
+pub use watch_cursor::WatchCursor;

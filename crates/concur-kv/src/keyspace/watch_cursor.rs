@@ -1,0 +1,74 @@
+//! `WatchCursor` is the position of a watch across shards.
+
+use super::map::RoutingError;
+use crate::Revision;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+/// Each shard's first undelivered event. Revisions of different shards do not compare, so a watch resumes each shard from its own.
+///
+/// Its text is `SHARD=REVISION` for each shard, separated by commas. `+N` follows a revision of which `N` events are delivered.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct WatchCursor {
+    positions: BTreeMap<String, (Revision, u32)>,
+}
+
+impl WatchCursor {
+    /// The revision from which to watch a shard; `None` if the cursor does not know the shard.
+    pub fn start_revision(&self, shard: &str) -> Option<Revision> {
+        self.positions.get(shard).map(|(revision, _)| *revision)
+    }
+
+    /// Records that all of a shard's events up to and including `revision` are delivered.
+    pub fn advance(&mut self, shard: &str, revision: Revision) {
+        self.raise(shard, (Revision(revision.0.saturating_add(1)), 0));
+    }
+
+    /// Records the delivery of the event with this index in its revision. Returns false if it was delivered before.
+    pub fn accept(&mut self, shard: &str, revision: Revision, index: u32) -> bool {
+        self.raise(shard, (revision, index.saturating_add(1)))
+    }
+
+    /// The shards that the cursor knows, sorted by name.
+    pub fn shards(&self) -> impl Iterator<Item = &str> {
+        self.positions.keys().map(String::as_str)
+    }
+
+    fn raise(&mut self, shard: &str, next: (Revision, u32)) -> bool {
+        match self.positions.get_mut(shard) {
+            Some(position) if next <= *position => return false,
+            Some(position) => *position = next,
+            None => _ = self.positions.insert(shard.into(), next),
+        }
+        true
+    }
+}
+
+impl fmt::Display for WatchCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, (shard, (Revision(revision), delivered))) in self.positions.iter().enumerate() {
+            write!(f, "{}{shard}={revision}", if index == 0 { "" } else { "," })?;
+            if *delivered > 0 {
+                write!(f, "+{delivered}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl FromStr for WatchCursor {
+    type Err = RoutingError;
+
+    fn from_str(text: &str) -> Result<Self, RoutingError> {
+        let mut cursor = Self::default();
+        let add_entry = |entry: &str| {
+            let (shard, position) = entry.split_once('=').filter(|(shard, _)| !shard.is_empty())?;
+            let (revision, delivered) = position.split_once('+').unwrap_or((position, "0"));
+            let position = (Revision(revision.parse().ok().filter(|revision| *revision > 0)?), delivered.parse().ok()?);
+            cursor.positions.insert(shard.into(), position).is_none().then_some(())
+        };
+        text.split_terminator(',').try_for_each(add_entry).ok_or(RoutingError::InvalidCursor)?;
+        Ok(cursor)
+    }
+}

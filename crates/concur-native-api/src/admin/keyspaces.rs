@@ -1,0 +1,40 @@
+//! The calls that change keyspaces.
+
+use super::cluster::DirectoryCall;
+use super::operation::{KeyspaceGoal, OperationHandle};
+use super::{CallResult, Reason, pb};
+use concur_directory::{AdminRequest, KeyspaceChange};
+use concur_kv_grpc::{directory_error_status, rejection};
+use concur_node::random::random_id;
+use tonic::Response;
+
+impl DirectoryCall<'_> {
+    pub(super) async fn add_route(&self, mut message: pb::AddRouteRequest) -> CallResult<pb::KeyspaceResponse> {
+        message.strategy = self.frontend.strategy_name(&message.strategy);
+        self.change_keyspace(message.name.clone(), KeyspaceChange::AddRoute(message.try_into().map_err(directory_error_status)?)).await
+    }
+
+    pub(super) async fn update_keyspace(&self, message: pb::UpdateKeyspaceRequest) -> CallResult<pb::KeyspaceResponse> {
+        let update = message.update.unwrap_or_default();
+        if !update.name.is_empty() || update.id.is_some() || update.dry_run || update.include_cluster {
+            return Err(rejection(Reason::Invalid, "`update` may have only a placement, a rule, observers and settings"));
+        }
+        if update.replicas.is_some() != update.survive.is_some() {
+            return Err(rejection(Reason::Invalid, "set both `replicas` and `survive`, because the shards may differ in either"));
+        }
+        let update = update.try_into().map_err(directory_error_status)?;
+        self.change_keyspace(message.name, KeyspaceChange::Update { prefix: message.prefix, update }).await
+    }
+
+    pub(super) async fn change_keyspace(&self, name: String, change: KeyspaceChange) -> CallResult<pb::KeyspaceResponse> {
+        let goal = match change {
+            KeyspaceChange::Update { .. } => KeyspaceGoal::Placement,
+            KeyspaceChange::Remove { .. } => KeyspaceGoal::Removal,
+            _ => KeyspaceGoal::Readiness,
+        };
+        let view = self.send(AdminRequest::ChangeKeyspace { name: name.clone(), change, seed: random_id() }).await?;
+        let keyspace = view.keyspace(&name).cloned().map(Into::into);
+        let operation = self.operation(&OperationHandle::Keyspace { name, goal }, &view);
+        Ok(Response::new(pb::KeyspaceResponse { keyspace, operation, cluster: self.cluster(view) }))
+    }
+}
