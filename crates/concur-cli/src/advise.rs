@@ -4,9 +4,11 @@ mod apply;
 
 use crate::connection::{ConnectArgs, block_on, parse_seconds, parse_timeout};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::keyspace_tables::{count_states, shard_filter};
 use crate::output::{OutputArgs, Table};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use concur::shard_names::keyspace_of_shard;
 use concur_client::admin::{Admin, ClusterMeasurements};
 use concur_lab::advice::{Advice, Autopilot, Decision, Finding, NamespaceAdvice, Scope, Step, Verdict, advise};
 use serde_json::{Value, json};
@@ -21,6 +23,9 @@ pub(crate) struct AdviseArgs {
     /// Advise only this namespace [default: all]
     #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
     namespace: Option<String>,
+    /// Advise only the shards of this keyspace
+    #[arg(long, env = "CONCUR_KEYSPACE", conflicts_with = "namespace", value_name = "NAME")]
+    keyspace: Option<String>,
     /// Period of the measurements, from 2s to 15min
     #[arg(long, env = "CONCUR_WINDOW", value_parser = parse_window, default_value = "5min", value_name = "DURATION")]
     window: Duration,
@@ -65,7 +70,13 @@ impl AdviseArgs {
     }
 
     async fn gather(&self, admin: &Admin) -> CliResult<ClusterMeasurements> {
-        let measurements = admin.measure(self.window, self.namespace.as_deref()).await?;
+        let mut measurements = admin.measure(self.window, self.namespace.as_deref()).await?;
+        if let Some(name) = &self.keyspace {
+            measurements.nodes.iter_mut().for_each(|node| node.namespaces.retain(|view| keyspace_of_shard(&view.name) == Some(name)));
+            if measurements.namespaces().is_empty() {
+                return Err(Failure::new(ExitStatus::InvalidInput, format!("no reachable node has a shard of a keyspace `{name}`")));
+            }
+        }
         match &self.namespace {
             Some(name) if measurements.namespaces().is_empty() => {
                 Err(Failure::new(ExitStatus::InvalidInput, format!("no reachable node has a namespace `{name}`")))
@@ -199,6 +210,24 @@ fn write_failure(file: &Path, error: &std::io::Error) -> Failure {
     Failure::new(ExitStatus::Failure, format!("cannot write {}: {error}", file.display()))
 }
 
+/// The advice to list, and for each keyspace a summary of its shards' verdicts.
+pub(crate) fn fold_shards(advice: &Advice, lists_all: bool) -> (Vec<&NamespaceAdvice>, Vec<(&str, String)>) {
+    let (mut listed, mut verdicts, mut is_listed) = (Vec::new(), BTreeMap::<_, Vec<_>>::new(), shard_filter());
+    for namespace in &advice.namespaces {
+        let keyspace = keyspace_of_shard(&namespace.namespace).filter(|_| !lists_all && advice.namespaces.len() > 1);
+        let (verdict, is_notable) = match namespace.verdict {
+            Verdict::Change => ("could be faster", true),
+            Verdict::NothingToGain => ("with nothing to gain", false),
+            Verdict::TooFewRequests => ("with too few requests", false),
+            Verdict::Saturated => ("on a saturated node", false),
+            _ => ("without advice", true),
+        };
+        keyspace.into_iter().for_each(|keyspace| verdicts.entry(keyspace).or_default().push(verdict));
+        listed.extend(is_listed(keyspace, is_notable || !namespace.findings.is_empty()).then_some(namespace));
+    }
+    (listed, verdicts.into_iter().map(|(keyspace, verdicts)| (keyspace, count_states(verdicts))).collect())
+}
+
 fn advice_text(advice: &Advice, is_wide: bool) -> String {
     let finding_text = |finding: &Finding, indent: &str| {
         format!(
@@ -209,8 +238,10 @@ fn advice_text(advice: &Advice, is_wide: bool) -> String {
     };
     let mut text: String = advice.capacity.iter().map(|finding| finding_text(finding, "")).collect();
     let is_quiet = |namespace: &&NamespaceAdvice| namespace.verdict == Verdict::TooFewRequests && namespace.findings.is_empty();
-    let quiet_count = Some(advice.namespaces.iter().filter(is_quiet).count()).filter(|count| *count > 3 && !is_wide);
-    for namespace in advice.namespaces.iter().filter(|namespace| quiet_count.is_none() || !is_quiet(namespace)) {
+    let (namespaces, keyspaces) = fold_shards(advice, is_wide);
+    text.extend(keyspaces.iter().map(|(name, summary)| format!("shards of {name}: {summary}; -o wide lists all\n")));
+    let quiet_count = Some(namespaces.iter().copied().filter(is_quiet).count()).filter(|count| *count > 3 && !is_wide);
+    for namespace in namespaces.into_iter().filter(|namespace| quiet_count.is_none() || !is_quiet(namespace)) {
         text += &format!("{}: {}\n", namespace.namespace, namespace.summary);
         if let Some(alternative) = namespace.recommendation() {
             text.extend(alternative.commands.iter().map(|command| format!("  $ {command}\n")));

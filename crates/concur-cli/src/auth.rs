@@ -1,4 +1,4 @@
-//! `concur auth`, and the flags that it shares with `concur user` and `concur role`. All three act on one namespace.
+//! `concur auth`, and the flags that it shares with `concur user` and `concur role`. All three act on one namespace or keyspace.
 
 mod role;
 mod user;
@@ -11,8 +11,11 @@ use crate::exit::{CliResult, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::store::NamespaceArgs;
 use clap::{Args, Subcommand};
-use concur_client::admin;
+use concur::shard_names::join_namespaces;
 use concur_client::admin::etcd::{Connection, RequestKind, Target};
+use concur_client::admin::{self, KeyspaceAdmin};
+use concur_client::kv::AuthCommand as Change;
+use concur_core::internal::pluralise;
 use concur_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
@@ -49,6 +52,9 @@ pub(crate) enum AuthCommand {
 pub(crate) struct TargetArgs {
     #[command(flatten)]
     namespace_args: NamespaceArgs,
+    /// Act on every shard of this keyspace, and report differences between them
+    #[arg(long, env = "CONCUR_KEYSPACE", conflicts_with = "namespace", value_name = "NAME")]
+    keyspace: Option<String>,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -59,6 +65,21 @@ impl TargetArgs {
     async fn connect(&self) -> CliResult<Connection> {
         let target = self.namespace_args.namespace.as_deref().map_or(Target::Primary, Target::NamespaceAsRoot);
         Ok(self.connect_args.admin()?.connect(target).await?)
+    }
+
+    async fn open_keyspace(&self) -> CliResult<Option<KeyspaceAdmin>> {
+        let Some(name) = &self.keyspace else { return Ok(None) };
+        Ok(Some(self.connect_args.admin()?.keyspace_admin(name).await?))
+    }
+
+    async fn change_shards(&self, keyspace: &KeyspaceAdmin, change: Change, mut value: Value, text: &str) -> CliResult {
+        let result = keyspace.change_auth(&change).await?;
+        if !result.unchanged.is_empty() {
+            let names = join_namespaces(result.unchanged.iter().map(String::as_str));
+            print_message(MessageKind::Note, &format!("the shards differed: {names} had this change already"));
+        }
+        value["shards"] = result.shard_count.into();
+        self.print_change(value, &format!("{text} in {}", pluralise(result.shard_count, "shard")), false)
     }
 
     fn print_change(&self, mut value: Value, text: &str, is_pending: bool) -> CliResult {
@@ -81,6 +102,9 @@ impl AuthCommand {
     pub(crate) fn run(self) -> CliResult {
         let (Self::Enable(target) | Self::Disable(target) | Self::Status(target)) = &self;
         block_on(async {
+            if let Some(keyspace) = target.open_keyspace().await? {
+                return self.run_on_shards(target, &keyspace).await;
+            }
             let connection = match (&self, &target.namespace_args.namespace) {
                 (Self::Enable(_), None) => target.connect_args.admin()?.connect(Target::PrimaryAsAnyRoot).await?,
                 _ => target.connect().await?,
@@ -97,6 +121,28 @@ impl AuthCommand {
             let state = if is_enabled { "enabled" } else { "disabled" };
             target.print_change(json!({ "enabled": is_enabled }), &format!("authentication is {state}"), is_pending)
         })
+    }
+
+    async fn run_on_shards(&self, target: &TargetArgs, keyspace: &KeyspaceAdmin) -> CliResult {
+        match self {
+            Self::Enable(_) => {
+                target.change_shards(keyspace, Change::Enable, json!({ "enabled": true }), "authentication is enabled").await
+            }
+            Self::Disable(_) => {
+                target.change_shards(keyspace, Change::Disable, json!({ "enabled": false }), "authentication is disabled").await
+            }
+            Self::Status(_) => {
+                let users = keyspace.users().await?;
+                let state = match (users.is_enabled(), users.check()) {
+                    (true, _) => "enabled",
+                    (false, Ok(())) => "disabled",
+                    (false, Err(_)) => "disabled in some or all shards",
+                };
+                let value = json!({ "enabled": users.is_enabled(), "differences": users.differences() });
+                target.print_change(value, &format!("authentication is {state}"), false)?;
+                Ok(users.check()?)
+            }
+        }
     }
 }
 

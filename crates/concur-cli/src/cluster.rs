@@ -3,13 +3,15 @@
 use crate::connection::{ConnectArgs, OnlyNamespaceArgs, block_on};
 use crate::directory::namespaces_table;
 use crate::exit::{CliResult, ExitStatus, Failure};
-use crate::output::{OutputArgs, Table, or_dash};
+use crate::keyspace_tables::print_keyspace_status;
+use crate::output::{OutputArgs, Table, format_size, or_dash, problem_json, state_name};
 use clap::Args;
+use concur::shard_names::fold_shard_messages;
 use concur_client::GroupStatus;
 use concur_client::admin::{ClusterStatus, ListedMember, MemberList, NodeStatus};
-use concur_client::directory::{NamespaceState, NamespaceView};
+use concur_client::directory::NamespaceView;
 use concur_core::MemberState;
-use concur_proto::concur::admin::v1::{NamespaceHealth, NamespaceStatus, NodeHealth, Problem, problem};
+use concur_proto::concur::admin::v1::{NamespaceStatus, NodeHealth, Problem, problem};
 use concur_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -89,6 +91,9 @@ fn members_text(rows: &[ListedMember], is_wide: bool) -> String {
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     only: OnlyNamespaceArgs,
+    /// Show only this keyspace
+    #[arg(long, env = "CONCUR_ONLY_KEYSPACE", conflicts_with = "namespace", value_name = "NAME")]
+    keyspace: Option<String>,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -99,6 +104,11 @@ impl StatusArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
             let admin = self.connect_args.admin()?;
+            if let Some(name) = &self.keyspace {
+                let status = admin.keyspace_status(name).await?;
+                print_keyspace_status(&status, &self.output, false)?;
+                return Ok(status.check()?);
+            }
             let status = match &self.only.namespace {
                 Some(name) => admin.namespace_status(name).await?,
                 None => admin.status().await?,
@@ -161,8 +171,6 @@ fn status_json(report: &NodeStatus, cluster: &ClusterStatus) -> Value {
 }
 
 fn namespace_json(namespace: &NamespaceStatus) -> Value {
-    let problem_json =
-        |it: &Problem| json!({ "kind": it.kind().as_str_name().to_lowercase(), "is_error": it.is_error, "message": it.message });
     json!({
         "name": namespace.name,
         "id": format!("{:x}", namespace.id),
@@ -175,37 +183,26 @@ fn node_health_name(health: NodeHealth) -> String {
     health.as_str_name().trim_start_matches("NODE_HEALTH_").to_lowercase()
 }
 
-/// A namespace's health or, if that is good or does not apply, its stage of life.
-pub(crate) fn state_name(state: NamespaceState, health: NamespaceHealth) -> &'static str {
-    match health {
-        _ if !matches!(state, NamespaceState::Ready | NamespaceState::Moving) => state.as_str(),
-        NamespaceHealth::Available => state.as_str(),
-        NamespaceHealth::Full => "full",
-        NamespaceHealth::Corrupt => "corrupt",
-        NamespaceHealth::NoQuorum => "unavailable",
-        NamespaceHealth::Lost => "lost",
-        _ => "unknown",
-    }
-}
-
 /// Formats the directory's namespaces, and the problems of all namespaces.
 fn namespaces_text(status: &ClusterStatus, is_wide: bool) -> String {
     let healths: BTreeMap<_, _> = status.health.namespaces.iter().map(|namespace| (&namespace.name, namespace.health())).collect();
     let state_of = |namespace: &NamespaceView| state_name(namespace.state, healths.get(&namespace.name).copied().unwrap_or_default());
     let mut text = status.directory.as_ref().map(|view| format!("\n{}", namespaces_table(view, is_wide, state_of))).unwrap_or_default();
     text += &leaders_text(status);
-    let mut warnings = String::new();
+    let (mut errors, mut warnings) = (Vec::new(), Vec::new());
     for NamespaceStatus { name, problems, .. } in &status.health.namespaces {
         // A node that is down has a row, and may vote in hundreds of namespaces.
         for Problem { is_error, message, .. } in problems.iter().filter(|it| is_wide || it.kind() != problem::Kind::VoterUnreachable) {
             match name.as_str() {
-                _ if *is_error => text += &format!("{message}\n"),
-                DIRECTORY_NAME => warnings += &format!("warning in the directory: {message}\n"),
-                _ => warnings += &format!("warning in namespace {name}: {message}\n"),
+                _ if *is_error => errors.push((name.as_str(), message.clone())),
+                DIRECTORY_NAME => warnings.push((DIRECTORY_NAME, format!("warning in the directory: {message}"))),
+                name => warnings.push((name, format!("warning in namespace {name}: {message}"))),
             }
         }
     }
-    text + &warnings
+    let problems = errors.into_iter().chain(warnings);
+    let lines = if is_wide { problems.map(|(_, line)| line).collect() } else { fold_shard_messages(problems) };
+    lines.iter().fold(text, |text, line| text + line + "\n")
 }
 
 fn group_json(group: &GroupStatus) -> Value {
@@ -243,7 +240,7 @@ fn status_text(reports: &[NodeStatus], is_wide: bool) -> String {
             cell(&|status| status.header.as_ref().map_or(0, |header| header.revision).to_string()),
             cell(&|_| report.applied_count().to_string()),
             cell(&|_| report.lag(reports).map_or("earlier epoch".into(), |lag| lag.to_string())),
-            cell(&|status| format_size(status.db_size)),
+            cell(&|status| format_size(status.db_size as f64)),
             report.primary_group().map_or("-", |group| &group.strategy).to_owned(),
             or_dash(&report.region),
             node_health_name(report.health),
@@ -294,14 +291,4 @@ fn groups_text(reports: &[NodeStatus]) -> String {
         }
     }
     format!("\n{}", table.render())
-}
-
-fn format_size(bytes: i64) -> String {
-    let bytes = bytes as f64;
-    for (unit, name) in [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")] {
-        if bytes >= f64::from(unit) {
-            return format!("{:.1} {name}", bytes / f64::from(unit));
-        }
-    }
-    format!("{bytes} B")
 }

@@ -47,6 +47,7 @@ pub(crate) const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("node", "Add, drain and remove nodes"),
             ("region", "Add regions, and set their jurisdictions"),
             ("namespace", "Create, change, move and remove namespaces"),
+            ("keyspace", "Spread keys over many namespaces, by prefix and hash"),
             ("member", "List and change a namespace's members and leader"),
             ("strategy", "List the consensus protocols, and switch between them"),
             ("quorums", "Show and change which voters form a quorum"),

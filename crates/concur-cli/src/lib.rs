@@ -29,6 +29,7 @@ mod export;
 mod flag_sources;
 mod help;
 mod import;
+mod keyspace_tables;
 mod kv;
 mod lab;
 mod lab_api;
@@ -119,6 +120,8 @@ enum Command {
     #[command(subcommand)]
     Namespace(Box<directory::NamespaceCommand>),
     #[command(subcommand)]
+    Keyspace(Box<directory::KeyspaceCommand>),
+    #[command(subcommand)]
     Node(directory::NodeCommand),
     #[command(subcommand)]
     Region(directory::RegionCommand),
@@ -180,6 +183,7 @@ impl Command {
             Self::Strategy(command) => command.run(),
             Self::Quorums(command) => command.run(),
             Self::Namespace(command) => command.run(),
+            Self::Keyspace(command) => command.run(),
             Self::Node(command) => command.run(),
             Self::Region(command) => command.run(),
             Self::Where(command) => command.run(),

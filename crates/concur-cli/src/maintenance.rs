@@ -5,10 +5,12 @@ use crate::exit::{CliResult, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::store::{NamespaceArgs, StoreClient, UNEXPECTED_RESPONSE};
 use clap::{Args, Subcommand};
-use concur_client::admin::divergence_alarm;
+use concur::shard_names::fold_shard_messages;
 use concur_client::admin::etcd::{Connection, RequestKind, Target};
+use concur_client::admin::{self, Admin, divergence_alarm};
 use concur_client::kv::{Alarm, AlarmKind, Answer, Command, KvError, Query, Revision};
 use concur_client::{ClientError, Level, Store};
+use concur_core::internal::pluralise;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{StatusRequest, problem};
 use concur_proto::etcdserverpb as pb;
@@ -16,12 +18,13 @@ use concur_proto::etcdserverpb::alarm_request::AlarmAction;
 use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use serde_json::json;
+use std::collections::BTreeMap;
 
 /// Discard old versions and deleted keys, which count towards the quota
 #[derive(Debug, Args)]
 pub(crate) struct CompactArgs {
     /// Oldest revision to keep [default: the current revision]
-    #[arg(value_parser = clap::value_parser!(i64).range(1..))]
+    #[arg(value_parser = clap::value_parser!(i64).range(1..), conflicts_with = "keyspace")]
     revision: Option<i64>,
     #[command(flatten)]
     target: MaintenanceArgs,
@@ -40,6 +43,9 @@ pub(crate) enum AlarmCommand {
 pub(crate) struct MaintenanceArgs {
     #[command(flatten)]
     namespace_args: NamespaceArgs,
+    /// Act on every shard of this keyspace
+    #[arg(long, env = "CONCUR_KEYSPACE", conflicts_with = "namespace", value_name = "NAME")]
+    keyspace: Option<String>,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -48,8 +54,19 @@ pub(crate) struct MaintenanceArgs {
 
 impl CompactArgs {
     pub(crate) fn run(self) -> CliResult {
-        let MaintenanceArgs { namespace_args, connect_args, output } = self.target;
+        let MaintenanceArgs { namespace_args, keyspace, connect_args, output } = self.target;
         block_on(async {
+            if let Some(name) = &keyspace {
+                let admin = &connect_args.admin()?;
+                let compact_shard = |shard: String| async move {
+                    let store = admin.store(&shard).await?;
+                    store.client().diagnose(compact(&store, None).await).await
+                };
+                let results = admin.keyspace_admin(name).await?.for_each_shard(compact_shard).await;
+                let text = format!("compacted {}\n", pluralise(results.succeeded.len(), "shard"));
+                output.print(&json!({ "compacted": results.succeeded }), |_| text)?;
+                return Ok(results.check()?);
+            }
             let revision = match StoreClient::open(&connect_args, &namespace_args).await? {
                 StoreClient::Native(store) => store.client().diagnose(compact(&store, self.revision).await).await?,
                 StoreClient::Etcd(connection) => Some(compact_with_etcd_api(&connection, self.revision).await?),
@@ -104,21 +121,13 @@ impl AlarmCommand {
         let is_disarm = matches!(self, Self::Disarm(_));
         let (Self::List(args) | Self::Disarm(args)) = self;
         block_on(async {
-            let (admin, mut alarm_names, mut armed) = (args.connect_args.admin()?, Vec::new(), Vec::new());
+            let (admin, mut alarm_names) = (args.connect_args.admin()?, Vec::new());
+            if let Some(name) = &args.keyspace {
+                return visit_shards(&admin, name, is_disarm, &args.output).await;
+            }
+            let mut armed;
             match &args.namespace_args.namespace {
-                Some(namespace) => {
-                    let store = admin.store(namespace).await?;
-                    // The store's client retries, and explains its own failure.
-                    if let Ok(connection) = admin.connect(Target::Namespace(namespace)).await {
-                        armed = report_divergence(&connection).await;
-                    }
-                    for alarm in store.client().diagnose(read_alarms(&store).await).await?.0 {
-                        if is_disarm {
-                            store.client().diagnose(store.execute(Command::AlarmDisarm { alarm }).await).await?;
-                        }
-                        alarm_names.push(if alarm.kind == AlarmKind::NoSpace { "NOSPACE" } else { "CORRUPT" });
-                    }
-                }
+                Some(namespace) => (alarm_names, armed) = visit_alarms(&admin, namespace.clone(), is_disarm).await?,
                 None => {
                     let connection = admin.connect(Target::Primary).await?;
                     armed = report_divergence(&connection).await;
@@ -146,6 +155,39 @@ impl AlarmCommand {
             args.output.print(&value, |_| if text.is_empty() { "no alarm is armed\n".into() } else { text })
         })
     }
+}
+
+/// Lists or disarms a namespace's alarms. Returns them, and those that cannot be disarmed.
+async fn visit_alarms(admin: &Admin, namespace: String, is_disarm: bool) -> admin::Result<(Vec<&'static str>, Vec<&'static str>)> {
+    let (store, mut names, mut permanent) = (admin.store(&namespace).await?, Vec::new(), Vec::new());
+    // The store's client retries, and explains its own failure.
+    if let Ok(connection) = admin.connect(Target::Namespace(&namespace)).await {
+        permanent = report_divergence(&connection).await;
+    }
+    for alarm in store.client().diagnose(read_alarms(&store).await).await?.0 {
+        if is_disarm {
+            store.client().diagnose(store.execute(Command::AlarmDisarm { alarm }).await).await?;
+        }
+        names.push(if alarm.kind == AlarmKind::NoSpace { "NOSPACE" } else { "CORRUPT" });
+    }
+    names.sort_unstable();
+    names.dedup();
+    Ok((names, permanent))
+}
+
+async fn visit_shards(admin: &Admin, keyspace: &str, is_disarm: bool, output: &OutputArgs) -> CliResult {
+    let results = admin.keyspace_admin(keyspace).await?.for_each_shard(|shard| visit_alarms(admin, shard, is_disarm)).await;
+    let (state, mut lines) = (if is_disarm { "disarmed" } else { "armed" }, Vec::new());
+    let mut by_state = BTreeMap::from([state, "armed"].map(|state| (state, BTreeMap::<_, Vec<_>>::new())));
+    for (shard, (names, permanent)) in &results.succeeded {
+        for (name, state) in names.iter().map(|name| (name, state)).chain(permanent.iter().map(|name| (name, "armed"))) {
+            by_state.entry(state).or_default().entry(shard).or_default().push(name);
+            lines.push((shard.as_str(), format!("{name} is {state} in {shard}")));
+        }
+    }
+    let text: String = fold_shard_messages(lines).into_iter().map(|line| line + "\n").collect();
+    output.print(&json!(by_state), |_| if text.is_empty() && results.failed.is_empty() { "no alarm is armed\n".into() } else { text })?;
+    Ok(results.check()?)
 }
 
 /// Prints the warnings that name the members whose states differ, and returns their alarms. Those cannot be disarmed.

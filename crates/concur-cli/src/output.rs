@@ -5,7 +5,9 @@
 use crate::exit::{CliResult, ExitStatus, Failure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::{Arg, Args, ValueEnum};
-use serde_json::{Map, Value};
+use concur_client::directory::NamespaceState;
+use concur_proto::concur::admin::v1::{NamespaceHealth, Problem};
+use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
 use std::io::{ErrorKind, Write};
 
@@ -127,6 +129,32 @@ pub(crate) fn or_dash(text: &str) -> String {
     if text.is_empty() { "-" } else { text }.to_owned()
 }
 
+pub(crate) fn format_size(bytes: f64) -> String {
+    for (unit, name) in [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")] {
+        if bytes >= f64::from(unit) {
+            return format!("{:.1} {name}", bytes / f64::from(unit));
+        }
+    }
+    format!("{bytes} B")
+}
+
+/// A namespace's health or, if that is good or does not apply, its stage of life.
+pub(crate) fn state_name(state: NamespaceState, health: NamespaceHealth) -> &'static str {
+    match health {
+        _ if !matches!(state, NamespaceState::Ready | NamespaceState::Moving) => state.as_str(),
+        NamespaceHealth::Available => state.as_str(),
+        NamespaceHealth::Full => "full",
+        NamespaceHealth::Corrupt => "corrupt",
+        NamespaceHealth::NoQuorum => "unavailable",
+        NamespaceHealth::Lost => "lost",
+        _ => "unknown",
+    }
+}
+
+pub(crate) fn problem_json(problem: &Problem) -> Value {
+    json!({ "kind": problem.kind().as_str_name().to_lowercase(), "is_error": problem.is_error, "message": problem.message })
+}
+
 /// Converts bytes to text, escaping control characters and invalid UTF-8.
 pub(crate) fn escape_bytes(bytes: &[u8]) -> String {
     let mut text = String::new();
@@ -159,7 +187,6 @@ fn to_yaml(value: &Value) -> CliResult<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn yaml_nests_as_json_does() {

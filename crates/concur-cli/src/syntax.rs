@@ -4,9 +4,12 @@
 mod tests;
 
 use crate::{Cli, help, lock};
-use clap::error::{ContextKind, ContextValue};
-use clap::{ArgMatches, Args, Command, CommandFactory};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Args, Command, CommandFactory};
 use std::ffi::OsString;
+
+const KEYSPACE_VARIABLE: &str = "CONCUR_KEYSPACE";
 
 /// Released top-level commands, and guesses, with their documented spellings. They are not hidden subcommands, which completion scripts
 /// would offer.
@@ -47,13 +50,56 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) ->
     }
     let may_want_listing = (is_command("lock") || is_command("elect")) && !has_word("--");
     respell(&root, &mut arguments);
-    root.try_get_matches_from(arguments).map_err(|mut error| {
+    let matches = root.try_get_matches_from_mut(&arguments).map_err(|mut error| {
+        if error.kind() == ErrorKind::UnknownArgument
+            && error.get(ContextKind::InvalidArg).is_some_and(|flag| flag.to_string() == "--keyspace")
+        {
+            return keyspace_refusal(&root, &arguments, "this command does not take --keyspace");
+        }
         if may_want_listing {
             let tip = "`concur lock list [NAME]` lists the holders and waiters of locks and elections";
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
         }
         error
-    })
+    })?;
+    // The command would silently act on the primary namespace, or on all.
+    let (command, flags) = (find_command(&root, &arguments).1, std::iter::successors(Some(&matches), |it| Some(it.subcommand()?.1)).last());
+    let namespace_source =
+        find_variable(command, "CONCUR_NAMESPACE").zip(flags).map(|(flag, flags)| flags.value_source(flag.get_id().as_str()));
+    if matches!(namespace_source, Some(None | Some(ValueSource::DefaultValue)))
+        && find_variable(command, KEYSPACE_VARIABLE).is_none()
+        && std::env::var_os(KEYSPACE_VARIABLE).is_some_and(|name| !name.is_empty())
+    {
+        return Err(keyspace_refusal(&root, &arguments, &format!("{KEYSPACE_VARIABLE} is set, but this command does not take a keyspace")));
+    }
+    Ok(matches)
+}
+
+/// The command that the leading arguments name, with its path.
+fn find_command<'c>(root: &'c Command, arguments: &[OsString]) -> (Vec<&'c str>, &'c Command) {
+    let (mut path, mut command) = (Vec::new(), root);
+    while let Some(subcommand) = arguments.get(path.len() + 1).and_then(|word| command.find_subcommand(word)) {
+        path.push(subcommand.get_name());
+        command = subcommand;
+    }
+    (path, command)
+}
+
+fn find_variable<'c>(command: &'c Command, variable: &str) -> Option<&'c Arg> {
+    command.get_arguments().find(|flag| flag.get_env().is_some_and(|name| name == variable))
+}
+
+fn keyspace_refusal(root: &Command, arguments: &[OsString], reason: &str) -> clap::Error {
+    let (path, command) = find_command(root, arguments);
+    let remedy = match path[..] {
+        _ if command.is_subcommand_required_set() => "flags follow the subcommand",
+        ["keyspace", ..] => "the keyspace's name is its first argument",
+        ["namespace", ..] => "use `concur keyspace set`, `show` or `remove`",
+        ["backup" | "snapshot", ..] => "use `concur backup save --keyspace` and `concur namespace restore --keyspace`",
+        _ if find_variable(command, "CONCUR_NAMESPACE").is_some() => "pass one shard as --namespace, which `concur keyspace show` lists",
+        _ => "see `concur help keyspace`",
+    };
+    clap::Error::raw(ErrorKind::UnknownArgument, format!("{reason}: {remedy}\n"))
 }
 
 /// Gives the top-level command its documented spelling. A plural without a verb means `list`, as in `concur members`.

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | members, leaders, strategies and quorums | [`reconfigure`](Admin::reconfigure), [`members`](Admin::members) |
 //! | nodes, regions and namespaces | [`send`](Admin::send), [`add_node`](Admin::add_node), [`wait_for`](Admin::wait_for) |
+//! | keyspaces | [`send`](Admin::send), [`keyspace_admin`](Admin::keyspace_admin), [`keyspace_status`](Admin::keyspace_status) |
 //! | backups | [`save_backup`](Admin::save_backup), [`save_snapshot`](Admin::save_snapshot), [`restore`](Admin::restore) |
 //! | transactions across namespaces | [`prepared_parts`](Admin::prepared_parts), [`recover_part`](Admin::recover_part), [`cut_backup`](Admin::cut_backup) |
 //! | erasure and audits | [`erase`](Admin::erase), [`audit_entries`](Admin::audit_entries) |
@@ -24,6 +25,7 @@ mod erasure;
 mod error;
 mod etcd_watch;
 mod handle;
+mod keyspace;
 mod measurements;
 mod member_list;
 mod nodes;
@@ -32,6 +34,7 @@ mod reconfiguration;
 mod restore;
 mod routing;
 mod search;
+mod shard_messages;
 mod snapshot;
 mod status;
 mod tenant;
@@ -50,6 +53,7 @@ pub use directory_recovery::DirectoryRecovery;
 pub use erasure::{EraseOptions, Erasure};
 pub use error::{Error, ErrorKind, Result};
 pub use handle::Admin;
+pub use keyspace::{AuthChange, KeyspaceAdmin, KeyspaceStatus, KeyspaceUsers, ShardResults, ShardStatus};
 pub use member_list::{ListedMember, MemberList};
 pub use operators::{Credential, Operator, OperatorList, OperatorRole};
 pub use reconfiguration::{ChangeResult, QuorumSetting, Reconfiguration, ReconfigureOptions};

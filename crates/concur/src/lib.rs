@@ -57,6 +57,8 @@ mod schema;
 mod security;
 mod serialize;
 mod settings;
+#[doc(hidden)]
+pub mod shard_names;
 mod spelling;
 #[cfg(feature = "serve")]
 mod standalone;

@@ -1,12 +1,14 @@
 //! `concur role`: manages the roles of a namespace, and their permissions.
 
-use super::{TargetArgs, call_auth};
+use super::{Change, TargetArgs, call_auth};
 use crate::connection::block_on;
-use crate::exit::CliResult;
+use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{escape_bytes, insert_bytes};
 use crate::store::KeyRangeArgs;
 use clap::{Args, Subcommand, ValueEnum};
+use concur_client::admin::KeyspaceAdmin;
 use concur_client::admin::etcd::RequestKind;
+use concur_client::kv;
 use concur_proto::authpb::Permission;
 use concur_proto::authpb::permission::Type;
 use concur_proto::etcdserverpb as pb;
@@ -60,6 +62,9 @@ pub(crate) enum Access {
 impl RoleCommand {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
+            if let Some(keyspace) = self.target().open_keyspace().await? {
+                return self.run_on_shards(&keyspace).await;
+            }
             let (RoleArgs { role, target }, outcome) = match self {
                 Self::List(target) => {
                     let connection = target.connect().await?;
@@ -68,8 +73,7 @@ impl RoleCommand {
                 Self::Get(RoleArgs { role, target }) => {
                     let connection = target.connect().await?;
                     let permissions = call_auth!(connection, Read, role_get(pb::AuthRoleGetRequest { role }))?.perm;
-                    let value = json!({ "permissions": permissions.iter().map(permission_json).collect::<Vec<_>>() });
-                    return target.output.print(&value, |_| permissions.iter().map(permission_line).collect());
+                    return print_permissions(&target, &permissions);
                 }
                 Self::Add(args) => {
                     let connection = args.target.connect().await?;
@@ -82,8 +86,7 @@ impl RoleCommand {
                     (args, "is removed")
                 }
                 Self::GrantPermission { role_args: args, access, range } => {
-                    let (connection, (key, range_end)) = (args.target.connect().await?, range.to_etcd_range());
-                    let perm = Some(Permission { perm_type: access.to_proto() as i32, key, range_end });
+                    let (connection, perm) = (args.target.connect().await?, Some(to_proto(access.to_permission(&range))));
                     call_auth!(
                         connection,
                         Write,
@@ -101,16 +104,69 @@ impl RoleCommand {
             target.output.print(&json!({ "role": role }), |_| format!("role {role} {outcome}\n"))
         })
     }
+
+    fn target(&self) -> &TargetArgs {
+        match self {
+            Self::List(target) => target,
+            Self::Add(args) | Self::Remove(args) | Self::Get(args) => &args.target,
+            Self::GrantPermission { role_args, .. } | Self::RevokePermission { role_args, .. } => &role_args.target,
+        }
+    }
+
+    async fn run_on_shards(&self, keyspace: &KeyspaceAdmin) -> CliResult {
+        let (role, change, outcome) = match self {
+            Self::List(target) => {
+                let users = keyspace.users().await?;
+                target.print_names("roles", &users.role_names())?;
+                return Ok(users.check()?);
+            }
+            Self::Get(RoleArgs { role, target }) => {
+                let users = keyspace.users().await?;
+                let printed =
+                    users.permissions_of(role).map(|list| print_permissions(target, &Vec::from_iter(list.into_iter().map(to_proto))));
+                users.check()?;
+                return printed.ok_or_else(|| Failure::new(ExitStatus::Failure, format!("no shard has the role {role}")))?;
+            }
+            Self::Add(RoleArgs { role, .. }) => (role, Change::RoleAdd { name: role.clone() }, "is added"),
+            Self::Remove(RoleArgs { role, .. }) => (role, Change::RoleDelete { name: role.clone() }, "is removed"),
+            Self::GrantPermission { role_args: RoleArgs { role, .. }, access, range } => (
+                role,
+                Change::RoleGrantPermission { name: role.clone(), permission: Some(access.to_permission(range)) },
+                "has the permission",
+            ),
+            Self::RevokePermission { role_args: RoleArgs { role, .. }, range } => {
+                let (key, range_end) = range.to_etcd_range();
+                (role, Change::RoleRevokePermission { name: role.clone(), key, range_end }, "no longer has the permission")
+            }
+        };
+        self.target().change_shards(keyspace, change, json!({ "role": role }), &format!("role {role} {outcome}")).await
+    }
 }
 
 impl Access {
-    fn to_proto(self) -> Type {
-        match self {
-            Self::Read => Type::Read,
-            Self::Write => Type::Write,
-            Self::Readwrite => Type::Readwrite,
-        }
+    fn to_permission(self, range: &KeyRangeArgs) -> kv::Permission {
+        let (key, range_end) = range.to_etcd_range();
+        let access = match self {
+            Self::Read => kv::Access::Read,
+            Self::Write => kv::Access::Write,
+            Self::Readwrite => kv::Access::ReadWrite,
+        };
+        kv::Permission { access, key, range_end }
     }
+}
+
+fn to_proto(kv::Permission { access, key, range_end }: kv::Permission) -> Permission {
+    let perm_type = match access {
+        kv::Access::Read => Type::Read,
+        kv::Access::Write => Type::Write,
+        kv::Access::ReadWrite => Type::Readwrite,
+    };
+    Permission { perm_type: perm_type as i32, key, range_end }
+}
+
+fn print_permissions(target: &TargetArgs, permissions: &[Permission]) -> CliResult {
+    let value = json!({ "permissions": permissions.iter().map(permission_json).collect::<Vec<_>>() });
+    target.output.print(&value, |_| permissions.iter().map(permission_line).collect())
 }
 
 fn access_name(permission: &Permission) -> String {

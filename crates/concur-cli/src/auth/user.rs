@@ -1,10 +1,11 @@
 //! `concur user`: manages the users of a namespace.
 
-use super::{TargetArgs, call_auth};
+use super::{Change, TargetArgs, call_auth};
 use crate::connection::block_on;
-use crate::exit::CliResult;
+use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::password::NewLoginArgs;
 use clap::{Args, Subcommand};
+use concur_client::admin::KeyspaceAdmin;
 use concur_client::admin::etcd::RequestKind;
 use concur_proto::{authpb, etcdserverpb as pb};
 use serde_json::json;
@@ -62,6 +63,9 @@ pub(crate) struct LoginArgs {
 impl UserCommand {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
+            if let Some(keyspace) = self.target().open_keyspace().await? {
+                return self.run_on_shards(&keyspace).await;
+            }
             let (target, name, outcome, is_pending) = match self {
                 Self::List(target) => {
                     let connection = target.connect().await?;
@@ -104,5 +108,48 @@ impl UserCommand {
             };
             target.print_change(json!({ "user": name }), &format!("user {name} {outcome}"), is_pending)
         })
+    }
+
+    fn target(&self) -> &TargetArgs {
+        match self {
+            Self::List(target) => target,
+            Self::Get(args) | Self::Remove(args) => &args.target,
+            Self::Add { login, .. } | Self::Passwd(login) => &login.target,
+            Self::GrantRole(args) | Self::RevokeRole(args) => &args.user_args.target,
+        }
+    }
+
+    async fn run_on_shards(&self, keyspace: &KeyspaceAdmin) -> CliResult {
+        let (name, change, outcome) = match self {
+            Self::List(target) => {
+                let users = keyspace.users().await?;
+                target.print_names("users", &users.user_names())?;
+                return Ok(users.check()?);
+            }
+            Self::Get(UserArgs { name, target }) => {
+                let users = keyspace.users().await?;
+                let printed = users.roles_of(name).map(|roles| target.print_names("roles", &roles));
+                users.check()?;
+                return printed.ok_or_else(|| Failure::new(ExitStatus::Failure, format!("no shard has the user {name}")))?;
+            }
+            Self::Add { login, no_password } => {
+                let (name, password) = login.new.read(!no_password)?;
+                let password = if *no_password { Default::default() } else { keyspace.hash_password(&password).await? };
+                (name.clone(), Change::UserAdd { name, password, no_password: *no_password }, "is added".into())
+            }
+            Self::Remove(UserArgs { name, .. }) => (name.clone(), Change::UserDelete { name: name.clone() }, "is removed".into()),
+            Self::Passwd(login) => {
+                let (name, password) = login.new.read(true)?;
+                let password = keyspace.hash_password(&password).await?;
+                (name.clone(), Change::UserChangePassword { name, password }, "has a new password".into())
+            }
+            Self::GrantRole(UserRoleArgs { user_args: UserArgs { name, .. }, role }) => {
+                (name.clone(), Change::UserGrantRole { name: name.clone(), role: role.clone() }, format!("has the role {role}"))
+            }
+            Self::RevokeRole(UserRoleArgs { user_args: UserArgs { name, .. }, role }) => {
+                (name.clone(), Change::UserRevokeRole { name: name.clone(), role: role.clone() }, format!("no longer has the role {role}"))
+            }
+        };
+        self.target().change_shards(keyspace, change, json!({ "user": name }), &format!("user {name} {outcome}")).await
     }
 }

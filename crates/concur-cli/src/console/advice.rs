@@ -1,6 +1,6 @@
 //! The view of advice, as `concur advise` computes it.
 
-use super::html::{Html, Selection, command, element, prose, table, text};
+use super::html::{Html, Selection, command, element, link, prose, table, text};
 use super::sources::Reading;
 use concur_core::internal::pluralise;
 use concur_lab::advice::{Advice, NamespaceAdvice, Verdict};
@@ -19,7 +19,11 @@ pub(super) fn render(reading: &Reading<Advice>, selection: &Selection) -> String
         0 => "No advice is possible now".into(),
         changed_count => format!("{} could be faster", pluralise(changed_count, "namespace")),
     };
-    let mut namespaces: Vec<_> = advice.namespaces.iter().filter(|it| selection.matches([it.namespace.as_str()])).collect();
+    let (mut namespaces, keyspaces) = crate::advise::fold_shards(advice, selection.is_filtered());
+    namespaces.retain(|it| selection.matches([it.namespace.as_str()]));
+    let keyspaces = keyspaces
+        .iter()
+        .map(|(name, summary)| vec![link("advice", name), text(format!("shards: {summary}")), command("advise --keyspace", name)]);
     namespaces.sort_by_key(|namespace| (namespace.verdict != Verdict::Change, namespace.findings.is_empty()));
     let (page, pager) = selection.page(&namespaces, PAGE_ROWS);
     let scope = format!(
@@ -31,7 +35,7 @@ pub(super) fn render(reading: &Reading<Advice>, selection: &Selection) -> String
         element("h1", "", heading),
         saturated.collect::<String>(),
         prose(&scope),
-        table(&["Namespace", "Advice", "Commands"], page.iter().map(|namespace| row(namespace)))
+        table(&["Namespace", "Advice", "Commands"], keyspaces.chain(page.iter().map(|namespace| row(namespace))))
     )
 }
 

@@ -87,6 +87,11 @@ impl Selection {
         self.filter.is_empty() || words.into_iter().any(|word| word.to_lowercase().contains(&self.filter))
     }
 
+    /// Without a filter, a view folds shards into their keyspace.
+    pub(super) fn is_filtered(&self) -> bool {
+        !self.filter.is_empty()
+    }
+
     pub(super) fn is_exactly(&self, word: &str) -> bool {
         word.eq_ignore_ascii_case(&self.filter)
     }

@@ -1,9 +1,10 @@
 //! [`Overview`] joins the nodes' measurements with the directory's listing, and finds the problems in them.
 
 use super::html::command_line;
-use crate::cluster::{DIRECTORY_NAME, state_name};
+use crate::cluster::DIRECTORY_NAME;
 use crate::directory::evidence::{join, rule_text};
-use concur_client::directory::{ClusterView, NamespaceState, NamespaceView, NodeState, Placement, Survival};
+use crate::output::state_name;
+use concur_client::directory::{ClusterView, KeyspaceView, NamespaceState, NamespaceView, NodeState, Placement, Survival};
 use concur_core::MemberState;
 use concur_core::internal::pluralise;
 use concur_measure::{ClusterMeasurements, describe_alarm};
@@ -23,6 +24,7 @@ pub(super) struct Listing {
     /// The nodes that are joining, draining or leaving.
     pub(super) node_states: BTreeMap<String, &'static str>,
     pub(super) namespaces: BTreeMap<String, ListedNamespace>,
+    pub(super) keyspaces: Vec<KeyspaceView>,
 }
 
 #[derive(Debug, Default)]
@@ -42,6 +44,7 @@ pub(super) struct ListedNamespace {
 pub(super) struct Overview<'a> {
     pub(super) nodes: Vec<Node<'a>>,
     pub(super) namespaces: Vec<Namespace<'a>>,
+    pub(super) keyspaces: &'a [KeyspaceView],
     pub(super) directory_problem: Option<String>,
 }
 
@@ -80,7 +83,7 @@ pub(super) struct Requests {
 impl Listing {
     pub(super) fn of(view: &ClusterView, health: &StatusResponse) -> Self {
         let node_errors = health.nodes.iter().filter_map(|node| Some((node.name.clone(), node.errors.first()?.clone()))).collect();
-        let mut listing = Self { node_errors, ..Self::default() };
+        let mut listing = Self { node_errors, keyspaces: view.keyspaces.clone(), ..Self::default() };
         for node in &view.nodes {
             let state = match node.state {
                 NodeState::Active if node.has_joined || !view.has_directory => continue,
@@ -160,7 +163,12 @@ impl<'a> Overview<'a> {
         let mut nodes: Vec<_> = unreachable.chain(measurements.nodes.iter().map(|it| (&it.name, &it.region, Some(it)))).map(node).collect();
         nodes.sort_by_key(|node| (node.measured.is_some(), node.problem.is_none(), node.name.len()));
         let listing_error = listing_error.map(|error| format!("cannot be listed, so placements and moves may be old: {error}"));
-        Self { nodes, namespaces, directory_problem: listing_error.or_else(|| listing.directory_problem.clone()) }
+        Self {
+            nodes,
+            namespaces,
+            keyspaces: &listing.keyspaces,
+            directory_problem: listing_error.or_else(|| listing.directory_problem.clone()),
+        }
     }
 }
 
@@ -211,8 +219,24 @@ impl<'a> Namespace<'a> {
         namespace
     }
 
+    pub(super) fn state(&self) -> &'static str {
+        match self.listed.map_or("ready", |listed| listed.state) {
+            _ if self.is_unavailable => "unavailable",
+            "ready" if self.problem.is_some() => "degraded",
+            state => state,
+        }
+    }
+
     pub(super) fn requests_per_s(&self) -> f64 {
         self.clients.values().map(|requests| requests.per_s).sum()
+    }
+}
+
+impl Requests {
+    pub(super) fn add(&mut self, other: &Self) {
+        self.writes.merge(&other.writes);
+        self.reads.merge(&other.reads);
+        self.per_s += other.per_s;
     }
 }
 

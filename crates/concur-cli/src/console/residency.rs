@@ -1,12 +1,14 @@
 //! The view of residency: where each namespace may be and has been, according to the audit log.
 
-use super::html::{Selection, command, element, prose, table, text};
+use super::html::{Selection, command, element, link, prose, table, text};
 use super::sources::Reading;
 use crate::directory::audit_report::residency;
 use crate::directory::evidence::{findings, sorted_namespaces};
+use concur::shard_names::keyspace_of_shard;
 use concur_client::directory::{AuditEntry, History, RegionRule};
 use concur_core::internal::pluralise;
 use concur_viz::{Palette, Picture};
+use std::collections::BTreeSet;
 
 const PAGE_ROWS: usize = 25;
 const FINDINGS_MAX: usize = 3;
@@ -53,6 +55,14 @@ pub(super) fn render(audit: &Reading<AuditSummary>, selection: &Selection) -> St
     };
     let matching = namespaces.iter().map(|(id, _)| &history.namespaces[id]);
     let mut matching: Vec<_> = matching.filter(|namespace| selection.matches([namespace.name.as_str()])).collect();
+    // The first shard without a violation stands for the others of its keyspace and rule.
+    let mut routes = BTreeSet::new();
+    matching.retain(|it| {
+        let keyspace = keyspace_of_shard(&it.name).filter(|_| !selection.is_filtered());
+        keyspace.is_none()
+            || findings(history, it).iter().any(|finding| finding.is_violation)
+            || routes.insert((keyspace, it.rule().to_string()))
+    });
     // Only the first gets a map, so a name that is part of other names must still lead to its own.
     matching.sort_by_key(|namespace| !selection.is_exactly(&namespace.name));
     let (page, pager) = selection.page(&matching, PAGE_ROWS);
@@ -62,7 +72,10 @@ pub(super) fn render(audit: &Reading<AuditSummary>, selection: &Selection) -> St
         let rest = (findings.len() > FINDINGS_MAX).then(|| element("small", "", format!("and {} more", findings.len() - FINDINGS_MAX)));
         let findings = findings.iter().take(FINDINGS_MAX).map(|it| element("small", if it.is_violation { "bad" } else { "" }, &it.text));
         let (name, summary) = (&namespace.name, residency(history, namespace, false).summary);
-        vec![super::html::link("residency", name), text(summary), findings.chain(rest).collect(), command("where --namespace", name)]
+        let keyspace = keyspace_of_shard(name).filter(|_| !selection.is_filtered());
+        let others = keyspace.into_iter().flat_map(|keyspace| [element("span", "muted", " Other shards: "), link("residency", keyspace)]);
+        let summary = std::iter::once(text(summary)).chain(others).collect();
+        vec![link("residency", name), summary, findings.chain(rest).collect(), command("where --namespace", name)]
     });
     let detail = page.first().map(|namespace| {
         let mut picture = residency(history, namespace, true);

@@ -2,11 +2,15 @@
 
 use super::html::{Html, Selection, bar, command, element, link, prose, table, text};
 use super::overview::{Namespace, Node, Overview, Requests, WINDOW, per_second};
+use crate::directory::evidence::rule_text;
+use crate::keyspace_tables::{prefix_text, route_state, shard_filter};
+use concur::shard_names::keyspace_of_shard;
+use concur_client::directory::RouteView;
 use concur_core::internal::pluralise;
-use concur_measure::{Latencies, Merge};
+use concur_measure::Latencies;
 use concur_viz::console::{ClusterMap, ClusterSite, NodeMarker};
 use concur_viz::{Palette, Picture, Unit};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const PAGE_ROWS: usize = 25;
 const PROBLEMS_MAX: usize = 5;
@@ -58,7 +62,14 @@ fn cluster(overview: &Overview, selection: &Selection) -> String {
 fn problems(overview: &Overview) -> String {
     let directory = overview.directory_problem.iter().map(|problem| ("The", "directory", problem));
     let nodes = overview.nodes.iter().filter_map(|node| Some(("Node", node.name, node.problem.as_ref()?)));
+    let routes = Vec::from_iter(route_summaries(overview).into_iter().filter(|route| route.has_problem));
+    let routes =
+        Vec::from_iter(routes.iter().map(|it| (it.keyspace, format!("the shards of {} are {}", prefix_text(&it.route.prefix), it.state))));
+    // The routes count the shards, so only the worst of each keyspace is named.
+    let mut keyspaces = BTreeSet::new();
     let namespaces = overview.namespaces.iter().filter_map(|it| Some(("Namespace", it.name, it.problem.as_ref()?)));
+    let namespaces = namespaces.filter(|(_, name, _)| keyspace_of_shard(name).is_none_or(|keyspace| keyspaces.insert(keyspace)));
+    let namespaces = routes.iter().map(|(name, problem)| ("Keyspace", *name, problem)).chain(namespaces);
     let problems: Vec<_> = directory.chain(nodes).chain(namespaces).collect();
     let item = |(kind, name, problem): &(&str, &str, &String)| format!("<li>{kind} {}: {}</li>", element("b", "", name), prose(problem));
     let rest = problems.len().saturating_sub(PROBLEMS_MAX);
@@ -107,11 +118,7 @@ fn cluster_map(overview: &Overview) -> ClusterMap {
 fn namespaces(overview: &Overview, selection: &Selection) -> String {
     let row = |namespace: &&Namespace| {
         let listed = namespace.listed;
-        let state = match &namespace.problem {
-            Some(_) if namespace.is_unavailable => element("b", "bad", "unavailable"),
-            Some(_) => element("b", "warn", listed.map(|listed| listed.state).filter(|state| *state != "ready").unwrap_or("degraded")),
-            None => element("span", "good", listed.map_or("ready", |listed| listed.state)),
-        };
+        let state = state_element(namespace.is_unavailable, namespace.problem.is_some(), namespace.state());
         let notes = namespace.problem.iter().chain(listed.iter().flat_map(|listed| &listed.moves));
         let notes = notes.map(|note| element("small", "", note.replace('`', "")));
         let placement = element("small", "", listed.map_or("", |listed| &listed.placement));
@@ -125,27 +132,83 @@ fn namespaces(overview: &Overview, selection: &Selection) -> String {
             command("namespace describe", namespace.name),
         ]
     };
-    let namespaces = matching_namespaces(overview, selection);
+    let (mut namespaces, mut is_listed) = (matching_namespaces(overview, selection), shard_filter());
+    namespaces.retain(|it| selection.is_filtered() || is_listed(keyspace_of_shard(it.name), it.problem.is_some()));
     let (page, pager) = selection.page(&namespaces, PAGE_ROWS);
     let problem_count = overview.namespaces.iter().filter(|namespace| namespace.problem.is_some()).count();
     format!(
-        "{}<p>{}</p><div>{pager}</div>{}",
+        "{}<p>{}</p><div class=\"routes\">{}</div><div>{pager}</div>{}",
         element("h1", "", format!("{}, {problem_count} with a problem", pluralise(overview.namespaces.len(), "namespace"))),
         prose("`concur namespace create NAME` adds one, and `concur namespace set NAME --lead REGION` moves its leader."),
+        routes_table(overview, selection),
         table(&["Namespace", "State and moves", "Strategy", "Leader", "Voters", "Requests", "Details"], page.iter().map(row))
     )
 }
 
+/// A route's shards, taken together.
+struct RouteSummary<'a> {
+    keyspace: &'a str,
+    route: &'a RouteView,
+    shards: Vec<&'a Namespace<'a>>,
+    state: String,
+    is_unavailable: bool,
+    has_problem: bool,
+}
+
+/// Those with a problem come first.
+fn route_summaries<'a>(overview: &'a Overview) -> Vec<RouteSummary<'a>> {
+    let (by_name, mut summaries) = (BTreeMap::from_iter(overview.namespaces.iter().map(|it| (it.name, it))), Vec::new());
+    for (keyspace, route) in overview.keyspaces.iter().flat_map(|it| it.routes.iter().map(|route| (it.name.as_str(), route))) {
+        let shards = Vec::from_iter(route.shards.iter().filter_map(|shard| by_name.get(shard.as_str()).copied()));
+        let is_unavailable = !route.is_removing && shards.iter().filter(|shard| !shard.is_unavailable).count() < route.shards.len();
+        let has_problem = is_unavailable || shards.iter().any(|shard| shard.problem.is_some());
+        let state = route_state(route, |shard| by_name.get(shard).map(|shard| shard.state()));
+        summaries.push(RouteSummary { keyspace, route, shards, state, is_unavailable, has_problem });
+    }
+    summaries.sort_by_key(|it| (!it.is_unavailable, !it.has_problem));
+    summaries
+}
+
+fn routes_table(overview: &Overview, selection: &Selection) -> Html {
+    let row = |it: RouteSummary| {
+        let total_per_s: f64 = it.shards.iter().map(|shard| shard.requests_per_s()).sum();
+        let busiest = it.shards.iter().max_by(|a, b| a.requests_per_s().total_cmp(&b.requests_per_s())).filter(|_| total_per_s > 0.0);
+        let busiest = busiest.map(|shard| format!("{:.0}% at {}", 100.0 * shard.requests_per_s() / total_per_s, shard.name));
+        let node_count = BTreeSet::from_iter(it.shards.iter().flat_map(|shard| &shard.voters)).len();
+        vec![
+            link("namespaces", it.keyspace),
+            text(prefix_text(&it.route.prefix)),
+            state_element(it.is_unavailable, it.has_problem, &it.state),
+            text(format!("{}, in {}", pluralise(node_count, "node"), rule_text(&it.route.regions))),
+            [text(Unit::PerSecond.text(total_per_s)), element("small", "", busiest.unwrap_or_default())].into_iter().collect(),
+            command("keyspace show", it.keyspace),
+        ]
+    };
+    let routes = route_summaries(overview).into_iter().filter(|it| selection.matches([it.keyspace]));
+    table(&["Keyspace", "Prefix", "Shards", "Placement", "Requests", "Details"], routes.map(row))
+}
+
+fn state_element(is_unavailable: bool, has_problem: bool, state: &str) -> Html {
+    match (is_unavailable, has_problem) {
+        (true, _) => element("b", "bad", state),
+        (_, true) => element("b", "warn", state),
+        _ => element("span", "good", state),
+    }
+}
+
 fn latency(overview: &Overview, selection: &Selection) -> String {
-    let (mut totals, mut rows) = (BTreeMap::<&str, Requests>::new(), Vec::new());
+    let (mut totals, mut rows) = (BTreeMap::<&str, Requests>::new(), Vec::<(&str, &str, Requests)>::new());
+    let mut positions = BTreeMap::new();
     for namespace in &overview.namespaces {
         let is_shown = |(region, _): &(&&str, _)| selection.matches([namespace.name, region]);
         for (region, requests) in namespace.clients.iter().filter(is_shown) {
-            let total = totals.entry(region).or_default();
-            total.writes.merge(&requests.writes);
-            total.reads.merge(&requests.reads);
-            total.per_s += requests.per_s;
-            rows.push((namespace.name, *region, requests));
+            totals.entry(region).or_default().add(requests);
+            let keyspace = keyspace_of_shard(namespace.name).filter(|_| !selection.is_filtered());
+            let position = *positions.entry((keyspace.ok_or(namespace.name), region)).or_insert_with(|| {
+                rows.push((keyspace.unwrap_or(namespace.name), region, Requests::default()));
+                rows.len() - 1
+            });
+            rows[position].2.add(requests);
         }
     }
     let mut totals: Vec<_> = totals.into_iter().collect();

@@ -7,10 +7,12 @@ use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{Table, or_dash};
 use crate::store::{KeyRangeArgs, NamespaceArgs};
 use clap::Args;
-use concur_client::admin::{Admin, EraseOptions, Erasure, Goal};
+use concur::shard_names::fold_shard_messages;
+use concur_client::admin::{Admin, EraseOptions, Erasure, Goal, ShardResults};
 use concur_client::directory::{AuditChain, ClusterView, ErasureReceipt, History, NamespaceHistory};
 use concur_core::internal::pluralise;
 use serde_json::json;
+use std::collections::BTreeSet;
 
 /// Delete keys, and remove them and the namespace's whole history from every holder's files
 ///
@@ -21,6 +23,9 @@ pub(crate) struct EraseArgs {
     keys: KeyRangeArgs,
     #[command(flatten)]
     namespace_args: NamespaceArgs,
+    /// Erase in the shards of this keyspace that may have the keys
+    #[arg(long, env = "CONCUR_KEYSPACE", conflicts_with = "namespace", value_name = "NAME")]
+    keyspace: Option<String>,
     /// Operator who orders the scrubs, if the cluster does not accept --user for that [default: --user]
     #[arg(long, env = "CONCUR_CLUSTER_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     cluster_user: Option<String>,
@@ -37,6 +42,10 @@ impl EraseArgs {
             let operator = self.cluster_user.as_ref().map(|_| cluster_args.admin()).transpose()?;
             let options = EraseOptions { namespace: self.namespace_args.namespace.clone(), operator, dry_run: request.dry_run };
             let (key, range_end) = self.keys.to_etcd_range();
+            if let Some(name) = &self.keyspace {
+                let results = request.admin()?.keyspace_admin(name).await?.erase(&key, &range_end, &options).await?;
+                return self.follow_shards(name, &results).await;
+            }
             let Erasure { id, namespace: name, key_count, view, admin, .. } = request.admin()?.erase(key, range_end, &options).await?;
             if request.dry_run {
                 let nodes = view.erasures.iter().find(|erasure| erasure.id == id).map_or(&[][..], |erasure| &erasure.awaited);
@@ -56,20 +65,89 @@ impl EraseArgs {
         })
     }
 
+    /// Waits for the scrubs of a keyspace's shards, and prints one receipt for each.
+    async fn follow_shards(&self, keyspace: &str, results: &ShardResults<Erasure>) -> CliResult {
+        let (request, erasures) = (&self.progress.request, &results.succeeded);
+        let mut outcome = results.check().map_err(Failure::from);
+        if erasures.is_empty() {
+            return outcome;
+        }
+        let key_count: u64 = erasures.values().map(|erasure| erasure.key_count).sum();
+        let extent = format!("{} and all history in {}", pluralise(key_count as usize, "key"), pluralise(erasures.len(), "shard"));
+        let mut value = json!({ "keyspace": keyspace, "deleted": key_count, "dry_run": request.dry_run });
+        if request.dry_run {
+            let planned = erasures.values().filter_map(|erasure| erasure.view.erasures.iter().find(|it| it.id == erasure.id));
+            let nodes = BTreeSet::from_iter(planned.flat_map(|erasure| &erasure.awaited));
+            value["awaited"] = json!(nodes);
+            let text = format!("dry run; nothing was changed\nit would delete {extent}, and scrub {}\n", join(nodes));
+            return request.output.print(&value, |_| text).and(outcome);
+        }
+        for Erasure { id, admin, .. } in erasures.values().rev().filter(|_| self.progress.waits()) {
+            if let Err(failure) = async { self.progress.follow(admin, admin.list().await?, Goal::KeysScrubbed(*id)).await }.await {
+                outcome = outcome.and(Err(failure));
+                break;
+            }
+        }
+        let (mut log, mut receipts, mut rows, mut notes) =
+            (None::<ReceiptLog>, Vec::new(), Table::new(&["SHARD", "RECEIPT", "KEYS", "SCRUBBED"]), Vec::new());
+        for (shard, Erasure { id, admin, .. }) in erasures {
+            // An operator's log has all receipts, but a tenant's has only one shard's.
+            let current = match log.take().filter(|log| log.find(*id).is_ok()) {
+                Some(log) => log,
+                None => ReceiptLog::read(admin).await?,
+            };
+            let (namespace, receipt) = current.find(*id)?;
+            receipts.push(current.receipt_json(namespace, receipt));
+            rows.add_row([shard.clone(), format!("{id:x}"), receipt.key_count.to_string(), or_dash(&join(receipt.scrubbed.keys()))]);
+            let caveats = caveats(namespace, receipt, &current.view).into_iter();
+            notes.extend(caveats.map(|(label, text)| (shard.as_str(), format!("{label}  {shard}: {text}"))));
+            if receipt.completed_ms.is_none() && self.progress.waits() {
+                outcome = outcome.and(Err(Failure::without_message(ExitStatus::Unhealthy)));
+            }
+            log = Some(current);
+        }
+        value["receipts"] = receipts.into();
+        let hash = log.and_then(|log| log.chain).map(|chain| format!("audit hash {} (entry {})", chain.last_hash(), chain.count()));
+        let lines = [format!("erased {extent}")].into_iter().chain(fold_shard_messages(notes)).chain(hash);
+        request.output.print(&value, |_| lines.fold(rows.render(), |text, line| text + &line + "\n")).and(outcome)
+    }
+
     /// Returns whether the erasure is complete.
     async fn print_receipt(&self, admin: &Admin, id: u64) -> CliResult<bool> {
+        let log = ReceiptLog::read(admin).await?;
+        let (namespace, receipt) = log.find(id)?;
+        let text = receipt_text(namespace, receipt, &log.view, log.chain.as_ref());
+        self.progress.request.output.print(&log.receipt_json(namespace, receipt), |_| text)?;
+        Ok(receipt.completed_ms.is_some())
+    }
+}
+
+/// The part of the audit log that a client may read.
+struct ReceiptLog {
+    history: History,
+    view: ClusterView,
+    /// `None` for a tenant, which gets only its own entries, whose chain is not the cluster's.
+    chain: Option<AuditChain>,
+}
+
+impl ReceiptLog {
+    async fn read(admin: &Admin) -> CliResult<Self> {
         let ((entries, view), mut chain) = (admin.audit_entries().await?, AuditChain::default());
         let history = History::replay(entries.into_iter().inspect(|entry| drop(chain.write(entry.clone()))));
-        let mut receipts = history.namespaces.values().flat_map(|ns| ns.erasures.iter().map(move |receipt| (ns, receipt)));
+        Ok(Self { history, chain: view.namespaces.iter().any(|namespace| namespace.is_primary).then_some(chain), view })
+    }
+
+    fn find(&self, id: u64) -> CliResult<(&NamespaceHistory, &ErasureReceipt)> {
+        let mut receipts = self.history.namespaces.values().flat_map(|ns| ns.erasures.iter().map(move |receipt| (ns, receipt)));
         let not_listed =
             || Failure::new(ExitStatus::Unreachable, "the erasure continues, but its receipt is unavailable; see `concur where`");
-        let (namespace, receipt) = receipts.find(|(_, receipt)| receipt.id == id).ok_or_else(not_listed)?;
-        // A tenant gets only its own entries, whose chain is not the cluster's.
-        let chain = view.namespaces.iter().any(|namespace| namespace.is_primary).then_some(&chain);
+        receipts.find(|(_, receipt)| receipt.id == id).ok_or_else(not_listed)
+    }
+
+    fn receipt_json(&self, namespace: &NamespaceHistory, receipt: &ErasureReceipt) -> serde_json::Value {
         let mut value = erasure_json(receipt);
-        (value["namespace"], value["audit_hash"]) = (namespace.name.as_str().into(), chain.map(AuditChain::last_hash).into());
-        self.progress.request.output.print(&value, |_| receipt_text(namespace, receipt, &view, chain))?;
-        Ok(receipt.completed_ms.is_some())
+        (value["namespace"], value["audit_hash"]) = (namespace.name.as_str().into(), self.chain.as_ref().map(AuditChain::last_hash).into());
+        value
     }
 }
 
@@ -89,6 +167,17 @@ fn receipt_text(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &C
     add_row("receipt", format!("{:x}   {}   by {}", receipt.id, timestamp(receipt.time_ms).unwrap_or_default(), receipt.operator));
     add_row("erased", format!("{} of {}, and all history{extent}", pluralise(receipt.key_count as usize, noun), namespace.name));
     add_row("scrubbed", or_dash(&join(receipt.scrubbed.keys())));
+    caveats(namespace, receipt, view).into_iter().for_each(|(label, text)| add_row(label, text));
+    if let Some(chain) = chain {
+        add_row("audit hash", format!("{} (entry {})", chain.last_hash(), chain.count()));
+    }
+    table.render()
+}
+
+/// The copies that an erasure has not reached, each with a label.
+fn caveats(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &ClusterView) -> Vec<(&'static str, String)> {
+    let mut rows = Vec::new();
+    let mut add_row = |label, text: String| rows.push((label, text));
     for node in &receipt.awaited {
         let reason = view.scrub_obstacle(node).unwrap_or_else(|| format!("{node} has not finished"));
         add_row("NOT YET", format!("{reason}; its order stays until it has scrubbed, or is removed"));
@@ -108,8 +197,5 @@ fn receipt_text(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &C
             format!("holders and backups from before its first audit entry, on {}", super::evidence::date(namespace.added_ms)),
         );
     }
-    if let Some(chain) = chain {
-        add_row("audit hash", format!("{} (entry {})", chain.last_hash(), chain.count()));
-    }
-    table.render()
+    rows
 }

@@ -6,6 +6,7 @@ use crate::connection::block_on;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{Table, escape_bytes, or_dash};
 use clap::Args;
+use concur::shard_names::keyspace_of_shard;
 use concur_client::directory::{ClusterView, CopyState, History, HoldingPeriod, NamespaceHistory};
 use concur_core::internal::pluralise;
 
@@ -15,6 +16,9 @@ pub(crate) struct WhereArgs {
     /// Show only this namespace, and the removed ones of that name [default: all]
     #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
     namespace: Option<String>,
+    /// Show only the present and former shards of this keyspace
+    #[arg(long, env = "CONCUR_KEYSPACE", conflicts_with = "namespace", value_name = "NAME")]
+    keyspace: Option<String>,
     #[command(flatten)]
     list: ListArgs,
 }
@@ -30,7 +34,13 @@ impl WhereArgs {
                 );
             }
             let history = History::replay(entries);
-            let namespaces = select_namespaces(&history, self.namespace.as_deref())?;
+            let mut namespaces = select_namespaces(&history, self.namespace.as_deref())?;
+            if let Some(name) = &self.keyspace {
+                namespaces.retain(|(_, namespace)| keyspace_of_shard(&namespace.name) == Some(name));
+                if namespaces.is_empty() {
+                    return Err(Failure::new(ExitStatus::InvalidInput, format!("the audit log has no shard of `{}`", name.escape_debug())));
+                }
+            }
             let value = namespaces.iter().map(|(id, namespace)| namespace_json(&history, *id, namespace)).collect();
             self.list.output.print(&value, |_| holders_text(&history, &namespaces, &view))
         })

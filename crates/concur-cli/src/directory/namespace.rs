@@ -6,10 +6,12 @@ use super::recover::{RecoverArgs, ReleaseArgs};
 use crate::connection::{OnlyNamespaceArgs, block_on, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::flag_sources::FlagSources;
+use crate::keyspace_tables::{needs_attention, routes_table, shard_filter};
 use crate::output::{Table, or_dash};
 use crate::password::RootPasswordArgs;
 use crate::store::LevelParser;
 use clap::{Args, Subcommand, ValueEnum};
+use concur::shard_names::fold_shard_messages;
 use concur_client::admin::etcd::Target;
 use concur_client::admin::{Admin, ErrorKind, Goal};
 use concur_client::directory::{
@@ -25,7 +27,7 @@ use std::collections::BTreeSet;
 pub(crate) enum NamespaceCommand {
     /// Create a namespace
     Create(CreateArgs),
-    /// List the namespaces with their members
+    /// List the namespaces with their members; only `-o wide` and `-o json` list a keyspace's healthy shards
     List {
         #[command(flatten)]
         only: OnlyNamespaceArgs,
@@ -134,8 +136,8 @@ pub(crate) struct RemoveArgs {
 type ScopeChange = Option<Option<String>>;
 
 /// The flags that specify a namespace.
-#[derive(Debug, Args)]
-struct SpecArgs {
+#[derive(Debug, Clone, Args)]
+pub(super) struct SpecArgs {
     /// Number of voters, which the planner places [default: 3]
     #[arg(long, env = "CONCUR_REPLICAS", value_name = "COUNT")]
     replicas: Option<u32>,
@@ -222,7 +224,7 @@ impl SpecArgs {
     }
 
     /// The changes that the flags make to a namespace with this placement and this number of voters.
-    fn into_update(self, placement: &Placement, voter_count: usize) -> NamespaceUpdate {
+    pub(super) fn into_update(self, placement: &Placement, voter_count: usize) -> NamespaceUpdate {
         let (replicas, survive) = match *placement {
             Placement::Planned { replicas, survive } => (replicas, survive),
             _ => (voter_count as u32, Survival::Node),
@@ -533,22 +535,24 @@ async fn list(only: Option<&str>, args: ListArgs) -> CliResult {
     let mut view = args.connect_args.admin_for(only).await?.list().await?;
     if let Some(name) = only {
         view.namespaces = vec![require_namespace(&view, name)?.clone()];
+        view.keyspaces.clear();
     }
     args.output.print(&view.namespaces.iter().map(namespace_json).collect(), |is_wide| namespaces_text(&view, is_wide))
 }
 
 /// A table of the namespaces, and the reasons why some cannot serve or move.
 fn namespaces_text(view: &ClusterView, is_wide: bool) -> String {
-    let mut notes = String::new();
+    let mut notes = Vec::new();
     for namespace @ NamespaceView { name, .. } in &view.namespaces {
-        notes.extend(namespace.outage.iter().map(|outage| format!("{}\n", outage.message)));
-        notes.extend(namespace.blocked.iter().map(|reason| format!("{name} cannot move: {reason}\n")));
-        notes.extend(
-            (!namespace.outside.is_empty()).then(|| format!("{name} has data outside its rule, on {}\n", join(&namespace.outside))),
-        );
+        let outage = namespace.outage.iter().map(|outage| outage.message.clone());
+        let blocked = namespace.blocked.iter().map(|reason| format!("{name} cannot move: {reason}"));
+        let outside = (!namespace.outside.is_empty()).then(|| format!("{name} has data outside its rule, on {}", join(&namespace.outside)));
+        notes.extend(outage.chain(blocked).chain(outside).map(|note| (name.as_str(), note)));
     }
-    notes.extend(view.namespace_waits().into_iter().map(|line| line + "\n"));
-    namespaces_table(view, is_wide, state_name) + &notes
+    // The lines of the listed namespaces come first, in their order.
+    let waiting_names = view.namespaces.iter().filter(|it| it.waiting.is_some()).map(|it| it.name.as_str()).chain(std::iter::repeat(""));
+    notes.extend(waiting_names.zip(view.namespace_waits()));
+    fold_shard_messages(notes).iter().fold(namespaces_table(view, is_wide, state_name), |text, note| text + note + "\n")
 }
 
 pub(crate) fn namespaces_table(view: &ClusterView, is_wide: bool, state_of: impl Fn(&NamespaceView) -> &'static str) -> String {
@@ -558,8 +562,12 @@ pub(crate) fn namespaces_table(view: &ClusterView, is_wide: bool, state_of: impl
     let shows_kind = view.namespaces.iter().any(|namespace| !namespace.kind.is_empty());
     headers.truncate(column_count);
     headers.extend(shows_kind.then_some("KIND"));
-    let mut table = Table::new(&headers);
+    let (mut table, mut is_listed) = (Table::new(&headers), shard_filter());
     for namespace in &view.namespaces {
+        let keyspace = namespace.keyspace.as_deref().filter(|name| !is_wide && view.keyspace(name).is_some());
+        if !is_listed(keyspace, needs_attention(state_of(namespace))) {
+            continue;
+        }
         let NamespaceView { name, strategy, spec, epoch, .. } = namespace;
         let [voters, learners, target, leavers] =
             [&namespace.voters, &namespace.learners, &namespace.target, &namespace.leavers].map(|names| names.join(","));
@@ -579,7 +587,11 @@ pub(crate) fn namespaces_table(view: &ClusterView, is_wide: bool, state_of: impl
         ];
         table.add_row(cells.into_iter().take(column_count).chain(shows_kind.then(|| kind_name(namespace))).map(or_dash));
     }
-    table.render()
+    if view.keyspaces.is_empty() {
+        table.render()
+    } else {
+        format!("{}\n{}", table.render(), routes_table(view, &view.keyspaces, state_of))
+    }
 }
 
 impl DescribeArgs {
@@ -610,7 +622,7 @@ fn require_namespace<'a>(view: &'a ClusterView, name: &str) -> CliResult<&'a Nam
 }
 
 /// The stage of life, unless the namespace cannot serve clients.
-fn state_name(namespace: &NamespaceView) -> &'static str {
+pub(super) fn state_name(namespace: &NamespaceView) -> &'static str {
     match &namespace.outage {
         Some(outage) if outage.is_data_lost => "lost",
         Some(_) => "unavailable",
@@ -669,6 +681,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         "share": share,
         "reads": reads,
         "txn_scope": namespace.txn_scope,
+        "keyspace": namespace.keyspace,
         "etcd_port": etcd_port,
         "zookeeper_port": zookeeper_port,
         "move_interval_ms": move_interval_ms.or(default_interval_ms),

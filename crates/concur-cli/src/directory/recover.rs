@@ -116,6 +116,6 @@ fn former_holders(view: &ClusterView, name: &str) -> Vec<String> {
     view.namespace(name).map(|namespace| namespace.former_holders.clone()).unwrap_or_default()
 }
 
-fn require_confirmation(is_confirmed: bool, reason: &str) -> CliResult {
+pub(super) fn require_confirmation(is_confirmed: bool, reason: &str) -> CliResult {
     if is_confirmed { Ok(()) } else { Err(Failure::new(ExitStatus::UsageError, format!("nothing was changed: {reason}"))) }
 }

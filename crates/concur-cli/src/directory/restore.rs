@@ -5,6 +5,7 @@ use crate::connection::{ConnectArgs, block_on, parse_timeout};
 use crate::exit::{CliResult, Failure};
 use crate::output::OutputArgs;
 use clap::Args;
+use concur::shard_names::fold_shard_messages;
 use concur_client::admin::{RestoreOptions, RestoreReport, SavedBackup};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -13,11 +14,14 @@ use std::time::Duration;
 #[derive(Debug, Args)]
 pub(crate) struct NamespaceRestoreArgs {
     /// Name of the namespace in the backup
-    #[arg(required_unless_present = "all")]
+    #[arg(required_unless_present_any = ["all", "keyspace"])]
     name: Option<String>,
     /// Restore every namespace, and the regions and operators
     #[arg(long, env = "CONCUR_RESTORE_ALL", conflicts_with_all = ["name", "new_name"])]
     all: bool,
+    /// Restore this keyspace's shards and routes
+    #[arg(long, env = "CONCUR_RESTORE_KEYSPACE", conflicts_with_all = ["name", "new_name", "all"], value_name = "NAME")]
+    keyspace: Option<String>,
     /// Directory or tar file that `concur backup save` wrote, or `-` for standard input; repeat it for several backups
     #[arg(long, env = "CONCUR_RESTORE_FROM", required = true, value_name = "BACKUP")]
     from: Vec<PathBuf>,
@@ -63,6 +67,7 @@ impl NamespaceRestoreArgs {
     async fn restore(self, backups: Vec<SavedBackup>) -> CliResult {
         let options = RestoreOptions {
             namespace: self.name.filter(|_| !self.all),
+            keyspace: self.keyspace,
             new_name: self.new_name,
             replace: self.yes,
             skip_existing: self.skip_existing,
@@ -82,7 +87,8 @@ impl NamespaceRestoreArgs {
             let lines = restored.iter().map(|namespace| format!("restored {} on {}\n", namespace.name, namespace.voters.join(", ")));
             lines.chain(operators.iter().map(|name| format!("restored the operator {name}\n"))).collect()
         })?;
-        let message = Vec::from_iter(failed.iter().map(|(name, error)| format!("{name} is not restored: {error}"))).join("\n");
+        let message =
+            fold_shard_messages(failed.iter().map(|(name, error)| (name.as_str(), format!("{name} is not restored: {error}")))).join("\n");
         failed.into_values().next().map_or(Ok(()), |first| Err(Failure::from(first).with_message(message)))
     }
 }

@@ -6,7 +6,7 @@ mod save;
 use super::{BumpRevisionArgs, NewMemberArgs, RESTORE_NEXT_STEPS, RuleOverrideArgs};
 use crate::backup_files::{SpoolArgs, input_failure, is_standard_stream, remove_temporary_files_on_signal};
 use crate::connection::block_on;
-use crate::directory::evidence::{date, join, timestamp};
+use crate::directory::evidence::{date, timestamp};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, escape_bytes};
 use clap::{Args, Subcommand};
@@ -180,11 +180,12 @@ fn entry_cells(ManifestEntry { name, strategy, order, revision, bytes, stale, ..
 }
 
 fn describe_state(manifest: &Manifest) -> String {
-    let names = join(manifest.failed.keys().chain(manifest.skipped.keys()));
+    let names = concur::shard_names::join_namespaces(manifest.failed.keys().chain(manifest.skipped.keys()).map(String::as_str));
     let state = match (manifest.is_complete(), manifest.skipped.is_empty()) {
         (true, true) => "complete".into(),
         (true, false) => format!("complete, except for {names}"),
         (false, _) => format!("incomplete: it lacks {names}"),
     };
+    let state = manifest.keyspace.iter().fold(state, |state, name| format!("{state} (only the keyspace {name})"));
     if manifest.is_stale() { format!("{state} (possibly stale)") } else { state }
 }

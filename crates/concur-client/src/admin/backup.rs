@@ -5,6 +5,7 @@ use super::cut::{CutId, PinnedCut};
 use super::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
+use super::shard_messages::{fold_shard_messages, join_namespaces, unknown_keyspace};
 use super::snapshot::confirmation::Confirmation;
 use super::snapshot::destination::{Destination, SaveError};
 use super::snapshot::files::{io_failure, sync_parent, write_durably};
@@ -35,6 +36,8 @@ pub struct BackupOptions {
     /// The [cuts](Admin::cut_backup) to save. The backup makes its own for any other transaction scope. If that fails, it warns, and those
     /// entries have no [`cut`](ManifestEntry::cut).
     pub cuts: Vec<CutId>,
+    /// The only keyspace to save; `None` saves all namespaces.
+    pub keyspace: Option<String>,
 }
 
 /// The cause of the error of a backup that was written, but lacks the namespaces in [`Manifest::failed`].
@@ -141,7 +144,8 @@ type Source = (NamespaceView, Connector);
 impl BackupWriter<'_> {
     async fn run(self) -> Result<UnconfirmedBackup> {
         let mut unreachable_nodes = Vec::new();
-        let (cluster, session, sources) = self.list_namespaces(&mut unreachable_nodes).await?;
+        let (cluster, session, mut sources) = self.list_namespaces(&mut unreachable_nodes).await?;
+        self.select_shards(&cluster, &mut sources)?;
         if let Some(region) = &self.options.region
             && cluster.has_directory
             && cluster.regions.iter().all(|known| known.name != *region)
@@ -167,6 +171,25 @@ impl BackupWriter<'_> {
             let snapshots = sources.keys().enumerate().map(|(index, name)| file_name(index, name));
             snapshots.chain([Manifest::AUDIT_FILE_NAME.into()]).for_each(|name| drop(std::fs::remove_file(self.directory.join(name))));
         })
+    }
+
+    /// Applies [`BackupOptions::keyspace`]. A route that is being created or restored would return without some of its shards.
+    fn select_shards(&self, cluster: &ClusterView, sources: &mut BTreeMap<String, Source>) -> Result {
+        let only = self.options.keyspace.as_ref();
+        for keyspace in cluster.keyspaces.iter().filter(|keyspace| only.is_none_or(|name| *name == keyspace.name)) {
+            let routes = keyspace.routes.iter().filter(|route| !route.is_removing && self.may_hold(cluster, &route.regions));
+            let absent =
+                join_namespaces(routes.flat_map(|route| &route.shards).map(String::as_str).filter(|it| !sources.contains_key(*it)));
+            match only {
+                _ if absent.is_empty() => {}
+                Some(_) => return Err(Error::failed(format!("no backup was made, because the cluster does not serve {absent} yet"))),
+                None => self.connector.warn(&format!("the backup lacks {absent}, which the cluster does not serve yet")),
+            }
+        }
+        let Some(name) = only else { return Ok(()) };
+        cluster.keyspace(name).ok_or_else(|| unknown_keyspace(name))?;
+        sources.retain(|_, (namespace, _)| namespace.keyspace.as_ref() == only);
+        if sources.is_empty() { Err(Error::invalid(format!("no backup was made, because {name} has no routes"))) } else { Ok(()) }
     }
 
     /// Returns the cut of each namespace that has one, and the cuts that this backup has made. Those cover only the namespaces that it can
@@ -253,6 +276,7 @@ impl BackupWriter<'_> {
     ) -> Result<UnconfirmedBackup> {
         let mut manifest = Manifest::new(cluster, self.options.region.clone());
         manifest.identity.clone_from(&self.identity);
+        manifest.keyspace.clone_from(&self.options.keyspace);
         manifest.unreachable_nodes = if cluster.has_directory { Vec::new() } else { unreachable_nodes };
         // A server of an earlier release does not say whether it is protected.
         manifest.protected = self.connector.options.login.is_some();
@@ -363,7 +387,7 @@ async fn keep_pinned(cuts: &mut [PinnedCut]) -> std::convert::Infallible {
 }
 
 fn describe_failures(manifest: &Manifest) -> String {
-    manifest.failed.iter().map(|(name, reason)| format!("{name} was not saved: {reason}")).collect::<Vec<_>>().join("\n")
+    fold_shard_messages(manifest.failed.iter().map(|(name, reason)| (name.as_str(), format!("{name} was not saved: {reason}")))).join("\n")
 }
 
 async fn list(connector: &Connector) -> Result<(ClusterView, DirectorySession)> {

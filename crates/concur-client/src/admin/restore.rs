@@ -1,14 +1,17 @@
 //! Restoring namespaces into a running cluster. `plan` decides what each becomes, and `upload` sends it to one of its future voters.
 
 mod plan;
+mod routes;
 mod upload;
 
 use super::connector::Purpose;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
+use super::shard_messages::{fold_shard_messages, join_namespaces};
 use crate::directory::{ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceUpdate, NamespaceView, RegionRule};
 use crate::scope::Scope;
 use concur::offline::{Backup, MergedBackup, SavedBackup};
+use concur_directory::keyspace_of_shard;
 use concur_proto::concur::admin::v1::{OperatorRole, SavedOperator, SavedOperators};
 use plan::{RestorePlan, latest_rule};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,9 +21,11 @@ use std::time::Duration;
 /// Options of [`Admin::restore`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RestoreOptions {
-    /// The namespace to restore. `None` restores all, and the regions and operators too.
+    /// The namespace to restore. Without it and `keyspace`, all are restored, and the regions and operators too.
     pub namespace: Option<String>,
-    /// The name under which that namespace returns, in place of its own.
+    /// The keyspace whose saved shards and routes to restore.
+    pub keyspace: Option<String>,
+    /// The name under which `namespace` returns, in place of its own.
     pub new_name: Option<String>,
     /// Whether the data of existing namespaces may be replaced.
     pub replace: bool,
@@ -88,7 +93,7 @@ impl Admin {
         if !view.has_directory {
             view = admin.send(DirectoryRequest::bootstrap()).await?;
         }
-        if options.namespace.is_none() {
+        if options.namespace.is_none() && options.keyspace.is_none() {
             view = admin.restore_regions(&backup, view).await?;
             admin.restore_operators(&backup, &mut report).await?;
         }
@@ -112,6 +117,9 @@ impl Admin {
                 Err(error) => drop(report.failed.insert(plan.name.into(), error)),
             }
         }
+        if let Err(error) = admin.await_routes(&mut report).await {
+            report.warn(&admin, &format!("the shards are restored, but their routes are not confirmed: {error}"));
+        }
         Ok(report)
     }
 
@@ -124,6 +132,13 @@ impl Admin {
     ) -> Result<(MergedBackup<'a>, History)> {
         let input_error = |error: std::io::Error| Error::invalid(error.to_string());
         let mut merged = MergedBackup::new(backups).map_err(input_error)?;
+        if let Some(name) = &options.keyspace {
+            merged.retain(|saved| keyspace_of_shard(saved) == Some(name));
+            if merged.snapshots().next().is_none() {
+                let reason = merged.missing().into_values().next().unwrap_or("`concur backup verify` lists its contents");
+                return Err(Error::invalid(format!("the backup has no shard of the keyspace {name}: {reason}")));
+            }
+        }
         if let Some(name) = &options.namespace {
             merged.retain(|saved| saved == name);
             if merged.snapshots().next().is_none() {
@@ -134,8 +149,11 @@ impl Admin {
             return Err(Error::invalid("--as needs one namespace to restore"));
         }
         let (entries, view) = self.audit_entries().await?;
+        if options.new_name.is_none() {
+            routes::check_routes(&merged, &view)?;
+        }
         let existing = |saved: &str| view.namespace(options.new_name.as_deref().unwrap_or(saved)).map(|namespace| namespace.name.as_str());
-        let existing_names = Vec::from_iter(merged.snapshots().filter_map(|(_, entry)| existing(&entry.name))).join(", ");
+        let existing_names = join_namespaces(merged.snapshots().filter_map(|(_, entry)| existing(&entry.name)));
         // A skipped namespace may come from an earlier run with the same backups, so its cut counts too.
         if !options.allow_mixed_cuts {
             merged.check_cuts().map_err(input_error)?;
@@ -146,6 +164,7 @@ impl Admin {
         merged.add_audit_entries(entries);
         merged.warnings(options.audit_log.as_deref()).map_err(input_error)?.into_iter().for_each(|warning| report.warn(self, &warning));
         let scopes = BTreeSet::from_iter(merged.snapshots().filter_map(|(_, entry)| entry.txn_scope.as_ref()));
+        let mut warnings = Vec::new();
         for NamespaceView { name, txn_scope, .. } in view.serving_namespaces().filter(|_| options.new_name.is_none()) {
             if txn_scope.as_ref().is_some_and(|scope| scopes.contains(scope)) && merged.snapshots().all(|(_, entry)| entry.name != *name) {
                 if options.namespace.is_none() && !options.allow_mixed_cuts && !saved_names.contains(name) {
@@ -154,12 +173,11 @@ impl Admin {
                          backup, or pass --allow-mixed-cuts if it was restored from the same cut"
                     )));
                 }
-                report.warn(
-                    self,
-                    &format!("{name} is in the same transaction scope, and keeps its parts of the transactions that are undone"),
-                );
+                let warning = format!("{name} is in the same transaction scope, and keeps its parts of the transactions that are undone");
+                warnings.push((name.as_str(), warning));
             }
         }
+        fold_shard_messages(warnings).iter().for_each(|warning| report.warn(self, warning));
         if options.skip_existing && !existing_names.is_empty() {
             self.connector.note(&format!("these namespaces exist, and are skipped: {existing_names}"));
         } else if !options.replace && !existing_names.is_empty() {
@@ -224,7 +242,7 @@ impl Admin {
             }
         }
         plan.warnings(&namespace, has_own_root).iter().for_each(|warning| report.warn(self, warning));
-        if plan.replaced.is_some() {
+        if plan.replaced.is_some_and(|replaced| replaced.keyspace.is_none()) {
             self.connector.note(&format!("the replaced data of {name} stays on its disks until `concur namespace release {name} --yes`"));
         }
         Ok(namespace)

@@ -9,6 +9,7 @@ use super::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use super::member_list::ListedMember;
+use super::shard_messages::{fold_shard_messages, missing_shards};
 use super::tenant::list_at;
 use crate::directory::{ClusterView, NodeView};
 use crate::scope::Scope;
@@ -119,7 +120,10 @@ impl Admin {
             assess_health(&mut health, directory.as_ref());
         }
         health.namespaces.retain(|namespace| namespace.name == name);
-        directory.iter_mut().for_each(|view| view.namespaces.retain(|namespace| namespace.name == name));
+        if let Some(view) = &mut directory {
+            view.namespaces.retain(|namespace| namespace.name == name);
+            view.keyspaces.clear();
+        }
         nodes.iter_mut().for_each(|node| node.adopt_health(&health));
         Ok(ClusterStatus { nodes, health, directory })
     }
@@ -152,8 +156,9 @@ impl ClusterStatus {
         let Some(leader) = self.nodes.iter().flat_map(|node| &node.etcd_status).map(|status| status.leader).max() else {
             return Err(Error::unreachable("no member responded: check that the nodes are running"));
         };
-        let problems = self.health.namespaces.iter().flat_map(|namespace| &namespace.problems);
-        let errors: Vec<&str> = problems.filter(|problem| problem.is_error).map(|problem| problem.message.as_str()).collect();
+        let problems = self.health.namespaces.iter().flat_map(|it| it.problems.iter().map(|problem| (it.name.as_str(), problem)));
+        let mut errors = fold_shard_messages(problems.filter(|(_, it)| it.is_error).map(|(name, it)| (name, it.message.clone())));
+        errors.extend(self.directory.iter().flat_map(|view| view.keyspaces.iter().filter_map(|keyspace| missing_shards(view, keyspace))));
         match self.primary().map(NamespaceStatus::health) {
             Some(NamespaceHealth::NoQuorum | NamespaceHealth::Lost) => {
                 Err(Error::new(ErrorKind::NoQuorum, "the primary namespace has no quorum"))
@@ -470,7 +475,9 @@ fn node_errors(etcd_status: &Result<pb::StatusResponse, String>, native: Option<
     let groups = native.iter().flat_map(|native| &native.groups);
     let is_new = |error: &&String| !etcd_status.as_ref().is_ok_and(|status| status.errors.contains(error));
     let mut errors: Vec<_> = native.iter().flat_map(|native| &native.errors).filter(is_new).cloned().collect();
-    errors.extend(groups.flat_map(|group| namespace_errors(group, listed_member_ids)));
+    errors.extend(fold_shard_messages(
+        groups.flat_map(|group| namespace_errors(group, listed_member_ids).into_iter().map(|error| (group.namespace.as_str(), error))),
+    ));
     let etcd_alarms = etcd_status.iter().flat_map(|status| &status.errors).filter_map(|error| error.trim().split_once("alarm:"));
     etcd_alarms.for_each(|(_, alarm)| errors.retain(|error| *error != format!("{alarm} in namespace default")));
     errors

@@ -3,7 +3,7 @@
 use super::alternatives::ChangeKind;
 use super::baseline::Baseline;
 use super::endpoints::access_findings;
-use super::findings::{Finding, saturation, unsuitable_uses};
+use super::findings::{Finding, hot_shards, saturation, unsuitable_uses};
 use super::model::Model;
 use super::profile::{Means, Profile, REQUESTS_MIN, Views};
 use super::result::{Advice, Alternative, ClientLatency, NamespaceAdvice, Verdict};
@@ -77,7 +77,7 @@ pub fn advise(measurements: &ClusterMeasurements, scope: Scope) -> Advice {
         }
         advice
     };
-    let capacity = measurements.nodes.iter().filter_map(saturation).collect();
+    let capacity = measurements.nodes.iter().filter_map(saturation).chain(hot_shards(measurements)).collect();
     Advice { capacity, namespaces: namespaces.into_iter().enumerate().map(advise_namespace).collect() }
 }
 

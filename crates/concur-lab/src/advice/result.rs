@@ -9,7 +9,7 @@ use serde::Serialize;
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct Advice {
-    /// The saturated nodes.
+    /// The saturated nodes and the hot shards.
     pub capacity: Vec<Finding>,
     /// The namespaces, those with the most waiting first.
     pub namespaces: Vec<NamespaceAdvice>,

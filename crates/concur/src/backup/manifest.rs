@@ -21,6 +21,9 @@ pub struct Manifest {
     pub time_ms: u64,
     /// The region in which the backup is stored, if it was declared.
     pub region: Option<String>,
+    /// The keyspace to which it is limited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keyspace: Option<String>,
     /// The jurisdictions of each region.
     pub(super) regions: Option<BTreeMap<String, Vec<String>>>,
     /// The saved namespaces.
@@ -91,6 +94,9 @@ pub struct ManifestEntry {
     /// The cut of that scope. Among snapshots of one cut, every transaction is whole or absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cut: Option<String>,
+    /// The prefix of its route, if it is a keyspace's shard.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub route_prefix: Option<Vec<u8>>,
     allowed_regions: Option<Vec<String>>,
     placement: Option<PlacementEntry>,
     settings: NamespaceSettings,
@@ -124,6 +130,7 @@ impl Manifest {
             version: VERSION,
             time_ms,
             region,
+            keyspace: None,
             regions,
             namespaces,
             skipped,
@@ -150,14 +157,17 @@ impl Manifest {
         self.unsaved().next().is_none()
     }
 
-    pub(super) fn lists(&self, name: &str) -> bool {
-        self.namespaces.iter().any(|entry| entry.name == name) || self.skipped.contains_key(name) || self.failed.contains_key(name)
+    /// Whether it does not list a namespace, although it would if that existed.
+    pub(super) fn omits(&self, name: &str) -> bool {
+        let is_listed =
+            self.namespaces.iter().any(|entry| entry.name == name) || self.skipped.contains_key(name) || self.failed.contains_key(name);
+        !is_listed && self.keyspace.as_deref().is_none_or(|keyspace| concur_directory::keyspace_of_shard(name) == Some(keyspace))
     }
 
     /// Whether it shows that a namespace of an earlier backup has been removed.
     pub(super) fn shows_removal(&self, name: &str, earlier: &Self) -> bool {
         let is_whole_listing = !self.stale_listing && self.unreachable_nodes.is_empty();
-        is_whole_listing && self.time_ms > earlier.time_ms && !self.lists(name) && self.is_same_cluster(earlier)
+        is_whole_listing && self.time_ms > earlier.time_ms && self.omits(name) && self.is_same_cluster(earlier)
     }
 
     /// Whether both have a snapshot of one namespace from one disk, or were listed by one directory. An offline recovery loses namespaces,
@@ -243,6 +253,7 @@ impl ManifestEntry {
             RegionRule::Jurisdiction(jurisdiction) => placement.jurisdiction = Some(jurisdiction),
             _ => {}
         }
+        let mut routes = cluster.keyspaces.iter().flat_map(|keyspace| &keyspace.routes);
         let configuration = summary.configuration.clone();
         Self {
             name: namespace.name.clone(),
@@ -259,6 +270,7 @@ impl ManifestEntry {
             disks: BTreeSet::new(),
             txn_scope: namespace.txn_scope.clone(),
             cut: None,
+            route_prefix: routes.find(|route| route.shards.contains(&namespace.name)).map(|route| route.prefix.to_vec()),
             cluster: format!("{:016x}", summary.cluster),
             allowed_regions: configuration.allowed_regions,
             placement: cluster.has_directory.then_some(placement),

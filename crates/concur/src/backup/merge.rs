@@ -6,6 +6,7 @@
 use super::manifest::ManifestEntry;
 use super::saved::{SavedBackup, read_audit_file};
 use super::{invalid, with_context};
+use crate::shard_names::fold_shard_messages;
 use concur_directory::{AuditEntry, AuditEvent};
 use concur_server::offline::Backup;
 use std::collections::{BTreeMap, BTreeSet};
@@ -139,10 +140,12 @@ impl<'a> MergedBackup<'a> {
     ///
     /// Fails if `audit_file` cannot be read or is damaged.
     pub fn warnings(&self, audit_file: Option<&Path>) -> Result<Vec<String>> {
-        let mut warnings =
-            Vec::from_iter(self.missing().iter().map(|(name, reason)| format!("the backup lacks the namespace {name}: {reason}")));
+        let mut warnings = fold_shard_messages(
+            self.missing.iter().map(|(name, reason)| (*name, format!("the backup lacks the namespace {name}: {reason}"))),
+        );
         let Some(SavedBackup { name: newest_name, manifest: newest, .. }) = self.backups.last() else { return Ok(warnings) };
-        warnings.extend(self.removed.iter().map(|name| format!("{name} is not restored: a later backup shows that it was removed")));
+        let removed = self.removed.iter().map(|name| (*name, format!("{name} is not restored: a later backup shows that it was removed")));
+        warnings.extend(fold_shard_messages(removed));
         warnings.extend(self.backups.iter().filter_map(|backup| Some(backup.check_manifest().err()?.to_string())));
         if newest.stale_listing || !newest.unreachable_nodes.is_empty() {
             warnings.push(format!("{newest_name} may lack namespaces that it does not name, because the cluster could not list them all"));
@@ -162,7 +165,7 @@ impl<'a> MergedBackup<'a> {
             }
             if newest.namespaces.iter().all(|other| other.cluster != entry.cluster) {
                 warnings.push(format!("{name} comes from {}, which is a backup of another cluster than {newest_name}", backup.name));
-            } else if !newest.lists(name) {
+            } else if newest.omits(name) {
                 warnings.push(format!("{name} comes from {}, but {newest_name} does not list it: it may have been removed", backup.name));
             }
         }
@@ -180,7 +183,10 @@ impl<'a> MergedBackup<'a> {
         let mut visit = |AuditEntry { time_ms, namespace, namespace_id, event, .. }| {
             let has_id = |chosen: &Candidate<'_>| u64::from_str_radix(&chosen.entry.id, 16) == Ok(namespace_id);
             if event == AuditEvent::NamespaceRemoved && self.chosen.get(namespace.as_str()).is_some_and(has_id) {
-                erasures.insert(namespace_id, format!("{namespace} returns although it was removed later: remove it again"));
+                erasures.insert(
+                    namespace_id,
+                    (namespace.clone(), format!("{namespace} returns although it was removed later: remove it again")),
+                );
             }
             if let AuditEvent::NamespaceReplaced { predecessor } = event {
                 erasures.remove(&predecessor);
@@ -188,7 +194,8 @@ impl<'a> MergedBackup<'a> {
             if let AuditEvent::KeysErased { erasure, revision, .. } = event
                 && self.chosen.get(namespace.as_str()).is_some_and(|chosen| chosen.may_precede(namespace_id, revision, time_ms))
             {
-                erasures.insert(erasure, format!("{namespace} may again have the keys of the later erasure {erasure:x}: erase them again"));
+                let warning = format!("{namespace} may again have the keys of the later erasure {erasure:x}: erase them again");
+                erasures.insert(erasure, (namespace, warning));
             }
         };
         for backup in &self.backups {
@@ -200,7 +207,7 @@ impl<'a> MergedBackup<'a> {
         if let Some(path) = audit_file {
             read_audit_file(path, visit).map_err(with_context(path.display()))?;
         }
-        warnings.extend(erasures.into_values());
+        warnings.extend(fold_shard_messages(erasures.values().map(|(name, warning)| (name.as_str(), warning.clone()))));
         Ok(warnings)
     }
 }

@@ -23,7 +23,7 @@ pub struct PrunedBackups {
 
 /// Removes the backups that precede the last `keep` complete, current and intact ones, of which `newest` has just been saved. It considers only the
 /// directories beside `newest` whose names begin with `prefix` and are as long as its own,
-/// and that hold an older backup of the same cluster for the same region.
+/// and that hold an older backup of the same cluster for the same region and keyspace.
 /// A backup stays if it has other files, or a namespace of which no later backup has a current and intact copy.
 ///
 /// # Errors
@@ -85,7 +85,8 @@ fn list_older_backups(newest: &SavedBackup, prefix: &str, spared: &mut BTreeMap<
         }
         match SavedBackup::open(&child.path()) {
             Ok(SavedBackup { manifest, .. })
-                if manifest.region != newest.manifest.region || manifest.time_ms >= newest.manifest.time_ms => {}
+                if (&manifest.region, &manifest.keyspace) != (&newest.manifest.region, &newest.manifest.keyspace)
+                    || manifest.time_ms >= newest.manifest.time_ms => {}
             Ok(backup) if backup.manifest.is_same_cluster(&newest.manifest) => older.push(backup),
             Ok(_) => drop(spared.insert(child.path(), "nothing shows that it is this cluster's".into())),
             Err(_) => drop(spared.insert(child.path(), "it has no readable manifest".into())),

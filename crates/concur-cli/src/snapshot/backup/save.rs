@@ -8,6 +8,7 @@ use crate::output::{OutputArgs, Table, write_stdout};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use concur::offline::{Manifest, PrunedBackups, prune_backups};
+use concur::shard_names::{fold_shard_messages, join_namespaces};
 use concur_client::admin::{BackupOptions, CutId, IncompleteBackup};
 use serde_json::json;
 use std::fs::File;
@@ -34,6 +35,9 @@ pub(crate) struct BackupSaveArgs {
     /// Region in which the backup is stored; namespaces that may not be there are skipped [default: skip all with a residency rule]
     #[arg(long, env = "CONCUR_BACKUP_REGION", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
     region: Option<String>,
+    /// Save only this keyspace
+    #[arg(long, env = "CONCUR_BACKUP_KEYSPACE", value_name = "NAME")]
+    keyspace: Option<String>,
     /// Save these cuts from `concur backup cut` [default: a new cut of each transaction scope]
     #[arg(long, env = "CONCUR_BACKUP_CUT", value_delimiter = ',', value_name = "ID,…")]
     cut: Vec<CutId>,
@@ -58,6 +62,7 @@ impl BackupSaveArgs {
             region: self.region.clone(),
             allow_stale: self.allow_stale,
             spool_bytes_max: self.spool.spool_limit,
+            keyspace: self.keyspace.clone(),
             cuts: self.cut.clone(),
         };
         let result = match is_standard_stream(&path) {
@@ -86,7 +91,7 @@ impl BackupSaveArgs {
             ));
         }
         if !is_complete {
-            let names = Vec::from_iter(manifest.skipped.into_keys()).join(", ");
+            let names = join_namespaces(manifest.skipped.keys().map(String::as_str));
             let message = format!("the backup lacks the namespaces with a residency rule ({names}): pass a --region that may hold them");
             return Err(Failure::new(ExitStatus::Failure, message));
         }
@@ -124,7 +129,8 @@ impl BackupSaveArgs {
         let text = self.output.render(&value, |_| {
             let mut table = Table::new(&ENTRY_HEADERS);
             namespaces.iter().for_each(|entry| table.add_row(entry_cells(entry)));
-            let reasons = skipped.iter().map(|(name, reason)| format!("skipped {name}: {reason}\n"));
+            let reasons = fold_shard_messages(skipped.iter().map(|(name, reason)| (name.as_str(), format!("skipped {name}: {reason}"))));
+            let reasons = reasons.into_iter().map(|line| line + "\n");
             let notes: String = reasons.chain(removed.iter().map(|old| format!("removed {old}\n"))).collect();
             format!(
                 "{}{notes}{} is {}\n",

@@ -1,0 +1,129 @@
+//! [`KeyspaceAdmin`] repeats an operation on the shards of a keyspace. `users` keeps their users alike, and `status` joins their health.
+
+mod status;
+mod users;
+
+pub use status::{KeyspaceStatus, ShardStatus};
+pub use users::{AuthChange, KeyspaceUsers};
+
+use super::connection::{RequestKind, client};
+use super::erasure::{EraseOptions, Erasure};
+use super::error::{Error, Result};
+use super::handle::Admin;
+use super::shard_messages::{fold_shard_messages, unknown_keyspace};
+use crate::error::lacks_admin_service;
+use concur_core::internal::pluralise;
+use concur_kv::keyspace::{KeyspaceMap, Route};
+use concur_proto::concur::admin::v1::LocateKeyspaceRequest;
+use concur_proto::concur::admin::v1::admin_client::AdminClient;
+use futures_util::{StreamExt, stream};
+use std::collections::BTreeMap;
+
+/// Each call may begin with a login, and a node verifies only two passwords at a time.
+const CONCURRENT_SHARDS_MAX: usize = 8;
+
+/// An operator's client of the routes that a keyspace had at [`Admin::keyspace_admin`]. It logs in to each shard, so the user may also be
+/// their `root`. Its operations are not atomic: a shard that fails does not stop the others, and repeating the call completes it.
+#[derive(Debug, Clone)]
+pub struct KeyspaceAdmin {
+    admin: Admin,
+    name: String,
+    map: KeyspaceMap,
+}
+
+/// The results of one operation on several shards, by shard.
+#[derive(Debug, Clone)]
+#[must_use = "some shards may have failed"]
+#[non_exhaustive]
+pub struct ShardResults<T> {
+    /// The shards on which it succeeded.
+    pub succeeded: BTreeMap<String, T>,
+    /// The others.
+    pub failed: BTreeMap<String, Error>,
+}
+
+impl Admin {
+    /// Looks up a keyspace's shards. To create or change one, [send](Self::send) a [`KeyspaceChange`](crate::directory::KeyspaceChange).
+    ///
+    /// # Errors
+    ///
+    /// Fails if no node responds, or the keyspace does not exist or has no route.
+    pub async fn keyspace_admin(&self, name: &str) -> Result<KeyspaceAdmin> {
+        let (connection, request) = (self.connector.anonymous().connect().await?, LocateKeyspaceRequest { keyspace: name.into() });
+        let routes = match connection.attempt(client!(AdminClient, connection).locate_keyspace(request)).await {
+            Ok(response) => response.into_inner().routes,
+            Err(status) if status.code() == tonic::Code::NotFound || lacks_admin_service(&status) => return Err(unknown_keyspace(name)),
+            Err(status) => return Err(connection.diagnose(RequestKind::Read, &status).await),
+        };
+        if routes.is_empty() {
+            return Err(Error::invalid(format!("the keyspace {name} has no shards yet; see `concur keyspace add-route`")));
+        }
+        let routes =
+            routes.into_iter().map(|route| Route::new(route.prefix, Vec::from_iter(route.shards.into_iter().map(|it| it.namespace))));
+        let map = KeyspaceMap::new(routes.collect()).map_err(|error| Error::failed(error.to_string()))?;
+        Ok(KeyspaceAdmin { admin: self.clone(), name: name.into(), map })
+    }
+}
+
+impl KeyspaceAdmin {
+    /// Calls `operation` with the namespace of each shard, a few at a time.
+    pub async fn for_each_shard<T, F: Future<Output = Result<T>>>(&self, operation: impl Fn(String) -> F) -> ShardResults<T> {
+        run_all(self.map.shards().map(|shard| (shard.to_owned(), operation(shard.to_owned()))).collect()).await
+    }
+
+    /// [Erases](Admin::erase) a key or a range in the shards that may have it, and ignores [`EraseOptions::namespace`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if no route has those keys.
+    pub async fn erase(&self, key: &[u8], range_end: &[u8], options: &EraseOptions) -> Result<ShardResults<Erasure>> {
+        let calls = Vec::from_iter(self.map.split(key, range_end).into_iter().map(|range| {
+            let options = EraseOptions { namespace: Some(range.shard.clone()), ..options.clone() };
+            (range.shard, async move { Box::pin(self.admin.erase(range.key, range.range_end, &options)).await })
+        }));
+        if calls.is_empty() { Err(self.no_route_error()) } else { Ok(run_all(calls).await) }
+    }
+
+    /// [Waits](Admin::wait_for_settings) until the shards' reachable members have applied their settings.
+    ///
+    /// # Errors
+    ///
+    /// Names the members that have not applied them.
+    pub async fn wait_for_settings(&self) -> Result {
+        self.for_each_shard(|shard| async move { self.admin.wait_for_settings(&shard).await }).await.check()
+    }
+
+    fn no_route_error(&self) -> Error {
+        Error::invalid(format!("no route has these keys; `concur keyspace show {}` lists the prefixes", self.name))
+    }
+}
+
+impl<T> ShardResults<T> {
+    /// Checks that the operation succeeded on every shard.
+    ///
+    /// # Errors
+    ///
+    /// Names the failures, and has the kind of the first.
+    pub fn check(&self) -> Result {
+        let Some(first) = self.failed.values().next() else { return Ok(()) };
+        let lines = fold_shard_messages(self.failed.iter().map(|(shard, error)| (shard.as_str(), format!("{shard}: {error}")))).join("\n");
+        if self.succeeded.is_empty() {
+            return Err(Error::new(first.kind(), lines));
+        }
+        let (failed_count, total) = (self.failed.len(), pluralise(self.failed.len() + self.succeeded.len(), "shard"));
+        Err(Error::new(first.kind(), format!("{failed_count} of {total} failed; fix the cause, and repeat the command\n{lines}")))
+    }
+}
+
+async fn run_all<T>(calls: Vec<(String, impl Future<Output = Result<T>>)>) -> ShardResults<T> {
+    let calls = Vec::from_iter(calls.into_iter().map(|(shard, call)| async move { (shard, call.await) }));
+    let mut calls = stream::iter(calls).buffer_unordered(CONCURRENT_SHARDS_MAX);
+    let mut results = ShardResults { succeeded: BTreeMap::new(), failed: BTreeMap::new() };
+    while let Some((shard, result)) = calls.next().await {
+        match result {
+            Ok(value) => drop(results.succeeded.insert(shard, value)),
+            Err(error) => drop(results.failed.insert(shard, error)),
+        }
+    }
+    results
+}

@@ -1,0 +1,59 @@
+//! The routes of restored shards. Each shard stores its route, and registers it with the directory when it starts.
+
+use super::RestoreReport;
+use crate::admin::error::{Error, Result};
+use crate::admin::handle::Admin;
+use crate::admin::shard_messages::missing_shards;
+use crate::directory::{ClusterView, DirectoryRequest};
+use concur::offline::MergedBackup;
+use concur_directory::{Progress, keyspace_of_shard};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Checks that the cluster has no other route for the keys of a saved shard, which could then never serve them.
+pub(super) fn check_routes(merged: &MergedBackup<'_>, view: &ClusterView) -> Result {
+    for (_, entry) in merged.snapshots() {
+        let keyspace = keyspace_of_shard(&entry.name).and_then(|name| view.keyspace(name));
+        let Some((keyspace, prefix)) = keyspace.zip(entry.route_prefix.as_ref()) else { continue };
+        let mut overlapping = keyspace.routes.iter().filter(|route| route.prefix.starts_with(prefix) || prefix.starts_with(&route.prefix));
+        if let Some(route) = overlapping.find(|route| route.is_removing || !route.shards.contains(&entry.name)) {
+            let (name, prefix) = (&keyspace.name, route.prefix.escape_ascii());
+            return Err(Error::invalid(format!(
+                "nothing was changed: the route `{prefix}` of {name} is not the saved one, but has the same keys; first remove it, and its \
+                 data, with `concur keyspace remove-route`"
+            )));
+        }
+    }
+    Ok(())
+}
+
+impl Admin {
+    /// Waits until the restored shards serve their routes, and warns of those that the routes still lack.
+    pub(super) async fn await_routes(&self, report: &mut RestoreReport) -> Result {
+        let shards = Vec::from_iter(report.restored.iter().map(|it| it.name.clone()).filter(|name| keyspace_of_shard(name).is_some()));
+        if shards.is_empty() {
+            return Ok(());
+        }
+        let progress = |view: &ClusterView| {
+            let mut namespaces = shards.iter().filter_map(|shard| view.namespace(shard));
+            match namespaces.all(|it| it.keyspace.is_some() && (it.txn_scope.is_some() || !it.kind.is_empty()) && !it.is_txn_scope_pending)
+            {
+                true => Progress::Done,
+                false => Progress::Waiting("the restored shards are joining their routes".into()),
+            }
+        };
+        let view = self.send(DirectoryRequest::list()).await?;
+        let view = self.directory().await?.wait(view, Some(REGISTRATION_TIMEOUT), progress, |_| None).await?;
+        for name in BTreeSet::from_iter(shards.iter().filter_map(|shard| keyspace_of_shard(shard))) {
+            let Some(keyspace) = view.keyspace(name) else { continue };
+            missing_shards(&view, keyspace).iter().for_each(|warning| report.warn(self, warning));
+            if keyspace.shards().filter_map(|shard| view.namespace(shard)).any(|shard| !shard.former_holders.is_empty()) {
+                self.connector
+                    .note(&format!("the replaced data of {name} stays on its disks until `concur keyspace release {name} --yes`"));
+            }
+        }
+        Ok(())
+    }
+}
