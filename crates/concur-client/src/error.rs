@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use concur_core::Malformed;
+use concur_kv::cross_txn::CrossError;
 use concur_kv::{KvError, Oversized};
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::metadata::{NOT_APPLIED, REASON};
@@ -61,6 +62,11 @@ impl ClientError {
         self.mentions(&[KvError::PermissionDenied], &["this call needs the super user"])
     }
 
+    /// Whether a write was rejected because its keyspace is the unfinished target of a copy, or the source of a finishing or finished one.
+    pub fn is_read_only(&self) -> bool {
+        matches!(self, Self::Refused(reason) if reason.ends_with(&CrossError::ReadOnly.to_string()))
+    }
+
     fn mentions(&self, errors: &[KvError], texts: &[&str]) -> bool {
         let reason = self.reason();
         errors.iter().any(|error| reason.contains(&error.to_string())) || texts.iter().any(|text| reason.contains(text))
@@ -84,7 +90,7 @@ impl ClientError {
         match Oversized::from_reply(body) {
             Some(oversized) if oversized.is_applied => Self::Unknown(oversized.to_string()),
             Some(oversized) => Self::Refused(oversized.to_string()),
-            None => Self::Malformed(malformed.what),
+            None => CrossError::from_reply(body).map_or(Self::Malformed(malformed.what), |error| Self::Refused(error.to_string())),
         }
     }
 }

@@ -219,7 +219,9 @@ impl Etcd {
                 Ok(Reply::Refused(error)) => Err(kv_error_status(error)),
                 Ok(reply) => Ok(reply),
                 Err(_) => Err(Oversized::from_reply(&reply)
-                    .map_or_else(|| Status::internal("concur: cannot decode the store's reply"), oversized_status)),
+                    .map(oversized_status)
+                    .or_else(|| concur_kv::cross_txn::CrossError::from_reply(&reply).map(concur_kv_grpc::cross_error_status))
+                    .unwrap_or_else(|| Status::internal("concur: cannot decode the store's reply"))),
             }
         }
     }

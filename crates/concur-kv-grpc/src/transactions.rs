@@ -48,7 +48,7 @@ impl TransactionStore {
             }
             CrossCommand::Prepare { id, .. } => vec![id.home],
             CrossCommand::Commit { votes, .. } => votes.iter().map(|vote| vote.store).collect(),
-            CrossCommand::Reserve { .. } => Vec::new(),
+            CrossCommand::Reserve { .. } | CrossCommand::ReadFence | CrossCommand::AdvanceFence { .. } => Vec::new(),
             CrossCommand::Abort { .. } | CrossCommand::Resolve { .. } | CrossCommand::Release { .. } => {
                 return Ok(command.encode(account, self.id));
             }
@@ -115,7 +115,7 @@ impl TransactionStore {
 pub fn cross_error_status(error: CrossError) -> Status {
     match error {
         CrossError::Store(error) => kv_error_status(error),
-        CrossError::NotInScope | CrossError::NotInDoubt => rejection(Reason::NotReady, error),
+        CrossError::NotInScope | CrossError::NotInDoubt | CrossError::ReadOnly => rejection(Reason::NotReady, error),
         _ => rejection(Reason::Invalid, error),
     }
 }

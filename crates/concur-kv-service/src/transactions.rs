@@ -63,6 +63,7 @@ pub(crate) fn has_timers(kv: &Kv) -> bool {
 pub(crate) fn urgency_of(command: &CrossCommand) -> Urgency {
     match command {
         CrossCommand::Commit { .. } => Urgency::Normal,
+        CrossCommand::AdvanceFence { .. } if command.may_grow_store() => Urgency::Normal,
         CrossCommand::Abort { .. } | CrossCommand::Resolve { .. } | CrossCommand::ForceResolve { .. } => Urgency::CriticalWrite,
         _ if command.may_grow_store() => Urgency::PromptReply,
         _ => Urgency::Critical,

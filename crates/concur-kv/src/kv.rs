@@ -111,6 +111,11 @@ impl Kv {
         if self.auth.is_enabled() {
             self.authorise(account, command)?;
         }
+        if self.cross.is_read_only()
+            && (matches!(command, Command::Put(_) | Command::DeleteRange(_)) || matches!(command, Command::Txn(txn) if !txn.is_read_only()))
+        {
+            return Err(Obstacle::Fence);
+        }
         if let Some(keys) = self.cross.blocking_keys(command) {
             return Err(Obstacle::Lock(keys));
         }
@@ -314,6 +319,7 @@ impl Kv {
 pub(crate) enum Obstacle {
     Error(KvError),
     Lock(Footprint),
+    Fence,
 }
 
 impl Obstacle {

@@ -2,6 +2,7 @@
 
 use crate::budget::{Budget, Oversized, RESPONSE_BYTES_MAX};
 use crate::command::{Command, Query};
+use crate::cross_txn::{CrossError, CrossReply};
 use crate::footprint::footprint;
 use crate::incremental_apply::SLICE_NS;
 use crate::kv::Obstacle;
@@ -101,6 +102,7 @@ impl StateMachine for Kv {
             }
             Ok((command, None)) => self.dispatch(command, context.time_ms, &mut budget).unwrap_or_else(Reply::Refused),
             Err(Obstacle::Lock(keys)) if reply_needs.can_block => return ApplyStep::Blocked(keys),
+            Err(Obstacle::Fence) => return ApplyStep::done(CrossReply::Refused(CrossError::ReadOnly).to_bytes()),
             Err(obstacle) => Reply::Refused(obstacle.into_error()),
         };
         self.finish_command(command.split_account().1, &reply, &budget, reply_needs)

@@ -120,6 +120,9 @@ impl NativeFrontend {
         let decoded = TransactionStore::of(group, self.shared.request_timeout).zip(CrossCommand::decode(command));
         let (store, (_, _, command)) = decoded.ok_or_else(|| Status::invalid_argument("cannot decode the transaction's command"))?;
         self.shared.access.namespaces.check_shard(group, |shard| command.check_shard(shard))?;
+        if matches!(command, CrossCommand::ReadFence | CrossCommand::AdvanceFence { .. }) {
+            self.shared.access.authorize_admin(group, credentials, AdminScope::Data).await?;
+        }
         store.admit(&self.shared.directory, &account, &command).await
     }
 

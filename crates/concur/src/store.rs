@@ -341,6 +341,7 @@ fn decode_reply(body: &Bytes) -> Result<Reply, KvError> {
         Ok(Reply::Refused(error)) => Err(error),
         Ok(reply) => Ok(reply),
         Err(_) if Oversized::from_reply(body).is_some() => Err(KvError::RequestTooLarge),
+        Err(_) if concur_kv::cross_txn::CrossError::from_reply(body).is_some() => Err(KvError::PermissionDenied),
         Err(_) => Err(KvError::Malformed),
     }
 }

@@ -1,6 +1,7 @@
 //! Applies [`CrossCommand`]s to a store.
 
 use super::command::{Age, CrossCommand, PartState, StoreId, TxnId, Vote};
+use super::fence::{Fence, FenceState};
 use super::locks::split_spans;
 use super::part::{PreparedPart, check_part};
 use super::reply::{CrossError, CrossReply, CrossStatus, DELETED_KEYS_MAX, Decision, STORES_MAX};
@@ -55,11 +56,11 @@ impl Kv {
     /// The part of [`check_limits`](Self::check_limits) for these commands.
     pub(crate) fn check_cross_limits(&self, encoded: &Bytes) -> Result<(), KvError> {
         match CrossCommand::decode(encoded) {
-            Some((account, _, CrossCommand::Prepare { part, .. } | CrossCommand::Commit { part, .. }))
-                if self.authorise_part(&part, &account).is_ok() =>
-            {
-                self.check_txn_cost(&part)
-            }
+            Some((
+                account,
+                _,
+                CrossCommand::Prepare { part, .. } | CrossCommand::Commit { part, .. } | CrossCommand::AdvanceFence { part, .. },
+            )) if self.authorise_part(&part, &account).is_ok() => self.check_txn_cost(&part),
             _ => Ok(()),
         }
     }
@@ -93,6 +94,8 @@ impl Kv {
                 let is_reserved = self.cross.reserve(Age::oldest(nonce), crate::ROOT, keys, call.time_ms);
                 return Ok(if is_reserved { CrossReply::Status(self.cross_status()) } else { CrossReply::Conflict });
             }
+            CrossCommand::ReadFence => return Ok(CrossReply::Fence(self.read_fence(call)?)),
+            CrossCommand::AdvanceFence { expected, token, state, part } => return self.advance_fence(expected, token, state, &part, call),
             CrossCommand::Release { age } => {
                 self.check_reservation_owner(age, call)?;
                 self.cross.reservations.remove(&age);
@@ -123,6 +126,7 @@ impl Kv {
             None if id.home.group != call.store.group => {}
             _ => return Err(CrossError::InvalidParts),
         }
+        self.check_fence(&txn)?;
         let keys = txn.footprint();
         self.record_work(self.cross.comparison_count(&keys) * KEY_NS);
         if !self.cross.can_prepare(&keys, age) {
@@ -145,6 +149,7 @@ impl Kv {
             return Ok(reply);
         }
         self.authorise_part(part, &call.account)?;
+        self.check_fence(part)?;
         let group_count = || votes.iter().map(|vote| vote.store.group).chain([call.store.group]).collect::<BTreeSet<_>>().len();
         if votes.len() >= STORES_MAX || group_count() <= votes.len() {
             return Err(CrossError::InvalidParts);
@@ -194,6 +199,39 @@ impl Kv {
         if let Some(part) = self.cross.remove_part(id).filter(|_| is_committed) {
             self.write_part(&part.txn);
         }
+    }
+
+    fn read_fence(&self, call: &Call) -> Result<Fence, KvError> {
+        self.auth.check_root(&call.account)?;
+        Ok(self.cross.fence.get(&()).cloned().unwrap_or_default())
+    }
+
+    fn advance_fence(
+        &mut self,
+        expected: u64,
+        token: u64,
+        state: Option<FenceState>,
+        part: &Txn,
+        call: &Call,
+    ) -> Result<CrossReply, CrossError> {
+        let mut fence = self.read_fence(call)?;
+        self.authorise_part(part, &call.account)?;
+        if fence.token == expected {
+            if self.cross.is_locked(&part.footprint()) {
+                return Ok(CrossReply::Conflict);
+            }
+            if !self.evaluate_part(part)? {
+                return Ok(CrossReply::ConditionFailed);
+            }
+            self.write_part(part);
+            fence = Fence { token, state: state.unwrap_or(fence.state) };
+            self.cross.fence.insert((), &fence);
+        }
+        Ok(CrossReply::Fence(fence))
+    }
+
+    fn check_fence(&self, part: &Txn) -> Result<(), CrossError> {
+        if self.cross.is_read_only() && !part.is_read_only() { Err(CrossError::ReadOnly) } else { Ok(()) }
     }
 
     fn check_scope(&self) -> Result<(), CrossError> {

@@ -1,5 +1,6 @@
 //! The commands of transactions across stores, and the ids in them.
 
+use super::fence::FenceState;
 use crate::command::FORMAT;
 use crate::keyspace::{ForeignKey, ShardAssignment};
 use crate::{Account, Txn};
@@ -59,6 +60,20 @@ pub enum CrossCommand {
         nonce: u128,
         /// The keys.
         keys: Footprint,
+    },
+    /// Returns the store's `Fence`. It needs `root`.
+    ReadFence,
+    /// Applies a part and changes the fence, if that has the expected token. It needs `root`. The reply is `Fence`, `ConditionFailed` or
+    /// `Conflict`.
+    AdvanceFence {
+        /// The current token.
+        expected: u64,
+        /// The next token, which is random.
+        token: u64,
+        /// The next state, if it changes.
+        state: Option<FenceState>,
+        /// Conditions and writes.
+        part: Txn,
     },
     /// Ends a reservation. This and the following commands reply `Done`, except for `ListParts`.
     Release {
@@ -188,7 +203,9 @@ impl CrossCommand {
     /// If a part has a foreign key.
     pub fn check_shard(&self, shard: &ShardAssignment) -> Result<(), ForeignKey> {
         match self {
-            Self::Prepare { part, .. } | Self::Commit { part, .. } | Self::Reserve { part, .. } => shard.check_txn(part),
+            Self::Prepare { part, .. } | Self::Commit { part, .. } | Self::AdvanceFence { part, .. } | Self::Reserve { part, .. } => {
+                shard.check_txn(part)
+            }
             _ => Ok(()),
         }
     }
@@ -196,6 +213,7 @@ impl CrossCommand {
     /// Whether a member may reject the command under overload or on a full disk. The other commands free locks and space.
     pub fn may_grow_store(&self) -> bool {
         matches!(self, Self::Prepare { .. } | Self::Commit { .. } | Self::Reserve { .. })
+            || matches!(self, Self::AdvanceFence { part, .. } if !part.is_read_only())
     }
 }
 
@@ -230,7 +248,7 @@ wire_enum!(CrossCommand {
     0 => Prepare { id, age, part }, 1 => Commit { id, part, votes }, 2 => Abort { id }, 3 => Resolve { id, votes },
     4 => Reserve { age, part }, 5 => ReserveKeys { nonce, keys }, 6 => Release { age }, 7 => ForceResolve { id, commit },
     8 => SetScope { scope }, 9 => MarkPart { id, state }, 10 => ListParts { home }, 11 => Settle { participant, counter, held },
-    12 => Forget { floor }, 15 => SetShard { shard },
+    12 => Forget { floor }, 13 => AdvanceFence { expected, token, state, part }, 14 => ReadFence, 15 => SetShard { shard },
 });
 wire_enum!(PartState { 0 => Prepared, 1 => Overdue, 2 => InDoubt });
 wire_struct!(StoreId { group, history });

@@ -1,6 +1,7 @@
 //! The replies to [`CrossCommand`](super::CrossCommand)s.
 
 use super::command::{StoreId, TxnId, Vote};
+use super::fence::Fence;
 use crate::keyspace::ShardAssignment;
 use crate::{KvError, RESPONSE_BYTES_MAX, RangeAnswer, Reply, Revision};
 use bytes::Bytes;
@@ -52,6 +53,8 @@ pub enum CrossReply {
     Parts(Vec<TxnId>),
     /// The state after the command.
     Status(CrossStatus),
+    /// The fence after the command.
+    Fence(Fence),
 }
 
 /// The outcome that a home records. It never changes.
@@ -116,6 +119,18 @@ pub enum CrossError {
     /// An operator tried to decide a part that is absent, or that its home can still decide.
     #[error("the namespace has no part of this transaction that is in doubt; `concur txn list` shows its parts")]
     NotInDoubt,
+    /// The store's [`Fence`] refuses writes. A plain write gets this reply too.
+    #[error(
+        "the shard is read-only because of `concur keyspace copy`; write to the old keyspace until the copy has finished, and then to the new one"
+    )]
+    ReadOnly,
+}
+
+impl CrossError {
+    /// Decodes the reply to a plain command; `None` unless it is such an error.
+    pub fn from_reply(reply: &Bytes) -> Option<Self> {
+        if let Ok(CrossReply::Refused(error)) = CrossReply::from_bytes(reply) { Some(error) } else { None }
+    }
 }
 
 impl CrossReply {
@@ -146,11 +161,11 @@ impl CrossStatus {
 wire_enum!(CrossReply {
     32 => Refused(error), 33 => Prepared { vote, reads }, 34 => ConditionFailed, 35 => Conflict,
     36 => Decided { decision, reads, revision, ticket }, 37 => Forgotten, 38 => HistoryChanged, 39 => Done { revision },
-    40 => Parts(ids), 41 => Status(status),
+    40 => Parts(ids), 41 => Status(status), 42 => Fence(fence),
 });
 wire_enum!(Decision { 0 => Committed(votes), 1 => ConditionFailed, 2 => Conflict, 3 => Aborted });
 wire_enum!(CrossError {
     0 => Store(error), 1 => NotInScope, 2 => UnsupportedPart, 3 => LeasedKey, 4 => TooManyDeletes, 5 => InvalidParts,
-    6 => ResponseTooLarge, 7 => NotInDoubt,
+    6 => ResponseTooLarge, 7 => NotInDoubt, 8 => ReadOnly,
 });
 wire_struct!(CrossStatus { scope, ticket, version, part_count, outcome_count, reservation_count, unsettled, shard });

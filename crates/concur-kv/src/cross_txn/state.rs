@@ -3,6 +3,7 @@
 //! A home must keep a commit until it is *settled*: every participant has reported that it no longer holds the part.
 
 use super::command::{Age, CrossCommand, PartState, StoreId, TxnId};
+use super::fence::{Fence, FenceState};
 use super::locks::{LockIndex, all_keys_exclusively, split_spans};
 use super::part::PreparedPart;
 use super::reply::{CrossStatus, Decision};
@@ -14,6 +15,7 @@ use crate::{Account, Command, Ordering, footprint};
 use bytes::Bytes;
 use concur_core::{Change, Corrupt, Epoch, Footprint, GroupId, KeyLocks, Span, wire_struct};
 
+const FENCE: u8 = b'f';
 const SUMMARY: u8 = b'm';
 const OUTCOMES: u8 = b'o';
 const PARTS: u8 = b'p';
@@ -42,6 +44,7 @@ const ERASURE_MARKER: Span = Span::Key(Bytes::new());
 #[derive(Debug, Default)]
 pub(crate) struct CrossState {
     summary: Table<SUMMARY, (), Summary>,
+    pub(super) fence: Table<FENCE, (), Fence>,
     pub(super) outcomes: Table<OUTCOMES, TxnId, Outcome>,
     pub(super) parts: Table<PARTS, TxnId, PreparedPart>,
     pub(super) reservations: Table<RESERVATIONS, Age, Reservation>,
@@ -98,6 +101,10 @@ impl CrossState {
     /// Whether the store has ever taken part in transactions.
     pub(crate) fn is_used(&self) -> bool {
         !self.summary.is_empty()
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.fence.get(&()).is_some_and(|fence| matches!(fence.state, FenceState::Frozen(_) | FenceState::Importing(_)))
     }
 
     pub(super) fn summary(&self) -> &Summary {
@@ -278,10 +285,11 @@ impl CrossState {
     /// The sum of the entries' hashes, which is 0 outside a scope.
     pub(crate) fn digest(&self) -> u64 {
         let digests = [self.summary.digest, self.outcomes.digest, self.parts.digest, self.reservations.digest, self.unsettled.digest];
-        digests.into_iter().fold(self.shard.digest, u64::wrapping_add)
+        digests.into_iter().chain([self.shard.digest, self.fence.digest]).fold(0, u64::wrapping_add)
     }
 
     pub(crate) fn take_changes(&mut self, changes: &mut Vec<Change>) {
+        self.fence.take_changes(changes);
         self.summary.take_changes(changes);
         self.outcomes.take_changes(changes);
         self.parts.take_changes(changes);
@@ -292,7 +300,8 @@ impl CrossState {
 
     pub(crate) fn state_entries(&self) -> Vec<(Bytes, Bytes)> {
         let entries = self.summary.entries().chain(self.outcomes.entries()).chain(self.parts.entries()).chain(self.shard.entries());
-        let mut entries: Vec<_> = entries.chain(self.reservations.entries()).chain(self.unsettled.entries()).collect();
+        let mut entries: Vec<_> =
+            entries.chain(self.reservations.entries()).chain(self.unsettled.entries()).chain(self.fence.entries()).collect();
         entries.sort_unstable();
         entries
     }
@@ -300,6 +309,7 @@ impl CrossState {
     /// Loads an entry whose key is given without [`CROSS_PREFIX`].
     pub(crate) fn load_entry(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         Ok(match key {
+            [FENCE] => self.fence.load(&[], value).map(drop),
             [SUMMARY] => self.summary.load(&[], value).map(drop),
             [OUTCOMES, key @ ..] => self.outcomes.load(key, value).map(drop),
             [PARTS, key @ ..] => self.parts.load(key, value).cloned().map(|part| self.update_locks(&part, 1)),

@@ -2,7 +2,7 @@
 //!
 //! A member checks a request before it proposes it: a refusal at apply would already have logged another jurisdiction's data.
 
-use super::map::{UNBOUNDED, shard_index};
+use super::map::shard_index;
 use crate::auth::AuthCommand;
 use crate::command::{Command, Op, Query, Txn};
 use bytes::Bytes;
@@ -71,7 +71,8 @@ impl ShardAssignment {
     }
 
     fn check_bounds(&self, key: &[u8], range_end: &[u8]) -> Result<(), ForeignKey> {
-        let is_allowed = |bound: &[u8]| bound <= UNBOUNDED || bound.starts_with(&self.prefix) || bound == prefix_end(&self.prefix);
+        let is_allowed =
+            |bound: &[u8]| bound.iter().all(|byte| *byte == 0) || bound.starts_with(&self.prefix) || bound == prefix_end(&self.prefix);
         if is_allowed(key) && is_allowed(range_end) { Ok(()) } else { Err(ForeignKey) }
     }
 

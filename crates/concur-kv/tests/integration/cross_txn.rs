@@ -228,3 +228,22 @@ fn part_is_in_doubt_only_if_its_decision_may_be_lost() {
         assert_eq!((store.kv().get(b"secret").is_some(), store.kv().cross_status().part_count), (is_in_doubt, 0), "{history} {answer:?}");
     }
 }
+
+#[test]
+fn fence_is_stored_and_admits_only_prepared_parts_and_the_holder_of_its_token() {
+    let (mut store, state) = (ScopedStore::prepared(), FenceState::Frozen("copy".into()));
+    let advance = |expected, token, key| AdvanceFence { expected, token, state: Some(state.clone()), part: write(key) };
+    assert_eq!(store.send(advance(0, 1, "secret")), CrossReply::Conflict);
+    for command in [advance(0, 1, "a"), advance(0, 1, "a"), advance(0, 2, "b"), ReadFence] {
+        assert_eq!(store.send(command), CrossReply::Fence(Fence { token: 1, state: state.clone() }));
+    }
+    let loaded = Kv::from_state_entries(store.kv().config(), &mut store.kv().state_entries()).unwrap();
+    store.0.0 = loaded;
+    for command in [Command::Put(put("b", "1")), Command::DeleteRange(delete("a", "")), Command::Txn(write("b"))] {
+        assert_eq!(store.apply(&command.to_bytes()), ApplyStep::done(refused(CrossError::ReadOnly).to_bytes()));
+    }
+    assert_eq!(store.prepare(1, write("b")), refused(CrossError::ReadOnly));
+    let commit = Commit { id: TxnId { home: PARTICIPANT, ..ID }, part: write("b"), votes: Vec::new() };
+    assert_eq!(store.send(commit), refused(CrossError::ReadOnly));
+    assert_eq!(store.send(Resolve { id: ID, votes: vec![VOTE] }), CrossReply::Done { revision: Revision(3) });
+}
