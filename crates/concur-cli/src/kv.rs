@@ -3,9 +3,10 @@
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table, escape_bytes, write_stdout};
-use crate::store::{KeyRangeArgs, LevelParser, NamespaceArgs, Stamp, StoreClient, format_lease_id, key_value_json, parse_lease_id};
+use crate::store::{DataArgs, KeyRangeArgs, LevelParser, Stamp, format_lease_id, key_value_json, parse_lease_id};
 use clap::Args;
-use concur_client::kv::{DeleteRange, KeyValue, LeaseId, Put, RangeAnswer, RangeQuery, Revision};
+use concur_client::admin;
+use concur_client::kv::{DeleteRange, DeleteReply, KeyValue, LeaseId, Put, RangeAnswer, RangeQuery, Revision};
 use concur_core::{Freshness, ReadToken};
 use serde_json::{Value, json};
 use std::ffi::OsString;
@@ -16,7 +17,7 @@ use std::io::{IsTerminal, Read};
 pub(crate) struct GetArgs {
     #[command(flatten)]
     keys: KeyRangeArgs,
-    /// Read consistency level [default: strong; with --namespace, the namespace's `reads` setting]
+    /// Read consistency level [default: strong; with --namespace or a keyspace's single key, the `reads` setting]
     #[arg(long, env = "CONCUR_LEVEL", value_parser = LevelParser)]
     level: Option<Freshness>,
     /// Read token from an earlier read or write, as printed by `-o wide` and `-o json`
@@ -25,6 +26,9 @@ pub(crate) struct GetArgs {
     /// Read at this revision
     #[arg(long, env = "CONCUR_REVISION", default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
     revision: i64,
+    /// Read all shards of a keyspace's range at one instant
+    #[arg(long, env = "CONCUR_ATOMIC", requires = "keyspace", conflicts_with_all = ["level", "revision"])]
+    atomic: bool,
     /// Maximum number of keys to return
     #[arg(long, env = "CONCUR_LIMIT", default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
     limit: i64,
@@ -38,7 +42,7 @@ pub(crate) struct GetArgs {
     #[arg(long, env = "CONCUR_VALUE_ONLY", conflicts_with_all = ["keys_only", "count_only"])]
     value_only: bool,
     #[command(flatten)]
-    namespace_args: NamespaceArgs,
+    data_args: DataArgs,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -48,21 +52,35 @@ pub(crate) struct GetArgs {
 impl GetArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let store = StoreClient::open(&self.connect_args, &self.namespace_args).await?;
             let (key, range_end) = self.keys.to_etcd_range();
             let (revision, limit) = (Revision(self.revision), self.limit);
             let (keys_only, count_only) = (self.keys_only, self.count_only);
             let request = RangeQuery { key, range_end, revision, limit, keys_only, count_only, ..Default::default() };
-            let (response, stamp) = store.range(self.level, &self.token, request).await?;
+            let (response, stamp) = self.read(request).await?;
             if self.keys.is_single_key() && response.count == 0 && !self.count_only {
                 return Err(Failure::new(ExitStatus::Failure, format!("key {} does not exist", self.keys.display_key())));
             }
             if self.value_only {
                 return print_values(&response.kvs);
             }
-            let stamp = store.stamp_for_output(&self.output, stamp).await;
             self.print(&response, stamp.as_ref())
         })
+    }
+
+    async fn read(&self, request: RangeQuery) -> CliResult<(RangeAnswer, Option<Stamp>)> {
+        if (self.atomic || !self.keys.is_single_key())
+            && let Some(keyspace) = self.data_args.keyspace(&self.connect_args)?
+        {
+            if self.token != ReadToken::default() {
+                return Err(Failure::new(ExitStatus::UsageError, "a read token belongs to one shard, so --token needs a single key"));
+            }
+            let level = self.level.unwrap_or(Freshness::Strong);
+            let result = if self.atomic { keyspace.range_atomic(request).await } else { keyspace.range(level, request).await };
+            return Ok((result.map_err(admin::Error::from)?, None));
+        }
+        let store = self.data_args.store(&self.connect_args, &request.key).await?;
+        let (response, stamp) = store.range(self.level, &self.token, request).await?;
+        Ok((response, store.stamp_for_output(&self.output, stamp).await))
     }
 
     fn print(&self, response: &RangeAnswer, stamp: Option<&Stamp>) -> CliResult {
@@ -115,7 +133,7 @@ pub(crate) struct PutArgs {
     #[arg(long, env = "CONCUR_PREVIOUS")]
     previous: bool,
     #[command(flatten)]
-    namespace_args: NamespaceArgs,
+    data_args: DataArgs,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -129,10 +147,10 @@ impl PutArgs {
             None => read_stdin()?,
         };
         block_on(async {
-            let store = StoreClient::open(&self.connect_args, &self.namespace_args).await?;
             let key = self.key.as_encoded_bytes().to_vec().into();
             let (lease, prev_kv) = (LeaseId(self.lease.unwrap_or(0)), self.previous);
             let request = Put { key, value: value.into(), lease, prev_kv, ..Default::default() };
+            let store = self.data_args.store(&self.connect_args, &request.key).await?;
             let (response, stamp) = store.put(request).await?;
             let revision = stamp.revision;
             let stamp = store.stamp_for_output(&self.output, stamp).await;
@@ -162,11 +180,14 @@ fn read_stdin() -> CliResult<Vec<u8>> {
 pub(crate) struct DelArgs {
     #[command(flatten)]
     keys: KeyRangeArgs,
+    /// Delete a keyspace's range in each shard separately: not atomically, but without limits
+    #[arg(long, env = "CONCUR_PER_SHARD", requires = "keyspace")]
+    per_shard: bool,
     /// Also print the previous values
     #[arg(long, env = "CONCUR_PREVIOUS")]
     previous: bool,
     #[command(flatten)]
-    namespace_args: NamespaceArgs,
+    data_args: DataArgs,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -176,11 +197,9 @@ pub(crate) struct DelArgs {
 impl DelArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
-            let store = StoreClient::open(&self.connect_args, &self.namespace_args).await?;
             let (key, range_end) = self.keys.to_etcd_range();
             let request = DeleteRange { key, range_end, prev_kv: self.previous };
-            let (response, stamp) = store.delete(request).await?;
-            let stamp = store.stamp_for_output(&self.output, stamp).await;
+            let (response, stamp) = self.delete(request).await?;
             let previous: Vec<Value> = response.prev_kvs.iter().map(key_value_json).collect();
             let value = json!({ "deleted": response.deleted, "previous": previous, "stamp": stamp.as_ref().map(Stamp::to_json) });
             self.output.print(&value, |is_wide| {
@@ -188,5 +207,17 @@ impl DelArgs {
                 format!("deleted {}\n{previous_text}{}", response.deleted, stamp.as_ref().map(Stamp::to_text).unwrap_or_default())
             })
         })
+    }
+
+    async fn delete(&self, request: DeleteRange) -> CliResult<(DeleteReply, Option<Stamp>)> {
+        if !self.keys.is_single_key()
+            && let Some(keyspace) = self.data_args.keyspace(&self.connect_args)?
+        {
+            let result = if self.per_shard { keyspace.delete_range_per_shard(request).await } else { keyspace.delete_range(request).await };
+            return Ok((result.map_err(admin::Error::from)?, None));
+        }
+        let store = self.data_args.store(&self.connect_args, &request.key).await?;
+        let (response, stamp) = store.delete(request).await?;
+        Ok((response, store.stamp_for_output(&self.output, stamp).await))
     }
 }

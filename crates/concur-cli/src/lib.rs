@@ -29,6 +29,7 @@ mod export;
 mod flag_sources;
 mod help;
 mod import;
+mod keyspace_copy;
 mod keyspace_tables;
 mod kv;
 mod lab;

@@ -9,7 +9,7 @@ use clap::Args;
 use clap::builder::{PossibleValue, TypedValueParser};
 use concur_client::admin::etcd::{Connection, RequestKind};
 use concur_client::kv::{Command, DeleteRange, DeleteReply, KeyValue, LeaseId, Put, PutReply, RangeAnswer, RangeQuery, Reply, Revision};
-use concur_client::{ClientError, ReadOptions, Store, admin};
+use concur_client::{ClientError, Keyspace, ReadOptions, Store, admin};
 use concur_core::internal::prefix_end;
 use concur_core::{Freshness, ReadToken};
 use concur_proto::etcdserverpb as pb;
@@ -88,6 +88,30 @@ pub(crate) struct NamespaceArgs {
     /// Namespace [default: the primary namespace]
     #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
     pub(crate) namespace: Option<String>,
+}
+
+/// The flags that select a namespace or a keyspace.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct DataArgs {
+    #[command(flatten)]
+    pub(crate) namespace_args: NamespaceArgs,
+    /// Keyspace, in place of a namespace
+    #[arg(long, env = "CONCUR_KEYSPACE", conflicts_with = "namespace", value_name = "NAME")]
+    keyspace: Option<String>,
+}
+
+impl DataArgs {
+    pub(crate) fn keyspace(&self, connect_args: &ConnectArgs) -> CliResult<Option<Keyspace>> {
+        self.keyspace.as_ref().map(|name| Ok(connect_args.admin()?.keyspace(name)?)).transpose()
+    }
+
+    /// The namespace, or the keyspace's shard for this key.
+    pub(crate) async fn store(&self, connect_args: &ConnectArgs, key: &bytes::Bytes) -> CliResult<StoreClient> {
+        match self.keyspace(connect_args)? {
+            Some(keyspace) => Ok(StoreClient::Native(keyspace.shard(key.clone()).await.map_err(admin::Error::from)?)),
+            None => StoreClient::open(connect_args, &self.namespace_args).await,
+        }
+    }
 }
 
 /// A key or a range of keys.

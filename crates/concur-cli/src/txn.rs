@@ -37,6 +37,9 @@ pub(crate) struct TxnArgs {
     /// Namespace; CONCUR_NAMESPACE does not apply [default: the primary namespace]
     #[arg(long, short = 'n', env = "CONCUR_TXN_NAMESPACE", value_name = "NAME")]
     namespace: Option<String>,
+    /// Keyspace, in place of a namespace; reads precede writes, and there is no --else
+    #[arg(long, env = "CONCUR_KEYSPACE", conflicts_with_all = ["namespace", "failure", "home", "namespace_user"], value_name = "NAME")]
+    keyspace: Option<String>,
     #[command(flatten)]
     across: across::AcrossArgs,
     #[command(flatten)]
@@ -59,6 +62,13 @@ impl TxnArgs {
         }
         if self.success.is_empty() && self.failure.is_empty() {
             return Err(Failure::new(ExitStatus::UsageError, "the transaction has no operations: add --then or --else"));
+        }
+        if let Some(keyspace) = &self.keyspace {
+            let mut parts = across::group_parts(self.conditions, self.success, Some(""))?;
+            let Some(txn) = parts.remove("").filter(|_| parts.is_empty()) else {
+                return Err(Failure::new(ExitStatus::UsageError, "with --keyspace, conditions and operations name no namespace"));
+            };
+            return block_on(across::run_in_keyspace(keyspace, txn, &self.connect_args, &self.output));
         }
         let names = self.conditions.iter().map(|(name, _)| name).chain(self.success.iter().chain(&self.failure).map(|(name, _)| name));
         if names.flatten().next().is_some() || self.across.home.is_some() {

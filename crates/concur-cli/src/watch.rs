@@ -5,11 +5,11 @@
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::CliResult;
 use crate::output::{OutputArgs, escape_bytes, insert_bytes};
-use crate::store::{KeyRangeArgs, NamespaceArgs, warn_if_interrupted};
+use crate::store::{DataArgs, KeyRangeArgs, warn_if_interrupted};
 use bytes::Bytes;
 use clap::Args;
 use concur_client::admin::etcd::EtcdWatch;
-use concur_client::{Change, Watch};
+use concur_client::{Change, Keyspace, ShardChange, Watch, WatchCursor, admin};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::mvccpb;
 use concur_proto::mvccpb::event::EventType;
@@ -23,6 +23,9 @@ pub(crate) struct WatchArgs {
     /// Start at this revision [default: the next one]
     #[arg(long, env = "CONCUR_REVISION", default_value = "0", hide_default_value = true, value_parser = clap::value_parser!(i64).range(0..))]
     revision: i64,
+    /// Resume a keyspace's watch after the change with this `cursor` in `-o json`; '' starts at the beginning
+    #[arg(long, env = "CONCUR_CURSOR", requires = "keyspace", conflicts_with_all = ["revision", "namespace"])]
+    cursor: Option<WatchCursor>,
     /// Also print the previous value
     #[arg(long, env = "CONCUR_PREVIOUS")]
     previous: bool,
@@ -30,7 +33,7 @@ pub(crate) struct WatchArgs {
     #[arg(long, env = "CONCUR_COUNT", value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
     count: Option<u64>,
     #[command(flatten)]
-    namespace_args: NamespaceArgs,
+    data_args: DataArgs,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -41,10 +44,14 @@ impl WatchArgs {
     pub(crate) fn run(self) -> CliResult {
         block_on(async {
             let (key, range_end) = self.keys.to_etcd_range();
+            let watch =
+                Watch { key: key.clone(), range_end: range_end.clone(), revision: self.revision.unsigned_abs(), previous: self.previous };
+            if let Some(keyspace) = self.data_args.keyspace(&self.connect_args)? {
+                return self.watch_keyspace(&keyspace, watch).await;
+            }
             let admin = self.connect_args.admin()?;
-            if let Some(namespace) = &self.namespace_args.namespace {
+            if let Some(namespace) = &self.data_args.namespace_args.namespace {
                 let store = admin.store(namespace).await?;
-                let watch = Watch { key, range_end, revision: self.revision.unsigned_abs(), previous: self.previous };
                 let mut watcher = store.client().diagnose(store.watch(watch).await).await?;
                 let next_changes = async || {
                     let mut changes = watcher.next().await;
@@ -60,6 +67,23 @@ impl WatchArgs {
             let mut watch = EtcdWatch::new(&admin, request);
             self.print_events(async || Ok(watch.next().await?)).await
         })
+    }
+
+    async fn watch_keyspace(&self, keyspace: &Keyspace, watch: Watch) -> CliResult {
+        let watcher = match self.cursor.clone() {
+            Some(cursor) => keyspace.resume_watch(watch, cursor).await,
+            None => keyspace.watch(watch).await,
+        };
+        let mut watcher = watcher.map_err(admin::Error::from)?;
+        let next_change = async || {
+            let mut change = watcher.next().await;
+            if warn_if_interrupted(&change) {
+                change = watcher.next_retrying().await;
+            }
+            let ShardChange { shard, change } = change.map_err(admin::Error::from)?;
+            Ok(vec![Event { shard_and_cursor: Some((shard, watcher.cursor().to_string())), ..change.into() }])
+        };
+        self.print_events(next_change).await
     }
 
     async fn print_events<E: Into<Event>>(&self, mut next_events: impl AsyncFnMut() -> CliResult<Vec<E>>) -> CliResult {
@@ -83,11 +107,12 @@ struct Event {
     revision: u64,
     previous: Option<Bytes>,
     version: i64,
+    shard_and_cursor: Option<(String, String)>,
 }
 
 impl From<Change> for Event {
     fn from(Change { key, value, revision, previous }: Change) -> Self {
-        Self { key, value, revision, previous: Some(previous).filter(|previous| !previous.is_empty()), version: 0 }
+        Self { key, value, revision, previous: Some(previous).filter(|previous| !previous.is_empty()), version: 0, shard_and_cursor: None }
     }
 }
 
@@ -95,7 +120,14 @@ impl From<mvccpb::Event> for Event {
     fn from(event: mvccpb::Event) -> Self {
         let mvccpb::KeyValue { key, value, mod_revision, version, .. } = event.kv.unwrap_or_default();
         let value = (event.r#type != EventType::Delete as i32).then_some(value);
-        Self { key, value, revision: mod_revision.unsigned_abs(), previous: event.prev_kv.map(|kv| kv.value), version }
+        Self {
+            key,
+            value,
+            revision: mod_revision.unsigned_abs(),
+            previous: event.prev_kv.map(|kv| kv.value),
+            version,
+            shard_and_cursor: None,
+        }
     }
 }
 
@@ -111,6 +143,9 @@ fn event_json(event: &Event) -> Value {
     if let Some(previous) = &event.previous {
         insert_bytes(&mut fields, "previous", previous);
     }
+    if let Some((shard, cursor)) = event.shard_and_cursor.clone() {
+        fields.extend([("shard".into(), shard.into()), ("cursor".into(), cursor.into())]);
+    }
     Value::Object(fields)
 }
 
@@ -125,6 +160,9 @@ fn event_text(event: &Event, is_wide: bool) -> String {
     }
     if is_wide && event.version > 0 {
         text += &format!("  version {}", event.version);
+    }
+    if is_wide && let Some((shard, _)) = &event.shard_and_cursor {
+        text += &format!("  in {shard}");
     }
     text + "\n"
 }

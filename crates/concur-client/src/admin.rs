@@ -18,6 +18,7 @@
 mod backup;
 mod connection;
 mod connector;
+mod copy;
 mod cut;
 mod directory_recovery;
 mod directory_session;
@@ -48,6 +49,7 @@ pub use concur_directory::Goal;
 pub use concur_directory::alarms::divergence_alarm;
 pub use concur_measure::ClusterMeasurements;
 pub use connector::Notice;
+pub use copy::{CopyOptions, CopyReport};
 pub use cut::CutId;
 pub use directory_recovery::DirectoryRecovery;
 pub use erasure::{EraseOptions, Erasure};

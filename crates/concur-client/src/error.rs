@@ -40,7 +40,7 @@ pub enum ClientError {
 }
 
 /// The prefix of the error message for an applied write with an oversized reply.
-const APPLIED_PREFIX: &str = "the write was applied";
+pub(crate) const APPLIED_PREFIX: &str = "the write was applied";
 
 const INVALID_TOKEN_MESSAGE: &str = "etcdserver: invalid auth token";
 

@@ -25,7 +25,7 @@
 //! [`Store::lease`] grants a lease and renews it in the background. [`Store::lock`] acquires a lock with a [`FencingToken`] for the
 //! resource that it protects. [`Store::acquire`] adds shared and counted locks and lock-delay, and [`Store::campaign`] elections.
 //!
-//! A [`Transaction`] reads and writes several namespaces atomically.
+//! A [`Transaction`] reads and writes several namespaces atomically. A [`Keyspace`] spreads keys over many namespaces.
 //!
 //! [`recipes`] has service discovery, group membership, compare-and-set documents and barriers.
 //!
@@ -54,6 +54,7 @@ mod erasure;
 mod error;
 mod headers;
 mod keep_alive;
+mod keyspace;
 mod lease;
 mod lock;
 mod lock_queue;
@@ -78,6 +79,7 @@ pub use client::{Client, ReadOptions, Stamp, Stamped};
 pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
 pub use concur_kv as kv;
 pub use concur_kv::cross_txn::{PartResult, TxnId};
+pub use concur_kv::keyspace::WatchCursor;
 pub use concur_kv::lock::{Leader, LockMode, Sequencer};
 pub use concur_proto::concur::v1::{GroupStatus, StatusReply};
 pub use concur_tls as tls;
@@ -85,6 +87,7 @@ pub use election::LeaderObserver;
 pub use erasure::Erased;
 pub use error::ClientError;
 pub use keep_alive::KeepAlive;
+pub use keyspace::{Keyspace, KeyspaceTxnReply, KeyspaceWatcher, Pages, ShardChange};
 pub use lease::Lease;
 pub use lock::{FencingToken, Lock, LockError, LockOptions, LockState, ParseFencingTokenError};
 pub use lock_queue::{LockContender, LockQueue};

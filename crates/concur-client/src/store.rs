@@ -50,7 +50,6 @@ impl Store {
         &self.client
     }
 
-    #[cfg(feature = "admin")]
     pub(crate) fn of(client: Client) -> Self {
         client.inner.needs_built_in_kind.store(true, Relaxed);
         Self { client }

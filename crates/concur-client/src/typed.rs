@@ -1,16 +1,22 @@
-//! [`TypedClient`] sends the commands and queries of a typed state machine.
+//! [`TypedClient`] sends the commands and queries of a typed state machine, and [`TypedKeyspace`] routes them among many.
 //!
 //! The module also has the items that define a [`Machine`], so that a client program need not depend on the `concur` crate.
 
 use crate::client::{Client, Stamped};
 use crate::error::ClientError;
+use crate::keyspace::Keyspace;
+use crate::keyspace::router::{Router, try_join_all};
 use crate::options::Options;
 use crate::store::MISMATCHED_REPLY;
+use crate::watch::prefix_range;
+use bytes::Bytes;
 pub use concur_core::Footprint;
 use concur_core::Freshness;
+use concur_kv::keyspace::{KeyspaceMap, ShardRange};
 pub use concur_typed::{Context, Machine, Map, Maps, Rejection};
 use concur_typed::{decode_reply, encode_command, encode_query};
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -73,8 +79,7 @@ impl<M: Machine> TypedClient<M> {
     ///
     /// A [`Rejection`], or any error of [`Client::read`].
     pub async fn query(&self, level: impl Into<Freshness>, query: &M::Query) -> Result<Stamped<M::Answer>, TypedError> {
-        let Stamped { value, stamp } = self.client.read(level, encode_query::<M>(query)).await?;
-        Ok(Stamped { value: decode_reply(&value).ok_or(MISMATCHED_REPLY)??, stamp })
+        decode_answer::<M>(self.client.read(level, encode_query::<M>(query)).await?)
     }
 }
 
@@ -88,4 +93,90 @@ impl<M> std::fmt::Debug for TypedClient<M> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("TypedClient").field(&self.client).finish()
     }
+}
+
+/// A client of a [keyspace](crate::Keyspace) whose shards each run the machine `M`. A *routing key* selects a request's shard, and is not
+/// sent. The shards are independent, so no command spans two.
+pub struct TypedKeyspace<M> {
+    router: Arc<Router>,
+    machine: PhantomData<fn() -> M>,
+}
+
+impl<M: Machine> TypedKeyspace<M> {
+    /// Creates a client, like [`Keyspace::open`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`Client::open`].
+    pub fn open(name: &str, options: Options) -> Result<Self, ClientError> {
+        Ok(Self { router: Keyspace::open(name, options)?.router, machine: PhantomData })
+    }
+
+    /// Applies a command in the shard of `key`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Keyspace::shard`] and [`TypedClient::execute`].
+    pub async fn execute(&self, key: impl Into<Bytes>, command: &M::Command) -> Result<Stamped<M::Reply>, TypedError> {
+        let execute = |client| async move {
+            match (TypedClient { client, machine: self.machine }).execute(command).await {
+                Err(TypedError::Client(error)) => Err(error),
+                result => Ok(result),
+            }
+        };
+        self.router.with_shard(&key.into(), execute).await?
+    }
+
+    /// Evaluates a query in the shard of `key`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Keyspace::shard`] and [`TypedClient::query`].
+    pub async fn query(
+        &self,
+        key: impl Into<Bytes>,
+        level: impl Into<Freshness>,
+        query: &M::Query,
+    ) -> Result<Stamped<M::Answer>, TypedError> {
+        let (level, query) = (level.into(), &encode_query::<M>(query));
+        decode_answer::<M>(self.router.with_shard(&key.into(), |client| async move { client.read(level, query.clone()).await }).await?)
+    }
+
+    /// Evaluates a query in every shard that may have a routing key with this prefix. Each shard answers at its own instant.
+    ///
+    /// # Errors
+    ///
+    /// As for [`query`](Self::query), in any shard.
+    pub async fn query_all(
+        &self,
+        prefix: impl Into<Bytes>,
+        level: impl Into<Freshness>,
+        query: &M::Query,
+    ) -> Result<Vec<Stamped<M::Answer>>, TypedError> {
+        let (range, level, query) = (&prefix_range(&prefix.into()), level.into(), &encode_query::<M>(query));
+        let read_all = |map: Arc<KeyspaceMap>| {
+            let read = |share: ShardRange| {
+                let (client, query) = (self.router.client(&share.shard), query.clone());
+                async move { client?.read(level, query).await }
+            };
+            try_join_all(map.split(&range.key, &range.range_end).into_iter().map(read).collect())
+        };
+        self.router.with_map(&[(&range.key, &range.range_end)], read_all).await?.into_iter().map(decode_answer::<M>).collect()
+    }
+}
+
+impl<M> Clone for TypedKeyspace<M> {
+    fn clone(&self) -> Self {
+        Self { router: self.router.clone(), machine: PhantomData }
+    }
+}
+
+impl<M> std::fmt::Debug for TypedKeyspace<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("TypedKeyspace").field(&self.router).finish()
+    }
+}
+
+fn decode_answer<M: Machine>(Stamped { value, stamp }: Stamped<Bytes>) -> Result<Stamped<M::Answer>, TypedError> {
+    Ok(Stamped { value: decode_reply(&value).ok_or(MISMATCHED_REPLY)??, stamp })
 }

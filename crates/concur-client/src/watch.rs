@@ -14,7 +14,7 @@ use crate::members::NodeChannel;
 use crate::retry::backoff;
 use bytes::Bytes;
 use concur_core::{ReadToken, Wire};
-use concur_kv::{Answer, Query, RangeQuery, Reply};
+use concur_kv::{Answer, Query, RangeQuery, Reply, Revision};
 use concur_proto::concur::v1 as pb;
 use pb::watch_request::Request as WatchRequestKind;
 use std::sync::Arc;
@@ -88,7 +88,7 @@ pub struct Watcher {
 /// The id of the only watch on a stream.
 const WATCH_ID: u64 = 1;
 /// The start of the reason with which a node ends a watch of a namespace that it does not know.
-const NO_NAMESPACE_PREFIX: &str = "there is no namespace";
+pub(crate) const NO_NAMESPACE_PREFIX: &str = "there is no namespace";
 /// The metadata with the longest time between a member's replies. Members of earlier releases promise none.
 const PROGRESS_METADATA_KEY: &str = "concur-progress-ms";
 
@@ -162,8 +162,25 @@ impl Watcher {
         }
     }
 
+    /// Like [`next`](Self::next), but returns no changes when only the revision may have advanced.
+    pub(crate) async fn next_or_progress(&mut self) -> Result<Vec<Change>, ClientError> {
+        match self.receive(true).await? {
+            Some(changes) => Ok(changes),
+            None => Box::pin(self.resume()).await.map(|()| Vec::new()),
+        }
+    }
+
+    /// The revision up to which all changes have been returned.
+    pub(crate) fn delivered_revision(&self) -> Revision {
+        Revision(self.buffered_changes.first().map_or(self.watch.revision, |change| change.revision).saturating_sub(1).cast_signed())
+    }
+
     /// The next changes from the current stream; `None` once that stream has ended.
     pub(crate) async fn next_from_stream(&mut self) -> Result<Option<Vec<Change>>, ClientError> {
+        self.receive(false).await
+    }
+
+    async fn receive(&mut self, reports_progress: bool) -> Result<Option<Vec<Change>>, ClientError> {
         if !self.buffered_changes.is_empty() {
             return Ok(Some(std::mem::take(&mut self.buffered_changes)));
         }
@@ -184,7 +201,7 @@ impl Watcher {
                 break;
             }
             let changes = self.handle_reply(reply)?;
-            if !changes.is_empty() {
+            if reports_progress || !changes.is_empty() {
                 return Ok(Some(changes));
             }
         }
@@ -281,7 +298,9 @@ impl Watcher {
             concur_tree::native::encode_request(&concur_tree::Operation::Read(concur_tree::Read::Exists { path: "/".into() }))
         } else {
             let key = if self.watch.key.is_empty() { Bytes::from_static(&[0]) } else { self.watch.key.clone() };
-            Query::Range(RangeQuery { key, count_only: true, ..RangeQuery::default() }).to_bytes()
+            // A keyspace's shard refuses another shard's key, but not a range that consists of it.
+            let range_end = if self.watch.range_end.is_empty() { Bytes::new() } else { [&key[..], &[0]].concat().into() };
+            Query::Range(RangeQuery { key, range_end, count_only: true, ..RangeQuery::default() }).to_bytes()
         };
         let level = if self.seen_revision.is_some() { pb::Level::Strong } else { pb::Level::Eventual } as i32;
         pb::ReadRequest { namespace: self.client.inner.options.namespace.clone(), level, query, deadline_ms, ..Default::default() }

@@ -13,6 +13,7 @@ mod histories;
 #[cfg(target_os = "linux")]
 mod idle_cost;
 mod jurisdiction;
+mod keyspace_data;
 mod lab_commands;
 mod life_cycle;
 mod log_privacy;

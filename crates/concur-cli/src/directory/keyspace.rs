@@ -6,6 +6,7 @@ use super::recover::require_confirmation;
 use crate::connection::block_on;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::flag_sources::FlagSources;
+use crate::keyspace_copy::CopyArgs;
 use crate::keyspace_tables::{keyspace_json, prefix_text, print_keyspace_status, require_keyspace, routes_table};
 use bytes::Bytes;
 use clap::{Arg, Args, Subcommand};
@@ -37,6 +38,7 @@ pub(crate) enum KeyspaceCommand {
     },
     /// Change the placement or the settings of each shard
     Set(SetArgs),
+    Copy(CopyArgs),
     /// Erase the copies that the shards had before they were recovered or restored
     Release(ConfirmedArgs),
     /// Remove a route, and erase its keys
@@ -142,6 +144,7 @@ impl KeyspaceCommand {
                 block_on(async { print_keyspace_status(&args.connect_args.admin()?.keyspace_status(&name).await?, &args.output, true) })
             }
             Self::Set(args) => block_on(args.run()),
+            Self::Copy(args) => block_on(args.run()),
             Self::Release(args) => block_on(args.release()),
             Self::RemoveRoute { args, route } => block_on(args.remove_route(route.into_encoded_bytes().into())),
             Self::Remove(args) => block_on(args.remove_keyspace()),

@@ -1,4 +1,4 @@
-//! `concur txn` across namespaces.
+//! `concur txn` across namespaces, or a keyspace's shards.
 
 use super::syntax::Prefixed;
 use crate::connection::ConnectArgs;
@@ -49,6 +49,14 @@ impl AcrossArgs {
     }
 }
 
+pub(super) async fn run_in_keyspace(name: &str, txn: Txn, connect_args: &ConnectArgs, output: &OutputArgs) -> CliResult {
+    let reply = connect_args.admin()?.keyspace(name)?.txn(txn).await.map_err(admin::Error::from)?;
+    warn_of_pending(&reply.pending);
+    let reads = reply.reads.as_deref();
+    let text = if reply.succeeded { format!("committed\n{}", reads_text("", reads)) } else { "the conditions do not hold\n".into() };
+    output.print(&json!({ "succeeded": reply.succeeded, "reads": reads_json(reads), "pending": reply.pending }), |_| text)
+}
+
 /// The part of each namespace. `default` is that of the items without a prefix.
 pub(super) fn group_parts(
     conditions: Vec<Prefixed<pb::Compare>>,
@@ -95,12 +103,7 @@ fn print_outcome(outcome: TransactionOutcome, names: &[String], output: &OutputA
     let mut value = json!({ "succeeded": false, "namespace": null, "id": null, "pending": [], "parts": [] });
     let (name, result) = match outcome {
         TransactionOutcome::Committed { parts, pending } => {
-            for name in &pending {
-                print_message(
-                    MessageKind::Warning,
-                    &format!("{name} has not confirmed its part, which reads below `strong` may not see yet"),
-                );
-            }
+            warn_of_pending(&pending);
             (value["succeeded"], value["pending"], value["parts"]) =
                 (true.into(), json!(pending), names.iter().zip(&parts).map(part_json).collect());
             ("committed", Ok(format!("committed\n{}", names.iter().zip(&parts).map(part_text).collect::<String>())))
@@ -124,17 +127,30 @@ fn print_outcome(outcome: TransactionOutcome, names: &[String], output: &OutputA
     result.map(drop)
 }
 
+fn warn_of_pending(pending: &[String]) {
+    for name in pending {
+        print_message(MessageKind::Warning, &format!("{name} has not confirmed its part, which reads below `strong` may not see yet"));
+    }
+}
+
 fn part_json((name, part): (&String, &PartResult)) -> Value {
-    let read = |read: &RangeAnswer| json!({ "kvs": Vec::from_iter(read.kvs.iter().map(key_value_json)), "count": read.count });
-    let reads = part.reads.as_ref().map(|reads| Vec::from_iter(reads.iter().map(read)));
-    json!({ "namespace": name, "revision": part.revision.map(|revision| revision.0), "reads": reads })
+    json!({ "namespace": name, "revision": part.revision.map(|revision| revision.0), "reads": reads_json(part.reads.as_deref()) })
 }
 
 fn part_text((name, part): (&String, &PartResult)) -> String {
-    let mut lines = Vec::from_iter(part.reads.is_none().then(|| format!("{name}: the results of its reads were lost or too large\n")));
-    for read in part.reads.iter().flatten() {
-        lines.extend(read.kvs.is_empty().then(|| format!("{name}: get found no keys\n")));
-        lines.extend(read.kvs.iter().map(|kv| format!("{name}: got {}  {}\n", escape_bytes(&kv.key), escape_bytes(&kv.value))));
+    reads_text(&format!("{name}: "), part.reads.as_deref())
+}
+
+fn reads_json(reads: Option<&[RangeAnswer]>) -> Value {
+    let read = |read: &RangeAnswer| json!({ "kvs": Vec::from_iter(read.kvs.iter().map(key_value_json)), "count": read.count });
+    reads.map_or(Value::Null, |reads| reads.iter().map(read).collect())
+}
+
+fn reads_text(label: &str, reads: Option<&[RangeAnswer]>) -> String {
+    let mut lines = Vec::from_iter(reads.is_none().then(|| format!("{label}the results of its reads were lost or too large\n")));
+    for read in reads.unwrap_or_default() {
+        lines.extend(read.kvs.is_empty().then(|| format!("{label}get found no keys\n")));
+        lines.extend(read.kvs.iter().map(|kv| format!("{label}got {}  {}\n", escape_bytes(&kv.key), escape_bytes(&kv.value))));
     }
     lines.concat()
 }

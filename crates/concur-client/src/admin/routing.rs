@@ -5,8 +5,9 @@ use super::connector::Purpose;
 use super::error::{Error, Result};
 use super::handle::Admin;
 use crate::directory::DirectoryRequest;
+use crate::keyspace::router::Router;
 use crate::scope::Scope;
-use crate::{KeepAlive, Store};
+use crate::{KeepAlive, Keyspace, Store};
 use concur_kv::LeaseId;
 
 /// The server to which [`Admin::connect`] connects.
@@ -60,6 +61,19 @@ impl Admin {
     pub async fn store(&self, namespace: &str) -> Result<Store> {
         let connector = self.connector.within(Scope::of(namespace), Purpose::Data).for_client().await;
         Ok(Store::of(connector.map_err(Error::not_found_as_failure)?.open_client()?))
+    }
+
+    /// A client of a keyspace's data.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the options are invalid.
+    pub fn keyspace(&self, name: &str) -> Result<Keyspace> {
+        let mut options = self.connector.options.clone();
+        if options.login.is_some() {
+            options.token.clear();
+        }
+        Ok(Keyspace { router: Router::new(name, self.connector.check.clone(), options)? })
     }
 
     /// Like [`KeepAlive::open_etcd`], with the server, the namespace and the token of `connection`.

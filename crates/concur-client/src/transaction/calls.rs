@@ -46,7 +46,7 @@ impl Client {
     }
 
     /// Returns the reply, and whether all members that must confirm it have done so.
-    pub(super) async fn execute_cross(&self, command: &CrossCommand, deadline: Instant) -> Result<(CrossReply, bool), ClientError> {
+    pub(crate) async fn execute_cross(&self, command: &CrossCommand, deadline: Instant) -> Result<(CrossReply, bool), ClientError> {
         // The member fills in the sender and the store.
         let command = command.encode(&Account::Nobody, StoreId { group: GroupId(0), history: Epoch(0) });
         self.inner.with_login(deadline, || self.send_cross(command.clone(), deadline)).await

@@ -2,7 +2,9 @@
 
 use concur::typed::{Context, Machine, Map, Maps, Rejection, Typed, decode_reply, encode_command};
 use concur::{Footprint, Member, Network, RunningMember, System};
-use concur_client::typed::{TypedClient, TypedError};
+use concur_client::admin::{Admin, Goal};
+use concur_client::directory::{DirectoryRequest, KeyspaceChange, NewRoute};
+use concur_client::typed::{TypedClient, TypedError, TypedKeyspace};
 use concur_client::{ClientError, FencingToken, Level, LockOptions, Options, Store, Watch};
 use concur_sim::MachineCheck;
 use concur_testkit::{TempDir, free_address};
@@ -166,6 +168,26 @@ async fn new_cluster_activates_its_version_and_rejects_announcements_of_clients(
         client.query(Level::Strong, &0).await
     });
     assert_eq!(requests.await.unwrap().unwrap().value, Some(1));
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn typed_keyspace_routes_by_tag() {
+    let cluster = System { network: Network::InProcess, ..System::default() }.concur_typed::<Counter<1>>().await.unwrap();
+    let admin = Admin::open(in_process(&cluster.members()[0])).unwrap();
+    admin.send(DirectoryRequest::change_keyspace("k", KeyspaceChange::Create)).await.unwrap();
+    let view = admin.send(DirectoryRequest::change_keyspace("k", KeyspaceChange::AddRoute(NewRoute::new("eu/", 3)))).await.unwrap();
+    admin.wait_for(Goal::KeyspaceReady("k"), view, Some(TIMEOUT)).await.unwrap();
+    let keyspace = TypedKeyspace::<Counter<1>>::open("k", in_process(&cluster.members()[1])).unwrap();
+    let requests = tokio::spawn(async move {
+        for key in ["eu/{ada}/1", "eu/{ada}/2", "eu/{bob}"] {
+            keyspace.execute(key, &Command::Increment(0)).await?;
+        }
+        assert!(keyspace.execute("us/{ada}", &Command::Increment(0)).await.is_err());
+        assert_eq!(keyspace.query("eu/{ada}", Level::Strong, &0).await?.value, Some(2));
+        keyspace.query_all("", Level::Strong, &0).await
+    });
+    assert_eq!(Vec::from_iter(requests.await.unwrap().unwrap().iter().map(|answer| answer.value)), [Some(2), None, Some(1)]);
     cluster.stop().await.unwrap();
 }
 

@@ -126,6 +126,7 @@ impl CrossState {
             (Some(new), _) => self.shard.insert((), &new),
             (None, Some(_)) => {
                 self.shard.remove(&());
+                self.fence.remove(&());
                 self.update_summary(|summary| summary.scope = None);
             }
             (None, None) => {}

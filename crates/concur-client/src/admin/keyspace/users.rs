@@ -140,6 +140,33 @@ impl KeyspaceAdmin {
         Ok(())
     }
 
+    /// Adds the users and roles of another keyspace's routes, or of one, to the routes with the same prefixes. Returns whether those have
+    /// others too.
+    pub(crate) async fn copy_users_from(&self, source: &Self, prefix: Option<&Bytes>) -> Result<bool> {
+        let (mut calls, mut has_others) = (Vec::new(), false);
+        for route in source.map.routes().iter().filter(|route| prefix.is_none_or(|prefix| route.prefix == prefix)) {
+            let (wanted, present) = (source.users_of_route(&route.prefix).await?, self.users_of_route(&route.prefix).await?);
+            wanted.check().map_err(|error| Error::failed(format!("cannot copy the users of {}: {error}", source.name)))?;
+            let wanted = BTreeSet::from_iter(wanted.shards.succeeded.values().flatten());
+            let is_inherited = |entry: &AuthEntry| matches!(entry, AuthEntry::User { password_hash, no_password: false, .. } if !password_hash.starts_with(HASH_PREFIX));
+            for (shard, entries) in present.shards.succeeded {
+                has_others |= entries.iter().any(|entry| !wanted.contains(entry) && !is_inherited(entry));
+                let commands = missing_commands(&wanted, &entries);
+                if !commands.is_empty() {
+                    calls.push((shard.clone(), async move { self.execute(&shard, commands).await }));
+                }
+            }
+        }
+        run_all(calls).await.check().map(|()| has_others)
+    }
+
+    /// Asks no other route, whose users may have to stay in another jurisdiction.
+    async fn users_of_route(&self, prefix: &[u8]) -> Result<KeyspaceUsers> {
+        let route = self.map.routes().iter().find(|route| route.prefix == prefix).ok_or_else(|| self.no_route_error())?;
+        let shards = run_all(route.shards.iter().map(|shard| (shard.clone(), self.export_users(shard.clone()))).collect()).await;
+        shards.check().map(|()| KeyspaceUsers { map: self.map.clone(), shards })
+    }
+
     async fn export_users(&self, namespace: String) -> Result<BTreeSet<AuthEntry>> {
         let connection = self.admin.connect(Target::NamespaceAsRoot(&namespace)).await?;
         connection

@@ -1,0 +1,278 @@
+//! Copies a live keyspace, or one of its routes, to a keyspace with other shards.
+//!
+//! The shards' [fences](concur_kv::cross_txn::Fence) are the only state, and keep at most one side writable:
+//!
+//! 1. A run *claims* every target shard, which stops all earlier runs, and then every source shard, which ends their pause.
+//! 2. The [`Mirror`] copies, follows and verifies.
+//! 3. The run freezes the source, and the mirror catches up. After a failure, the run thaws the source.
+//! 4. The run opens the target. Once any shard is open, no claim can succeed, and later runs only open the others.
+
+mod mirror;
+mod shard;
+
+use super::error::{Error, Result};
+use super::handle::Admin;
+use crate::directory::{ClusterView, RegionRule, RouteView};
+use crate::retry::random_nonzero;
+use crate::{ClientError, Keyspace};
+use bytes::Bytes;
+use concur_kv::cross_txn::FenceState;
+use mirror::Mirror;
+use shard::{Shard, update_all};
+use std::time::{Duration, Instant};
+
+/// How often a run starts again because a compaction has overtaken its watch.
+const RESTARTS_MAX: u32 = 5;
+/// How often a run tries to get close enough to the source for a short pause.
+const CATCH_UP_ROUNDS_MAX: u32 = 20;
+
+/// Options of [`Admin::copy_keyspace`].
+#[derive(Debug, Clone)]
+pub struct CopyOptions {
+    /// The prefix of the only route to copy; by default, all routes are copied.
+    pub route: Option<Bytes>,
+    /// Whether to end by making the source read-only and the target writable.
+    pub finish: bool,
+    /// How long the last changes may take before the source becomes writable again, and the copy fails. The default is ten seconds.
+    pub pause_max: Duration,
+    /// Whether to finish although keys have leases. A lease cannot leave its shard, so such keys are never copied.
+    pub skip_leased: bool,
+}
+
+impl Default for CopyOptions {
+    fn default() -> Self {
+        Self { route: None, finish: false, pause_max: Duration::from_secs(10), skip_leased: false }
+    }
+}
+
+/// The result of [`Admin::copy_keyspace`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CopyReport {
+    /// The number of keys in the target's routes.
+    pub key_count: u64,
+    /// The number of puts and deletions that this run made.
+    pub write_count: u64,
+    /// The number of keys that were left out because they have leases.
+    pub leased_count: u64,
+    /// Whether the target is writable, and the source read-only.
+    pub is_finished: bool,
+    /// For how long writes were refused, if this run paused them.
+    pub pause: Option<Duration>,
+}
+
+impl Admin {
+    /// Copies the keys and users of `from` to the empty routes with the same prefixes in `to`, while clients write, and verifies them. Clients cannot
+    /// write to those routes until a call with [`CopyOptions::finish`]. A repeated call writes only the keys that differ.
+    ///
+    /// The data passes through this process. If the future is dropped during the pause, the source stays read-only until the next call, or
+    /// [`cancel_keyspace_copy`](Self::cancel_keyspace_copy).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the target lacks a route of the source, allows more regions, has keys of its own, or is in another copy. Also fails
+    /// if a shard is unavailable for a minute, the pause would be too long, or another call takes over.
+    pub async fn copy_keyspace(&self, from: &str, to: &str, options: &CopyOptions) -> Result<CopyReport> {
+        let view = self.list().await?;
+        let mut run = Run::open(self, &view, from, to, options.route.as_ref()).await?;
+        if run.is_committed() {
+            run.open_target().await?;
+            return Ok(CopyReport { key_count: shard::count_keys(&run.targets).await?, is_finished: true, ..CopyReport::default() });
+        }
+        for source in &run.routes {
+            let target = select_routes(&view, to, Some(&source.prefix))?;
+            target.iter().try_for_each(|target| check_regions(&view, source, target))?;
+        }
+        run.claim().await?;
+        let (source, target) = (self.keyspace_admin(from).await?, self.keyspace_admin(to).await?);
+        let copy_users = || Box::pin(target.copy_users_from(&source, options.route.as_ref()));
+        let mut has_other_users = copy_users().await?;
+        let mut restart_count = 0;
+        let mut mirror = loop {
+            match Box::pin(self.copy_and_verify(&mut run, options)).await {
+                Err(error) if restart_count < RESTARTS_MAX && matches!(error.downcast_ref(), Some(ClientError::Compacted { .. })) => {
+                    self.connector.note("a compaction has overtaken the copy, which compares all keys again");
+                    restart_count += 1;
+                }
+                result => break result?,
+            }
+        };
+        let mut pause = None;
+        if options.finish {
+            let routes = select_routes(&self.list().await?, from, options.route.as_ref())?;
+            if !routes.iter().map(|route| &route.shards).eq(run.routes.iter().map(|route| &route.shards)) {
+                return Err(Error::failed(format!("the routes of {from} have changed during the copy; run it again")));
+            }
+            has_other_users = copy_users().await?;
+            pause = Some(Box::pin(run.finish(&mut mirror, options)).await?);
+        }
+        if has_other_users {
+            self.connector.warn(&format!(
+                "{to} keeps users, passwords or permissions that {from} does not have; see `concur user` and `concur role`"
+            ));
+        }
+        let (key_count, write_count) = (shard::count_keys(&run.targets).await?, run.targets.iter().map(|shard| shard.write_count).sum());
+        Ok(CopyReport { key_count, write_count, leased_count: mirror.leased_count(), is_finished: options.finish, pause })
+    }
+
+    /// Stops a copy, and makes its source writable. The target's shards stay read-only unless they are empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a shard is unavailable, or if the copy has finished and its target's routes still exist.
+    pub async fn cancel_keyspace_copy(&self, from: &str, to: &str, route: Option<Bytes>) -> Result {
+        let mut run = Run::open(self, &self.list().await?, from, to, route.as_ref()).await?;
+        let is_importing = |shard: &Shard| matches!(shard.fence.state, FenceState::Importing(_));
+        if run.sources.iter().any(Shard::is_frozen) && !run.targets.iter().all(is_importing) {
+            return Err(Error::failed(format!(
+                "the copy has finished, and {to} may have newer data; to return to {from} and lose that, remove {to} first"
+            )));
+        }
+        run.targets.retain(is_importing);
+        run.claim().await?;
+        Ok(update_all(&mut run.targets, Shard::open_if_empty).await?)
+    }
+
+    async fn copy_and_verify(&self, run: &mut Run, options: &CopyOptions) -> Result<Mirror> {
+        let prefix = options.route.clone().unwrap_or_default();
+        let mut mirror = Mirror::open(run.source.clone(), run.target.clone(), prefix, run.sources.clone()).await?;
+        for route in &run.routes {
+            let report = |verb: &'static str| {
+                move |count| self.connector.note(&format!("route `{}`: {verb} {count} keys", route.prefix.escape_ascii()))
+            };
+            if mirror.reconcile(&route.prefix, &mut run.targets, report("copied")).await? > 0
+                && let count @ 1.. = mirror.reconcile(&route.prefix, &mut run.targets, report("verified")).await?
+            {
+                return Err(Error::failed(format!(
+                    "the verification found and corrected {count} wrong keys in the target; run the copy again"
+                )));
+            }
+        }
+        Ok(mirror)
+    }
+}
+
+/// One call's view of a copy.
+struct Run {
+    /// The command's arguments, which identify the copy in the fences.
+    id: String,
+    routes: Vec<RouteView>,
+    source: Keyspace,
+    target: Keyspace,
+    sources: Vec<Shard>,
+    targets: Vec<Shard>,
+}
+
+impl Run {
+    /// Reads the fences of the source's shards, and of those in the target that exist.
+    async fn open(admin: &Admin, view: &ClusterView, from: &str, to: &str, route: Option<&Bytes>) -> Result<Self> {
+        if from == to {
+            return Err(Error::invalid("a keyspace cannot be copied to itself; create another with `concur keyspace create`"));
+        }
+        if view.is_stale {
+            return Err(Error::unreachable("a copy needs the directory's quorum"));
+        }
+        let id = format!("{from} {to}{}", route.map(|prefix| format!(" --route '{}'", prefix.escape_ascii())).unwrap_or_default());
+        let (routes, source, target) = (select_routes(view, from, route)?, admin.keyspace(from)?, admin.keyspace(to)?);
+        if routes.iter().filter_map(|route| view.namespace(route.shards.first()?)).any(|shard| !shard.kind.is_empty()) {
+            return Err(Error::invalid(format!("the shards of {from} run a custom state machine, whose keys only its program can move")));
+        }
+        let target_routes = Vec::from_iter(routes.iter().filter_map(|route| view.keyspace(to)?.route(&route.prefix).cloned()));
+        let (sources, targets) = (Shard::open_all(&source, &routes).await?, Shard::open_all(&target, &target_routes).await?);
+        for (shard, is_source) in sources.iter().map(|shard| (shard, true)).chain(targets.iter().map(|shard| (shard, false))) {
+            if let FenceState::Frozen(other) | FenceState::Importing(other) = &shard.fence.state
+                && *other != id
+            {
+                return Err(Error::failed(format!(
+                    "{} is read-only because of `concur keyspace copy {other}`",
+                    if is_source { from } else { to }
+                )));
+            }
+        }
+        Ok(Self { id, routes, source, target, sources, targets })
+    }
+
+    fn is_committed(&self) -> bool {
+        self.targets.iter().any(|shard| shard.fence.state == FenceState::Imported(self.id.clone()))
+    }
+
+    async fn claim(&mut self) -> Result {
+        let (importing, token) = (FenceState::Importing(self.id.clone()), random_nonzero());
+        // Each claim checks this too, but would leave the empty shards of a wrong target read-only.
+        let unclaimed = Vec::from_iter(self.targets.iter().filter(|shard| shard.fence.state != importing).cloned());
+        if shard::count_keys(&unclaimed).await? > 0 {
+            return Err(Error::invalid(shard::NOT_EMPTY));
+        }
+        update_all(&mut self.targets, |shard| shard.claim_target(token, importing.clone())).await?;
+        Ok(update_all(&mut self.sources, |shard| shard.claim_source(token)).await?)
+    }
+
+    /// Moves the writes to the target, and returns the length of the pause.
+    async fn finish(&mut self, mirror: &mut Mirror, options: &CopyOptions) -> Result<Duration> {
+        let check_leases = |mirror: &Mirror| match mirror.leased_count() {
+            count @ 1.. if !options.skip_leased => Err(Error::failed(format!(
+                "keys with leases cannot be copied, and the source has {count}; stop their owners, or pass --skip-leased"
+            ))),
+            _ => Ok(()),
+        };
+        for _ in 0..CATCH_UP_ROUNDS_MAX {
+            let started_at = Instant::now();
+            mirror.catch_up(&mut self.targets).await?;
+            if started_at.elapsed() < options.pause_max / 10 {
+                break;
+            }
+        }
+        check_leases(mirror)?;
+        let (paused_at, mut frozen) = (Instant::now(), self.sources.clone());
+        let drain = async {
+            update_all(&mut frozen, |shard| shard.set_state(FenceState::Frozen(self.id.clone()))).await?;
+            // The counts differ while leases expire.
+            while mirror.catch_up(&mut self.targets).await? != shard::count_keys(&self.targets).await? + mirror.leased_count() {}
+            check_leases(mirror)
+        };
+        let too_slow =
+            |_| Err(Error::failed("the target did not match the source within --pause-max; see `concur status` and `concur txn list`"));
+        if let Err(error) = tokio::time::timeout(options.pause_max, drain).await.unwrap_or_else(too_slow) {
+            return Err(error.with_context(match shard::thaw_all(&self.sources).await {
+                true => "the copy is not finished, and has ended its pause",
+                false => "some shards may stay read-only until the copy is repeated or cancelled",
+            }));
+        }
+        self.open_target().await?;
+        Ok(paused_at.elapsed())
+    }
+
+    async fn open_target(&mut self) -> Result {
+        if self.is_committed() && !self.sources.iter().all(Shard::is_frozen) {
+            return Err(Error::failed(
+                "the copy has finished, but the source has since gained a route or been restored; select a route with --route",
+            ));
+        }
+        let result = update_all(&mut self.targets, |shard| shard.set_state(FenceState::Imported(self.id.clone()))).await;
+        result.map_err(|error| Error::from(error).with_context("some keys may stay read-only until the copy is repeated"))
+    }
+}
+
+fn select_routes(view: &ClusterView, name: &str, prefix: Option<&Bytes>) -> Result<Vec<RouteView>> {
+    let keyspace = view.keyspace(name).ok_or_else(|| Error::invalid(format!("there is no keyspace `{name}`")))?;
+    let routes = Vec::from_iter(keyspace.routes.iter().filter(|route| prefix.is_none_or(|prefix| route.prefix == prefix)).cloned());
+    if routes.is_empty() {
+        let prefix = prefix.map(|prefix| format!(" `{}`", prefix.escape_ascii())).unwrap_or_default();
+        return Err(Error::invalid(format!("the keyspace {name} has no route{prefix}; see `concur keyspace add-route`")));
+    }
+    Ok(routes)
+}
+
+/// The target's rule must also imply the source's for regions that are added later.
+fn check_regions(view: &ClusterView, source: &RouteView, target: &RouteView) -> Result {
+    let jurisdictions = |name: &str| view.regions.iter().find(|region| region.name == name).map_or(&[][..], |region| &region.jurisdictions);
+    match &target.regions {
+        rule if *rule == source.regions || source.regions == RegionRule::Anywhere => Ok(()),
+        RegionRule::Regions(names) if names.iter().all(|name| source.regions.allows(name, jurisdictions(name))) => Ok(()),
+        rule => Err(Error::invalid(format!(
+            "the route `{}` must stay in {}, but its regions in the target are: {rule}; see `concur keyspace set`",
+            source.prefix.escape_ascii(),
+            source.regions
+        ))),
+    }
+}

@@ -1,0 +1,148 @@
+//! `Mirror` makes a target equal to a source that is being written.
+//!
+//! A watch names the keys that change, and the mirror reads them again, because an event does not show a lease. It compares the other
+//! keys window by window, and catches up after each. It therefore needs only seconds of history, however large the source is.
+
+use super::shard::{OUTAGE_TIME_MAX, Shard, retry, update_all};
+use crate::keyspace::router::{refused, try_join_all};
+use crate::watch::prefix_range;
+use crate::{ClientError, Keyspace, KeyspaceWatcher, Level, ShardChange, Watch};
+use bytes::Bytes;
+use concur_kv::keyspace::KeyspaceMap;
+use concur_kv::{KeyValue, LeaseId, RangeQuery};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The limits of a window, and of a batch of changes. Windows grow from the minimum while their values are small.
+const BATCH_KEYS_MIN: usize = 16;
+const BATCH_KEYS_MAX: usize = 8192;
+const BATCH_BYTES_MAX: usize = 16 << 20;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The new value of each key; `None` deletes it.
+type Writes = BTreeMap<Bytes, Option<Bytes>>;
+
+pub(super) struct Mirror {
+    source: Keyspace,
+    target: Keyspace,
+    target_map: Arc<KeyspaceMap>,
+    sources: Vec<Shard>,
+    watcher: KeyspaceWatcher,
+    /// The differences in the current window that no change has explained so far.
+    differences: Writes,
+    leased_keys: BTreeSet<Vec<u8>>,
+}
+
+impl Mirror {
+    pub(super) async fn open(source: Keyspace, target: Keyspace, prefix: Bytes, sources: Vec<Shard>) -> Result<Self, ClientError> {
+        let (watcher, target_map) =
+            (retry(|| source.watch(Watch::prefix(prefix.clone()))).await?, retry(|| target.router.refresh()).await?);
+        Ok(Self { source, target, target_map, sources, watcher, differences: Writes::new(), leased_keys: BTreeSet::new() })
+    }
+
+    pub(super) fn leased_count(&self) -> u64 {
+        self.leased_keys.len() as u64
+    }
+
+    /// Compares every key of a route, and returns how many it had to correct. `report` gets the number of keys so far.
+    pub(super) async fn reconcile(
+        &mut self,
+        prefix: &Bytes,
+        targets: &mut Vec<Shard>,
+        report: impl Fn(usize),
+    ) -> Result<usize, ClientError> {
+        let mut window = RangeQuery { limit: BATCH_KEYS_MIN as i64, ..prefix_range(prefix) };
+        let (mut key_count, mut correction_count, mut reported_at) = (0, 0, Instant::now());
+        loop {
+            let (mut source, mut target) = tokio::try_join!(
+                retry(|| self.source.range(Level::Strong, window.clone())),
+                retry(|| self.target.range(Level::Strong, window.clone()))
+            )?;
+            let last_key = [&source, &target].iter().filter(|page| page.more).filter_map(|page| Some(page.kvs.last()?.key.clone())).min();
+            let size_bytes: usize = source.kvs.iter().chain(&target.kvs).map(|entry| entry.key.len() + entry.value.len()).sum();
+            for page in [&mut source, &mut target] {
+                page.kvs.retain(|entry| last_key.as_ref().is_none_or(|last| entry.key <= last));
+            }
+            let mut wanted = self.without_leased(source.kvs);
+            key_count += wanted.len();
+            for entry in target.kvs {
+                if *wanted.entry(entry.key.clone()).or_default() == Some(entry.value) {
+                    wanted.remove(&entry.key);
+                }
+            }
+            self.differences = wanted;
+            self.catch_up(targets).await?;
+            correction_count += self.differences.len();
+            write(&self.target_map, targets, std::mem::take(&mut self.differences)).await?;
+            if last_key.is_none() || reported_at.elapsed() >= PROGRESS_INTERVAL {
+                report(key_count);
+                reported_at = Instant::now();
+            }
+            let Some(last_key) = last_key else { return Ok(correction_count) };
+            let limit = window.limit as usize * BATCH_BYTES_MAX / size_bytes.max(BATCH_BYTES_MAX / 4);
+            (window.key, window.limit) = ([&last_key[..], &[0]].concat().into(), limit.clamp(BATCH_KEYS_MIN, BATCH_KEYS_MAX) as i64);
+        }
+    }
+
+    /// Copies every change that precedes this call. Returns the number of keys that the source then had.
+    pub(super) async fn catch_up(&mut self, targets: &mut Vec<Shard>) -> Result<u64, ClientError> {
+        let heads = try_join_all(self.sources.iter().cloned().map(Shard::count).collect()).await?;
+        let (mut changed, mut size_bytes, mut outage_began_at) = (BTreeMap::new(), 0, None);
+        for (index, head) in heads.iter().enumerate() {
+            while self.watcher.cursor().start_revision(&self.sources[index].name) <= Some(head.revision) {
+                match self.watcher.next_or_progress().await {
+                    Ok(Some(ShardChange { shard, change })) => {
+                        size_bytes += change.key.len() + change.value.map_or(0, |value| value.len());
+                        changed.insert(change.key, shard);
+                    }
+                    Err(error) if !error.is_transient() || outage_began_at.get_or_insert_with(Instant::now).elapsed() > OUTAGE_TIME_MAX => {
+                        return Err(error);
+                    }
+                    _ => {}
+                }
+                if changed.len() >= BATCH_KEYS_MAX || size_bytes >= BATCH_BYTES_MAX {
+                    self.copy_keys(std::mem::take(&mut changed), targets).await?;
+                    size_bytes = 0;
+                }
+            }
+        }
+        self.copy_keys(changed, targets).await?;
+        Ok(heads.iter().map(|head| head.count).sum())
+    }
+
+    /// Copies the current state of these keys, each of which comes with its source shard.
+    async fn copy_keys(&mut self, keys: BTreeMap<Bytes, String>, targets: &mut Vec<Shard>) -> Result<(), ClientError> {
+        let (mut writes, mut by_shard) = (Writes::new(), BTreeMap::<_, Vec<_>>::new());
+        for (key, shard) in keys {
+            self.differences.remove(&key);
+            self.leased_keys.remove(&key[..]);
+            writes.insert(key.clone(), None);
+            by_shard.entry(shard).or_default().push(key);
+        }
+        let reads = self.sources.iter().filter_map(|shard| by_shard.remove(&shard.name).map(|keys| shard.clone().read(keys))).collect();
+        for entries in try_join_all(reads).await? {
+            writes.extend(self.without_leased(entries));
+        }
+        write(&self.target_map, targets, writes).await
+    }
+
+    fn without_leased(&mut self, entries: Vec<KeyValue>) -> Writes {
+        let (plain, leased): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.lease == LeaseId::NONE);
+        self.leased_keys.extend(leased.iter().map(|entry| entry.key.to_vec()));
+        plain.into_iter().map(|entry| (entry.key, Some(entry.value))).collect()
+    }
+}
+
+async fn write(map: &KeyspaceMap, targets: &mut Vec<Shard>, writes: Writes) -> Result<(), ClientError> {
+    let mut by_shard = BTreeMap::from_iter(targets.iter().map(|shard| (shard.name.clone(), Vec::new())));
+    for (key, value) in writes {
+        let batch = map.shard_of(&key).and_then(|shard| by_shard.get_mut(shard));
+        batch.ok_or_else(|| refused("the routes have changed during the copy; run it again"))?.push((key, value));
+    }
+    update_all(targets, |shard| {
+        let batch = by_shard.remove(&shard.name).unwrap_or_default();
+        shard.write(batch)
+    })
+    .await
+}

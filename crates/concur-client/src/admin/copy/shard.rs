@@ -1,0 +1,175 @@
+//! A copy's requests to single shards. All are idempotent, and are retried through short outages.
+
+use crate::directory::RouteView;
+use crate::keyspace::router::{name_shard, refused, try_join_all};
+use crate::store::MISMATCHED_REPLY;
+use crate::watch::prefix_range;
+use crate::{ClientError, Keyspace, Level, Store};
+use bytes::Bytes;
+use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
+use concur_kv::{
+    Answer, Compare, DeleteRange, KeyValue, KvError, Op, OpReply, Put, Query, RangeAnswer, RangeQuery, Relation, TXN_OPS_MAX, Target, Txn,
+};
+use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
+
+pub(super) const NOT_EMPTY: &str = "the target already has keys that this copy did not write; copy to empty routes";
+pub(super) const OUTAGE_TIME_MAX: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The size of a command with more than one write.
+const WRITE_BYTES_MAX: usize = 256 << 10;
+
+/// A shard, and its fence as this run last saw it.
+#[derive(Clone)]
+pub(super) struct Shard {
+    pub(super) name: String,
+    prefix: Bytes,
+    pub(super) fence: Fence,
+    pub(super) write_count: u64,
+    store: Store,
+}
+
+impl Shard {
+    pub(super) async fn open_all(keyspace: &Keyspace, routes: &[RouteView]) -> Result<Vec<Self>, ClientError> {
+        let mut shards = Vec::new();
+        for route in routes {
+            for (store, name) in keyspace.router.stores(route.shards.clone()).await?.into_iter().zip(route.shards.clone()) {
+                shards.push(Self { name, prefix: route.prefix.clone(), fence: Fence::default(), write_count: 0, store });
+            }
+        }
+        let read_fence = |shard: Self| async move { Ok(Self { fence: shard.send(CrossCommand::ReadFence).await?, ..shard }) };
+        update_all(&mut shards, read_fence).await?;
+        Ok(shards)
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        matches!(self.fence.state, FenceState::Frozen(_))
+    }
+
+    /// The number of keys and the revision. The read waits until no prepared part has a write.
+    pub(super) async fn count(self) -> Result<RangeAnswer, ClientError> {
+        let query = Query::Range(RangeQuery { count_only: true, ..prefix_range(&self.prefix) });
+        if let Answer::Range(answer) = self.query(query).await? { Ok(answer) } else { Err(MISMATCHED_REPLY) }
+    }
+
+    /// Reads those of the keys that exist.
+    pub(super) async fn read(self, keys: Vec<Bytes>) -> Result<Vec<KeyValue>, ClientError> {
+        let mut entries = Vec::new();
+        for keys in keys.chunks(TXN_OPS_MAX) {
+            let success = keys.iter().map(|key| Op::Range(RangeQuery { key: key.clone(), ..RangeQuery::default() })).collect();
+            let Answer::Txn(reply) = self.query(Query::Txn(Txn { success, ..Txn::default() })).await? else { return Err(MISMATCHED_REPLY) };
+            entries
+                .extend(reply.replies.into_iter().flat_map(|reply| if let OpReply::Range(read) = reply { read.kvs } else { Vec::new() }));
+        }
+        Ok(entries)
+    }
+
+    /// Writes the keys, and deletes those without a value.
+    pub(super) async fn write(mut self, mut writes: Vec<(Bytes, Option<Bytes>)>) -> Result<Self, ClientError> {
+        self.write_count += writes.len() as u64;
+        while !writes.is_empty() {
+            let (mut success, mut size_bytes) = (Vec::new(), 0);
+            while let Some((key, value)) = writes.pop_if(|(key, value)| {
+                size_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+                success.is_empty() || (success.len() < TXN_OPS_MAX && size_bytes <= WRITE_BYTES_MAX)
+            }) {
+                success.push(match value {
+                    Some(value) => Op::Put(Put { key, value, ..Put::default() }),
+                    None => Op::DeleteRange(DeleteRange { key, ..DeleteRange::default() }),
+                });
+            }
+            self = self.advance(self.next_token(), None, Txn { success, ..Txn::default() }).await?;
+        }
+        Ok(self)
+    }
+
+    pub(super) async fn claim_target(self, token: u64, state: FenceState) -> Result<Self, ClientError> {
+        let condition = if self.fence.state == state { Txn::default() } else { self.if_empty() };
+        self.advance(token, Some(state), condition).await
+    }
+
+    pub(super) async fn claim_source(self, token: u64) -> Result<Self, ClientError> {
+        self.advance(token, self.is_frozen().then_some(FenceState::Open), Txn::default()).await
+    }
+
+    pub(super) async fn set_state(self, state: FenceState) -> Result<Self, ClientError> {
+        self.advance(self.next_token(), Some(state), Txn::default()).await
+    }
+
+    pub(super) async fn open_if_empty(self) -> Result<Self, ClientError> {
+        if self.clone().count().await?.count == 0 { self.set_state(FenceState::Open).await } else { Ok(self) }
+    }
+
+    /// Undoes a freeze that may have been applied, or may still arrive. Another run's freeze stays.
+    async fn thaw(self) -> Result<(), ClientError> {
+        for expected in [self.fence.token, self.next_token()] {
+            let (token, state) = (self.next_token().wrapping_add(1), Some(self.fence.state.clone()));
+            self.send(CrossCommand::AdvanceFence { expected, token, state, part: Txn::default() }).await?;
+        }
+        Ok(())
+    }
+
+    /// A run's tokens count up from a random number.
+    fn next_token(&self) -> u64 {
+        self.fence.token.wrapping_add(1)
+    }
+
+    fn if_empty(&self) -> Txn {
+        let RangeQuery { key, range_end, .. } = prefix_range(&self.prefix);
+        Txn { compare: vec![Compare { key, range_end, relation: Relation::Equal, target: Target::Version(0) }], ..Txn::default() }
+    }
+
+    async fn advance(&self, token: u64, state: Option<FenceState>, part: Txn) -> Result<Self, ClientError> {
+        match self.send(CrossCommand::AdvanceFence { expected: self.fence.token, token, state, part }).await? {
+            fence if fence.token == token => Ok(Self { fence, ..self.clone() }),
+            _ => Err(refused(format!("another `concur keyspace copy` has taken over the shard {}, or it was restored", self.name))),
+        }
+    }
+
+    async fn send(&self, command: CrossCommand) -> Result<Fence, ClientError> {
+        let client = self.store.client();
+        let send = || async {
+            match client.execute_cross(&command, client.deadline()).await?.0 {
+                CrossReply::Fence(fence) => Ok(fence),
+                CrossReply::Conflict => Err(ClientError::NotDone("a transaction holds the keys; see `concur txn list`".into())),
+                CrossReply::ConditionFailed => Err(refused(NOT_EMPTY)),
+                _ => Err(MISMATCHED_REPLY),
+            }
+        };
+        retry(send).await.map_err(|error| name_shard(&self.name, error))
+    }
+
+    async fn query(&self, query: Query) -> Result<Answer, ClientError> {
+        Ok(retry(|| self.store.query(Level::Strong, query.clone())).await.map_err(|error| name_shard(&self.name, error))?.value)
+    }
+}
+
+/// Updates all shards in parallel.
+pub(super) async fn update_all<F>(shards: &mut Vec<Shard>, update: impl FnMut(Shard) -> F) -> Result<(), ClientError>
+where
+    F: Future<Output = Result<Shard, ClientError>> + Send + 'static,
+{
+    *shards = try_join_all(shards.iter().cloned().map(update).collect()).await?;
+    Ok(())
+}
+
+pub(super) async fn count_keys(shards: &[Shard]) -> Result<u64, ClientError> {
+    Ok(try_join_all(shards.iter().cloned().map(Shard::count).collect()).await?.iter().map(|answer| answer.count).sum())
+}
+
+/// Returns whether all shards have answered. One failure must not keep the others frozen.
+pub(super) async fn thaw_all(shards: &[Shard]) -> bool {
+    JoinSet::from_iter(shards.iter().cloned().map(Shard::thaw)).join_all().await.iter().all(Result::is_ok)
+}
+
+/// Repeats a request after an outage, or a compaction between its pages.
+pub(super) async fn retry<T, F: Future<Output = Result<T, ClientError>>>(request: impl Fn() -> F) -> Result<T, ClientError> {
+    let started_at = Instant::now();
+    loop {
+        match Box::pin(request()).await {
+            Err(error) if (error.is_transient() || error == KvError::Compacted.into()) && started_at.elapsed() < OUTAGE_TIME_MAX => {}
+            result => return result,
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}

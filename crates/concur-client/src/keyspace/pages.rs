@@ -1,0 +1,78 @@
+//! [`Pages`] drives a [`RangeMerge`].
+
+use super::router::{Router, name_shard, refused, split, try_join_all};
+use crate::{ClientError, Freshness};
+use concur_kv::keyspace::{KeyspaceMap, RangeMerge, WatchCursor};
+use concur_kv::{KeyValue, KvError, RangeAnswer, RangeQuery};
+use std::sync::Arc;
+
+/// A range of a [`Keyspace`](super::Keyspace) that is read page by page.
+#[derive(Debug)]
+pub struct Pages {
+    router: Arc<Router>,
+    level: Freshness,
+    merge: RangeMerge,
+}
+
+impl Pages {
+    /// The next keys in order; `None` after the last. Dropping the future loses no key.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Store::query`](crate::Store::query); calling again retries. [`KvError::Compacted`] if a shard's revision is gone.
+    pub async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, ClientError> {
+        loop {
+            match self.merge.take_page() {
+                page if !page.is_empty() => return Ok(Some(page)),
+                _ if self.merge.is_done() => return Ok(None),
+                _ => self.fetch().await?,
+            }
+        }
+    }
+
+    /// The cursor from which a [watch](super::Keyspace::resume_watch) delivers every change after this read.
+    pub fn cursor(&self) -> WatchCursor {
+        self.merge.cursor()
+    }
+
+    pub(super) async fn open(
+        router: &Arc<Router>,
+        map: Arc<KeyspaceMap>,
+        level: Freshness,
+        range: &RangeQuery,
+        page_keys: u32,
+    ) -> Result<Self, ClientError> {
+        let page_keys = u32::try_from(range.limit).ok().filter(|limit| *limit > 0).map_or(page_keys, |limit| limit.min(page_keys)) as usize;
+        let share = page_keys / split(&map, &range.key, &range.range_end)?.len().max(1);
+        // Three standard deviations above a shard's mean share make a second round rare.
+        let shard_keys = share.saturating_add(3 * share.isqrt() + 3).min(page_keys).max(1);
+        let mut pages = Self { router: router.clone(), level, merge: RangeMerge::new(&map, range, shard_keys).map_err(refused)? };
+        pages.fetch().await?;
+        Ok(pages)
+    }
+
+    pub(super) async fn collect(mut self) -> Result<RangeAnswer, ClientError> {
+        let mut kvs = Vec::new();
+        while let Some(page) = self.next().await? {
+            kvs.extend(page);
+        }
+        Ok(RangeAnswer { kvs, more: self.merge.has_more(), count: self.merge.count(), ..RangeAnswer::default() })
+    }
+
+    async fn fetch(&mut self) -> Result<(), ClientError> {
+        let (requests, level) = (self.merge.requests(), self.level);
+        let stores = self.router.stores(requests.iter().map(|(shard, _)| shard.clone()).collect()).await?;
+        let calls = stores.into_iter().zip(requests).map(|(store, (shard, range))| async move {
+            let result = match store.range(level, range.clone()).await {
+                // This member is behind the one that served the first page.
+                Err(ClientError::Store(KvError::FutureRevision)) => store.range(Freshness::Strong, range).await,
+                result => result,
+            };
+            Ok((result.map_err(|error| name_shard(&shard, error))?.value, shard))
+        });
+        for (answer, shard) in try_join_all(calls.collect()).await? {
+            self.merge.accept(&shard, answer);
+        }
+        Ok(())
+    }
+}
