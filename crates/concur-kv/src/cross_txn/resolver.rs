@@ -98,13 +98,14 @@ impl Resolver {
     pub fn poll(&mut self, kv: &Kv, store: StoreId, now: Time) -> Vec<ResolverAction> {
         let (state, timeout, mut actions) = (&kv.cross, self.options.timeout, Vec::new());
         let previous_timers = std::mem::take(&mut self.timers);
-        let mut age_if_due = |task| {
+        let mut age_if_due = |task, delay: Duration| {
             let (seen_at, due_at) = previous_timers.get(&task).copied().unwrap_or((now, now + timeout));
-            self.timers.insert(task, (seen_at, if due_at <= now { now + timeout / 2 } else { due_at }));
-            (due_at <= now).then(|| now.since(seen_at))
+            let is_due = due_at + delay <= now;
+            self.timers.insert(task, (seen_at, if is_due { now + timeout / 2 } else { due_at }));
+            is_due.then(|| now.since(seen_at))
         };
         for (id, part) in kv.prepared_parts().filter(|(_, part)| part.state != PartState::InDoubt) {
-            let Some(age) = age_if_due(Task::Part(id)) else { continue };
+            let Some(age) = age_if_due(Task::Part(id), Duration::ZERO) else { continue };
             actions.push(ResolverAction::Ask(Inquiry::for_part(id, part, store)));
             if age >= timeout * 2 && part.state == PartState::Prepared {
                 actions.push(ResolverAction::Propose(CrossCommand::MarkPart { id, state: PartState::Overdue }));
@@ -112,12 +113,15 @@ impl Resolver {
         }
         for (&age, reservation) in state.reservations.iter() {
             actions.extend(
-                age_if_due(Task::Reservation(age, reservation.renewal)).map(|_| ResolverAction::Propose(CrossCommand::Release { age })),
+                age_if_due(Task::Reservation(age, reservation.renewal), Duration::ZERO)
+                    .map(|_| ResolverAction::Propose(CrossCommand::Release { age })),
             );
         }
-        for &participant in state.unsettled.keys() {
+        for (index, &participant) in (0..).zip(state.unsettled.keys()) {
+            // At one pace for all, a keyspace would log two commands per pair of shards and second. Only a departing store is in a hurry.
+            let delay = if state.summary().scope.is_some() { timeout / 2 * (index / 4) } else { Duration::ZERO };
             let question = Question::HeldParts { participant, home: store.group, counter: state.summary().counter };
-            actions.extend(age_if_due(Task::Settlement(participant)).map(|_| ResolverAction::Ask(Inquiry(question))));
+            actions.extend(age_if_due(Task::Settlement(participant), delay).map(|_| ResolverAction::Ask(Inquiry(question))));
         }
         let floor = self.next_floor(kv, now);
         actions.extend(state.forgettable_ids(floor).next().map(|_| ResolverAction::Propose(CrossCommand::Forget { floor })));
