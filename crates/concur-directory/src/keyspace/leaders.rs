@@ -20,7 +20,7 @@ impl Directory {
     }
 }
 
-pub(super) fn spread_leaders<'a>(shards: &[(GroupId, &'a Configuration)]) -> BTreeMap<GroupId, &'a Member> {
+fn spread_leaders<'a>(shards: &[(GroupId, &'a Configuration)]) -> BTreeMap<GroupId, &'a Member> {
     let voters = |shard: usize| shards[shard].1.members.iter().filter(|member| member.role.votes());
     let mut led: BTreeMap<&str, Vec<usize>> = (0..shards.len()).flat_map(voters).map(|voter| (voter.name.as_str(), Vec::new())).collect();
     for (shard, (id, _)) in shards.iter().enumerate() {

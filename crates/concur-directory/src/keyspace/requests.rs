@@ -1,6 +1,5 @@
 //! Validates the changes of keyspaces, and refuses the changes that would separate a shard from its route.
 
-use super::leaders::spread_leaders;
 use crate::DirectoryError::{self, AlreadyExists, Conflict, Impossible, Invalid, NotFound, NotReady};
 use crate::admin::check_name;
 use crate::planner::choose_shard_voters;
@@ -137,9 +136,6 @@ impl Directory {
             let configuration = self.first_configuration(&strategy, false, &pinned, &Vec::from_iter(voters), environment)?;
             shards.push(GroupReport { id, name, is_per_key: false, configuration });
         }
-        if (environment.find_strategy)(&strategy).is_some_and(|strategy| strategy.traits.has_leader) {
-            assign_first_leaders(&mut shards);
-        }
         Ok(Some(KeyspaceStep::AddRoute { route, shards, spec, initial_commands: environment.initial_commands.clone() }))
     }
 
@@ -171,13 +167,6 @@ impl Directory {
             None => KeyspaceStep::Remove { route_id, frees_names: force },
         }))
     }
-}
-
-/// Spares each new shard an election and a transfer.
-fn assign_first_leaders(shards: &mut [GroupReport]) {
-    let leaders = spread_leaders(&Vec::from_iter(shards.iter().map(|shard| (shard.id, &shard.configuration))));
-    let leaders = Vec::from_iter(shards.iter().map(|shard| leaders.get(&shard.id).map(|leader| leader.id)));
-    shards.iter_mut().zip(leaders).for_each(|(shard, leader)| shard.configuration.first = leader);
 }
 
 fn check_shared_spec(names_members: bool, settings: &NamespaceSettings, environment: &Environment) -> Result<(), DirectoryError> {
