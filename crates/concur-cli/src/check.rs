@@ -62,6 +62,9 @@ pub(crate) struct CheckArgs {
     /// Run transactions across stores with mixed strategies, and check them against one reference store
     #[arg(long, env = "CONCUR_TRANSACTIONS", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "tree", "disasters", "latency"])]
     transactions: bool,
+    /// Run a keyspace whose shards move, and check its ranges, watches and transactions against one reference map
+    #[arg(long, env = "CONCUR_KEYSPACES", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "tree", "disasters", "transactions", "latency"])]
+    keyspaces: bool,
     /// Number of threads [default: one per core]
     #[arg(long, env = "CONCUR_THREADS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
@@ -119,6 +122,7 @@ impl CheckArgs {
             (self.tree, CheckMode::Tree),
             (self.disasters, CheckMode::Disasters),
             (self.transactions, CheckMode::Transactions),
+            (self.keyspaces, CheckMode::Keyspaces),
         ];
         modes.into_iter().find_map(|(is_selected, mode)| is_selected.then_some(mode)).unwrap_or(CheckMode::Ordinary)
     }

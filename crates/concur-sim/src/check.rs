@@ -17,12 +17,12 @@ use std::io::Write;
 use std::process::ExitCode;
 
 const USAGE: &str = "check [--strategy NAME] [--replicas N] [--groups N] [--order total|per-key] [--faults LIST] [--threads N] \
-                     [--overload | --namespaces | --disasters | --tree | --transactions] \
+                     [--overload | --namespaces | --disasters | --tree | --transactions | --keyspaces] \
                      ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
 
 const VALUE_FLAGS: [&str; 10] =
     ["--strategy", "--replicas", "--groups", "--order", "--faults", "--threads", "--seed", "--seeds", "--first", "--failures"];
-const SWITCHES: [&str; 6] = ["--overload", "--namespaces", "--disasters", "--tree", "--transactions", "--first-violation"];
+const SWITCHES: [&str; 7] = ["--overload", "--namespaces", "--disasters", "--tree", "--transactions", "--keyspaces", "--first-violation"];
 /// The long flags that `cargo test` and `cargo bench` may pass on.
 const HARNESS_FLAGS: &str = "--bench --color --exact --format --ignored --include-ignored --list --logfile --no-capture --nocapture \
                              --quiet --report-time --show-output --shuffle --shuffle-seed --skip --test --test-threads";
@@ -43,6 +43,8 @@ pub enum CheckMode {
     Disasters,
     /// See [`transactions`].
     Transactions,
+    /// See [`transactions::run_keyspace`].
+    Keyspaces,
 }
 
 impl CheckMode {
@@ -55,6 +57,7 @@ impl CheckMode {
             Self::Tree => tree::report(config, progress),
             Self::Disasters => disasters::SUITE.report(config, progress),
             Self::Transactions => transactions::SUITE.report(config, progress),
+            Self::Keyspaces => transactions::KEYSPACE_SUITE.report(config, progress),
         }
     }
 
@@ -67,6 +70,7 @@ impl CheckMode {
             Self::Tree => tree::report_seed(options, seed),
             Self::Disasters => disasters::SUITE.report_seed(options, seed),
             Self::Transactions => transactions::SUITE.report_seed(options, seed),
+            Self::Keyspaces => transactions::KEYSPACE_SUITE.report_seed(options, seed),
         }
     }
 
@@ -85,6 +89,7 @@ impl CheckMode {
             Self::Tree => tree::SUITE.record(options, seed, observe),
             Self::Disasters => disasters::SUITE.record(options, seed, observe),
             Self::Transactions => transactions::SUITE.record(options, seed, observe),
+            Self::Keyspaces => transactions::KEYSPACE_SUITE.record(options, seed, observe),
         }
     }
 }
@@ -144,6 +149,7 @@ fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) ->
             CheckMode::Tree => tree::SUITE.sweep(&config, |_| {}),
             CheckMode::Disasters => disasters::SUITE.sweep(&config, |_| {}),
             CheckMode::Transactions => transactions::SUITE.sweep(&config, |_| {}),
+            CheckMode::Keyspaces => transactions::KEYSPACE_SUITE.sweep(&config, |_| {}),
         }));
     }
     config.failures_max = number("--failures")?.map_or(config.failures_max, |failures| failures as usize);
@@ -169,9 +175,11 @@ fn parse_flags(args: &[String]) -> Result<BTreeMap<&str, &str>, String> {
 fn select_mode(flags: &BTreeMap<&str, &str>, simulator: Simulator<'_>, options: &Options) -> Result<CheckMode, &'static str> {
     let is_one_store = simulator.kind.name() == StoreKind.name() && options.groups == 1;
     let has_disasters = flags.contains_key("--disasters");
-    let has_transactions = flags.contains_key("--transactions");
+    let [has_transactions, has_keyspaces] = ["--transactions", "--keyspaces"].map(|flag| flags.contains_key(flag));
     let has_defaults = is_one_store && options.replicas.is_none() && options.ordering.is_none();
     match ["--overload", "--namespaces", "--tree"].map(|flag| flags.contains_key(flag)) {
+        [false, false, false] if has_keyspaces && !has_transactions && !has_disasters && has_defaults => Ok(CheckMode::Keyspaces),
+        _ if has_keyspaces => Err("--keyspaces chooses its own groups, replicas and order, and excludes the other modes"),
         [false, false, false] if has_transactions && !has_disasters && has_defaults => Ok(CheckMode::Transactions),
         _ if has_transactions => Err("--transactions chooses its own groups, replicas and order, and excludes the other modes"),
         [false, false, false] if has_disasters && is_one_store && options.replicas.is_none() => Ok(CheckMode::Disasters),

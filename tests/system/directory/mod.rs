@@ -27,6 +27,7 @@ mod protection;
 mod recovery;
 mod root_reference;
 mod settings;
+mod shards;
 mod tenants;
 mod transactions;
 mod trees;

@@ -394,6 +394,7 @@ fn run_seed_sweep(options: &Options) -> Result<()> {
         ("--disasters", 10),
         ("--tree", 10),
         ("--transactions", 10),
+        ("--keyspaces", 10),
         ("--overload", 200),
     ] {
         for strategy in &strategies {

@@ -4,6 +4,7 @@ mod auth;
 mod cross_txn;
 mod erasure;
 mod etcd_semantics;
+mod keyspace;
 mod large_responses;
 mod locks;
 mod model;

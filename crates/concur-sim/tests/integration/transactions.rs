@@ -9,3 +9,10 @@ fn transactions_match_the_reference_store_under_faults() {
         ["committed", "resolver committed a part", "read waits for a lock", "per-key store", "wide operations under contention"];
     assert_valid_and_covers(transactions::run, &options("raft"), 0, &situations);
 }
+
+#[test]
+fn keyspace_matches_the_reference_map_through_moves() {
+    let situations =
+        ["foreign key refused", "range across routes", "page at a past revision", "move during a range", "watch resumed within a revision"];
+    assert_valid_and_covers(transactions::run_keyspace, &options("raft"), 0, &situations);
+}

@@ -121,6 +121,15 @@ impl World<'_> {
                     Action::Finish { has_succeeded: true }
                 }
             },
+            Operation::Scan(scan) => match self.advance_scan(scan, replies)? {
+                queries if queries.is_empty() => Action::Finish { has_succeeded: true },
+                queries => Action::Send(
+                    queries
+                        .into_iter()
+                        .map(|(group, query)| (group, strong_read(query.footprint(), Query::Range(query).to_bytes())))
+                        .collect(),
+                ),
+            },
             Operation::Writes { group, commands } => match (replies.first(), commands.front()) {
                 (_, None) => Action::Finish { has_succeeded: true },
                 (None, Some((number, command))) => {

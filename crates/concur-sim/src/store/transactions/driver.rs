@@ -1,7 +1,7 @@
 //! The [`Mode`] of a run: starts and changes the stores' members, runs their leaders' tasks, and passes what they apply to the ledger.
 
 use super::reference::{KEY_COUNT, marked};
-use super::world::{Event, MACHINE_COUNT, REQUEST_TIMEOUT, Sender, TransactionRun, World, store_id, store_of};
+use super::world::{Event, MACHINE_COUNT, Operation, REQUEST_TIMEOUT, Sender, TransactionRun, World, store_id, store_of};
 use crate::checkers::chains::{ApplyRecord, MachineRecords};
 use crate::checkers::instrumented_machine::InstrumentedMachine;
 use crate::checkers::ledger::Violation;
@@ -28,10 +28,14 @@ impl<'a> Mode<'a> for TransactionRun {
 
     fn handle_event(world: &mut World, event: Event) -> Result<(), Violation> {
         match event {
-            Event::Request { group, request, sender } => world.submit(group, *request, sender),
+            Event::Request { group, request, sender } => {
+                world.check_routing(group, &request)?;
+                world.submit(group, *request, sender)
+            }
             Event::WakeClient { client, round } if world.run.clients[client].round == round => world.wake_client(client)?,
             Event::LeaderTick => {
                 (0..world.run.groups.len()).for_each(|group| world.run_leader_tasks(group));
+                world.resume_watch()?;
                 world.schedule_after(LEADER_TICK_INTERVAL, Event::LeaderTick);
             }
             Event::StartReplica { node, .. } if world.nodes[node].process.is_none() => world.restart_node(node)?,
@@ -76,6 +80,8 @@ impl<'a> Mode<'a> for TransactionRun {
         if let Some(next) = out.configuration.as_ref().filter(|next| next.epoch > previous.epoch) {
             world.coverage.extend((has_parts && next.strategy != previous.strategy).then_some("switch under a lock"));
             world.coverage.extend((has_parts && next.voters() != previous.voters()).then_some("move under a lock"));
+            let is_scanning = world.run.clients.iter().any(|client| matches!(client.operation, Some(Operation::Scan(_))));
+            world.coverage.extend((is_scanning && next.voters() != previous.voters()).then_some("move during a range"));
             world.note(node, |_| format!("store {group} enters {}", describe_epoch(next)));
             world.enter_epoch(group, next.clone(), true);
         }

@@ -1,6 +1,6 @@
 //! `Ledger` applies each command to the reference store when the first replica applies it, and compares every result with that store.
 
-use super::reference::{KEY_COUNT, MARKER, Reads, Reference, marked, reads_of};
+use super::reference::{MARKER, Reads, Reference, reads_of};
 use crate::checkers::chains::{ApplyRecord, ChainHistory};
 use crate::checkers::ledger::Violation;
 use bytes::Bytes;
@@ -13,7 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Ledger {
     pub(super) chains: Vec<ChainHistory>,
     /// Every state of each store.
-    states: Vec<Vec<Reference>>,
+    pub(super) states: Vec<Vec<Reference>>,
+    /// The keys that each store may have. They share one marker.
+    pub(super) keys: Vec<Vec<Bytes>>,
     transactions: Vec<Transaction>,
     commits: BTreeMap<TxnId, Commit>,
     /// Each value is written only once.
@@ -35,7 +37,8 @@ struct Commit {
 }
 
 impl Ledger {
-    pub(super) fn add_store(&mut self) {
+    pub(super) fn add_store(&mut self, keys: Vec<Bytes>) {
+        self.keys.push(keys);
         self.chains.push(ChainHistory::default());
         self.states.push(vec![Reference::default()]);
     }
@@ -63,7 +66,7 @@ impl Ledger {
         if !self.chains[group].record(record).map_err(divergence)? {
             return Ok(false);
         }
-        check_residency(&record.body, group)?;
+        self.check_residency(&record.body, group)?;
         match CrossCommand::decode(&record.body) {
             Some((account, _, command)) => self.apply_cross(group, &account, command, record)?,
             None => self.apply_plain(group, record)?,
@@ -150,6 +153,7 @@ impl Ledger {
         let is_new = txn.success.iter().all(|op| !matches!(op, Op::Put(put) if !self.written_values.insert(put.value.clone())));
         let mut state = self.latest(group).clone();
         state.write(txn);
+        require(state.0.keys().all(|key| self.keys[group].contains(key)), "routing", || format!("{txn:?} has a foreign key"))?;
         self.states[group].push(state);
         require(is_new, "atomicity", || format!("{txn:?} was applied twice"))
     }
@@ -164,7 +168,7 @@ impl Ledger {
 
     /// Checks a store that has applied every command: only a key under an exclusive lock may differ from the reference.
     pub(super) fn check_state(&self, group: usize, kv: &Kv) -> Result<(), Violation> {
-        (0..KEY_COUNT).map(|number| marked(group, number)).try_for_each(|key| {
+        self.keys[group].iter().cloned().try_for_each(|key| {
             let (actual, expected) = (kv.get(&key).map(|kv| kv.value), self.latest(group).value(&key));
             let is_locked = |keys: Footprint| kv.locks().is_some_and(|locks| locks.is_locked(&keys));
             let is_leased = self.latest(group).0.get(&key).is_some_and(|(_, lease)| *lease != LeaseId::NONE);
@@ -205,6 +209,12 @@ impl Ledger {
         require(is_valid, "serializability", || format!("the reference store does not explain {outcome:?} for {id}"))
     }
 
+    /// Checks that bytes which reach a store's members have no key or value with another marker.
+    pub(super) fn check_residency(&self, bytes: &Bytes, group: usize) -> Result<(), Violation> {
+        let is_foreign = |window: &[u8]| window.starts_with(MARKER.as_bytes()) && !self.keys[group][0].starts_with(window);
+        require(!bytes.windows(MARKER.len() + 1).any(is_foreign), "residency", || format!("store {group} received {bytes:?}"))
+    }
+
     /// Checks the views of a cut, each given as the length of its store's first chain.
     pub(super) fn check_cut(&mut self, views: &[u64]) -> Result<(), Violation> {
         self.coverage.insert("cut made");
@@ -221,16 +231,10 @@ impl Transaction {
     }
 }
 
-/// Checks that bytes which reach a store's members have no key or value of another store.
-pub(super) fn check_residency(bytes: &Bytes, group: usize) -> Result<(), Violation> {
-    let is_foreign = |window: &[u8]| window.starts_with(MARKER.as_bytes()) && window[MARKER.len()] != b'0' + group as u8;
-    require(!bytes.windows(MARKER.len() + 1).any(is_foreign), "residency", || format!("store {group} received {bytes:?}"))
-}
-
 fn index_of(id: TxnId) -> usize {
     (id.nonce >> 64) as usize
 }
 
-fn require(holds: bool, kind: &'static str, message: impl FnOnce() -> String) -> Result<(), Violation> {
+pub(super) fn require(holds: bool, kind: &'static str, message: impl FnOnce() -> String) -> Result<(), Violation> {
     if holds { Ok(()) } else { Err(Violation::new(kind, message())) }
 }

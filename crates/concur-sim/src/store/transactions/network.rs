@@ -1,6 +1,5 @@
 //! The requests of clients and resolvers. Each goes to a random member, and may be lost, repeated or late.
 
-use super::ledger::check_residency;
 use super::world::{Event, Operation, REQUEST_TIMEOUT, Sender, World, store_id, store_of};
 use crate::checkers::ledger::Violation;
 use crate::cluster::node::node_name;
@@ -55,7 +54,7 @@ impl World<'_> {
         }
         match (sender, &mut reply) {
             (Sender::Resolver { group, inquiry }, Some(reply)) => {
-                check_residency(reply, group)?;
+                self.run.ledger.check_residency(reply, group)?;
                 if let Some(command) = inquiry.follow_up(InquiryAnswer::Reply(CrossReply::decode(reply))) {
                     self.send_as_node(group, &command, Sender::Nobody);
                 }

@@ -5,7 +5,7 @@ use concur_kv::{LeaseId, Op, RangeAnswer, Target, Txn};
 use std::collections::BTreeMap;
 
 pub(super) const KEY_COUNT: u64 = 4;
-/// Every key and value begins with this text and the index of its store.
+/// Every key and value begins with this text and the index of its store, or of its shard's route.
 pub(super) const MARKER: &str = "store-";
 
 /// The keys and values that each read of a request returns.

@@ -1,6 +1,7 @@
 //! One seeded run: operations and faults for a while, then healing and the checks of liveness.
 
 use super::clients::SESSION;
+use super::reference::{KEY_COUNT, marked};
 use super::workload::WIDE_OPERATION_COUNT;
 use super::world::{CLIENT_COUNT, Event, Group, MACHINE_COUNT, Phase, Sender, TransactionRun, World, store_id, store_of};
 use crate::checkers::ledger::Violation;
@@ -13,6 +14,7 @@ use crate::panic_guard::catch_panic;
 use crate::schedule::Options;
 use crate::script::{Script, Turns};
 use crate::suite::{ScriptOutcome, Suite};
+use bytes::Bytes;
 use concur_core::{Ordering as ApplyOrder, ReplicaId, Rng};
 use concur_kv::cross_txn::{CrossCommand, ResolverOptions};
 use concur_kv::{Account, Ordering};
@@ -30,7 +32,7 @@ const STARVATION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const SUITE: Suite = Suite {
     flag: "--transactions",
     generate,
-    run: run_script,
+    run: |script, is_recorded| run_script(script, false, is_recorded),
     covering_seeds_min: 1000,
     continuous_faults: &[(Fault::Loss, 2), (Fault::Duplicate, 2), (Fault::Stale, 16), (Fault::CrashLoop, 1)],
     episode_faults: &[
@@ -73,9 +75,40 @@ pub(crate) const SUITE: Suite = Suite {
     rare_situations: &[],
 };
 
+pub(crate) const KEYSPACE_SUITE: Suite = Suite {
+    flag: "--keyspaces",
+    generate: generate_with_moves,
+    run: |script, is_recorded| run_script(script, true, is_recorded),
+    situations: &[
+        "committed",
+        "foreign key refused",
+        "range across routes",
+        "range cut by its limit",
+        "page at a past revision",
+        "move during a range",
+        "move under a lock",
+        "watch resumed within a revision",
+    ],
+    ..SUITE
+};
+
 /// Runs one seed. Of the options, the faults apply, and the strategy to the first store.
 pub fn run(options: &Options, seed: u64) -> Outcome {
     SUITE.run_seed(options, seed)
+}
+
+/// Like [`run`], but the stores are the shards of two routes, and clients use them as one map while they move.
+pub fn run_keyspace(options: &Options, seed: u64) -> Outcome {
+    KEYSPACE_SUITE.run_seed(options, seed)
+}
+
+fn generate_with_moves(options: &Options, seed: u64) -> Script {
+    let (mut script, rng) = (generate(options, seed), &mut Rng::new(seed ^ 0x5eed_54a2_d500));
+    for _ in (0..3).filter(|_| options.faults.contains(&Fault::Change)) {
+        script.add_episode(Fault::Change, rng.between(200, 2000), 100, rng);
+    }
+    script.schedule.episodes.sort_by_key(|episode| episode.start);
+    script
 }
 
 fn generate(options: &Options, seed: u64) -> Script {
@@ -91,7 +124,7 @@ fn generate(options: &Options, seed: u64) -> Script {
     script
 }
 
-fn run_script(script: &Script, is_recorded: bool) -> ScriptOutcome {
+fn run_script(script: &Script, is_keyspace: bool, is_recorded: bool) -> ScriptOutcome {
     let (mut rng, mut resolver_options) =
         (Rng::new(script.schedule.seed ^ 0x5eed_2bc0_0000), ResolverOptions::new(script.schedule.tuning.election));
     if rng.chance(500_000) {
@@ -117,10 +150,11 @@ fn run_script(script: &Script, is_recorded: bool) -> ScriptOutcome {
         has_lost_disk: false,
         ledger,
         completed_count: 0,
+        keyspace: Default::default(),
     };
     let mut world = Cluster::with_mode(run, &script.schedule);
     world.recorder = is_recorded.then(Box::default);
-    let verdict = catch_panic(|| world.run_phases()).flatten().map_or_else(Verdict::Violated, |()| Verdict::Valid);
+    let verdict = catch_panic(|| world.run_phases(is_keyspace)).flatten().map_or_else(Verdict::Violated, |()| Verdict::Valid);
     world.coverage.append(&mut world.run.ledger.coverage);
     let outcome = world.take_outcome(verdict, world.run.completed_count);
     ScriptOutcome {
@@ -131,9 +165,11 @@ fn run_script(script: &Script, is_recorded: bool) -> ScriptOutcome {
 }
 
 impl World<'_> {
-    fn run_phases(&mut self) -> Result<(), Violation> {
-        let has_contention_phase = self.rng.chance(200_000);
-        (0..self.rng.between(2, 3)).for_each(|_| self.add_store());
+    fn run_phases(&mut self, is_keyspace: bool) -> Result<(), Violation> {
+        let has_contention_phase = !is_keyspace && self.rng.chance(200_000);
+        let keys_of = |group| (0..KEY_COUNT).map(|number| marked(group, number)).collect();
+        let stores = if is_keyspace { self.create_keyspace() } else { (0..self.rng.between(2, 3) as usize).map(keys_of).collect() };
+        stores.into_iter().for_each(|keys| self.add_store(keys));
         self.run_for(Duration::from_millis(1))?;
         self.await_quiescence()?;
 
@@ -145,6 +181,7 @@ impl World<'_> {
 
         self.heal_machines();
         self.await_quiescence()?;
+        self.run_until(RECOVERY_TIMEOUT, |world| world.check_watch_complete())?;
         if has_contention_phase {
             (self.run.phase, self.run.resolver_options) = (Phase::Contention(0), ResolverOptions::new(self.schedule.tuning.election));
             self.run.resolvers.clear();
@@ -158,18 +195,20 @@ impl World<'_> {
     }
 
     /// Starts a store on three machines, opens its session, and puts it in the scope.
-    fn add_store(&mut self) {
+    fn add_store(&mut self, keys: Vec<Bytes>) {
         let group = self.add_group();
-        let can_be_per_key = group > 0 || self.schedule.strategy.traits.order == ApplyOrder::Partial;
+        let can_be_per_key =
+            self.run.keyspace.shards.is_empty() && (group > 0 || self.schedule.strategy.traits.order == ApplyOrder::Partial);
         let ordering = if can_be_per_key && self.rng.chance(350_000) { Ordering::PerKey } else { Ordering::Total };
         let strategy = if group == 0 { self.schedule.strategy } else { self.choose_strategy(ordering) };
         self.note(group, |_| format!("store {group} runs {} with the ordering {ordering:?}", strategy.traits.name));
         self.coverage.extend((ordering == Ordering::PerKey).then_some("per-key store"));
         let (configuration, strategies, nodes_by_id) = Default::default();
         self.run.groups.push(Group { ordering, configuration, strategies, nodes_by_id });
-        self.run.ledger.add_store();
+        self.run.ledger.add_store(keys);
         let founder = |index: usize| {
-            let (name, incarnation) = (node_name(group + index), initial_incarnation(group + index));
+            let node = (group + index) % MACHINE_COUNT;
+            let (name, incarnation) = (node_name(node), initial_incarnation(node));
             Member { id: ReplicaId(index as u8), peer: name.clone(), name, weight: 1, incarnation, ..Member::default() }
         };
         self.enter_epoch(group, Arc::new(Configuration::initial(strategy.traits.name, (0..3).map(founder).collect())), false);

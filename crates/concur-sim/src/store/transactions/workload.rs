@@ -15,7 +15,9 @@ impl World<'_> {
         let (key, range_end) = (marked(0, 0), marked(0, KEY_COUNT));
         let read_all = txn_of(Op::Range(RangeQuery { key: key.clone(), range_end: range_end.clone(), ..RangeQuery::default() }));
         match self.run.phase {
-            Phase::Active(since) if self.run.turns.take(client, self.now.since(since), &mut self.rng) => self.random_operation(client),
+            Phase::Active(since) if self.run.turns.take(client, self.now.since(since), &mut self.rng) => {
+                if self.run.keyspace.shards.is_empty() { self.random_operation(client) } else { self.keyspace_operation() }
+            }
             Phase::Active(_) | Phase::Quiet => None,
             Phase::Contention(_) if client > 0 => {
                 let parts = [1, 0].map(|group| txn_of(Op::Put(self.put(group, client as u64))));
@@ -97,7 +99,7 @@ impl World<'_> {
     }
 
     /// A transaction whose home is the first of its groups.
-    fn transaction(&mut self, groups: Vec<usize>, parts: Vec<Txn>) -> Option<Operation> {
+    pub(super) fn transaction(&mut self, groups: Vec<usize>, parts: Vec<Txn>) -> Option<Operation> {
         let node = self.choose_member(groups[0])?;
         let ticket = store_of(self.nodes[node].replica(groups[0])?).cross_status().ticket;
         let id = TxnId { ticket, home: store_id(groups[0]), nonce: self.run.ledger.begin(&groups, &parts) };
@@ -114,15 +116,15 @@ impl World<'_> {
         self.random_millis(if self.is_healed { 1500 } else { 100 }, 1500)
     }
 
-    fn read(&self, group: usize, txn: Txn) -> Operation {
+    pub(super) fn read(&self, group: usize, txn: Txn) -> Operation {
         Operation::Read { group, txn, since: self.run.ledger.position(group) }
     }
 
-    fn writes(&mut self, group: usize, commands: Vec<Command>) -> Operation {
+    pub(super) fn writes(&mut self, group: usize, commands: Vec<Command>) -> Operation {
         Operation::Writes { group, commands: commands.into_iter().map(|command| (self.next_id(), command)).collect() }
     }
 }
 
-fn txn_of(op: Op) -> Txn {
+pub(super) fn txn_of(op: Op) -> Txn {
     Txn { success: vec![op], ..Txn::default() }
 }

@@ -9,7 +9,8 @@ use crate::script::Turns;
 use bytes::Bytes;
 use concur_core::{Epoch, ReplicaId, Strategy, Time};
 use concur_kv::cross_txn::{Coordinator, Cut, Inquiry, Resolver, ResolverOptions, StoreId};
-use concur_kv::{Command, Kv, Ordering, Txn};
+use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardAssignment};
+use concur_kv::{Command, KeyValue, Kv, Ordering, RangeQuery, Txn};
 use concur_peers::Configuration;
 use concur_replica::{Replica, Request, RequestId};
 use std::collections::{BTreeMap, VecDeque};
@@ -38,6 +39,27 @@ pub(super) struct TransactionRun {
     pub(super) has_lost_disk: bool,
     pub(super) ledger: Ledger,
     pub(super) completed_count: u64,
+    pub(super) keyspace: Keyspace,
+}
+
+/// The keyspace of the stores, if they are shards, and the watcher of all its keys. A shard's name is the index of its group.
+#[derive(Default)]
+pub(super) struct Keyspace {
+    pub(super) map: KeyspaceMap,
+    pub(super) shards: Vec<ShardAssignment>,
+    /// The text of the watcher's cursor.
+    pub(super) cursor: String,
+    /// The values that it has seen each key take.
+    pub(super) events: BTreeMap<Bytes, Vec<Option<Bytes>>>,
+}
+
+/// A range across shards.
+pub(super) struct Scan {
+    pub(super) query: RangeQuery,
+    pub(super) merge: RangeMerge,
+    pub(super) kvs: Vec<KeyValue>,
+    /// Each store's position at the start.
+    pub(super) since: Vec<usize>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,6 +108,7 @@ pub(super) enum Operation {
         txn: Txn,
         since: usize,
     },
+    Scan(Box<Scan>),
     /// Plain commands with their numbers in the session. Each is retried until it is answered.
     Writes {
         group: usize,
