@@ -5,8 +5,11 @@ from . import lab as lab
 from . import sim as sim
 from . import viz as viz
 from ._client.blocking import Cluster as Cluster
+from ._client.blocking import Keyspace as Keyspace
+from ._client.blocking import KeyspaceWatch as KeyspaceWatch
 from ._client.blocking import Lease as Lease
 from ._client.blocking import Lock as Lock
+from ._client.blocking import Pages as Pages
 from ._client.blocking import Store as Store
 from ._client.blocking import Stream as Stream
 from ._client.blocking import connect as connect
@@ -26,9 +29,12 @@ from ._client.errors import OperationPending as OperationPending
 from ._client.errors import OutcomeUnknown as OutcomeUnknown
 from ._client.errors import Overloaded as Overloaded
 from ._client.errors import PermissionDenied as PermissionDenied
+from ._client.errors import ReadOnly as ReadOnly
 from ._client.errors import Rejected as Rejected
 from ._client.errors import Unauthenticated as Unauthenticated
 from ._client.errors import Unavailable as Unavailable
+from ._client.keyspace import KeyspaceTxnResult as KeyspaceTxnResult
+from ._client.keyspace_watch import ShardEvent as ShardEvent
 from ._client.lock import FencingToken as FencingToken
 from ._client.messages import Compare as Compare
 from ._client.messages import Delete as Delete
@@ -40,6 +46,7 @@ from ._client.messages import Range as Range
 from ._client.messages import RangeResult as RangeResult
 from ._client.messages import Txn as Txn
 from ._client.messages import TxnResult as TxnResult
+from ._client.range_merge import KeyspaceRangeResult as KeyspaceRangeResult
 from ._client.streams import Event as Event
 from ._client.streams import Leader as Leader
 from ._client.transaction import TransactionResult as TransactionResult

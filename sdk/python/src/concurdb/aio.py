@@ -4,14 +4,17 @@ import ssl
 from collections.abc import Sequence
 
 from ._client.cluster import Cluster
+from ._client.keyspace import Keyspace
+from ._client.keyspace_watch import KeyspaceWatch
 from ._client.lease import Lease
 from ._client.lock import Lock
+from ._client.range_merge import Pages
 from ._client.runtime import AsyncioRuntime
 from ._client.store import Store
 from ._client.streams import Stream
 from ._client.transaction import transact
 
-__all__ = ["Cluster", "Lease", "Lock", "Store", "Stream", "connect", "transact"]
+__all__ = ["Cluster", "Keyspace", "KeyspaceWatch", "Lease", "Lock", "Pages", "Store", "Stream", "connect", "transact"]
 
 
 def connect(

@@ -13,6 +13,7 @@ from concurrent.futures import Future
 from pathlib import Path
 
 import concurdb
+from concurdb import aio
 
 from testkit import TIMEOUT_SECONDS, Member, free_port, initial_cluster
 
@@ -135,7 +136,7 @@ class OnLoop:
 
         def call(*args, **kwargs):
             result = asyncio.run_coroutine_threadsafe(attribute(*args, **kwargs), self._loop).result(TIMEOUT_SECONDS)
-            return OnLoop(result, self._loop) if hasattr(result, "__aenter__") or isinstance(result, concurdb.aio.Store) else result
+            return OnLoop(result, self._loop) if hasattr(result, "__aenter__") or isinstance(result, (aio.Store, aio.Keyspace, aio.Pages)) else result
 
         return call
 

@@ -7,12 +7,15 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from . import cluster as _cluster
+from . import keyspace as _keyspace
+from . import keyspace_watch as _keyspace_watch
 from . import lease as _lease
 from . import lock as _lock
+from . import range_merge as _range_merge
 from . import store as _store
 from . import streams as _streams
 from . import transaction as _transaction
-from .messages import Txn
+from .messages import KeyValue, Txn
 from .runtime import ThreadRuntime, run_blocking
 
 P = ParamSpec("P")
@@ -153,6 +156,49 @@ class Store:
     call = _blocking(_store.Store.call)
 
 
+class Pages:
+    __doc__ = _range_merge.Pages.__doc__
+
+    def __init__(self, inner: _range_merge.Pages) -> None:
+        self._inner, self.count, self.cursor = inner, inner.count, inner.cursor
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> list[KeyValue]:
+        try:
+            return run_blocking(self._inner.__anext__())
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+
+class KeyspaceWatch(Stream[_keyspace_watch.ShardEvent]):
+    __doc__ = _keyspace_watch.KeyspaceWatch.__doc__
+    _inner: _keyspace_watch.KeyspaceWatch
+
+    @property
+    def cursor(self) -> str:
+        """The position after the last event that was returned, for a watch of the same keys in any language."""
+        return self._inner.cursor
+
+
+class Keyspace:
+    __doc__ = _keyspace.Keyspace.__doc__
+
+    def __init__(self, inner: _keyspace.Keyspace) -> None:
+        self._inner, self.name = inner, inner.name
+
+    shard = _wrapping(_keyspace.Keyspace.shard, Store)
+    get = _blocking(_keyspace.Keyspace.get)
+    put = _blocking(_keyspace.Keyspace.put)
+    delete = _blocking(_keyspace.Keyspace.delete)
+    delete_range = _blocking(_keyspace.Keyspace.delete_range)
+    range = _blocking(_keyspace.Keyspace.range)
+    txn = _blocking(_keyspace.Keyspace.txn)
+    pages = _wrapping(_keyspace.Keyspace.pages, Pages)
+    watch = _wrapping(_keyspace.Keyspace.watch, KeyspaceWatch)
+
+
 class Cluster(_ContextManager):
     __doc__ = _cluster.Cluster.__doc__
 
@@ -160,6 +206,9 @@ class Cluster(_ContextManager):
         self._inner = inner
 
     namespace = _wrapping(_cluster.Cluster.namespace, Store)
+    keyspace = _wrapping(_cluster.Cluster.keyspace, Keyspace)
+    create_keyspace = _wrapping(_cluster.Cluster.create_keyspace, Keyspace)
+    add_route = _blocking(_cluster.Cluster.add_route)
     create_namespace = _wrapping(_cluster.Cluster.create_namespace, Store)
     update_namespace = _blocking(_cluster.Cluster.update_namespace)
     remove_namespace = _blocking(_cluster.Cluster.remove_namespace)

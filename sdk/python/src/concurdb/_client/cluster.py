@@ -9,15 +9,18 @@ from typing import Self, TypedDict, Unpack
 
 from .errors import OperationFailed, OperationPending, Rejected, Unavailable
 from .http import Address
+from .keyspace import Keyspace
 from .lease import CLEANUP_SECONDS, RETRY_DELAY_SECONDS
 from .location import ClusterRouter, MemberRouter
+from .messages import Data, encode_data
 from .router import Context, Effect, Request, Router
 from .runtime import Runtime, now
+from .shards import Shards
 from .status import Json
 from .store import Store, check_path
 
 # The calls that only a namespace's members may receive.
-_MEMBER_PATHS = ("member/", "strategy/", "quorums/", "erase", "scrub", "operator/convert")
+_MEMBER_PATHS = ("member/", "strategy/", "quorums/", "erase", "scrub", "operator/convert", "user/")
 _READ_PATHS = ("/list", "/get", "/plan", "/export", "status", "cluster", "operation", "locate")
 _WAIT_SECONDS = 300
 
@@ -94,6 +97,26 @@ class Cluster:
     async def namespace(self, name: str = "default") -> Store:
         """Locates a key-value namespace. Keep the result: it holds the location, the login and the read token."""
         return Store(await MemberRouter.open(self._router, name))
+
+    async def keyspace(self, name: str) -> Keyspace:
+        """Obtains a keyspace's routes. Keep the result: it locates each shard and logs in to it at its first use."""
+        shards = Shards(self._router, name)
+        await shards.refresh()
+        return Keyspace(shards)
+
+    async def create_keyspace(self, name: str) -> Keyspace:
+        """Creates a keyspace without routes, unless it exists, and opens it."""
+        await self._change("keyspace/create", {"name": name}, Effect.IDEMPOTENT, _WAIT_SECONDS)
+        return await self.keyspace(name)
+
+    async def add_route(
+        self, keyspace: str, prefix: Data, *, shards: int, strategy: str = "raft", wait: float = _WAIT_SECONDS, **options: Unpack[NamespaceOptions]
+    ) -> None:
+        """Adds the shards for a prefix. Repeating the call resumes it. The options apply to each shard, and exclude `members`, `observers` and `etcd_port`."""
+        if excluded := options.keys() & {"members", "observers", "etcd_port"}:
+            raise TypeError(f"{min(excluded)!r} is not an option of a new route")
+        message = {"name": keyspace, "prefix": encode_data(prefix), "shards": shards, "strategy": strategy, **_encode_options(options)}
+        await self._change("keyspace/add-route", message, Effect.IDEMPOTENT, wait)
 
     async def create_namespace(
         self,

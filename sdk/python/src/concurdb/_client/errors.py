@@ -47,6 +47,10 @@ class NamespaceReplaced(Rejected):
     """The namespace was removed, recovered or restored, so its revisions and read tokens are void. Open it again."""
 
 
+class ReadOnly(Rejected):
+    """The shard takes no writes, because `concur keyspace copy` has moved its keys away, or is still filling it."""
+
+
 class OperationFailed(ConcurError):
     """An accepted administrative change needs an operator, or another change has replaced it."""
 

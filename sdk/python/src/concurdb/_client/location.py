@@ -27,6 +27,9 @@ class ClusterRouter(Router):
         super().__init__(context, [Node(address, order) for address, order in self.orders.items()])
         self._uses_only_endpoints = uses_only_endpoints
         self._members: dict[str, dict[Address, bool]] = {}
+        # All stores share the measurements, because a keyspace has many on the same nodes.
+        self.member_round_trips: dict[Address, float] = {}
+        self.measured_at = PerProcess(dict[Address, float])
 
     async def locate(self, namespace: str) -> tuple[int, dict[Address, bool]]:
         """Returns a namespace's id, and whether each member votes."""
@@ -67,7 +70,6 @@ class ClusterRouter(Router):
 class _Refresh:
     done: Signal | None = None
     started_at: float = -math.inf
-    measured_at: float = -math.inf
 
 
 class MemberRouter(Router):
@@ -79,17 +81,17 @@ class MemberRouter(Router):
 
     def __init__(self, cluster: ClusterRouter, namespace: str, namespace_id: int, members: dict[Address, bool]) -> None:
         super().__init__(cluster.context, [], namespace)
-        self._cluster, self.namespace_id = cluster, namespace_id
+        self._cluster, self.namespace_id, self._round_trips = cluster, namespace_id, cluster.member_round_trips
         self._headers = f"concur-namespace: {namespace}\r\nconcur-namespace-id: {namespace_id}\r\n"
         self._refresh, self._refreshed_at = PerProcess(_Refresh), now()
         self._located_id: int | None = namespace_id
         self._set_members(members)
 
     async def _prepare(self, deadline: float) -> None:
-        refresh, age = self._refresh.get(), now() - self._refreshed_at
-        if len(self.nodes) > 1 and now() - refresh.measured_at > _REFRESH_SECONDS:
-            refresh.measured_at = now()
-            self.context.runtime.spawn(self._measure_members())
+        measured_at, outdated_at, age = self._cluster.measured_at.get(), now() - _REFRESH_SECONDS, now() - self._refreshed_at
+        if len(self.nodes) > 1 and (outdated := [node.address for node in self.nodes if measured_at.get(node.address, -math.inf) < outdated_at]):
+            measured_at.update(dict.fromkeys(outdated, now()))
+            self.context.runtime.spawn(self._measure_members(outdated))
         if age > _REFRESH_SECONDS:
             done = self._start_refresh()
             if age > _STALE_SECONDS:
@@ -132,9 +134,8 @@ class MemberRouter(Router):
             node.is_voter, node.order = members[node.address], self._cluster.orders.get(node.address, node.order)
         self.nodes = nodes
 
-    async def _measure_members(self) -> None:
-        for node, seconds in [(node, await self._measure_round_trip(node.address)) for node in self.nodes]:
-            node.round_trip_seconds = seconds
+    async def _measure_members(self, addresses: list[Address]) -> None:
+        self._round_trips.update({address: await self._measure_round_trip(address) for address in addresses})
 
     async def _measure_round_trip(self, address: Address) -> float:
         pool, seconds = self.context.pool.get(), _PROBE_SECONDS

@@ -3,13 +3,15 @@
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass
-from typing import ClassVar, Literal, Self
+from typing import ClassVar, Literal, NamedTuple, Self
 
 from .status import Json
 
 Data = str | bytes
 Relation = Literal["==", "!=", "<", ">"]
 
+# The end of a range that includes all later keys.
+UNBOUNDED = b"\0"
 _RELATIONS = {"==": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER"}
 
 
@@ -208,14 +210,29 @@ def encode_name(name: Data) -> str:
     return _to_bytes(name).decode()
 
 
-def encode_range(key: Data | None, end: Data | None, prefix: Data | None) -> Json:
+class Span(NamedTuple):
+    """A range of keys, or one key if `end` is empty."""
+
+    key: bytes
+    end: bytes
+
+
+def select_span(key: Data | None, end: Data | None, prefix: Data | None) -> Span:
     if prefix is not None and key is None and end is None:
-        key = _to_bytes(prefix)
-        stem = key.rstrip(b"\xff")
-        end = stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"
+        key, end = prefix, prefix_end(_to_bytes(prefix))
     elif key is None or prefix is not None:
         raise ValueError("pass a key, a key and an end, or only a prefix")
-    return {"key": encode_data(key)} if end is None else {"key": encode_data(_to_bytes(key) or b"\0"), "range_end": encode_data(end)}
+    return Span(_to_bytes(key), b"") if end is None else Span(_to_bytes(key) or b"\0", _to_bytes(end))
+
+
+def prefix_end(prefix: bytes) -> bytes:
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes([stem[-1] + 1]) if stem else UNBOUNDED
+
+
+def encode_range(key: Data | None, end: Data | None, prefix: Data | None) -> Json:
+    span = select_span(key, end, prefix)
+    return {"key": encode_data(span.key)} | _omit_defaults(range_end=encode_data(span.end))
 
 
 def decode_key_value(message: Json) -> KeyValue:

@@ -94,7 +94,6 @@ class Node:
     address: Address
     order: float = field(default_factory=random.random)
     is_voter: bool = True
-    round_trip_seconds: float = _ATTEMPT_SECONDS
     failed_at: float = -math.inf
 
 
@@ -102,6 +101,7 @@ class Router:
     def __init__(self, context: Context, nodes: list[Node], namespace: str = "") -> None:
         self.context, self.nodes, self.namespace = context, nodes, namespace
         self._headers = ""
+        self._round_trips: dict[Address, float] = {}
         self._auth_header, self._login_count = "", 0
         self._login_mutex = PerProcess(lambda: context.runtime.semaphore(1))
 
@@ -204,7 +204,8 @@ class Router:
         forgiven_at = now() - _PENALTY_SECONDS
 
         def rank(node: Node) -> tuple[float, ...]:
-            return max(node.failed_at, forgiven_at), not (is_local or node.is_voter), node.round_trip_seconds // _DISTANCE_STEP_SECONDS, node.order
+            distance = self._round_trips.get(node.address, _ATTEMPT_SECONDS) // _DISTANCE_STEP_SECONDS
+            return max(node.failed_at, forgiven_at), not (is_local or node.is_voter), distance, node.order
 
         return min(self.nodes, key=rank)
 

@@ -4,7 +4,7 @@ import enum
 import json
 from typing import Any
 
-from .errors import Compacted, NamespaceReplaced, NotFound, PermissionDenied, Rejected, Unauthenticated
+from .errors import Compacted, NamespaceReplaced, NotFound, PermissionDenied, ReadOnly, Rejected, Unauthenticated
 from .http import Response
 
 Json = dict[str, Any]
@@ -72,6 +72,8 @@ class Failure(Exception):
             kind, message = Unauthenticated, f"{message}; check `user` and `password`"
         elif message.endswith("required revision has been compacted"):
             kind = Compacted
+        elif "the shard is read-only" in message:
+            kind = ReadOnly
         elif self.lacks_path:
             message = "the node does not serve this path of the JSON API; check the path and the client port, or upgrade the node"
         elif self.code in (Code.NOT_FOUND, Code.PERMISSION_DENIED):

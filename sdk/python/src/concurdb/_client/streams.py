@@ -51,11 +51,9 @@ def decode_leader(message: Json) -> Leader | None:
 class Stream(abc.ABC, Generic[T]):
     """An iterator for one reader, which waits through outages. It ends when it or its cluster is closed. Cancelling a read loses nothing."""
 
-    def __init__(self, router: Router) -> None:
-        self._router, self._is_closed, self._is_reading, self._is_probed = router, False, False, False
-        self._connection: Connection | None = None
+    def __init__(self) -> None:
+        self._is_closed = self._is_reading = False
         self._items: deque[T] = deque()
-        self._silent_since = now()
 
     async def close(self) -> None:
         """Ends the stream, also for a reader that is waiting."""
@@ -95,6 +93,20 @@ class Stream(abc.ABC, Generic[T]):
             raise Closed("the stream is closed")
         finally:
             self._is_reading = False
+
+    @abc.abstractmethod
+    async def _advance(self, deadline: float) -> None:
+        """Waits for items. It may return without any."""
+
+    @abc.abstractmethod
+    def _disconnect(self) -> None: ...
+
+
+class _MemberStream(Stream[T]):
+    def __init__(self, router: Router) -> None:
+        super().__init__()
+        self._router, self._is_probed, self._silent_since = router, False, now()
+        self._connection: Connection | None = None
 
     async def _connect(self) -> Self:
         reply = await self._open()
@@ -151,7 +163,7 @@ class Stream(abc.ABC, Generic[T]):
     def _decode(self, message: Json) -> list[T]: ...
 
 
-class Watch(Stream[Event]):
+class Watch(_MemberStream[Event]):
     def __init__(self, router: Router, tokens: TokenTracker, selection: Json, revision: int) -> None:
         super().__init__(router)
         self._tokens, self._selection, self._next_revision = tokens, selection, revision
@@ -184,7 +196,7 @@ def _decode_event(message: Json) -> Event:
     return Event(item.key, None if message.get("type") == "DELETE" else item.value, item.mod_revision, item.version, item.lease, decode_previous(message))
 
 
-class LeaderObserver(Stream[Leader | None]):
+class LeaderObserver(_MemberStream[Leader | None]):
     def __init__(self, router: Router, name: str) -> None:
         super().__init__(router)
         self._name = name

@@ -1,0 +1,190 @@
+"""`Keyspace` is the interface of keys that are spread over many namespaces."""
+
+from binascii import a2b_base64
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from .._error import ConcurError
+from .errors import OutcomeUnknown
+from .keyspace_watch import KeyspaceWatch
+from .messages import Compare, Data, Delete, DeleteResult, KeyValue, Operation, Put, PutResult, Range, RangeResult, Span, Txn, select_span
+from .parallel import in_parallel
+from .range_merge import KeyspaceRangeResult, Pages, merge_results, read_shards
+from .routes import parse_cursor
+from .shards import Shards
+from .store import Store
+from .transaction import TransactionResult, transact
+
+_PAGE_KEYS = 256
+
+
+@dataclass(frozen=True, slots=True)
+class KeyspaceTxnResult:
+    """The result of `Keyspace.txn`, which is true if all conditions held.
+
+    Attributes:
+        reads: The result of each `Range`. It is None if a condition was false, or if the transaction writes and a reply was lost or too large.
+        pending: The shards that have not confirmed their parts. Reads below `strong` may not see those yet.
+    """
+
+    succeeded: bool
+    reads: list[KeyspaceRangeResult] | None
+    pending: list[str]
+
+    def __bool__(self) -> bool:
+        return self.succeeded
+
+
+class Keyspace:
+    """A keyspace, for any number of threads or tasks. Arguments are as in `Store`. A key without a route is `Rejected`, and is not sent."""
+
+    def __init__(self, shards: Shards) -> None:
+        self.name, self._shards = shards.keyspace, shards
+
+    async def shard(self, key: Data) -> Store:
+        """Returns a key's shard, for leases, locks and transactions with a `failure`. Pass it only keys with the same route and `{tag}`."""
+        [[name]] = await self._shards.split([select_span(key, None, None)])
+        return (await self._shards.open([name]))[name]
+
+    async def get(self, key: Data, *, level: str = "strong") -> KeyValue | None:
+        """Reads a key. Its revisions are its shard's."""
+        return await (await self.shard(key)).get(key, level=level)
+
+    async def put(self, key: Data, value: Data, *, lease: int = 0, previous: bool = False) -> PutResult:
+        """Writes a key. A lease must be one of its shard."""
+        return await (await self.shard(key)).put(key, value, lease=lease, previous=previous)
+
+    async def delete(self, key: Data, *, previous: bool = False) -> DeleteResult:
+        """Deletes a key."""
+        return await (await self.shard(key)).delete(key, previous=previous)
+
+    async def delete_range(self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, per_shard: bool = False) -> int | None:
+        """Counts and deletes keys in one transaction. Returns their number, or None if they are deleted but a reply was lost.
+
+        With `per_shard`, each shard deletes any number of keys at its own instant. Repeat that after an error.
+        """
+        if per_shard:
+            [spans] = await self._shards.split([select_span(key, end, prefix)])
+            stores = await self._shards.open(spans)
+            try:
+                results = await in_parallel(self._shards.context, lambda name: stores[name].delete(*spans[name]), spans)
+            except ConcurError as error:
+                raise OutcomeUnknown(f"some shards may have deleted their keys: {error}") from error
+            return sum(result.count for result in results.values())
+        result = await self.txn(success=[Range(key, end, prefix=prefix, count_only=True), Delete(key, end, prefix=prefix)])
+        return result.reads[0].count if result.reads else None
+
+    async def range(
+        self,
+        key: Data | None = None,
+        end: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        limit: int = 0,
+        reverse: bool = False,
+        keys_only: bool = False,
+        count_only: bool = False,
+        level: str = "strong",
+        atomic: bool = False,
+    ) -> KeyspaceRangeResult:
+        """Reads keys in order. Each shard is read at its own instant, unless the read is `atomic`, which makes it a transaction."""
+        query = Range(key, end, prefix=prefix, limit=limit, reverse=reverse, keys_only=keys_only, count_only=count_only)
+        _check_operations([query])
+        if atomic:
+            if level != "strong":
+                raise ValueError(f"the level is {level!r}, but an atomic range is always strong")
+            [result] = (await self.txn(success=[query])).reads or []
+            return result
+        # Otherwise every shard would send as many keys as the limit.
+        pages, items = await self._read_first_page(replace(query, limit=min(limit, _PAGE_KEYS)), level), []
+        async for page in pages:
+            items += page
+            if 0 < limit <= len(items):
+                break
+        return KeyspaceRangeResult(items[: limit or None], pages.count, 0 < limit < pages.count and not count_only, 0, pages.cursor)
+
+    async def pages(
+        self,
+        key: Data | None = None,
+        end: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        page_keys: int = _PAGE_KEYS,
+        reverse: bool = False,
+        keys_only: bool = False,
+        level: str = "strong",
+    ) -> Pages:
+        """Reads a range of any size in order. Each request asks a shard for `page_keys` keys, so a page can be larger."""
+        if page_keys < 1:
+            raise ValueError(f"page_keys is {page_keys}, but must be at least 1")
+        return await self._read_first_page(Range(key, end, prefix=prefix, limit=page_keys, reverse=reverse, keys_only=keys_only), level)
+
+    async def txn(self, compare: Sequence[Compare] = (), success: Sequence[Range | Put | Delete] = ()) -> KeyspaceTxnResult:
+        """Runs the reads and then the writes at one instant, if all comparisons hold.
+
+        Across shards it has the cost and errors of `transact`. The home, which alone may touch leased keys, is the shard of the first `Put`.
+        """
+        txn = Txn(compare, success)
+        steps = _check_operations(txn.success)
+        splits = await self._shards.split([_span(step) for step in steps] + [_condition_span(condition) for condition in txn.compare])
+        conditions, operations = defaultdict[str, list[Compare]](list), defaultdict[str, list[Operation]](list)
+        home = next((min(spans) for step, spans in zip(steps, splits, strict=False) if isinstance(step, Put)), None)
+        for condition, [name] in zip(txn.compare, splits[len(steps) :], strict=True):
+            conditions[name].append(condition)
+        for step, spans in zip(steps, splits, strict=False):
+            for name, span in spans.items():
+                operations[name].append(step if isinstance(step, Put) else replace(step, key=span.key, end=span.end or None, prefix=None))
+        stores = await self._shards.open({*conditions, *operations})
+        parts = {store: Txn(conditions[name], operations[name]) for name, store in stores.items()}
+        result = await transact(parts, home=stores[home] if home else None) if len(parts) > 1 else await _run_in_one_shard(parts)
+        if not result or len(result.reads) < len(parts):
+            return KeyspaceTxnResult(result.succeeded, None, result.pending)
+        queries = [(step, spans) for step, spans in zip(steps, splits, strict=False) if isinstance(step, Range)]
+        return KeyspaceTxnResult(True, [merge_results(query, {name: result.reads[name].pop(0) for name in spans}) for query, spans in queries], result.pending)
+
+    async def watch(
+        self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, cursor: str | None = None, previous: bool = False
+    ) -> KeyspaceWatch:
+        """Returns every change from now, or from the `cursor` of a range or watch of the same keys. It includes routes that are added later."""
+        if not (span := select_span(key, end, prefix)).key:
+            raise ValueError('pass a key that is not empty, or prefix="" for all keys')
+        return await KeyspaceWatch(self._shards, span, previous)._start(None if cursor is None else parse_cursor(cursor.strip()))
+
+    async def _read_first_page(self, query: Range, level: str) -> Pages:
+        [spans] = await self._shards.split([_span(query)])
+        stores, context = await self._shards.open(spans), self._shards.context
+        queries = {stores[name]: replace(query, key=span.key, end=span.end or None, prefix=None) for name, span in spans.items()}
+        return Pages(context, query, queries, level, await read_shards(context, queries, level))
+
+
+async def _run_in_one_shard(parts: dict[Store, Txn]) -> TransactionResult:
+    reads = {}
+    for store, part in parts.items():
+        if not (result := await store.txn(part.compare, part.success)):
+            return TransactionResult(store.name, {}, {}, [])
+        reads[store.name] = [read for read in result.results if isinstance(read, RangeResult)]
+    return TransactionResult(None, reads, {}, [])
+
+
+def _check_operations(operations: Sequence[Operation]) -> list[Range | Put | Delete]:
+    """The rules for parts also apply within one shard. Otherwise a program would work or fail depending on its keys' hashes."""
+    steps: list[Range | Put | Delete] = []
+    for step in operations:
+        is_after_write = bool(steps) and not isinstance(steps[-1], Range)
+        if isinstance(step, Txn) or (step.revision or is_after_write if isinstance(step, Range) else step.previous):
+            raise ValueError("a keyspace's transaction has reads and then writes, without nesting, `revision` or `previous`; use `shard(key).txn` for those")
+        if isinstance(step, Range) and step.limit < 0:
+            raise ValueError(f"limit is {step.limit}, but must be at least 0")
+        steps.append(step)
+    return steps
+
+
+def _span(step: Range | Put | Delete) -> Span:
+    return select_span(step.key, None, None) if isinstance(step, Put) else select_span(step.key, step.end, step.prefix)
+
+
+def _condition_span(condition: Compare) -> Span:
+    if condition.message.get("range_end") or condition.message.get("rangeEnd"):
+        raise ValueError("a condition of a keyspace's transaction must name a single key")
+    return Span(a2b_base64(condition.message["key"]), b"")

@@ -1,0 +1,143 @@
+"""`KeyspaceWatch` merges the watches of a keyspace's shards. Each has its own thread or task, so one shard's outage delays no other."""
+
+import contextlib
+import math
+import os
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Self
+
+from .errors import NamespaceReplaced, NotFound, Unavailable
+from .messages import Span, encode_range
+from .parallel import in_parallel
+from .routes import Position, format_cursor
+from .runtime import Signal, now
+from .shards import Shards
+from .status import Code
+from .streams import Event, Stream, Watch
+
+# How often a watch that reaches beyond one route looks for new routes.
+_ROUTE_CHECK_SECONDS = 5.0
+_CLOSE_CHECK_SECONDS = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class ShardEvent(Event):
+    """A change of a keyspace's key. Its revision is that of the namespace `shard`."""
+
+    shard: str
+
+
+@dataclass(slots=True)
+class _Source:
+    watch: Watch
+    # The shard is not read until the reader has taken this event, which bounds the memory.
+    last_event: ShardEvent | None
+    taken: Signal
+
+
+class KeyspaceWatch(Stream[ShardEvent]):
+    """A stream of each change once, in order within each shard. After an error, resume from `cursor` with a new watch."""
+
+    def __init__(self, shards: Shards, span: Span, previous: bool) -> None:
+        super().__init__()
+        self._shards, self._context, self._span, self._previous, self._pid = shards, shards.context, span, previous, os.getpid()
+        self._sources: dict[str, _Source] = {}
+        self._positions: dict[str, Position] = {}
+        self._error: Exception | None = None
+        self._arrived, self._stopped = Signal(self._context.runtime), Signal(self._context.runtime)
+
+    @property
+    def cursor(self) -> str:
+        """The position after the last event that was returned, for a watch of the same keys in any language."""
+        return format_cursor(self._positions.copy())
+
+    async def next(self, timeout: float = math.inf) -> ShardEvent:
+        if self._pid != os.getpid():
+            raise RuntimeError("the watch belongs to the parent process; start another from its `cursor`")
+        event = await super().next(timeout)
+        source, (revision, count) = self._sources[event.shard], self._positions[event.shard]
+        if event is source.last_event:
+            self._positions[event.shard] = Position(event.revision + 1)
+            source.taken.set()
+        else:
+            self._positions[event.shard] = Position(event.revision, count + 1 if event.revision == revision else 1)
+        return event
+
+    async def _start(self, cursor: dict[str, Position] | None) -> Self:
+        if cursor and cursor.keys() - self._shards.routes.shards and (missing := cursor.keys() - (await self._shards.refresh()).shards):
+            raise NamespaceReplaced(f"the cursor's shard {min(missing)!r} is not in the keyspace; read the keys again", Code.NOT_FOUND, "NAMESPACE_REPLACED")
+        [spans] = await self._shards.split([self._span])
+        self._positions = {name: position for name, position in (cursor or {}).items() if name in spans}
+        try:
+            await self._add_shards(spans, 0 if cursor is None else 1)
+        except BaseException:
+            self._disconnect()
+            raise
+        if not spans or not self._shards.routes.covers(self._span):
+            self._context.runtime.spawn(self._repeat(self._check_routes))
+        return self
+
+    async def _add_shards(self, spans: dict[str, Span], default_revision: int) -> None:
+        stores = await self._shards.open(spans.keys() - self._sources.keys())
+
+        async def add(name: str) -> None:
+            revision, count = self._positions.get(name, Position(default_revision))
+            selection = {**encode_range(*spans[name], None), "prev_kv": self._previous}
+            watch = await Watch(stores[name]._router, stores[name]._tokens, selection, revision)._connect()
+            self._positions[name], self._sources[name] = Position(watch._next_revision, count), _Source(watch, None, Signal(self._context.runtime))
+            self._context.runtime.spawn(self._repeat(partial(self._forward, name)))
+
+        await in_parallel(self._context, add, stores)
+
+    async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
+        try:
+            while not self._stopped.is_set:
+                self._context.require_open()
+                await step()
+        except Exception as error:
+            self._error = self._error or error
+        finally:
+            self._disconnect()
+
+    async def _check_routes(self) -> None:
+        if not await self._stopped.wait(_ROUTE_CHECK_SECONDS):
+            with contextlib.suppress(Unavailable):
+                spans = (await self._shards.refresh()).split(self._span)
+                # A route is listed before its shards are.
+                with contextlib.suppress(NotFound):
+                    await self._add_shards(spans, 1)
+
+    async def _forward(self, name: str) -> None:
+        source = self._sources[name]
+        if source.last_event and not await source.taken.wait(_CLOSE_CHECK_SECONDS):
+            return
+        watch, position = source.watch, self._positions[name]
+        await watch._advance(math.inf)
+        events = [
+            ShardEvent(event.key, event.value, event.revision, event.version, event.lease, event.previous, name)
+            for index, event in enumerate(watch._items)
+            if (event.revision, index) >= position
+        ]
+        watch._items.clear()
+        if events:
+            source.last_event, source.taken = events[-1], Signal(self._context.runtime)
+            self._items.extend(events)
+            self._arrived.set()
+        else:
+            self._positions[name] = max(position, Position(watch._next_revision))
+
+    async def _advance(self, deadline: float) -> None:
+        self._arrived = Signal(self._context.runtime)
+        self._context.require_open()
+        if self._error:
+            raise self._error
+        if not self._items and not self._is_closed:
+            await self._arrived.wait(min(deadline - now(), _CLOSE_CHECK_SECONDS))
+
+    def _disconnect(self) -> None:
+        self._stopped.set()
+        self._arrived.set()
+        for source in self._sources.copy().values():
+            source.watch._disconnect()

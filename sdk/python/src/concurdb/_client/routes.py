@@ -1,0 +1,66 @@
+"""`RouteMap` assigns a keyspace's keys to its shards. `tests/sdk/routing.json` has the vectors that all clients share."""
+
+import re
+import zlib
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from .messages import UNBOUNDED, Span, prefix_end
+
+
+class RouteMap:
+    def __init__(self, routes: Mapping[bytes, Sequence[str]]) -> None:
+        self._routes = routes
+        self.shards = {shard for shards in routes.values() for shard in shards}
+
+    def split(self, span: Span) -> dict[str, Span]:
+        """Returns the shards that may have keys of the span. Each gets only bounds within its own route."""
+        spans = {}
+        for prefix, shards in self._routes.items():
+            if clipped := _clip(span, prefix):
+                hashed = _common_tag(clipped) if span.end else _tag(span.key) or span.key
+                spans.update(dict.fromkeys(shards if span.end and not hashed else [shards[zlib.crc32(hashed) % len(shards)]], clipped))
+        return spans
+
+    def covers(self, span: Span) -> bool:
+        """Whether the span is within one route, so that no new route can matter."""
+        return any(_clip(span, prefix) == span for prefix in self._routes)
+
+
+class Position(NamedTuple):
+    """The next revision that a watch needs from a shard, and how many of its events have been delivered."""
+
+    revision: int
+    delivered_count: int = 0
+
+
+def format_cursor(positions: Mapping[str, Position]) -> str:
+    return ",".join(f"{shard}={revision}" + (f"+{count}" if count else "") for shard, (revision, count) in sorted(positions.items()))
+
+
+def parse_cursor(text: str) -> dict[str, Position]:
+    positions: dict[str, Position] = {}
+    for entry in text.split(",") if text else ():
+        if not (match := re.fullmatch(r"([^=]+)=([1-9][0-9]{0,17})(?:\+([0-9]{1,9}))?", entry)) or match[1] in positions:
+            raise ValueError("the cursor is damaged; pass it on unmodified")
+        positions[match[1]] = Position(int(match[2]), int(match[3] or 0))
+    return positions
+
+
+def _clip(span: Span, prefix: bytes) -> Span | None:
+    if not span.end:
+        return span if span.key.startswith(prefix) else None
+    key, end = max(span.key, prefix, b"\0"), min({span.end, prefix_end(prefix)} - {UNBOUNDED}, default=UNBOUNDED)
+    return Span(key, end) if end == UNBOUNDED or key < end else None
+
+
+def _tag(key: bytes) -> bytes:
+    tag, brace, _ = key.partition(b"{")[2].partition(b"}")
+    return tag if brace else b""
+
+
+def _common_tag(span: Span) -> bytes:
+    """The tag that all keys of a range have, if any."""
+    if not (tag := _tag(span.key)) or span.end == UNBOUNDED:
+        return b""
+    return tag if span.end <= prefix_end(span.key[: span.key.index(b"{") + len(tag) + 2]) else b""

@@ -1,0 +1,137 @@
+import itertools
+import json
+import os
+
+import concurdb
+import pytest
+from client_support import BINARY, ROOT, error_response, in_background, run
+from concurdb import Compare, Delete, Put, Range, Txn
+from concurdb._client.messages import Span
+from concurdb._client.routes import RouteMap
+
+from testkit import wait_for
+
+KEYS = sorted(f"{route}/{number}".encode() for route in ("eu", "us") for number in range(15))
+
+
+@pytest.fixture(scope="module")
+def writer(shared_node):
+    with concurdb.connect(shared_node.client, timeout=60, endpoints_only=True) as cluster:
+        keyspace = cluster.create_keyspace("players")
+        for prefix, shards in (("eu/", 3), ("us/", 2)):
+            cluster.add_route("players", prefix, shards=shards, replicas=1)
+        yield keyspace
+
+
+@pytest.fixture
+def players(writer, node, connect):
+    writer.delete_range(prefix="")
+    writer.txn(success=[Put(key, "old") for key in KEYS])
+    return connect(node.address).keyspace("players")
+
+
+def keys(items):
+    return [item.key for item in items]
+
+
+def test_routing_matches_the_shared_vectors():
+    def span(*texts):
+        return Span(*(text.encode("latin-1") for text in texts))
+
+    vectors = json.loads((ROOT / "tests/sdk/routing.json").read_text())
+    routes = RouteMap({prefix.encode("latin-1"): shards for prefix, shards in vectors["routes"].items()})
+    for whole, *rows in vectors["cases"]:
+        assert routes.split(span(*whole)) == {shard: span(key, end) for shards, key, end in rows for shard in shards.split()}
+
+
+def test_ranges_are_ordered_and_limited(players):
+    for reverse, limit, atomic in itertools.product([False, True], [0, 7, 30], [False, True]):
+        result = players.range(prefix="", reverse=reverse, limit=limit, atomic=atomic)
+        assert (keys(result), result.count, result.more) == (sorted(KEYS, reverse=reverse)[: limit or None], 30, limit == 7)
+    for atomic in (False, True):
+        result = players.range(prefix="eu/", count_only=True, limit=1, atomic=atomic)
+        assert (result.items, result.count, result.more) == ([], 15, False)
+        assert not players.range(prefix="asia/", atomic=atomic)
+    assert players.delete("eu/9").count == 1 and players.delete_range("eu/8", "us/1") == 2
+    assert players.delete_range("eu/7", "us/10", per_shard=True) == 2
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_pages_keep_their_revisions_through_writes_and_errors(players, writer, node, reverse):
+    pages = players.pages(prefix="", page_keys=2, reverse=reverse)
+    items = next(pages)
+    writer.delete_range(prefix="")
+    node.on_request = lambda request: error_response(403, 7, "etcdserver: permission denied")
+    with pytest.raises(concurdb.PermissionDenied):
+        next(pages)
+    node.reset()
+    while page := next(pages, None):
+        items += page
+    assert keys(items) == sorted(KEYS, reverse=reverse)
+    with players.watch(prefix="", cursor=pages.cursor, previous=True) as events:
+        assert sorted(next(events).previous.key for _ in KEYS) == KEYS
+
+
+def test_one_tag_needs_one_request(players, node):
+    result = players.txn([Compare.version("eu/{a}1", "==", 0)], [Range(prefix="eu/{a}"), Put("eu/{a}1", ""), Put("eu/{a}2", "")])
+    assert result and result.reads[0].count == 0 and players.range(prefix="eu/{a}").count == 2
+    assert len(node.times(b"/v3/kv/")) == 2 and len(node.times(b"admin/locate")) == 1
+
+
+def test_transaction_merges_reads_and_attaches_a_lease(players):
+    assert not players.txn([Compare.value("us/1", "==", "other")], [Delete("eu/1")])
+    for leased, other in itertools.permutations(["eu/x", "us/x"]):
+        with players.shard(leased).lease(60) as lease:
+            result = players.txn(success=[Range("eu/1"), Range("eu/9", "us/1", limit=1), Put(leased, "", lease=lease.id), Put(other, "")])
+            assert list(map(keys, result.reads)) == [[b"eu/1"], [b"eu/9"]]
+        assert players.get(other) and not players.get(leased)
+
+
+def test_invalid_calls_send_no_key(players, node, connect):
+    for steps in ([Put("eu/1", ""), Range("eu/1")], [Txn()], [Range("eu/1", revision=1)], [Delete("eu/1", previous=True)], [Range("eu/1", limit=-1)]):
+        with pytest.raises(ValueError):
+            players.txn(success=steps)
+    with pytest.raises(concurdb.Rejected, match="no route"):
+        players.txn(success=[Put("eu/1", ""), Put("asia/1", "")])
+    for cursor, error in (("a=0", ValueError), ("a=1,a=2", ValueError), ("other.000=1", concurdb.NamespaceReplaced)):
+        with pytest.raises(error, match="cursor"):
+            players.watch(prefix="", cursor=cursor)
+    with pytest.raises(concurdb.NotFound):
+        connect(node.address).keyspace("missing")
+    assert len(node.requests) == len(node.times(b"keyspace/locate"))
+
+
+def test_idle_cursor_advances_and_a_compacted_one_fails(players, writer):
+    with players.watch(prefix="eu/idle") as events:
+        first, shard, revision = events.cursor, writer.shard("eu/1"), [writer.put("eu/1", "").revision for _ in range(3)][-1]
+        shard.compact(revision)
+        wait_for("progress", lambda: f"{shard.name}={revision + 1}" in events.cursor)
+        join = in_background(next, events, None)
+    assert join() is None
+    with pytest.raises(concurdb.Compacted):
+        next(players.watch(prefix="eu/idle", cursor=first))
+
+
+@pytest.fixture(scope="module")
+def copied(shared_node):
+    with concurdb.connect(shared_node.client, timeout=60) as cluster:
+        for name in ("copied", "copy"):
+            cluster.create_keyspace(name)
+            cluster.add_route(name, "", shards=2, replicas=1)
+        run(BINARY, "keyspace", "copy", "copied", "copy", "--finish", "--endpoints", shared_node.client, "--timeout", "60")
+        yield cluster.keyspace("copied")
+
+
+def test_copied_keyspace_is_read_only(copied):
+    with pytest.raises(concurdb.ReadOnly):
+        copied.put("k", "")
+    with pytest.raises(concurdb.ReadOnly):
+        copied.delete_range(prefix="")
+    assert copied.range(prefix="", atomic=True).count == 0
+
+
+def test_go_keyspaces(writer, copied, node):
+    writer.delete_range(prefix="")
+    environment = {**os.environ, "CGO_ENABLED": "0", "CONCUR_TEST_KEYSPACE": node.address}
+    run("go", "test", "-count=1", "-run=KeyspaceOnARealCluster", cwd=ROOT / "sdk/go", env=environment)
+    assert writer.get("eu/go")
