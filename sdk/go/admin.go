@@ -44,11 +44,11 @@ func (c *Cluster) Wait(ctx context.Context, operation *adminpb.Operation) error 
 // memberCalls are served only by the members of the request's namespace.
 var memberCalls = []string{
 	"ListMembers", "AddMember", "RemoveMember", "PromoteMember", "RebuildMember", "SetMemberAddresses", "SetMemberWeight",
-	"TransferLeadership", "SwitchStrategy", "SetQuorums", "Erase", "Scrub", "ConvertRootPassword", "CutBackup",
+	"TransferLeadership", "SwitchStrategy", "SetQuorums", "Erase", "Scrub", "ConvertRootPassword", "CutBackup", "ExportUsers", "HashPassword",
 }
 
 // idempotentPrefixes begin the names of the calls that may be repeated after an unknown outcome.
-var idempotentPrefixes = []string{"Get", "List", "Locate", "Login", "Status", "CreateNamespace"}
+var idempotentPrefixes = []string{"Get", "List", "Locate", "Login", "Status", "CreateNamespace", "CreateKeyspace", "AddRoute"}
 
 // An adminRouter is the connection under an administration client.
 type adminRouter struct {
@@ -142,7 +142,7 @@ func (r *adminRouter) send(ctx context.Context, connection *grpc.ClientConn, nam
 		err := connection.Invoke(ctx, method, request, reply, append(own, options...)...)
 		return withRejection(err, trailer)
 	}
-	if method == adminpb.Admin_Locate_FullMethodName || method == adminpb.Admin_Login_FullMethodName {
+	if strings.HasPrefix(method, adminpb.Admin_Locate_FullMethodName) || method == adminpb.Admin_Login_FullMethodName {
 		return invoke(ctx)
 	}
 	for isRetry := false; ; isRetry = true {

@@ -2,7 +2,7 @@
 //
 // [Connect] returns a [Cluster], which administers the cluster and opens its namespaces. A namespace is an ordinary
 // [clientv3.Client] that follows the namespace from node to node. [WithLevel] selects a read level, and
-// [IsOutcomeUnknown] tells whether a failed write may have been applied. [Transact] spans namespaces.
+// [IsOutcomeUnknown] tells whether a failed write may have been applied. [Transact] spans namespaces, and a [Keyspace] spreads keys over them.
 package concur
 
 import (
@@ -118,7 +118,9 @@ func (c *Cluster) connectAny(ctx context.Context, endpoints []string) (string, *
 		if connection.GetState() == connectivity.Ready {
 			return endpoint, connection, nil
 		}
-		c.recordFailure(endpoint)
+		if ctx.Err() != context.Canceled {
+			c.recordFailure(endpoint)
+		}
 		cause = status.Convert(err).Message()
 	}
 	message := fmt.Sprintf("concur: cannot connect to any of %v: %s", endpoints, cause)
@@ -140,6 +142,14 @@ func (c *Cluster) connection(endpoint string) (*grpc.ClientConn, error) {
 		c.connections[endpoint] = connection
 	}
 	return c.connections[endpoint], nil
+}
+
+// knownEndpoints returns the configured endpoints, and then the other nodes that have been used, which may outlive them.
+func (c *Cluster) knownEndpoints() []string {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	isConfigured := func(endpoint string) bool { return slices.Contains(c.config.Endpoints, endpoint) }
+	return slices.Concat(c.config.Endpoints, slices.DeleteFunc(slices.Collect(maps.Keys(c.connections)), isConfigured))
 }
 
 func (c *Cluster) recordFailure(endpoint string) {

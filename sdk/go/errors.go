@@ -52,6 +52,12 @@ func IsOutcomeUnknown(err error) bool {
 	return err != nil && rejectionOf(err) == nil
 }
 
+// IsReadOnly reports whether a shard has refused a write because `concur keyspace copy` has moved its keys away, or is still filling it.
+func IsReadOnly(err error) bool {
+	rejection := rejectionOf(err)
+	return rejection != nil && strings.Contains(rejection.Error(), "the shard is read-only")
+}
+
 // withRejection converts err to a RejectionError if the server has marked it. A code alone proves nothing.
 func withRejection(err error, trailer metadata.MD) error {
 	if err == nil || len(trailer["concur-not-applied"]) == 0 {
@@ -75,6 +81,14 @@ func asRejection(err error) error {
 		return err
 	}
 	return &RejectionError{status: status.Convert(err)}
+}
+
+// withStatus restores the gRPC code of an error that clientv3 has replaced.
+func withStatus(err error) error {
+	if known, ok := err.(rpctypes.EtcdError); ok {
+		return status.Error(known.Code(), known.Error())
+	}
+	return err
 }
 
 func replacedError(name string) error {

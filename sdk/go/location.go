@@ -1,7 +1,9 @@
 package concur
 
 import (
+	"cmp"
 	"context"
+	"math"
 	"slices"
 	"strings"
 
@@ -52,6 +54,39 @@ func (c *Cluster) locate(ctx context.Context, name string, id uint64, endpoints 
 		return nil, absence
 	}
 	return nil, failure
+}
+
+// locateKeyspace asks the known nodes in turn, without credentials, until one knows the keyspace.
+func (c *Cluster) locateKeyspace(ctx context.Context, name string) (routeMap, error) {
+	var failure, refusal error
+	for _, endpoint := range c.healthyFirst(c.knownEndpoints()) {
+		connection, err := c.connection(endpoint)
+		if err != nil {
+			return nil, err
+		}
+		callContext, cancel := context.WithTimeout(metadata.NewOutgoingContext(ctx, metadata.MD{}), nodeTimeout)
+		request := &adminpb.LocateKeyspaceRequest{Keyspace: name}
+		response, err := adminpb.NewAdminClient(connection).LocateKeyspace(callContext, request, grpc.MaxCallRecvMsgSize(math.MaxInt32))
+		cancel()
+		switch status.Code(err) {
+		case codes.OK:
+			routes := routeMap{}
+			for _, route := range response.Routes {
+				for _, shard := range route.Shards {
+					routes[string(route.Prefix)] = append(routes[string(route.Prefix)], shard.Namespace)
+				}
+			}
+			return routes, nil
+		case codes.NotFound, codes.InvalidArgument:
+			refusal = err
+		case codes.Unimplemented:
+			refusal = cmp.Or(refusal, status.Errorf(codes.Unimplemented, "concur: %s has no keyspaces; upgrade it", endpoint))
+		default:
+			c.recordFailure(endpoint)
+			failure = status.Errorf(codes.Unavailable, "concur: cannot locate keyspace %q: %s: %s", name, endpoint, status.Convert(err).Message())
+		}
+	}
+	return nil, cmp.Or(refusal, failure)
 }
 
 func requestLocation(ctx context.Context, connection *grpc.ClientConn, name string, header *metadata.MD) (*adminpb.LocateResponse, error) {

@@ -21,9 +21,13 @@ import (
 func (c *Cluster) Namespace(ctx context.Context, name string) (*clientv3.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.config.DialTimeout)
 	defer cancel()
+	return c.awaitNamespace(ctx, name, false)
+}
+
+func (c *Cluster) awaitNamespace(ctx context.Context, name string, isShard bool) (*clientv3.Client, error) {
 	retry := retryState{cluster: c, isIdempotent: true}
 	for {
-		client, err := c.openNamespace(ctx, name)
+		client, err := c.openNamespace(ctx, name, isShard)
 		if err == nil || !retry.awaitRetry(ctx, err) {
 			return client, clientv3.ContextError(ctx, err)
 		}
@@ -35,6 +39,8 @@ type namespaceRouter struct {
 	cluster *Cluster
 	name    string
 	id      string
+	// isShard means that the calls use a [sharedTransport].
+	isShard bool
 	// client is nil while clientv3.New logs in, and loginError is the unconverted error of that login.
 	client     atomic.Pointer[clientv3.Client]
 	loginError atomic.Pointer[error]
@@ -59,12 +65,12 @@ type lookup struct {
 	err  error
 }
 
-func (c *Cluster) openNamespace(ctx context.Context, name string) (*clientv3.Client, error) {
-	found, err := c.locate(ctx, name, 0, c.config.Endpoints)
+func (c *Cluster) openNamespace(ctx context.Context, name string, isShard bool) (*clientv3.Client, error) {
+	found, err := c.locate(ctx, name, 0, c.knownEndpoints())
 	if err != nil {
 		return nil, err
 	}
-	r := &namespaceRouter{cluster: c, name: found.name, id: strconv.FormatUint(found.id, 10), wake: make(chan struct{}, 1)}
+	r := &namespaceRouter{cluster: c, name: found.name, id: strconv.FormatUint(found.id, 10), isShard: isShard, wake: make(chan struct{}, 1)}
 	r.nextLookup = &lookup{done: make(chan struct{})}
 
 	lifetime, cancel := context.WithCancel(context.WithValue(c.dialer.Ctx(), routerKey{}, r))
@@ -73,6 +79,11 @@ func (c *Cluster) openNamespace(ctx context.Context, name string) (*clientv3.Cli
 	// Chained interceptors run inside clientv3's own, so they see each attempt and each login.
 	config.DialOptions = append(slices.Clip(config.DialOptions),
 		grpc.WithChainUnaryInterceptor(r.interceptCall), grpc.WithChainStreamInterceptor(r.interceptStream), grpc.WithIdleTimeout(0))
+	if isShard {
+		shared := &sharedTransport{router: r, firstVoters: found.voters}
+		shared.token.Store(new(config.Token))
+		config.DialOptions = append(config.DialOptions, grpc.WithChainUnaryInterceptor(shared.interceptCall), grpc.WithChainStreamInterceptor(shared.interceptStream))
+	}
 	detach := context.AfterFunc(ctx, cancel)
 	client, err := clientv3.New(config)
 	if !detach() && err == nil {
@@ -86,8 +97,10 @@ func (c *Cluster) openNamespace(ctx context.Context, name string) (*clientv3.Cli
 		}
 		return nil, err
 	}
-	// SetEndpoints would race with a connection that leaves the idle state, so it leaves now and never returns.
-	client.ActiveConnection().Connect()
+	// SetEndpoints would race with a connection that leaves the idle state, so it leaves now and never returns. A shard's never leaves.
+	if !isShard {
+		client.ActiveConnection().Connect()
+	}
 	client.Watcher = &orderedWatcher{Watcher: client.Watcher, closed: make(chan struct{})}
 	r.client.Store(client)
 	r.setPreferred(found.preferred)
@@ -116,7 +129,7 @@ func (r *namespaceRouter) follow(current *location) {
 		case <-client.Ctx().Done():
 			return
 		case <-ticks:
-			if time.Since(locatedAt) < config.AutoSyncInterval && client.ActiveConnection().GetState() == connectivity.Ready {
+			if time.Since(locatedAt) < config.AutoSyncInterval && (r.isShard || client.ActiveConnection().GetState() == connectivity.Ready) {
 				continue
 			}
 		case <-r.wake:
@@ -157,11 +170,13 @@ func (r *namespaceRouter) requestLookup() *lookup {
 
 func (r *namespaceRouter) setPreferred(endpoint string) {
 	var connection *grpc.ClientConn
-	if endpoint != "" {
-		// After an error, the voters serve all reads.
+	// After an error, the voters serve all reads.
+	if endpoint != "" && r.isShard {
+		connection, _ = r.cluster.connection(endpoint)
+	} else if endpoint != "" {
 		connection, _ = r.client.Load().Dial(endpoint)
 	}
-	if former := r.preferred.Swap(connection); former != nil {
+	if former := r.preferred.Swap(connection); former != nil && !r.isShard {
 		former.Close()
 	}
 }

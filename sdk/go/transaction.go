@@ -62,7 +62,7 @@ func Transact(ctx context.Context, parts ...Part) (*TransactionResult, error) {
 	}
 	c := &coordinator{age: &txnpb.Age{StartedMs: uint64(max(time.Now().UnixMilli(), 1)), Nonce: rand.Uint64()}, isReadOnly: true}
 	for _, part := range parts {
-		p, err := newPartState(ctx, part)
+		p, err := newPartState(part)
 		if err != nil {
 			return nil, err
 		}
@@ -84,11 +84,15 @@ func isTransactionStep(method string) bool {
 // routerKey finds a namespace's router in its client's context.
 type routerKey struct{}
 
-func newPartState(ctx context.Context, part Part) (*partState, error) {
-	p := &partState{Part: part}
-	if part.Store != nil {
-		p.router, _ = part.Store.Ctx().Value(routerKey{}).(*namespaceRouter)
+func routerOf(client *clientv3.Client) (router *namespaceRouter) {
+	if client != nil {
+		router, _ = client.Ctx().Value(routerKey{}).(*namespaceRouter)
 	}
+	return router
+}
+
+func newPartState(part Part) (*partState, error) {
+	p := &partState{Part: part, router: routerOf(part.Store)}
 	if p.router == nil {
 		return nil, rejectf(codes.InvalidArgument, "concur: a part's Store must come from Cluster.Namespace")
 	}
@@ -100,18 +104,25 @@ func newPartState(ctx context.Context, part Part) (*partState, error) {
 			return nil, rejectf(codes.InvalidArgument, "concur: a part may only have OpGet, OpPut and OpDelete; check %q", p.router.name)
 		}
 	}
-	_, err := clientv3.NewKVFromKVClient(requestRecorder{part: p}, part.Store).Txn(ctx).If(part.If...).Then(part.Then...).Commit()
-	return p, err
+	p.request, p.options = recordRequest(part)
+	return p, nil
 }
 
-// A requestRecorder obtains a part's message and its client's call options, which clientv3 does not export.
+// recordRequest obtains a part's message and its client's call options, which clientv3 does not export.
+func recordRequest(part Part) (*pb.TxnRequest, []grpc.CallOption) {
+	var recorder requestRecorder
+	clientv3.NewKVFromKVClient(&recorder, part.Store).Txn(context.Background()).If(part.If...).Then(part.Then...).Commit()
+	return recorder.request, recorder.options
+}
+
 type requestRecorder struct {
 	pb.KVClient
-	part *partState
+	request *pb.TxnRequest
+	options []grpc.CallOption
 }
 
-func (r requestRecorder) Txn(_ context.Context, request *pb.TxnRequest, options ...grpc.CallOption) (*pb.TxnResponse, error) {
-	r.part.request, r.part.options = request, slices.Clip(options)
+func (r *requestRecorder) Txn(_ context.Context, request *pb.TxnRequest, options ...grpc.CallOption) (*pb.TxnResponse, error) {
+	r.request, r.options = request, slices.Clip(options)
 	return nil, nil
 }
 

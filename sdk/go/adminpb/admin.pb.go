@@ -1788,6 +1788,7 @@ type Cluster struct {
 	// The pending change of the directory's own members.
 	DirectoryChange *string       `protobuf:"bytes,9,opt,name=directory_change,json=directoryChange,proto3,oneof" json:"directory_change,omitempty"`
 	Successions     []*Succession `protobuf:"bytes,10,rep,name=successions,proto3" json:"successions,omitempty"`
+	Keyspaces       []*Keyspace   `protobuf:"bytes,11,rep,name=keyspaces,proto3" json:"keyspaces,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1888,6 +1889,13 @@ func (x *Cluster) GetDirectoryChange() string {
 func (x *Cluster) GetSuccessions() []*Succession {
 	if x != nil {
 		return x.Successions
+	}
+	return nil
+}
+
+func (x *Cluster) GetKeyspaces() []*Keyspace {
+	if x != nil {
+		return x.Keyspaces
 	}
 	return nil
 }
@@ -3123,8 +3131,10 @@ type Namespace struct {
 	TxnScope   *string `protobuf:"bytes,40,opt,name=txn_scope,json=txnScope,proto3,oneof" json:"txn_scope,omitempty"`
 	// Whether it is still joining that scope, or leaving its last one.
 	IsTxnScopePending bool `protobuf:"varint,41,opt,name=is_txn_scope_pending,json=isTxnScopePending,proto3" json:"is_txn_scope_pending,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The keyspace of which it is a shard.
+	Keyspace      *string `protobuf:"bytes,42,opt,name=keyspace,proto3,oneof" json:"keyspace,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Namespace) Reset() {
@@ -3372,6 +3382,13 @@ func (x *Namespace) GetIsTxnScopePending() bool {
 		return x.IsTxnScopePending
 	}
 	return false
+}
+
+func (x *Namespace) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
 }
 
 // A list for which being empty differs from being absent.
@@ -7422,6 +7439,394 @@ func (*RemoveOperatorResponse) Descriptor() ([]byte, []int) {
 	return file_concur_admin_proto_rawDescGZIP(), []int{89}
 }
 
+type ExportUsersRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExportUsersRequest) Reset() {
+	*x = ExportUsersRequest{}
+	mi := &file_concur_admin_proto_msgTypes[90]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExportUsersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExportUsersRequest) ProtoMessage() {}
+
+func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[90]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
+func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{90}
+}
+
+func (x *ExportUsersRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+type ExportUsersResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	AuthEnabled   bool                   `protobuf:"varint,1,opt,name=auth_enabled,json=authEnabled,proto3" json:"auth_enabled,omitempty"`
+	Users         []*StoreUser           `protobuf:"bytes,2,rep,name=users,proto3" json:"users,omitempty"`
+	Roles         []*StoreRole           `protobuf:"bytes,3,rep,name=roles,proto3" json:"roles,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExportUsersResponse) Reset() {
+	*x = ExportUsersResponse{}
+	mi := &file_concur_admin_proto_msgTypes[91]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExportUsersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExportUsersResponse) ProtoMessage() {}
+
+func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[91]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExportUsersResponse.ProtoReflect.Descriptor instead.
+func (*ExportUsersResponse) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{91}
+}
+
+func (x *ExportUsersResponse) GetAuthEnabled() bool {
+	if x != nil {
+		return x.AuthEnabled
+	}
+	return false
+}
+
+func (x *ExportUsersResponse) GetUsers() []*StoreUser {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *ExportUsersResponse) GetRoles() []*StoreRole {
+	if x != nil {
+		return x.Roles
+	}
+	return nil
+}
+
+type StoreUser struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Name            string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	PasswordHash    []byte                 `protobuf:"bytes,2,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
+	CertificateOnly bool                   `protobuf:"varint,3,opt,name=certificate_only,json=certificateOnly,proto3" json:"certificate_only,omitempty"`
+	Roles           []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *StoreUser) Reset() {
+	*x = StoreUser{}
+	mi := &file_concur_admin_proto_msgTypes[92]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreUser) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreUser) ProtoMessage() {}
+
+func (x *StoreUser) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[92]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreUser.ProtoReflect.Descriptor instead.
+func (*StoreUser) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{92}
+}
+
+func (x *StoreUser) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *StoreUser) GetPasswordHash() []byte {
+	if x != nil {
+		return x.PasswordHash
+	}
+	return nil
+}
+
+func (x *StoreUser) GetCertificateOnly() bool {
+	if x != nil {
+		return x.CertificateOnly
+	}
+	return false
+}
+
+func (x *StoreUser) GetRoles() []string {
+	if x != nil {
+		return x.Roles
+	}
+	return nil
+}
+
+type StoreRole struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Permissions   []*KeyPermission       `protobuf:"bytes,2,rep,name=permissions,proto3" json:"permissions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreRole) Reset() {
+	*x = StoreRole{}
+	mi := &file_concur_admin_proto_msgTypes[93]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreRole) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreRole) ProtoMessage() {}
+
+func (x *StoreRole) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[93]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreRole.ProtoReflect.Descriptor instead.
+func (*StoreRole) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{93}
+}
+
+func (x *StoreRole) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *StoreRole) GetPermissions() []*KeyPermission {
+	if x != nil {
+		return x.Permissions
+	}
+	return nil
+}
+
+type KeyPermission struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	RangeEnd      []byte                 `protobuf:"bytes,2,opt,name=range_end,json=rangeEnd,proto3" json:"range_end,omitempty"`
+	Read          bool                   `protobuf:"varint,3,opt,name=read,proto3" json:"read,omitempty"`
+	Write         bool                   `protobuf:"varint,4,opt,name=write,proto3" json:"write,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyPermission) Reset() {
+	*x = KeyPermission{}
+	mi := &file_concur_admin_proto_msgTypes[94]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyPermission) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyPermission) ProtoMessage() {}
+
+func (x *KeyPermission) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[94]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyPermission.ProtoReflect.Descriptor instead.
+func (*KeyPermission) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{94}
+}
+
+func (x *KeyPermission) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *KeyPermission) GetRangeEnd() []byte {
+	if x != nil {
+		return x.RangeEnd
+	}
+	return nil
+}
+
+func (x *KeyPermission) GetRead() bool {
+	if x != nil {
+		return x.Read
+	}
+	return false
+}
+
+func (x *KeyPermission) GetWrite() bool {
+	if x != nil {
+		return x.Write
+	}
+	return false
+}
+
+type HashPasswordRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Password      string                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashPasswordRequest) Reset() {
+	*x = HashPasswordRequest{}
+	mi := &file_concur_admin_proto_msgTypes[95]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashPasswordRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashPasswordRequest) ProtoMessage() {}
+
+func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[95]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashPasswordRequest.ProtoReflect.Descriptor instead.
+func (*HashPasswordRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{95}
+}
+
+func (x *HashPasswordRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *HashPasswordRequest) GetPassword() string {
+	if x != nil {
+		return x.Password
+	}
+	return ""
+}
+
+type HashPasswordResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	PasswordHash  []byte                 `protobuf:"bytes,1,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashPasswordResponse) Reset() {
+	*x = HashPasswordResponse{}
+	mi := &file_concur_admin_proto_msgTypes[96]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashPasswordResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashPasswordResponse) ProtoMessage() {}
+
+func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[96]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashPasswordResponse.ProtoReflect.Descriptor instead.
+func (*HashPasswordResponse) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{96}
+}
+
+func (x *HashPasswordResponse) GetPasswordHash() []byte {
+	if x != nil {
+		return x.PasswordHash
+	}
+	return nil
+}
+
 type ConvertRootPasswordRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -7431,7 +7836,7 @@ type ConvertRootPasswordRequest struct {
 
 func (x *ConvertRootPasswordRequest) Reset() {
 	*x = ConvertRootPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[90]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7443,7 +7848,7 @@ func (x *ConvertRootPasswordRequest) String() string {
 func (*ConvertRootPasswordRequest) ProtoMessage() {}
 
 func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[90]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7456,7 +7861,7 @@ func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordRequest.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{90}
+	return file_concur_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ConvertRootPasswordRequest) GetNamespace() string {
@@ -7476,7 +7881,7 @@ type ConvertRootPasswordResponse struct {
 
 func (x *ConvertRootPasswordResponse) Reset() {
 	*x = ConvertRootPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[91]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7488,7 +7893,7 @@ func (x *ConvertRootPasswordResponse) String() string {
 func (*ConvertRootPasswordResponse) ProtoMessage() {}
 
 func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[91]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7501,12 +7906,776 @@ func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordResponse.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{91}
+	return file_concur_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ConvertRootPasswordResponse) GetConverted() bool {
 	if x != nil {
 		return x.Converted
+	}
+	return false
+}
+
+type LocateKeyspaceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Keyspace      string                 `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LocateKeyspaceRequest) Reset() {
+	*x = LocateKeyspaceRequest{}
+	mi := &file_concur_admin_proto_msgTypes[99]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LocateKeyspaceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LocateKeyspaceRequest) ProtoMessage() {}
+
+func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[99]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LocateKeyspaceRequest.ProtoReflect.Descriptor instead.
+func (*LocateKeyspaceRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{99}
+}
+
+func (x *LocateKeyspaceRequest) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+type LocateKeyspaceResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Keyspace string                 `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	// In key order. No prefix begins another.
+	Routes        []*RouteLocation `protobuf:"bytes,2,rep,name=routes,proto3" json:"routes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LocateKeyspaceResponse) Reset() {
+	*x = LocateKeyspaceResponse{}
+	mi := &file_concur_admin_proto_msgTypes[100]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LocateKeyspaceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LocateKeyspaceResponse) ProtoMessage() {}
+
+func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[100]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LocateKeyspaceResponse.ProtoReflect.Descriptor instead.
+func (*LocateKeyspaceResponse) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{100}
+}
+
+func (x *LocateKeyspaceResponse) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+func (x *LocateKeyspaceResponse) GetRoutes() []*RouteLocation {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
+// The index of a key's shard is the CRC-32 (IEEE) of its tag, or else of the whole key, modulo the number of shards. The tag is the bytes
+// between the first `{` and the next `}`, unless they are empty. A client must clip the bounds of a range to the prefix.
+type RouteLocation struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Prefix []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// By index. A shard that is being created or restored has only its name.
+	Shards        []*LocateResponse `protobuf:"bytes,2,rep,name=shards,proto3" json:"shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RouteLocation) Reset() {
+	*x = RouteLocation{}
+	mi := &file_concur_admin_proto_msgTypes[101]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RouteLocation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RouteLocation) ProtoMessage() {}
+
+func (x *RouteLocation) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[101]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RouteLocation.ProtoReflect.Descriptor instead.
+func (*RouteLocation) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{101}
+}
+
+func (x *RouteLocation) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *RouteLocation) GetShards() []*LocateResponse {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+type Keyspace struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Routes        []*Route               `protobuf:"bytes,2,rep,name=routes,proto3" json:"routes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Keyspace) Reset() {
+	*x = Keyspace{}
+	mi := &file_concur_admin_proto_msgTypes[102]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Keyspace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Keyspace) ProtoMessage() {}
+
+func (x *Keyspace) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[102]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Keyspace.ProtoReflect.Descriptor instead.
+func (*Keyspace) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{102}
+}
+
+func (x *Keyspace) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Keyspace) GetRoutes() []*Route {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
+type Route struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Prefix []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The namespaces, by index.
+	Shards       []string `protobuf:"bytes,2,rep,name=shards,proto3" json:"shards,omitempty"`
+	Jurisdiction *string  `protobuf:"bytes,3,opt,name=jurisdiction,proto3,oneof" json:"jurisdiction,omitempty"`
+	Regions      []string `protobuf:"bytes,4,rep,name=regions,proto3" json:"regions,omitempty"`
+	// The number of shards that have started, and have confirmed the route's present state.
+	ReadyCount    uint32 `protobuf:"varint,5,opt,name=ready_count,json=readyCount,proto3" json:"ready_count,omitempty"`
+	IsRemoving    bool   `protobuf:"varint,6,opt,name=is_removing,json=isRemoving,proto3" json:"is_removing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Route) Reset() {
+	*x = Route{}
+	mi := &file_concur_admin_proto_msgTypes[103]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Route) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Route) ProtoMessage() {}
+
+func (x *Route) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[103]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Route.ProtoReflect.Descriptor instead.
+func (*Route) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{103}
+}
+
+func (x *Route) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *Route) GetShards() []string {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *Route) GetJurisdiction() string {
+	if x != nil && x.Jurisdiction != nil {
+		return *x.Jurisdiction
+	}
+	return ""
+}
+
+func (x *Route) GetRegions() []string {
+	if x != nil {
+		return x.Regions
+	}
+	return nil
+}
+
+func (x *Route) GetReadyCount() uint32 {
+	if x != nil {
+		return x.ReadyCount
+	}
+	return 0
+}
+
+func (x *Route) GetIsRemoving() bool {
+	if x != nil {
+		return x.IsRemoving
+	}
+	return false
+}
+
+type KeyspaceResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Absent after its removal.
+	Keyspace *Keyspace `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	// Absent after a dry run.
+	Operation     *Operation `protobuf:"bytes,2,opt,name=operation,proto3" json:"operation,omitempty"`
+	Cluster       *Cluster   `protobuf:"bytes,3,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyspaceResponse) Reset() {
+	*x = KeyspaceResponse{}
+	mi := &file_concur_admin_proto_msgTypes[104]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyspaceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyspaceResponse) ProtoMessage() {}
+
+func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[104]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyspaceResponse.ProtoReflect.Descriptor instead.
+func (*KeyspaceResponse) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{104}
+}
+
+func (x *KeyspaceResponse) GetKeyspace() *Keyspace {
+	if x != nil {
+		return x.Keyspace
+	}
+	return nil
+}
+
+func (x *KeyspaceResponse) GetOperation() *Operation {
+	if x != nil {
+		return x.Operation
+	}
+	return nil
+}
+
+func (x *KeyspaceResponse) GetCluster() *Cluster {
+	if x != nil {
+		return x.Cluster
+	}
+	return nil
+}
+
+type CreateKeyspaceRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Up to 48 letters, digits, `-`, `_` and `.`.
+	Name           string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	DryRun         bool   `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	IncludeCluster bool   `protobuf:"varint,3,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *CreateKeyspaceRequest) Reset() {
+	*x = CreateKeyspaceRequest{}
+	mi := &file_concur_admin_proto_msgTypes[105]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateKeyspaceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateKeyspaceRequest) ProtoMessage() {}
+
+func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[105]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
+func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{105}
+}
+
+func (x *CreateKeyspaceRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CreateKeyspaceRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *CreateKeyspaceRequest) GetIncludeCluster() bool {
+	if x != nil {
+		return x.IncludeCluster
+	}
+	return false
+}
+
+type AddRouteRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Up to 256 bytes, without `{`.
+	Prefix []byte `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// From 1 to 256. The next fields apply to each shard, as in CreateNamespaceRequest.
+	Shards         uint32              `protobuf:"varint,3,opt,name=shards,proto3" json:"shards,omitempty"`
+	Strategy       string              `protobuf:"bytes,4,opt,name=strategy,proto3" json:"strategy,omitempty"`
+	Replicas       *uint32             `protobuf:"varint,5,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
+	Survive        *Namespace_Survival `protobuf:"varint,6,opt,name=survive,proto3,enum=concur.admin.v1.Namespace_Survival,oneof" json:"survive,omitempty"`
+	Jurisdiction   *string             `protobuf:"bytes,7,opt,name=jurisdiction,proto3,oneof" json:"jurisdiction,omitempty"`
+	Regions        []string            `protobuf:"bytes,8,rep,name=regions,proto3" json:"regions,omitempty"`
+	Settings       *Settings           `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
+	DryRun         bool                `protobuf:"varint,10,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	IncludeCluster bool                `protobuf:"varint,11,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *AddRouteRequest) Reset() {
+	*x = AddRouteRequest{}
+	mi := &file_concur_admin_proto_msgTypes[106]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddRouteRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddRouteRequest) ProtoMessage() {}
+
+func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[106]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddRouteRequest.ProtoReflect.Descriptor instead.
+func (*AddRouteRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{106}
+}
+
+func (x *AddRouteRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AddRouteRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *AddRouteRequest) GetShards() uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return 0
+}
+
+func (x *AddRouteRequest) GetStrategy() string {
+	if x != nil {
+		return x.Strategy
+	}
+	return ""
+}
+
+func (x *AddRouteRequest) GetReplicas() uint32 {
+	if x != nil && x.Replicas != nil {
+		return *x.Replicas
+	}
+	return 0
+}
+
+func (x *AddRouteRequest) GetSurvive() Namespace_Survival {
+	if x != nil && x.Survive != nil {
+		return *x.Survive
+	}
+	return Namespace_NODE
+}
+
+func (x *AddRouteRequest) GetJurisdiction() string {
+	if x != nil && x.Jurisdiction != nil {
+		return *x.Jurisdiction
+	}
+	return ""
+}
+
+func (x *AddRouteRequest) GetRegions() []string {
+	if x != nil {
+		return x.Regions
+	}
+	return nil
+}
+
+func (x *AddRouteRequest) GetSettings() *Settings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *AddRouteRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *AddRouteRequest) GetIncludeCluster() bool {
+	if x != nil {
+		return x.IncludeCluster
+	}
+	return false
+}
+
+type UpdateKeyspaceRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Absent for all routes.
+	Prefix []byte `protobuf:"bytes,2,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// Only its placement, rule, observers and settings may be set.
+	Update         *UpdateNamespaceRequest `protobuf:"bytes,3,opt,name=update,proto3" json:"update,omitempty"`
+	DryRun         bool                    `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	IncludeCluster bool                    `protobuf:"varint,5,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *UpdateKeyspaceRequest) Reset() {
+	*x = UpdateKeyspaceRequest{}
+	mi := &file_concur_admin_proto_msgTypes[107]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateKeyspaceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateKeyspaceRequest) ProtoMessage() {}
+
+func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[107]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateKeyspaceRequest.ProtoReflect.Descriptor instead.
+func (*UpdateKeyspaceRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{107}
+}
+
+func (x *UpdateKeyspaceRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *UpdateKeyspaceRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *UpdateKeyspaceRequest) GetUpdate() *UpdateNamespaceRequest {
+	if x != nil {
+		return x.Update
+	}
+	return nil
+}
+
+func (x *UpdateKeyspaceRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *UpdateKeyspaceRequest) GetIncludeCluster() bool {
+	if x != nil {
+		return x.IncludeCluster
+	}
+	return false
+}
+
+type RemoveRouteRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Required, even if it is empty.
+	Prefix []byte `protobuf:"bytes,2,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// Waits neither for unreachable nodes nor for transactions, which may then stay in doubt in other routes.
+	Force          bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
+	DryRun         bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	IncludeCluster bool `protobuf:"varint,5,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *RemoveRouteRequest) Reset() {
+	*x = RemoveRouteRequest{}
+	mi := &file_concur_admin_proto_msgTypes[108]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveRouteRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveRouteRequest) ProtoMessage() {}
+
+func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[108]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveRouteRequest.ProtoReflect.Descriptor instead.
+func (*RemoveRouteRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{108}
+}
+
+func (x *RemoveRouteRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RemoveRouteRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *RemoveRouteRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
+func (x *RemoveRouteRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *RemoveRouteRequest) GetIncludeCluster() bool {
+	if x != nil {
+		return x.IncludeCluster
+	}
+	return false
+}
+
+type RemoveKeyspaceRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Proceeds although some holders are unreachable.
+	Force          bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
+	DryRun         bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	IncludeCluster bool `protobuf:"varint,4,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *RemoveKeyspaceRequest) Reset() {
+	*x = RemoveKeyspaceRequest{}
+	mi := &file_concur_admin_proto_msgTypes[109]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveKeyspaceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveKeyspaceRequest) ProtoMessage() {}
+
+func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[109]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveKeyspaceRequest.ProtoReflect.Descriptor instead.
+func (*RemoveKeyspaceRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{109}
+}
+
+func (x *RemoveKeyspaceRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RemoveKeyspaceRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
+func (x *RemoveKeyspaceRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *RemoveKeyspaceRequest) GetIncludeCluster() bool {
+	if x != nil {
+		return x.IncludeCluster
 	}
 	return false
 }
@@ -7609,7 +8778,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x10COPIED_ROOT_HASH\x10\f\"\x13\n" +
 	"\x11GetClusterRequest\"+\n" +
 	"\x10BootstrapRequest\x12\x17\n" +
-	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"\x8f\x04\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"\xc8\x04\n" +
 	"\aCluster\x12#\n" +
 	"\rhas_directory\x18\x01 \x01(\bR\fhasDirectory\x12\x19\n" +
 	"\bis_stale\x18\x02 \x01(\bR\aisStale\x121\n" +
@@ -7623,7 +8792,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\rplanner_pause\x18\b \x01(\tH\x00R\fplannerPause\x88\x01\x01\x12.\n" +
 	"\x10directory_change\x18\t \x01(\tH\x01R\x0fdirectoryChange\x88\x01\x01\x12=\n" +
 	"\vsuccessions\x18\n" +
-	" \x03(\v2\x1b.concur.admin.v1.SuccessionR\vsuccessionsB\x10\n" +
+	" \x03(\v2\x1b.concur.admin.v1.SuccessionR\vsuccessions\x127\n" +
+	"\tkeyspaces\x18\v \x03(\v2\x19.concur.admin.v1.KeyspaceR\tkeyspacesB\x10\n" +
 	"\x0e_planner_pauseB\x13\n" +
 	"\x11_directory_change\"\xc5\x01\n" +
 	"\n" +
@@ -7745,7 +8915,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\fNodeResponse\x12)\n" +
 	"\x04node\x18\x01 \x01(\v2\x15.concur.admin.v1.NodeR\x04node\x128\n" +
 	"\toperation\x18\x02 \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\x122\n" +
-	"\acluster\x18\x03 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xc8\n" +
+	"\acluster\x18\x03 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xf6\n" +
 	"\n" +
 	"\tNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
@@ -7783,7 +8953,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vsource_node\x18\x1d \x01(\tH\x05R\n" +
 	"sourceNode\x88\x01\x01\x12 \n" +
 	"\ttxn_scope\x18( \x01(\tH\x06R\btxnScope\x88\x01\x01\x12/\n" +
-	"\x14is_txn_scope_pending\x18) \x01(\bR\x11isTxnScopePending\"Y\n" +
+	"\x14is_txn_scope_pending\x18) \x01(\bR\x11isTxnScopePending\x12\x1f\n" +
+	"\bkeyspace\x18* \x01(\tH\aR\bkeyspace\x88\x01\x01\"Y\n" +
 	"\x05State\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\f\n" +
 	"\bCREATING\x10\x01\x12\t\n" +
@@ -7805,7 +8976,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\v_withdrawalB\x0e\n" +
 	"\f_source_nodeB\f\n" +
 	"\n" +
-	"_txn_scope\" \n" +
+	"_txn_scopeB\v\n" +
+	"\t_keyspace\" \n" +
 	"\bNameList\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"\xec\x02\n" +
 	"\bSettings\x12$\n" +
@@ -8230,11 +9402,100 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x16UpdateOperatorResponse\"+\n" +
 	"\x15RemoveOperatorRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x18\n" +
-	"\x16RemoveOperatorResponse\":\n" +
+	"\x16RemoveOperatorResponse\"2\n" +
+	"\x12ExportUsersRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\"\x9c\x01\n" +
+	"\x13ExportUsersResponse\x12!\n" +
+	"\fauth_enabled\x18\x01 \x01(\bR\vauthEnabled\x120\n" +
+	"\x05users\x18\x02 \x03(\v2\x1a.concur.admin.v1.StoreUserR\x05users\x120\n" +
+	"\x05roles\x18\x03 \x03(\v2\x1a.concur.admin.v1.StoreRoleR\x05roles\"\x85\x01\n" +
+	"\tStoreUser\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
+	"\rpassword_hash\x18\x02 \x01(\fR\fpasswordHash\x12)\n" +
+	"\x10certificate_only\x18\x03 \x01(\bR\x0fcertificateOnly\x12\x14\n" +
+	"\x05roles\x18\x04 \x03(\tR\x05roles\"a\n" +
+	"\tStoreRole\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12@\n" +
+	"\vpermissions\x18\x02 \x03(\v2\x1e.concur.admin.v1.KeyPermissionR\vpermissions\"h\n" +
+	"\rKeyPermission\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
+	"\trange_end\x18\x02 \x01(\fR\brangeEnd\x12\x12\n" +
+	"\x04read\x18\x03 \x01(\bR\x04read\x12\x14\n" +
+	"\x05write\x18\x04 \x01(\bR\x05write\"O\n" +
+	"\x13HashPasswordRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1a\n" +
+	"\bpassword\x18\x02 \x01(\tR\bpassword\";\n" +
+	"\x14HashPasswordResponse\x12#\n" +
+	"\rpassword_hash\x18\x01 \x01(\fR\fpasswordHash\":\n" +
 	"\x1aConvertRootPasswordRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\";\n" +
 	"\x1bConvertRootPasswordResponse\x12\x1c\n" +
-	"\tconverted\x18\x01 \x01(\bR\tconverted*u\n" +
+	"\tconverted\x18\x01 \x01(\bR\tconverted\"3\n" +
+	"\x15LocateKeyspaceRequest\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"l\n" +
+	"\x16LocateKeyspaceResponse\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x126\n" +
+	"\x06routes\x18\x02 \x03(\v2\x1e.concur.admin.v1.RouteLocationR\x06routes\"`\n" +
+	"\rRouteLocation\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x127\n" +
+	"\x06shards\x18\x02 \x03(\v2\x1f.concur.admin.v1.LocateResponseR\x06shards\"N\n" +
+	"\bKeyspace\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
+	"\x06routes\x18\x02 \x03(\v2\x16.concur.admin.v1.RouteR\x06routes\"\xcd\x01\n" +
+	"\x05Route\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x16\n" +
+	"\x06shards\x18\x02 \x03(\tR\x06shards\x12'\n" +
+	"\fjurisdiction\x18\x03 \x01(\tH\x00R\fjurisdiction\x88\x01\x01\x12\x18\n" +
+	"\aregions\x18\x04 \x03(\tR\aregions\x12\x1f\n" +
+	"\vready_count\x18\x05 \x01(\rR\n" +
+	"readyCount\x12\x1f\n" +
+	"\vis_removing\x18\x06 \x01(\bR\n" +
+	"isRemovingB\x0f\n" +
+	"\r_jurisdiction\"\xb7\x01\n" +
+	"\x10KeyspaceResponse\x125\n" +
+	"\bkeyspace\x18\x01 \x01(\v2\x19.concur.admin.v1.KeyspaceR\bkeyspace\x128\n" +
+	"\toperation\x18\x02 \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\x122\n" +
+	"\acluster\x18\x03 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"m\n" +
+	"\x15CreateKeyspaceRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12'\n" +
+	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\"\xbc\x03\n" +
+	"\x0fAddRouteRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x16\n" +
+	"\x06shards\x18\x03 \x01(\rR\x06shards\x12\x1a\n" +
+	"\bstrategy\x18\x04 \x01(\tR\bstrategy\x12\x1f\n" +
+	"\breplicas\x18\x05 \x01(\rH\x00R\breplicas\x88\x01\x01\x12B\n" +
+	"\asurvive\x18\x06 \x01(\x0e2#.concur.admin.v1.Namespace.SurvivalH\x01R\asurvive\x88\x01\x01\x12'\n" +
+	"\fjurisdiction\x18\a \x01(\tH\x02R\fjurisdiction\x88\x01\x01\x12\x18\n" +
+	"\aregions\x18\b \x03(\tR\aregions\x125\n" +
+	"\bsettings\x18\t \x01(\v2\x19.concur.admin.v1.SettingsR\bsettings\x12\x17\n" +
+	"\adry_run\x18\n" +
+	" \x01(\bR\x06dryRun\x12'\n" +
+	"\x0finclude_cluster\x18\v \x01(\bR\x0eincludeClusterB\v\n" +
+	"\t_replicasB\n" +
+	"\n" +
+	"\b_surviveB\x0f\n" +
+	"\r_jurisdiction\"\xd6\x01\n" +
+	"\x15UpdateKeyspaceRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
+	"\x06prefix\x18\x02 \x01(\fH\x00R\x06prefix\x88\x01\x01\x12?\n" +
+	"\x06update\x18\x03 \x01(\v2'.concur.admin.v1.UpdateNamespaceRequestR\x06update\x12\x17\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12'\n" +
+	"\x0finclude_cluster\x18\x05 \x01(\bR\x0eincludeClusterB\t\n" +
+	"\a_prefix\"\xa8\x01\n" +
+	"\x12RemoveRouteRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
+	"\x06prefix\x18\x02 \x01(\fH\x00R\x06prefix\x88\x01\x01\x12\x14\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\x12\x17\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12'\n" +
+	"\x0finclude_cluster\x18\x05 \x01(\bR\x0eincludeClusterB\t\n" +
+	"\a_prefix\"\x83\x01\n" +
+	"\x15RemoveKeyspaceRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12'\n" +
+	"\x0finclude_cluster\x18\x04 \x01(\bR\x0eincludeCluster*u\n" +
 	"\n" +
 	"NodeHealth\x12\x17\n" +
 	"\x13NODE_HEALTH_UNKNOWN\x10\x00\x12\x17\n" +
@@ -8254,10 +9515,11 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x06VIEWER\x10\x01\x12\n" +
 	"\n" +
 	"\x06BACKUP\x10\x02\x12\t\n" +
-	"\x05ADMIN\x10\x032\x9b#\n" +
+	"\x05ADMIN\x10\x032\xf4(\n" +
 	"\x05Admin\x12F\n" +
 	"\x05Login\x12\x1d.concur.admin.v1.LoginRequest\x1a\x1e.concur.admin.v1.LoginResponse\x12I\n" +
-	"\x06Locate\x12\x1e.concur.admin.v1.LocateRequest\x1a\x1f.concur.admin.v1.LocateResponse\x12I\n" +
+	"\x06Locate\x12\x1e.concur.admin.v1.LocateRequest\x1a\x1f.concur.admin.v1.LocateResponse\x12a\n" +
+	"\x0eLocateKeyspace\x12&.concur.admin.v1.LocateKeyspaceRequest\x1a'.concur.admin.v1.LocateKeyspaceResponse\x12I\n" +
 	"\x06Status\x12\x1e.concur.admin.v1.StatusRequest\x1a\x1f.concur.admin.v1.StatusResponse\x12J\n" +
 	"\n" +
 	"GetCluster\x12\".concur.admin.v1.GetClusterRequest\x1a\x18.concur.admin.v1.Cluster\x12H\n" +
@@ -8280,7 +9542,12 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x15CancelNamespaceChange\x12-.concur.admin.v1.CancelNamespaceChangeRequest\x1a\".concur.admin.v1.NamespaceResponse\x12g\n" +
 	"\x10RecoverNamespace\x12(.concur.admin.v1.RecoverNamespaceRequest\x1a).concur.admin.v1.RecoverNamespaceResponse\x12f\n" +
 	"\x13ReleaseFormerCopies\x12+.concur.admin.v1.ReleaseFormerCopiesRequest\x1a\".concur.admin.v1.NamespaceResponse\x12f\n" +
-	"\x13SetTransactionScope\x12+.concur.admin.v1.SetTransactionScopeRequest\x1a\".concur.admin.v1.NamespaceResponse\x12R\n" +
+	"\x13SetTransactionScope\x12+.concur.admin.v1.SetTransactionScopeRequest\x1a\".concur.admin.v1.NamespaceResponse\x12[\n" +
+	"\x0eCreateKeyspace\x12&.concur.admin.v1.CreateKeyspaceRequest\x1a!.concur.admin.v1.KeyspaceResponse\x12O\n" +
+	"\bAddRoute\x12 .concur.admin.v1.AddRouteRequest\x1a!.concur.admin.v1.KeyspaceResponse\x12[\n" +
+	"\x0eUpdateKeyspace\x12&.concur.admin.v1.UpdateKeyspaceRequest\x1a!.concur.admin.v1.KeyspaceResponse\x12U\n" +
+	"\vRemoveRoute\x12#.concur.admin.v1.RemoveRouteRequest\x1a!.concur.admin.v1.KeyspaceResponse\x12[\n" +
+	"\x0eRemoveKeyspace\x12&.concur.admin.v1.RemoveKeyspaceRequest\x1a!.concur.admin.v1.KeyspaceResponse\x12R\n" +
 	"\vListMembers\x12#.concur.admin.v1.ListMembersRequest\x1a\x1e.concur.admin.v1.Configuration\x12V\n" +
 	"\tAddMember\x12!.concur.admin.v1.AddMemberRequest\x1a&.concur.admin.v1.ConfigurationResponse\x12V\n" +
 	"\fRemoveMember\x12\x1e.concur.admin.v1.MemberRequest\x1a&.concur.admin.v1.ConfigurationResponse\x12W\n" +
@@ -8309,7 +9576,9 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vAddOperator\x12#.concur.admin.v1.AddOperatorRequest\x1a$.concur.admin.v1.AddOperatorResponse\x12a\n" +
 	"\x0eUpdateOperator\x12&.concur.admin.v1.UpdateOperatorRequest\x1a'.concur.admin.v1.UpdateOperatorResponse\x12a\n" +
 	"\x0eRemoveOperator\x12&.concur.admin.v1.RemoveOperatorRequest\x1a'.concur.admin.v1.RemoveOperatorResponse\x12p\n" +
-	"\x13ConvertRootPassword\x12+.concur.admin.v1.ConvertRootPasswordRequest\x1a,.concur.admin.v1.ConvertRootPasswordResponseb\x06proto3"
+	"\x13ConvertRootPassword\x12+.concur.admin.v1.ConvertRootPasswordRequest\x1a,.concur.admin.v1.ConvertRootPasswordResponse\x12X\n" +
+	"\vExportUsers\x12#.concur.admin.v1.ExportUsersRequest\x1a$.concur.admin.v1.ExportUsersResponse\x12[\n" +
+	"\fHashPassword\x12$.concur.admin.v1.HashPasswordRequest\x1a%.concur.admin.v1.HashPasswordResponseb\x06proto3"
 
 var (
 	file_concur_admin_proto_rawDescOnce sync.Once
@@ -8324,7 +9593,7 @@ func file_concur_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_concur_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 15)
-var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
+var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 110)
 var file_concur_admin_proto_goTypes = []any{
 	(NodeHealth)(0),                      // 0: concur.admin.v1.NodeHealth
 	(NamespaceHealth)(0),                 // 1: concur.admin.v1.NamespaceHealth
@@ -8431,8 +9700,26 @@ var file_concur_admin_proto_goTypes = []any{
 	(*UpdateOperatorResponse)(nil),       // 102: concur.admin.v1.UpdateOperatorResponse
 	(*RemoveOperatorRequest)(nil),        // 103: concur.admin.v1.RemoveOperatorRequest
 	(*RemoveOperatorResponse)(nil),       // 104: concur.admin.v1.RemoveOperatorResponse
-	(*ConvertRootPasswordRequest)(nil),   // 105: concur.admin.v1.ConvertRootPasswordRequest
-	(*ConvertRootPasswordResponse)(nil),  // 106: concur.admin.v1.ConvertRootPasswordResponse
+	(*ExportUsersRequest)(nil),           // 105: concur.admin.v1.ExportUsersRequest
+	(*ExportUsersResponse)(nil),          // 106: concur.admin.v1.ExportUsersResponse
+	(*StoreUser)(nil),                    // 107: concur.admin.v1.StoreUser
+	(*StoreRole)(nil),                    // 108: concur.admin.v1.StoreRole
+	(*KeyPermission)(nil),                // 109: concur.admin.v1.KeyPermission
+	(*HashPasswordRequest)(nil),          // 110: concur.admin.v1.HashPasswordRequest
+	(*HashPasswordResponse)(nil),         // 111: concur.admin.v1.HashPasswordResponse
+	(*ConvertRootPasswordRequest)(nil),   // 112: concur.admin.v1.ConvertRootPasswordRequest
+	(*ConvertRootPasswordResponse)(nil),  // 113: concur.admin.v1.ConvertRootPasswordResponse
+	(*LocateKeyspaceRequest)(nil),        // 114: concur.admin.v1.LocateKeyspaceRequest
+	(*LocateKeyspaceResponse)(nil),       // 115: concur.admin.v1.LocateKeyspaceResponse
+	(*RouteLocation)(nil),                // 116: concur.admin.v1.RouteLocation
+	(*Keyspace)(nil),                     // 117: concur.admin.v1.Keyspace
+	(*Route)(nil),                        // 118: concur.admin.v1.Route
+	(*KeyspaceResponse)(nil),             // 119: concur.admin.v1.KeyspaceResponse
+	(*CreateKeyspaceRequest)(nil),        // 120: concur.admin.v1.CreateKeyspaceRequest
+	(*AddRouteRequest)(nil),              // 121: concur.admin.v1.AddRouteRequest
+	(*UpdateKeyspaceRequest)(nil),        // 122: concur.admin.v1.UpdateKeyspaceRequest
+	(*RemoveRouteRequest)(nil),           // 123: concur.admin.v1.RemoveRouteRequest
+	(*RemoveKeyspaceRequest)(nil),        // 124: concur.admin.v1.RemoveKeyspaceRequest
 }
 var file_concur_admin_proto_depIdxs = []int32{
 	18,  // 0: concur.admin.v1.LocateResponse.members:type_name -> concur.admin.v1.MemberLocation
@@ -8449,167 +9736,196 @@ var file_concur_admin_proto_depIdxs = []int32{
 	29,  // 11: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
 	30,  // 12: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
 	28,  // 13: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
-	5,   // 14: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
-	33,  // 15: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
-	33,  // 16: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
-	27,  // 17: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
-	6,   // 18: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
-	38,  // 19: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
-	38,  // 20: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
-	32,  // 21: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
-	27,  // 22: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
-	7,   // 23: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
-	8,   // 24: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
-	46,  // 25: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
-	47,  // 26: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
-	47,  // 27: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
-	48,  // 28: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
-	46,  // 29: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
-	45,  // 30: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
-	45,  // 31: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	8,   // 32: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	46,  // 33: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	47,  // 34: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	8,   // 35: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	46,  // 36: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	47,  // 37: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	28,  // 38: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
-	32,  // 39: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	27,  // 40: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	45,  // 41: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	32,  // 42: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	27,  // 43: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	63,  // 44: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
-	64,  // 45: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
-	9,   // 46: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
-	10,  // 47: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
-	64,  // 48: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
-	62,  // 49: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
-	32,  // 50: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
-	32,  // 51: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
-	27,  // 52: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
-	78,  // 53: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
-	27,  // 54: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
-	11,  // 55: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
-	46,  // 56: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
-	46,  // 57: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
-	12,  // 58: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
-	13,  // 59: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
-	14,  // 60: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
-	2,   // 61: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
-	2,   // 62: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
-	53,  // 63: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
-	90,  // 64: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
-	2,   // 65: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
-	95,  // 66: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
-	85,  // 67: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
-	2,   // 68: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	2,   // 69: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	83,  // 70: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
-	16,  // 71: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
-	19,  // 72: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
-	25,  // 73: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
-	26,  // 74: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
-	31,  // 75: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
-	34,  // 76: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
-	36,  // 77: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
-	39,  // 78: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
-	41,  // 79: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
-	42,  // 80: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
-	42,  // 81: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
-	43,  // 82: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
-	42,  // 83: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
-	49,  // 84: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
-	51,  // 85: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
-	53,  // 86: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
-	54,  // 87: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
-	55,  // 88: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
-	56,  // 89: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
-	57,  // 90: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
-	59,  // 91: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
-	60,  // 92: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
-	65,  // 93: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
-	67,  // 94: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
-	66,  // 95: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
-	66,  // 96: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
-	66,  // 97: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
-	68,  // 98: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
-	69,  // 99: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
-	66,  // 100: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
-	70,  // 101: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
-	71,  // 102: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
-	73,  // 103: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
-	74,  // 104: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
-	76,  // 105: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
-	81,  // 106: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
-	79,  // 107: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
-	90,  // 108: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
-	92,  // 109: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
-	93,  // 110: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
-	97,  // 111: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	96,  // 112: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
-	86,  // 113: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
-	88,  // 114: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
-	97,  // 115: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	99,  // 116: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
-	101, // 117: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
-	103, // 118: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
-	105, // 119: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
-	84,  // 120: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
-	17,  // 121: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
-	20,  // 122: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
-	27,  // 123: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
-	27,  // 124: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
-	32,  // 125: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
-	35,  // 126: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
-	37,  // 127: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
-	40,  // 128: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
-	44,  // 129: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
-	44,  // 130: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
-	44,  // 131: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
-	44,  // 132: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
-	44,  // 133: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
-	50,  // 134: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
-	52,  // 135: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
-	61,  // 136: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	61,  // 137: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	61,  // 138: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	61,  // 139: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
-	58,  // 140: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
-	61,  // 141: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
-	61,  // 142: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
-	62,  // 143: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
-	72,  // 144: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
-	72,  // 145: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
-	72,  // 146: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
-	72,  // 147: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
-	72,  // 148: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
-	72,  // 149: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
-	72,  // 150: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
-	72,  // 151: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
-	72,  // 152: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
-	75,  // 153: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
-	75,  // 154: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
-	77,  // 155: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
-	82,  // 156: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
-	80,  // 157: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
-	91,  // 158: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
-	94,  // 159: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
-	94,  // 160: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
-	96,  // 161: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
-	96,  // 162: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
-	87,  // 163: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
-	89,  // 164: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
-	98,  // 165: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
-	100, // 166: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
-	102, // 167: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
-	104, // 168: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
-	106, // 169: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
-	120, // [120:170] is the sub-list for method output_type
-	70,  // [70:120] is the sub-list for method input_type
-	70,  // [70:70] is the sub-list for extension type_name
-	70,  // [70:70] is the sub-list for extension extendee
-	0,   // [0:70] is the sub-list for field type_name
+	117, // 14: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
+	5,   // 15: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
+	33,  // 16: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
+	33,  // 17: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
+	27,  // 18: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
+	6,   // 19: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
+	38,  // 20: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
+	38,  // 21: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
+	32,  // 22: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
+	27,  // 23: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
+	7,   // 24: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
+	8,   // 25: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
+	46,  // 26: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
+	47,  // 27: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
+	47,  // 28: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
+	48,  // 29: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
+	46,  // 30: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
+	45,  // 31: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
+	45,  // 32: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	8,   // 33: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	46,  // 34: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	47,  // 35: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	8,   // 36: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	46,  // 37: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	47,  // 38: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	28,  // 39: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
+	32,  // 40: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	27,  // 41: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	45,  // 42: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	32,  // 43: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	27,  // 44: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	63,  // 45: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
+	64,  // 46: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
+	9,   // 47: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
+	10,  // 48: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
+	64,  // 49: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
+	62,  // 50: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
+	32,  // 51: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
+	32,  // 52: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
+	27,  // 53: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
+	78,  // 54: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
+	27,  // 55: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
+	11,  // 56: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
+	46,  // 57: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
+	46,  // 58: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
+	12,  // 59: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
+	13,  // 60: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
+	14,  // 61: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
+	2,   // 62: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
+	2,   // 63: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
+	53,  // 64: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
+	90,  // 65: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
+	2,   // 66: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
+	95,  // 67: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
+	85,  // 68: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
+	2,   // 69: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	2,   // 70: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	107, // 71: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
+	108, // 72: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
+	109, // 73: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
+	116, // 74: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
+	17,  // 75: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
+	118, // 76: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
+	117, // 77: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
+	32,  // 78: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
+	27,  // 79: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	8,   // 80: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	47,  // 81: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
+	54,  // 82: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
+	83,  // 83: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
+	16,  // 84: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
+	114, // 85: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
+	19,  // 86: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
+	25,  // 87: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
+	26,  // 88: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
+	31,  // 89: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
+	34,  // 90: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
+	36,  // 91: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
+	39,  // 92: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
+	41,  // 93: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
+	42,  // 94: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
+	42,  // 95: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
+	43,  // 96: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
+	42,  // 97: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
+	49,  // 98: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
+	51,  // 99: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
+	53,  // 100: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
+	54,  // 101: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
+	55,  // 102: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
+	56,  // 103: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
+	57,  // 104: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
+	59,  // 105: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
+	60,  // 106: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
+	120, // 107: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
+	121, // 108: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
+	122, // 109: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
+	123, // 110: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
+	124, // 111: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
+	65,  // 112: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
+	67,  // 113: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
+	66,  // 114: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
+	66,  // 115: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
+	66,  // 116: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
+	68,  // 117: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
+	69,  // 118: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
+	66,  // 119: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
+	70,  // 120: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
+	71,  // 121: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
+	73,  // 122: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
+	74,  // 123: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
+	76,  // 124: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
+	81,  // 125: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
+	79,  // 126: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
+	90,  // 127: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
+	92,  // 128: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
+	93,  // 129: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
+	97,  // 130: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	96,  // 131: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
+	86,  // 132: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
+	88,  // 133: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
+	97,  // 134: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	99,  // 135: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
+	101, // 136: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
+	103, // 137: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
+	112, // 138: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
+	105, // 139: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
+	110, // 140: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
+	84,  // 141: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
+	17,  // 142: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
+	115, // 143: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
+	20,  // 144: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
+	27,  // 145: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
+	27,  // 146: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
+	32,  // 147: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
+	35,  // 148: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
+	37,  // 149: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
+	40,  // 150: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
+	44,  // 151: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
+	44,  // 152: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
+	44,  // 153: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
+	44,  // 154: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
+	44,  // 155: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
+	50,  // 156: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
+	52,  // 157: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
+	61,  // 158: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	61,  // 159: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	61,  // 160: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	61,  // 161: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
+	58,  // 162: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
+	61,  // 163: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
+	61,  // 164: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
+	119, // 165: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	119, // 166: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	119, // 167: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	119, // 168: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	119, // 169: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	62,  // 170: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
+	72,  // 171: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 172: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 173: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 174: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 175: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 176: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 177: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 178: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
+	72,  // 179: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
+	75,  // 180: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
+	75,  // 181: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
+	77,  // 182: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
+	82,  // 183: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
+	80,  // 184: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
+	91,  // 185: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
+	94,  // 186: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
+	94,  // 187: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
+	96,  // 188: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
+	96,  // 189: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
+	87,  // 190: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
+	89,  // 191: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
+	98,  // 192: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
+	100, // 193: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
+	102, // 194: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
+	104, // 195: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
+	113, // 196: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
+	106, // 197: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
+	111, // 198: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
+	141, // [141:199] is the sub-list for method output_type
+	83,  // [83:141] is the sub-list for method input_type
+	83,  // [83:83] is the sub-list for extension type_name
+	83,  // [83:83] is the sub-list for extension extendee
+	0,   // [0:83] is the sub-list for field type_name
 }
 
 func init() { file_concur_admin_proto_init() }
@@ -8642,13 +9958,17 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[64].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[66].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[75].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[103].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[106].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[107].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[108].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_concur_admin_proto_rawDesc), len(file_concur_admin_proto_rawDesc)),
 			NumEnums:      15,
-			NumMessages:   92,
+			NumMessages:   110,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -20,6 +20,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Admin_Login_FullMethodName                 = "/concur.admin.v1.Admin/Login"
 	Admin_Locate_FullMethodName                = "/concur.admin.v1.Admin/Locate"
+	Admin_LocateKeyspace_FullMethodName        = "/concur.admin.v1.Admin/LocateKeyspace"
 	Admin_Status_FullMethodName                = "/concur.admin.v1.Admin/Status"
 	Admin_GetCluster_FullMethodName            = "/concur.admin.v1.Admin/GetCluster"
 	Admin_Bootstrap_FullMethodName             = "/concur.admin.v1.Admin/Bootstrap"
@@ -41,6 +42,11 @@ const (
 	Admin_RecoverNamespace_FullMethodName      = "/concur.admin.v1.Admin/RecoverNamespace"
 	Admin_ReleaseFormerCopies_FullMethodName   = "/concur.admin.v1.Admin/ReleaseFormerCopies"
 	Admin_SetTransactionScope_FullMethodName   = "/concur.admin.v1.Admin/SetTransactionScope"
+	Admin_CreateKeyspace_FullMethodName        = "/concur.admin.v1.Admin/CreateKeyspace"
+	Admin_AddRoute_FullMethodName              = "/concur.admin.v1.Admin/AddRoute"
+	Admin_UpdateKeyspace_FullMethodName        = "/concur.admin.v1.Admin/UpdateKeyspace"
+	Admin_RemoveRoute_FullMethodName           = "/concur.admin.v1.Admin/RemoveRoute"
+	Admin_RemoveKeyspace_FullMethodName        = "/concur.admin.v1.Admin/RemoveKeyspace"
 	Admin_ListMembers_FullMethodName           = "/concur.admin.v1.Admin/ListMembers"
 	Admin_AddMember_FullMethodName             = "/concur.admin.v1.Admin/AddMember"
 	Admin_RemoveMember_FullMethodName          = "/concur.admin.v1.Admin/RemoveMember"
@@ -68,6 +74,8 @@ const (
 	Admin_UpdateOperator_FullMethodName        = "/concur.admin.v1.Admin/UpdateOperator"
 	Admin_RemoveOperator_FullMethodName        = "/concur.admin.v1.Admin/RemoveOperator"
 	Admin_ConvertRootPassword_FullMethodName   = "/concur.admin.v1.Admin/ConvertRootPassword"
+	Admin_ExportUsers_FullMethodName           = "/concur.admin.v1.Admin/ExportUsers"
+	Admin_HashPassword_FullMethodName          = "/concur.admin.v1.Admin/HashPassword"
 )
 
 // AdminClient is the client API for Admin service.
@@ -90,6 +98,8 @@ type AdminClient interface {
 	Login(ctx context.Context, in *LoginRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	// Returns a namespace's id and members. It needs neither credentials nor a quorum.
 	Locate(ctx context.Context, in *LocateRequest, opts ...grpc.CallOption) (*LocateResponse, error)
+	// Returns a keyspace's routes, and the members of their shards. It needs neither credentials nor a quorum.
+	LocateKeyspace(ctx context.Context, in *LocateKeyspaceRequest, opts ...grpc.CallOption) (*LocateKeyspaceResponse, error)
 	// Returns the health of every node and namespace. The node asks its peers, and needs no quorum.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	// Returns the regions, nodes and namespaces at one moment, with the planner's next moves.
@@ -127,6 +137,16 @@ type AdminClient interface {
 	ReleaseFormerCopies(ctx context.Context, in *ReleaseFormerCopiesRequest, opts ...grpc.CallOption) (*NamespaceResponse, error)
 	// Makes a store join or leave a scope, within which transactions may span namespaces. Leaving is done once its transactions have ended.
 	SetTransactionScope(ctx context.Context, in *SetTransactionScopeRequest, opts ...grpc.CallOption) (*NamespaceResponse, error)
+	// Creates a keyspace without routes, unless it exists. GetCluster lists the keyspaces.
+	CreateKeyspace(ctx context.Context, in *CreateKeyspaceRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error)
+	// Adds a route, and creates its shards as CreateNamespace would. Repeating the call is harmless.
+	AddRoute(ctx context.Context, in *AddRouteRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error)
+	// Changes the placement or the settings of each shard.
+	UpdateKeyspace(ctx context.Context, in *UpdateKeyspaceRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error)
+	// Removes a route once its transactions have ended, and erases its shards.
+	RemoveRoute(ctx context.Context, in *RemoveRouteRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error)
+	// Removes a keyspace, and erases its shards.
+	RemoveKeyspace(ctx context.Context, in *RemoveKeyspaceRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error)
 	// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to Erase; other nodes reject them
 	// with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
 	ListMembers(ctx context.Context, in *ListMembersRequest, opts ...grpc.CallOption) (*Configuration, error)
@@ -175,6 +195,10 @@ type AdminClient interface {
 	RemoveOperator(ctx context.Context, in *RemoveOperatorRequest, opts ...grpc.CallOption) (*RemoveOperatorResponse, error)
 	// Replaces a store's copy of an operator's password hash with a reference. Only the store's members serve it.
 	ConvertRootPassword(ctx context.Context, in *ConvertRootPasswordRequest, opts ...grpc.CallOption) (*ConvertRootPasswordResponse, error)
+	// Returns a store's users and roles, with the password hashes that its snapshots also have. Only its members serve it.
+	ExportUsers(ctx context.Context, in *ExportUsersRequest, opts ...grpc.CallOption) (*ExportUsersResponse, error)
+	// Hashes a password for a store's user, so that all shards of a keyspace can get one hash. Only its members serve it.
+	HashPassword(ctx context.Context, in *HashPasswordRequest, opts ...grpc.CallOption) (*HashPasswordResponse, error)
 }
 
 type adminClient struct {
@@ -199,6 +223,16 @@ func (c *adminClient) Locate(ctx context.Context, in *LocateRequest, opts ...grp
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LocateResponse)
 	err := c.cc.Invoke(ctx, Admin_Locate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) LocateKeyspace(ctx context.Context, in *LocateKeyspaceRequest, opts ...grpc.CallOption) (*LocateKeyspaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LocateKeyspaceResponse)
+	err := c.cc.Invoke(ctx, Admin_LocateKeyspace_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -409,6 +443,56 @@ func (c *adminClient) SetTransactionScope(ctx context.Context, in *SetTransactio
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(NamespaceResponse)
 	err := c.cc.Invoke(ctx, Admin_SetTransactionScope_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) CreateKeyspace(ctx context.Context, in *CreateKeyspaceRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KeyspaceResponse)
+	err := c.cc.Invoke(ctx, Admin_CreateKeyspace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) AddRoute(ctx context.Context, in *AddRouteRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KeyspaceResponse)
+	err := c.cc.Invoke(ctx, Admin_AddRoute_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) UpdateKeyspace(ctx context.Context, in *UpdateKeyspaceRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KeyspaceResponse)
+	err := c.cc.Invoke(ctx, Admin_UpdateKeyspace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) RemoveRoute(ctx context.Context, in *RemoveRouteRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KeyspaceResponse)
+	err := c.cc.Invoke(ctx, Admin_RemoveRoute_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) RemoveKeyspace(ctx context.Context, in *RemoveKeyspaceRequest, opts ...grpc.CallOption) (*KeyspaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KeyspaceResponse)
+	err := c.cc.Invoke(ctx, Admin_RemoveKeyspace_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -688,6 +772,26 @@ func (c *adminClient) ConvertRootPassword(ctx context.Context, in *ConvertRootPa
 	return out, nil
 }
 
+func (c *adminClient) ExportUsers(ctx context.Context, in *ExportUsersRequest, opts ...grpc.CallOption) (*ExportUsersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ExportUsersResponse)
+	err := c.cc.Invoke(ctx, Admin_ExportUsers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) HashPassword(ctx context.Context, in *HashPasswordRequest, opts ...grpc.CallOption) (*HashPasswordResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HashPasswordResponse)
+	err := c.cc.Invoke(ctx, Admin_HashPassword_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AdminServer is the server API for Admin service.
 // All implementations must embed UnimplementedAdminServer
 // for forward compatibility.
@@ -708,6 +812,8 @@ type AdminServer interface {
 	Login(context.Context, *LoginRequest) (*LoginResponse, error)
 	// Returns a namespace's id and members. It needs neither credentials nor a quorum.
 	Locate(context.Context, *LocateRequest) (*LocateResponse, error)
+	// Returns a keyspace's routes, and the members of their shards. It needs neither credentials nor a quorum.
+	LocateKeyspace(context.Context, *LocateKeyspaceRequest) (*LocateKeyspaceResponse, error)
 	// Returns the health of every node and namespace. The node asks its peers, and needs no quorum.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
 	// Returns the regions, nodes and namespaces at one moment, with the planner's next moves.
@@ -745,6 +851,16 @@ type AdminServer interface {
 	ReleaseFormerCopies(context.Context, *ReleaseFormerCopiesRequest) (*NamespaceResponse, error)
 	// Makes a store join or leave a scope, within which transactions may span namespaces. Leaving is done once its transactions have ended.
 	SetTransactionScope(context.Context, *SetTransactionScopeRequest) (*NamespaceResponse, error)
+	// Creates a keyspace without routes, unless it exists. GetCluster lists the keyspaces.
+	CreateKeyspace(context.Context, *CreateKeyspaceRequest) (*KeyspaceResponse, error)
+	// Adds a route, and creates its shards as CreateNamespace would. Repeating the call is harmless.
+	AddRoute(context.Context, *AddRouteRequest) (*KeyspaceResponse, error)
+	// Changes the placement or the settings of each shard.
+	UpdateKeyspace(context.Context, *UpdateKeyspaceRequest) (*KeyspaceResponse, error)
+	// Removes a route once its transactions have ended, and erases its shards.
+	RemoveRoute(context.Context, *RemoveRouteRequest) (*KeyspaceResponse, error)
+	// Removes a keyspace, and erases its shards.
+	RemoveKeyspace(context.Context, *RemoveKeyspaceRequest) (*KeyspaceResponse, error)
 	// Returns a namespace's members, strategy and quorums. Only its members serve this call and those up to Erase; other nodes reject them
 	// with NOT_MEMBER. The namespace's own `root` may also read these, and change the weights, leader, strategy and quorums.
 	ListMembers(context.Context, *ListMembersRequest) (*Configuration, error)
@@ -793,6 +909,10 @@ type AdminServer interface {
 	RemoveOperator(context.Context, *RemoveOperatorRequest) (*RemoveOperatorResponse, error)
 	// Replaces a store's copy of an operator's password hash with a reference. Only the store's members serve it.
 	ConvertRootPassword(context.Context, *ConvertRootPasswordRequest) (*ConvertRootPasswordResponse, error)
+	// Returns a store's users and roles, with the password hashes that its snapshots also have. Only its members serve it.
+	ExportUsers(context.Context, *ExportUsersRequest) (*ExportUsersResponse, error)
+	// Hashes a password for a store's user, so that all shards of a keyspace can get one hash. Only its members serve it.
+	HashPassword(context.Context, *HashPasswordRequest) (*HashPasswordResponse, error)
 	mustEmbedUnimplementedAdminServer()
 }
 
@@ -808,6 +928,9 @@ func (UnimplementedAdminServer) Login(context.Context, *LoginRequest) (*LoginRes
 }
 func (UnimplementedAdminServer) Locate(context.Context, *LocateRequest) (*LocateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Locate not implemented")
+}
+func (UnimplementedAdminServer) LocateKeyspace(context.Context, *LocateKeyspaceRequest) (*LocateKeyspaceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method LocateKeyspace not implemented")
 }
 func (UnimplementedAdminServer) Status(context.Context, *StatusRequest) (*StatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
@@ -871,6 +994,21 @@ func (UnimplementedAdminServer) ReleaseFormerCopies(context.Context, *ReleaseFor
 }
 func (UnimplementedAdminServer) SetTransactionScope(context.Context, *SetTransactionScopeRequest) (*NamespaceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetTransactionScope not implemented")
+}
+func (UnimplementedAdminServer) CreateKeyspace(context.Context, *CreateKeyspaceRequest) (*KeyspaceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateKeyspace not implemented")
+}
+func (UnimplementedAdminServer) AddRoute(context.Context, *AddRouteRequest) (*KeyspaceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AddRoute not implemented")
+}
+func (UnimplementedAdminServer) UpdateKeyspace(context.Context, *UpdateKeyspaceRequest) (*KeyspaceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateKeyspace not implemented")
+}
+func (UnimplementedAdminServer) RemoveRoute(context.Context, *RemoveRouteRequest) (*KeyspaceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveRoute not implemented")
+}
+func (UnimplementedAdminServer) RemoveKeyspace(context.Context, *RemoveKeyspaceRequest) (*KeyspaceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveKeyspace not implemented")
 }
 func (UnimplementedAdminServer) ListMembers(context.Context, *ListMembersRequest) (*Configuration, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListMembers not implemented")
@@ -953,6 +1091,12 @@ func (UnimplementedAdminServer) RemoveOperator(context.Context, *RemoveOperatorR
 func (UnimplementedAdminServer) ConvertRootPassword(context.Context, *ConvertRootPasswordRequest) (*ConvertRootPasswordResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConvertRootPassword not implemented")
 }
+func (UnimplementedAdminServer) ExportUsers(context.Context, *ExportUsersRequest) (*ExportUsersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ExportUsers not implemented")
+}
+func (UnimplementedAdminServer) HashPassword(context.Context, *HashPasswordRequest) (*HashPasswordResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method HashPassword not implemented")
+}
 func (UnimplementedAdminServer) mustEmbedUnimplementedAdminServer() {}
 func (UnimplementedAdminServer) testEmbeddedByValue()               {}
 
@@ -1006,6 +1150,24 @@ func _Admin_Locate_Handler(srv interface{}, ctx context.Context, dec func(interf
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).Locate(ctx, req.(*LocateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_LocateKeyspace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LocateKeyspaceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).LocateKeyspace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_LocateKeyspace_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).LocateKeyspace(ctx, req.(*LocateKeyspaceRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1384,6 +1546,96 @@ func _Admin_SetTransactionScope_Handler(srv interface{}, ctx context.Context, de
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).SetTransactionScope(ctx, req.(*SetTransactionScopeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_CreateKeyspace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CreateKeyspaceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).CreateKeyspace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_CreateKeyspace_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).CreateKeyspace(ctx, req.(*CreateKeyspaceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_AddRoute_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AddRouteRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).AddRoute(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_AddRoute_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).AddRoute(ctx, req.(*AddRouteRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_UpdateKeyspace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateKeyspaceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).UpdateKeyspace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_UpdateKeyspace_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).UpdateKeyspace(ctx, req.(*UpdateKeyspaceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_RemoveRoute_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemoveRouteRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).RemoveRoute(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_RemoveRoute_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).RemoveRoute(ctx, req.(*RemoveRouteRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_RemoveKeyspace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemoveKeyspaceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).RemoveKeyspace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_RemoveKeyspace_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).RemoveKeyspace(ctx, req.(*RemoveKeyspaceRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1863,6 +2115,42 @@ func _Admin_ConvertRootPassword_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_ExportUsers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExportUsersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ExportUsers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ExportUsers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ExportUsers(ctx, req.(*ExportUsersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_HashPassword_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HashPasswordRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).HashPassword(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_HashPassword_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).HashPassword(ctx, req.(*HashPasswordRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Admin_ServiceDesc is the grpc.ServiceDesc for Admin service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1877,6 +2165,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Locate",
 			Handler:    _Admin_Locate_Handler,
+		},
+		{
+			MethodName: "LocateKeyspace",
+			Handler:    _Admin_LocateKeyspace_Handler,
 		},
 		{
 			MethodName: "Status",
@@ -1961,6 +2253,26 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetTransactionScope",
 			Handler:    _Admin_SetTransactionScope_Handler,
+		},
+		{
+			MethodName: "CreateKeyspace",
+			Handler:    _Admin_CreateKeyspace_Handler,
+		},
+		{
+			MethodName: "AddRoute",
+			Handler:    _Admin_AddRoute_Handler,
+		},
+		{
+			MethodName: "UpdateKeyspace",
+			Handler:    _Admin_UpdateKeyspace_Handler,
+		},
+		{
+			MethodName: "RemoveRoute",
+			Handler:    _Admin_RemoveRoute_Handler,
+		},
+		{
+			MethodName: "RemoveKeyspace",
+			Handler:    _Admin_RemoveKeyspace_Handler,
 		},
 		{
 			MethodName: "ListMembers",
@@ -2065,6 +2377,14 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ConvertRootPassword",
 			Handler:    _Admin_ConvertRootPassword_Handler,
+		},
+		{
+			MethodName: "ExportUsers",
+			Handler:    _Admin_ExportUsers_Handler,
+		},
+		{
+			MethodName: "HashPassword",
+			Handler:    _Admin_HashPassword_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -1,0 +1,215 @@
+package concur
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+)
+
+// loginsMax limits the shards that one call opens at once. More logins would time out in the members' queues.
+const loginsMax = 8
+
+// ErrNoRoute matches the error for a key that no route of its keyspace has. The key was not sent.
+var ErrNoRoute = rejectf(codes.InvalidArgument, "concur: no route of the keyspace has the key's prefix; see `concur keyspace show`")
+
+// A Keyspace spreads keys over namespaces, its shards. It is safe for concurrent use, and stays open until the Cluster is closed.
+//
+// It logs in to a shard at its first use. All shards share one connection per node.
+type Keyspace struct {
+	cluster *Cluster
+	name    string
+	routes  atomic.Pointer[routeMap]
+	// shards maps a name to its *shardSlot.
+	shards sync.Map
+}
+
+type shardSlot struct {
+	client atomic.Pointer[clientv3.Client]
+	// opening is full while a call opens the shard.
+	opening chan struct{}
+}
+
+// Keyspace obtains a keyspace's routes. Keep the result: it holds the shards' locations and logins.
+func (c *Cluster) Keyspace(ctx context.Context, name string) (*Keyspace, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.config.DialTimeout)
+	defer cancel()
+	k := &Keyspace{cluster: c, name: name}
+	if _, err := k.refresh(ctx); err != nil {
+		return nil, err
+	}
+	return k, nil
+}
+
+// Shard returns the client of a key's shard, for leases, locks and transactions with an Else.
+// Pass it only keys with the same route and {tag}. The Keyspace shares it, so do not close it.
+func (k *Keyspace) Shard(ctx context.Context, key string) (*clientv3.Client, error) {
+	splits, err := k.split(ctx, span{key: key})
+	if err != nil {
+		return nil, err
+	}
+	return k.open(ctx, slices.Collect(maps.Keys(splits[0]))[0])
+}
+
+// Put writes a key. The revision, and any lease, are its shard's.
+func (k *Keyspace) Put(ctx context.Context, key, value string, options ...clientv3.OpOption) (*clientv3.PutResponse, error) {
+	shard, err := k.Shard(ctx, key)
+	if err != nil {
+		return nil, err
+	}
+	return shard.Put(ctx, key, value, options...)
+}
+
+// Delete deletes a key, or counts and deletes a range in one [Keyspace.Txn]. Deleted is -1 if only the count was lost.
+func (k *Keyspace) Delete(ctx context.Context, key string, options ...clientv3.OpOption) (*clientv3.DeleteResponse, error) {
+	op := clientv3.OpDelete(key, options...)
+	if len(op.RangeBytes()) == 0 {
+		shard, err := k.Shard(ctx, key)
+		if err != nil {
+			return nil, err
+		}
+		return shard.Delete(ctx, key, options...)
+	}
+	result, err := k.Txn(ctx, nil, spanOf(op).restrict(clientv3.OpGet("", clientv3.WithCountOnly())), op)
+	if err != nil {
+		return nil, err
+	}
+	response := &clientv3.DeleteResponse{Header: &pb.ResponseHeader{}, Deleted: -1}
+	if result.Reads != nil {
+		response.Deleted = result.Reads[0].Count
+	}
+	return response, nil
+}
+
+// DeletePerShard deletes a range of any size, in each shard at its own instant, and returns the number of keys. Repeat it after an error.
+func (k *Keyspace) DeletePerShard(ctx context.Context, key string, options ...clientv3.OpOption) (int64, error) {
+	op := clientv3.OpDelete(key, options...)
+	splits, err := k.split(ctx, spanOf(op))
+	if err != nil {
+		return 0, err
+	}
+	names := slices.Collect(maps.Keys(splits[0]))
+	clients, err := k.openAll(ctx, names)
+	if err != nil {
+		return 0, err
+	}
+	var count atomic.Int64
+	err = forEach(ctx, len(names), len(names), func(ctx context.Context, index int) error {
+		response, err := clients[index].Do(ctx, splits[0][names[index]].restrict(op))
+		if err != nil {
+			// Wrapping a rejection would claim that nothing was applied.
+			return fmt.Errorf("concur: some shards may have deleted their keys: %v", err)
+		}
+		count.Add(response.Del().Deleted)
+		return nil
+	})
+	return count.Load(), err
+}
+
+// split returns the shards of each span. A single key must have a route.
+func (k *Keyspace) split(ctx context.Context, spans ...span) (splits []map[string]span, err error) {
+	routes := *k.routes.Load()
+	if slices.ContainsFunc(spans, func(s span) bool { return !routes.covers(s) }) {
+		if routes, err = k.refresh(ctx); err != nil {
+			return nil, err
+		}
+	}
+	for _, s := range spans {
+		shards := routes.split(s)
+		if s.end == "" && len(shards) == 0 {
+			return nil, ErrNoRoute
+		}
+		splits = append(splits, shards)
+	}
+	return splits, nil
+}
+
+func (k *Keyspace) refresh(ctx context.Context) (routeMap, error) {
+	for retry := (retryState{cluster: k.cluster, isIdempotent: true}); ; {
+		routes, err := k.cluster.locateKeyspace(ctx, k.name)
+		if err == nil {
+			k.routes.Store(&routes)
+			return routes, nil
+		}
+		if !retry.awaitRetry(ctx, err) {
+			return nil, unsentError(ctx, err)
+		}
+	}
+}
+
+func (k *Keyspace) open(ctx context.Context, name string) (*clientv3.Client, error) {
+	entry, isKnown := k.shards.Load(name)
+	if !isKnown {
+		entry, _ = k.shards.LoadOrStore(name, &shardSlot{opening: make(chan struct{}, 1)})
+	}
+	slot := entry.(*shardSlot)
+	if client := slot.client.Load(); client != nil {
+		return client, nil
+	}
+	select {
+	case slot.opening <- struct{}{}:
+		defer func() { <-slot.opening }()
+	case <-ctx.Done():
+		return nil, unsentError(ctx, ctx.Err())
+	}
+	if slot.client.Load() == nil {
+		client, err := k.cluster.awaitNamespace(ctx, name, true)
+		if err != nil {
+			return nil, unsentError(ctx, err)
+		}
+		slot.client.Store(client)
+	}
+	return slot.client.Load(), nil
+}
+
+// openAll returns the clients in the order of the names.
+func (k *Keyspace) openAll(ctx context.Context, names []string) ([]*clientv3.Client, error) {
+	clients := make([]*clientv3.Client, len(names))
+	return clients, forEach(ctx, len(names), loginsMax, func(ctx context.Context, index int) (err error) {
+		clients[index], err = k.open(ctx, names[index])
+		return err
+	})
+}
+
+// forEach makes count calls, up to width at once. The first error cancels the others.
+func forEach(ctx context.Context, count, width int, call func(ctx context.Context, index int) error) error {
+	if count == 1 {
+		return call(ctx, 0)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var workers sync.WaitGroup
+	var next atomic.Int32
+	var firstError atomic.Pointer[error]
+	for range min(count, width) {
+		workers.Go(func() {
+			for index := int(next.Add(1)) - 1; index < count && firstError.Load() == nil; index = int(next.Add(1)) - 1 {
+				if err := call(ctx, index); err != nil {
+					firstError.CompareAndSwap(nil, &err)
+					cancel()
+				}
+			}
+		})
+	}
+	workers.Wait()
+	return *cmp.Or(firstError.Load(), new(error))
+}
+
+// unsentError marks an error that precedes a request, and keeps the context's error and etcd's refusals matchable.
+func unsentError(ctx context.Context, err error) error {
+	if IsOutcomeUnknown(err) {
+		err = asRejection(withStatus(err))
+	}
+	if ctx.Err() != nil {
+		return errors.Join(err, ctx.Err())
+	}
+	return err
+}

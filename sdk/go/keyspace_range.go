@@ -1,0 +1,201 @@
+package concur
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+)
+
+// limitedPageKeys keeps every shard from sending as many keys as a large limit.
+const limitedPageKeys = 256
+
+// A RangeResult has a keyspace's keys in key order. Their revisions are their shards'.
+type RangeResult struct {
+	Kvs []*mvccpb.KeyValue
+	// Count includes the keys beyond the limit, and More reports whether there are any.
+	Count int64
+	More  bool
+	// Cursor lets [Keyspace.ResumeWatch] continue from this read.
+	Cursor string
+}
+
+// Get reads a key or a range. Each shard is read at its own instant.
+// Shards share no revision, so options with revisions are rejected, as is any order but the keys'.
+func (k *Keyspace) Get(ctx context.Context, key string, options ...clientv3.OpOption) (*RangeResult, error) {
+	op := clientv3.OpGet(key, options...)
+	pages, err := k.readFirstPage(ctx, op, min(op.Limit(), limitedPageKeys))
+	if err != nil {
+		return nil, err
+	}
+	result := &RangeResult{Count: pages.Count, Cursor: pages.Cursor}
+	for !pages.IsDone() {
+		page, err := pages.Next(ctx)
+		if err != nil {
+			return nil, err
+		}
+		result.Kvs = append(result.Kvs, page...)
+	}
+	result.More = int64(len(result.Kvs)) < result.Count && !op.IsCountOnly()
+	return result, nil
+}
+
+// GetAtomic is like [Keyspace.Get], but reads all shards at one instant, in a [Keyspace.Txn].
+func (k *Keyspace) GetAtomic(ctx context.Context, key string, options ...clientv3.OpOption) (*RangeResult, error) {
+	result, err := k.Txn(ctx, nil, clientv3.OpGet(key, options...))
+	if err != nil {
+		return nil, err
+	}
+	return result.Reads[0], nil
+}
+
+// Pages is like [Keyspace.Get], for a range of any size. Each request asks a shard for pageKeys keys, so a page can be larger.
+func (k *Keyspace) Pages(ctx context.Context, pageKeys int64, key string, options ...clientv3.OpOption) (*Pages, error) {
+	if pageKeys < 1 {
+		return nil, rejectf(codes.InvalidArgument, "concur: pageKeys is %d, but must be at least 1", pageKeys)
+	}
+	return k.readFirstPage(ctx, clientv3.OpGet(key, options...), pageKeys)
+}
+
+// Pages reads a range for one goroutine. Each shard stays at the revision of its first page.
+type Pages struct {
+	// Count and Cursor are as in [RangeResult].
+	Count  int64
+	Cursor string
+
+	query         rangeQuery
+	shards        []*shardPages
+	returnedCount int64
+}
+
+type shardPages struct {
+	client *clientv3.Client
+	// next is the next request, if hasMore is true.
+	next    clientv3.Op
+	hasMore bool
+	buffer  []*mvccpb.KeyValue
+	// count and revision are from the first response.
+	count, revision int64
+}
+
+// IsDone reports whether all pages have been returned.
+func (p *Pages) IsDone() bool {
+	return p.query.Limit > 0 && p.returnedCount == p.query.Limit ||
+		!slices.ContainsFunc(p.shards, func(s *shardPages) bool { return s.hasMore || len(s.buffer) > 0 })
+}
+
+// Next returns the next keys in order, and none at the end. After an error it can be called again.
+func (p *Pages) Next(ctx context.Context) (page []*mvccpb.KeyValue, err error) {
+	if p.IsDone() {
+		return nil, nil
+	}
+	// Another member may serve this page, and must have the first page's revision.
+	if err := p.refill(WithLevel(ctx, Strong)); err != nil {
+		return nil, err
+	}
+	// No unread key precedes the bound.
+	var bound *mvccpb.KeyValue
+	for _, s := range p.shards {
+		if s.hasMore && (bound == nil || p.query.compare(s.buffer[len(s.buffer)-1], bound) < 0) {
+			bound = s.buffer[len(s.buffer)-1]
+		}
+	}
+	for _, s := range p.shards {
+		for len(s.buffer) > 0 && (bound == nil || p.query.compare(s.buffer[0], bound) <= 0) {
+			page, s.buffer = append(page, s.buffer[0]), s.buffer[1:]
+		}
+	}
+	page = p.query.sortAndLimit(page, p.returnedCount)
+	p.returnedCount += int64(len(page))
+	return page, nil
+}
+
+func (k *Keyspace) readFirstPage(ctx context.Context, op clientv3.Op, pageKeys int64) (*Pages, error) {
+	query, err := newRangeQuery(op)
+	if err != nil {
+		return nil, err
+	}
+	splits, err := k.split(ctx, spanOf(op))
+	if err != nil {
+		return nil, err
+	}
+	names := slices.Collect(maps.Keys(splits[0]))
+	clients, err := k.openAll(ctx, names)
+	if err != nil {
+		return nil, err
+	}
+	clientv3.WithLimit(pageKeys)(&op)
+	p, cursor := &Pages{query: query}, watchCursor{}
+	for index, name := range names {
+		p.shards = append(p.shards, &shardPages{client: clients[index], next: splits[0][name].restrict(op), hasMore: true})
+	}
+	if err := p.refill(ctx); err != nil {
+		return nil, err
+	}
+	for index, s := range p.shards {
+		p.Count += s.count
+		cursor[names[index]] = position{revision: s.revision + 1}
+	}
+	p.Cursor = cursor.String()
+	return p, nil
+}
+
+// refill reads the shards whose buffers are not full. Refilling only the empty ones would cost a round for each shard.
+func (p *Pages) refill(ctx context.Context) error {
+	return forEach(ctx, len(p.shards), len(p.shards), func(ctx context.Context, index int) error {
+		s := p.shards[index]
+		if !s.hasMore || int64(len(s.buffer)) >= max(s.next.Limit(), 1) {
+			return nil
+		}
+		response, err := s.client.Do(ctx, s.next)
+		if err != nil {
+			return err
+		}
+		page := response.Get()
+		if s.revision == 0 {
+			s.count, s.revision = page.Count, page.Header.GetRevision()
+			clientv3.WithRev(s.revision)(&s.next)
+		}
+		if s.buffer, s.hasMore = append(s.buffer, page.Kvs...), page.More && len(page.Kvs) > 0; !s.hasMore {
+			return nil
+		}
+		if last := slices.Clone(page.Kvs[len(page.Kvs)-1].Key); p.query.SortOrder == pb.RangeRequest_DESCEND {
+			s.next.WithRangeBytes(last)
+		} else {
+			s.next.WithKeyBytes(append(last, 0))
+		}
+		return nil
+	})
+}
+
+// A rangeQuery is a read whose results from several shards can be merged.
+type rangeQuery struct{ *pb.RangeRequest }
+
+func newRangeQuery(op clientv3.Op) (rangeQuery, error) {
+	request, _ := recordRequest(Part{Then: []clientv3.Op{op}})
+	q := rangeQuery{request.Success[0].GetRequestRange()}
+	if q.SortTarget != pb.RangeRequest_KEY || q.Revision|q.MinModRevision|q.MaxModRevision|q.MinCreateRevision|q.MaxCreateRevision != 0 {
+		return q, rejectf(codes.InvalidArgument, "concur: a keyspace is read in key order and without revisions; use Keyspace.Shard for those")
+	}
+	return q, nil
+}
+
+func (q rangeQuery) compare(a, b *mvccpb.KeyValue) int {
+	if q.SortOrder == pb.RangeRequest_DESCEND {
+		a, b = b, a
+	}
+	return bytes.Compare(a.Key, b.Key)
+}
+
+func (q rangeQuery) sortAndLimit(kvs []*mvccpb.KeyValue, returnedCount int64) []*mvccpb.KeyValue {
+	slices.SortFunc(kvs, q.compare)
+	if q.Limit > 0 {
+		return kvs[:min(int64(len(kvs)), q.Limit-returnedCount)]
+	}
+	return kvs
+}

@@ -1,0 +1,250 @@
+package concur
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// watchCheckInterval is how often a watch looks for new routes, and asks for progress, which keeps its cursor ahead of compactions.
+const watchCheckInterval = 5 * time.Second
+
+// A ShardEvent is a change of a keyspace's key. Its revisions are those of the namespace Shard.
+type ShardEvent struct {
+	*clientv3.Event
+	Shard string
+}
+
+// A KeyspaceWatch delivers each change once, in order within each shard, to one goroutine. It waits through outages.
+type KeyspaceWatch struct {
+	keyspace *Keyspace
+	options  []clientv3.OpOption
+	// ctx ends with the watch, and has its error as the cause.
+	ctx  context.Context
+	stop context.CancelCauseFunc
+	// batches has no buffer, so each shard waits for the reader.
+	batches chan eventBatch
+	current eventBatch
+	cursor  watchCursor
+}
+
+// An eventBatch has a shard's undelivered events before nextRevision.
+type eventBatch struct {
+	shard        string
+	events       []*clientv3.Event
+	nextRevision int64
+}
+
+// Watch watches a key or a range from now, including routes that are added later. It ends with the context, or when it is closed.
+func (k *Keyspace) Watch(ctx context.Context, key string, options ...clientv3.OpOption) (*KeyspaceWatch, error) {
+	return k.watch(ctx, watchCursor{}, position{}, key, options)
+}
+
+// ResumeWatch is like [Keyspace.Watch], from the cursor of a read or a watch of the same keys, in any language.
+func (k *Keyspace) ResumeWatch(ctx context.Context, cursor, key string, options ...clientv3.OpOption) (*KeyspaceWatch, error) {
+	positions, err := parseCursor(strings.TrimSpace(cursor))
+	if err != nil {
+		return nil, err
+	}
+	for name := range positions {
+		if !k.routes.Load().hasShard(name) {
+			if routes, err := k.refresh(ctx); err != nil || !routes.hasShard(name) {
+				return nil, cmp.Or(err, replacedError(name))
+			}
+		}
+	}
+	return k.watch(ctx, positions, position{revision: 1}, key, options)
+}
+
+// Next waits for an event. The end of its own context loses nothing. Other errors, such as rpctypes.ErrCompacted, end the watch.
+func (w *KeyspaceWatch) Next(ctx context.Context) (ShardEvent, error) {
+	batch := &w.current
+	for len(batch.events) == 0 {
+		select {
+		case *batch = <-w.batches:
+			if len(batch.events) == 0 {
+				w.cursor[batch.shard] = position{revision: batch.nextRevision}
+			}
+		case <-w.ctx.Done():
+			return ShardEvent{}, context.Cause(w.ctx)
+		case <-ctx.Done():
+			return ShardEvent{}, ctx.Err()
+		}
+	}
+	event, next := batch.events[0], w.cursor[batch.shard]
+	if batch.events = batch.events[1:]; len(batch.events) == 0 {
+		next = position{revision: batch.nextRevision}
+	} else if event.Kv.ModRevision == next.revision {
+		next.deliveredCount++
+	} else {
+		next = position{event.Kv.ModRevision, 1}
+	}
+	w.cursor[batch.shard] = next
+	return ShardEvent{event, batch.shard}, nil
+}
+
+// Cursor returns the position after the last event that Next has returned.
+func (w *KeyspaceWatch) Cursor() string { return w.cursor.String() }
+
+// Close ends the watch. Any goroutine may call it.
+func (w *KeyspaceWatch) Close() { w.stop(nil) }
+
+// watch starts the shards that the cursor lacks at defaultStart.
+func (k *Keyspace) watch(ctx context.Context, cursor watchCursor, defaultStart position, key string, options []clientv3.OpOption) (*KeyspaceWatch, error) {
+	op := clientv3.OpWatch(key, options...)
+	if op.Rev() != 0 {
+		return nil, rejectf(codes.InvalidArgument, "concur: a keyspace's shards share no revision; use ResumeWatch instead of WithRev")
+	}
+	splits, err := k.split(ctx, spanOf(op))
+	if err != nil {
+		return nil, err
+	}
+	w := &KeyspaceWatch{keyspace: k, options: slices.Clip(slices.Clone(options)), batches: make(chan eventBatch), cursor: watchCursor{}}
+	w.ctx, w.stop = context.WithCancelCause(ctx)
+	var shards []*shardWatch
+	for name, keys := range splits[0] {
+		shards = append(shards, &shardWatch{parent: w, name: name, keys: keys, next: cmp.Or(cursor[name], defaultStart)})
+	}
+	// clientv3 logs in for each stream.
+	err = forEach(w.ctx, len(shards), loginsMax, func(_ context.Context, index int) error { return shards[index].openOrStop() })
+	if err != nil {
+		return nil, err
+	}
+	for _, s := range shards {
+		w.cursor[s.name] = s.next
+		go s.forward()
+	}
+	if len(shards) == 0 || !k.routes.Load().covers(spanOf(op)) {
+		go w.followRoutes(spanOf(op), splits[0])
+	}
+	return w, nil
+}
+
+func (w *KeyspaceWatch) followRoutes(whole span, watched map[string]span) {
+	for sleep(w.ctx, watchCheckInterval) {
+		routes, err := w.keyspace.refresh(w.ctx)
+		if err != nil && !isUnavailable(err) {
+			w.stop(err)
+		}
+		for name, keys := range routes.split(whole) {
+			if _, isWatched := watched[name]; !isWatched {
+				watched[name] = keys
+				go w.addShard(name, keys)
+			}
+		}
+	}
+}
+
+func (w *KeyspaceWatch) addShard(name string, keys span) {
+	// A route is listed before its shards are.
+	for w.keyspace.routes.Load().hasShard(name) {
+		if _, err := w.keyspace.open(w.ctx, name); status.Code(err) != codes.NotFound || !sleep(w.ctx, time.Second) {
+			break
+		}
+	}
+	if s := (&shardWatch{parent: w, name: name, keys: keys, next: position{revision: 1}}); s.openOrStop() == nil {
+		s.forward()
+	}
+}
+
+// A shardWatch has its own stream, because a progress notification speaks for all watches of a stream.
+type shardWatch struct {
+	parent *KeyspaceWatch
+	name   string
+	keys   span
+	// next is the first event that has not been forwarded. The revision 0 means now.
+	next        position
+	responses   clientv3.WatchChan
+	closeStream context.CancelFunc
+}
+
+// openOrStop waits through outages until the shard has created the watch. Any other error ends the whole watch.
+func (s *shardWatch) openOrStop() error {
+	for w, attempt := s.parent, uint(0); ; attempt++ {
+		err := s.open()
+		if err == nil {
+			return nil
+		}
+		if !isUnavailable(withStatus(err)) || !w.keyspace.cluster.backOff(w.ctx, attempt, 0) {
+			return s.fail(err)
+		}
+	}
+}
+
+func (s *shardWatch) open() error {
+	client, err := s.parent.keyspace.open(s.parent.ctx, s.name)
+	if err != nil {
+		return err
+	}
+	// A member without a leader then ends the stream, instead of falling behind silently.
+	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(s.parent.ctx))
+	watcher := clientv3.NewWatcher(client)
+	context.AfterFunc(ctx, func() { watcher.Close() })
+	options := append(s.parent.options, clientv3.WithRange(s.keys.end), clientv3.WithRev(s.next.revision), clientv3.WithCreatedNotify())
+	s.responses, s.closeStream = watcher.Watch(ctx, s.keys.key, options...), cancel
+	created, err := s.receive()
+	if err != nil {
+		return err
+	}
+	s.next.revision = cmp.Or(s.next.revision, created.Header.GetRevision()+1)
+	go func() {
+		for sleep(ctx, watchCheckInterval) {
+			watcher.RequestProgress(ctx)
+		}
+	}()
+	return nil
+}
+
+func (s *shardWatch) receive() (clientv3.WatchResponse, error) {
+	response, isOpen := <-s.responses
+	err := response.Err()
+	if !isOpen {
+		err = rejectf(codes.Unavailable, "the stream has ended")
+	}
+	if err != nil {
+		s.closeStream()
+	}
+	return response, err
+}
+
+func (s *shardWatch) forward() {
+	for s.parent.ctx.Err() == nil {
+		response, err := s.receive()
+		if isUnavailable(withStatus(err)) {
+			s.openOrStop()
+		} else if err != nil {
+			s.fail(err)
+		} else if batch := s.undelivered(response); !response.Created && batch.nextRevision > s.next.revision {
+			s.next = position{revision: batch.nextRevision}
+			select {
+			case s.parent.batches <- batch:
+			case <-s.parent.ctx.Done():
+			}
+		}
+	}
+}
+
+// undelivered drops the events before the position. A response has whole revisions, and one without events reports progress.
+func (s *shardWatch) undelivered(response clientv3.WatchResponse) eventBatch {
+	batch := eventBatch{shard: s.name, nextRevision: response.Header.GetRevision() + 1}
+	for index, event := range response.Events {
+		revision := event.Kv.ModRevision
+		if batch.nextRevision = revision + 1; revision > s.next.revision || revision == s.next.revision && index >= s.next.deliveredCount {
+			batch.events = append(batch.events, event)
+		}
+	}
+	return batch
+}
+
+// fail ends the whole watch, and returns its first error.
+func (s *shardWatch) fail(err error) error {
+	s.parent.stop(fmt.Errorf("concur: shard %q: %w", s.name, err))
+	return context.Cause(s.parent.ctx)
+}

@@ -1,0 +1,87 @@
+package concur
+
+import (
+	"cmp"
+	"hash/crc32"
+	"slices"
+	"strings"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// unbounded is the end of a range that includes all later keys. It is also the first key.
+const unbounded = "\x00"
+
+// A routeMap has the shards of each prefix of a keyspace. tests/sdk/routing.json has the vectors that all clients share.
+type routeMap map[string][]string
+
+// A span is a range of keys, or one key if its end is empty.
+type span struct{ key, end string }
+
+func spanOf(op clientv3.Op) span { return span{string(op.KeyBytes()), string(op.RangeBytes())} }
+
+// split returns the shards that may have keys of a span. Each gets only bounds within its own route.
+func (m routeMap) split(whole span) map[string]span {
+	spans := map[string]span{}
+	for prefix, shards := range m {
+		clipped, overlaps := whole.clip(prefix)
+		if !overlaps {
+			continue
+		}
+		if hashed, isShared := clipped.hashedBytes(); isShared {
+			shards = shards[crc32.ChecksumIEEE([]byte(hashed))%uint32(len(shards)):][:1]
+		}
+		for _, shard := range shards {
+			spans[shard] = clipped
+		}
+	}
+	return spans
+}
+
+// covers reports whether a span is within one route, so that no new route can matter.
+func (m routeMap) covers(whole span) bool {
+	for prefix := range m {
+		if clipped, overlaps := whole.clip(prefix); overlaps && clipped == whole {
+			return true
+		}
+	}
+	return false
+}
+
+func (m routeMap) hasShard(name string) bool {
+	for _, shards := range m {
+		if slices.Contains(shards, name) {
+			return true
+		}
+	}
+	return false
+}
+
+func (s span) clip(prefix string) (clipped span, overlaps bool) {
+	if s.end == "" {
+		return s, strings.HasPrefix(s.key, prefix)
+	}
+	s.key = max(s.key, prefix, unbounded)
+	if end := clientv3.GetPrefixRangeEnd(prefix); s.end == unbounded || end != unbounded && end < s.end {
+		s.end = end
+	}
+	return s, s.end == unbounded || s.key < s.end
+}
+
+// hashedBytes returns the bytes that choose the first key's shard, and whether all keys of the span share them.
+func (s span) hashedBytes() (hashed string, isShared bool) {
+	_, rest, _ := strings.Cut(s.key, "{")
+	tag, suffix, isClosed := strings.Cut(rest, "}")
+	if !isClosed {
+		tag = ""
+	}
+	isWithinTag := tag != "" && s.end != unbounded && s.end <= clientv3.GetPrefixRangeEnd(strings.TrimSuffix(s.key, suffix))
+	return cmp.Or(tag, s.key), s.end == "" || isWithinTag
+}
+
+// restrict returns an operation for the span's keys.
+func (s span) restrict(op clientv3.Op) clientv3.Op {
+	op.WithKeyBytes([]byte(s.key))
+	op.WithRangeBytes([]byte(s.end))
+	return op
+}

@@ -1,0 +1,43 @@
+package concur
+
+import (
+	"encoding/json"
+	"maps"
+	"os"
+	"strings"
+	"testing"
+)
+
+func TestRoutingMatchesTheSharedVectors(t *testing.T) {
+	var vectors struct {
+		Routes routeMap
+		Cases  [][][]string
+	}
+	data, _ := os.ReadFile("../../tests/sdk/routing.json")
+	if err := json.Unmarshal(data, &vectors); err != nil {
+		t.Fatal(err)
+	}
+	decode, routes := strings.NewReplacer("\u00ff", "\xff").Replace, routeMap{}
+	for prefix, shards := range vectors.Routes {
+		routes[decode(prefix)] = shards
+	}
+	for _, rows := range vectors.Cases {
+		expected := map[string]span{}
+		for _, row := range rows[1:] {
+			for shard := range strings.FieldsSeq(row[0]) {
+				expected[shard] = span{decode(row[1]), decode(row[2])}
+			}
+		}
+		if actual := routes.split(span{decode(rows[0][0]), decode(rows[0][1])}); !maps.Equal(actual, expected) {
+			t.Errorf("%q: %q", rows, actual)
+		}
+	}
+}
+
+func TestOnlyIntactCursorsAreParsed(t *testing.T) {
+	for text, isValid := range map[string]bool{"": true, "a=10,b=2+10": true, "a": false, "a=0": false, "a=1,": false, "a=1,a=2": false, "a=1+": false} {
+		if cursor, err := parseCursor(text); (err == nil) != isValid || isValid && cursor.String() != text {
+			t.Errorf("%q: %v, %v", text, cursor, err)
+		}
+	}
+}
