@@ -21,11 +21,12 @@ def encode(text: str) -> str:
 
 
 class Cluster:
-    def __init__(self, program: Path, directory: Path, size: int, flags: Sequence[str], ca_file: Path | None) -> None:
+    def __init__(self, program: Path, directory: Path, size: int, flags: Sequence[str], ca_file: Path | None, regions: Sequence[str]) -> None:
         self.program, self.flags, self.ca_file = program, flags, ca_file
         self.scheme = "https" if ca_file else "http"
         self.nodes = {f"n{number}": Member(f"n{number}", str(directory / f"n{number}")) for number in range(1, size + 1)}
         self.proxies = {name: Proxy(node.client) for name, node in self.nodes.items()}
+        self.regions = dict(zip(self.nodes, regions, strict=False))
         self.root_password = self.last_error = ""
 
     def url(self, node: str) -> str:
@@ -36,6 +37,7 @@ class Cluster:
             node = self.nodes[name]
             flags = ["--name", name, "--data-dir", node.data_dir, "--initial-cluster", initial_cluster(list(self.nodes.values()))]
             flags += ["--listen-client-urls", f"{self.scheme}://{node.client}", "--advertise-client-urls", self.url(name)]
+            flags += ["--region", self.regions[name]] if self.regions else []
             node.spawn([str(self.program), "serve", *flags, "--listen-peer-urls", node.peer_url, "--bcrypt-cost", "4", *self.flags])
         for name in names:
             self.call("kv/range", {"key": encode("ready")}, node=name)

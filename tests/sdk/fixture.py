@@ -71,8 +71,8 @@ class Fixture(contextlib.ExitStack):
         self.program, self.directory, self.commands, self.rounds = program, directory, commands, rounds
         self.languages = list(commands)
 
-    def start_cluster(self, size: int, *flags: str, ca_file: Path | None = None) -> Cluster:
-        self.cluster = Cluster(self.program, self.directory, size, flags, ca_file)
+    def start_cluster(self, size: int, *flags: str, ca_file: Path | None = None, regions: Sequence[str] = ()) -> Cluster:
+        self.cluster = Cluster(self.program, self.directory, size, flags, ca_file, regions)
         self.callback(self.cluster.kill, *self.cluster.nodes)
         self.cluster.start(*self.cluster.nodes)
         return self.cluster

@@ -27,6 +27,9 @@ class Proxy:
     def has_seen(self, text: str) -> bool:
         return any(contains(data, text) for data in self._requests)
 
+    def count(self, password: str) -> int:
+        return sum(data.count(password.encode()) for data in self._requests)
+
     def cut_connections(self) -> None:
         for connection in self._sockets.copy():
             _shut_down(connection)

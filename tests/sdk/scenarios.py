@@ -7,6 +7,7 @@ import threading
 
 from cluster import encode
 from fixture import Driver, Fixture, in_background
+from keyspaces import keyspace_routes_merges_and_resumes
 from lock_rounds import locks_exclude_each_other
 from testkit import initial_cluster, wait_for
 
@@ -294,6 +295,7 @@ SCENARIOS = [
     paused_holder_loses_its_lock,
     forked_python_child_owns_no_lock,
     go_administers_through_a_non_member,
+    keyspace_routes_merges_and_resumes,
     locks_exclude_each_other,
 ]
 REQUIRED_LANGUAGES = {forked_python_child_owns_no_lock: "python", go_administers_through_a_non_member: "go"}

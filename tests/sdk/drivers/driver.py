@@ -21,10 +21,10 @@ async def resolve(result: Any) -> Any:
 class Driver:
     cluster: Any = None
 
-    async def connect(self, endpoints: list[str], namespace: str, timeout_ms: int, ca_file: str | None = None, **login: Any) -> None:
+    async def connect(self, endpoints: list[str], namespace: str, timeout_ms: int, ca_file: str | None = None, keyspace: str = "", **login: Any) -> None:
         tls = ssl.create_default_context(cafile=ca_file) if ca_file else None
         self.cluster = (concurdb.aio.connect if IS_ASYNCIO else concurdb.connect)(endpoints, tls=tls, timeout=timeout_ms / 1000, **login)
-        self.store = await resolve(self.cluster.namespace(namespace))
+        self.store = await resolve(self.cluster.keyspace(keyspace) if keyspace else self.cluster.namespace(namespace))
 
     async def put(self, key: str, value: str) -> Reply:
         return {"revision": (await resolve(self.store.put(key, value))).revision}
@@ -59,6 +59,29 @@ class Driver:
 
     async def unlock(self) -> None:
         await resolve(self.acquisition.release())
+
+    keyspace_put, keyspace_get = put, get
+
+    async def keyspace_delete(self, prefix: str) -> Reply:
+        return {"count": await resolve(self.store.delete_range(prefix=prefix))}
+
+    async def keyspace_swap(self, keys: list[str], version: int, value: str) -> Reply:
+        result = await resolve(self.store.txn([concurdb.Compare.version(key, "==", version) for key in keys], [concurdb.Put(key, value) for key in keys]))
+        return {"succeeded": result.succeeded}
+
+    async def keyspace_range(self, key: str, end: str, atomic: bool) -> Reply:
+        if atomic:
+            pages = [await resolve(self.store.range(key, end, atomic=True))]
+        else:
+            reader = await resolve(self.store.pages(key, end, page_keys=2))
+            pages = [page async for page in reader] if IS_ASYNCIO else list(reader)
+        return {"keys": [item.key.decode() for page in pages for item in page]}
+
+    async def keyspace_watch(self, prefix: str, cursor: str | None = None) -> None:
+        self.events = await resolve(self.store.watch(prefix=prefix, cursor=cursor))
+
+    async def keyspace_next(self) -> Reply:
+        return {**await self.next(), "cursor": self.events.cursor}
 
     async def fork(self, key: str, value: str) -> Reply:
         if (child := os.fork()) == 0:

@@ -7,9 +7,9 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"log"
 	"os"
+	"strings"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -22,14 +22,15 @@ import (
 )
 
 type request struct {
-	Op, Namespace, User, Password, Key, Value, Token, Prefix, Name string
+	Op, Namespace, User, Password, Key, Value, Token, Prefix, Name, Keyspace, End, Cursor string
 
-	Endpoints, Members []string
-	Level              concur.Level
-	Version, Revision  int64
-	TimeoutMs          int64  `json:"timeout_ms"`
-	TTLSeconds         int    `json:"ttl_s"`
-	CAFile             string `json:"ca_file"`
+	Endpoints, Members, Keys []string
+	Atomic                   bool
+	Level                    concur.Level
+	Version, Revision        int64
+	TimeoutMs                int64  `json:"timeout_ms"`
+	TTLSeconds               int    `json:"ttl_s"`
+	CAFile                   string `json:"ca_file"`
 }
 
 type reply = map[string]any
@@ -42,6 +43,9 @@ type driver struct {
 	watch   clientv3.WatchChan
 	events  []*clientv3.Event
 	session *concurrency.Session
+
+	keyspace      *concur.Keyspace
+	keyspaceWatch *concur.KeyspaceWatch
 }
 
 func main() {
@@ -56,7 +60,7 @@ func main() {
 			result = reply{"error": "failed", "message": err.Error()}
 			if errors.Is(err, rpctypes.ErrCompacted) {
 				result["error"] = "compacted"
-			} else if (r.Op == "put" || r.Op == "swap") && concur.IsOutcomeUnknown(err) {
+			} else if (strings.HasSuffix(r.Op, "put") || strings.HasSuffix(r.Op, "swap")) && concur.IsOutcomeUnknown(err) {
 				result["error"] = "unknown"
 			}
 		}
@@ -105,7 +109,7 @@ func (d *driver) handleRequest(r request) (reply, error) {
 	case "administer":
 		return d.administer(ctx, r)
 	}
-	return nil, fmt.Errorf("unknown operation %q", r.Op)
+	return d.handleKeyspaceRequest(ctx, r)
 }
 
 func (d *driver) connect(r request) (err error) {
@@ -119,7 +123,9 @@ func (d *driver) connect(r request) (err error) {
 		config.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
 		config.TLS.RootCAs.AppendCertsFromPEM(certificates)
 	}
-	if d.cluster, err = concur.Connect(context.Background(), config); err == nil {
+	if d.cluster, err = concur.Connect(context.Background(), config); err == nil && r.Keyspace != "" {
+		d.keyspace, err = d.cluster.Keyspace(context.Background(), r.Keyspace)
+	} else if err == nil {
 		d.store, err = d.cluster.Namespace(context.Background(), r.Namespace)
 	}
 	return err

@@ -1,0 +1,65 @@
+"""The scenario for keyspaces. Each route has its own node, so a proxy shows where a key or a bound went."""
+
+from cluster import Cluster, Json, encode
+from fixture import Driver, Fixture
+
+
+def keyspace_routes_merges_and_resumes(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster(3, regions=["tokyo", "ireland", "virginia"])
+    cluster.protect("root-password")
+    cluster.call("concur/admin/keyspace/create", {"name": "players"})
+    add_route(cluster, "eu/", "ireland")
+    drivers = fixture.connect_all("", "n1", keyspace="players", user="root", password="root-password")
+    for driver in drivers:
+        driver.expect({"error": "failed"}, "keyspace_put", key="us/early", value="")
+        driver.call("keyspace_put", key="eu/first", value="")
+    assert not any(proxy.has_seen("us/early") for proxy in cluster.proxies.values())
+    assert cluster.proxies["n2"].count("root-password") < 3 * len(drivers), "a client has logged in to shards that it has not used"
+    for driver in drivers:
+        driver.call("keyspace_watch", prefix="")
+
+    add_route(cluster, "us/", "virginia")
+    names = ["", "é", "{ada}/1", "{ada}/2", "{ada}/3", "{}/{ada}", "{ada", "}{bob}{x}", "{{ada}}", *"abcdef"]
+    keys = sorted(f"{route}/{name}" for route in ("eu", "us") for name in names)
+    # The shards refuse foreign keys, so this also compares each client's routing with the server's.
+    for version, driver in enumerate(drivers):
+        for has_succeeded in (True, False):
+            driver.expect({"succeeded": has_succeeded}, "keyspace_swap", keys=keys, version=version, value=str(version))
+    cluster.call("auth/user/changepw", {"name": "root", "password": "root-password"})
+    cluster.kill("n2")
+    cluster.start("n2")
+    check_watches(drivers, keys)
+
+    keys = sorted([*keys, "eu/first"])
+    for driver in drivers:
+        driver.expect({"value": str(len(drivers) - 1)}, "keyspace_get", key="us/é")
+        for is_atomic in (False, True):
+            for start, end in [("a", "z"), ("eu/bound", "us/bound"), ("eu/{ada}", "eu/{ada~")]:
+                driver.expect({"keys": [key for key in keys if start <= key < end]}, "keyspace_range", key=start, end=end, atomic=is_atomic)
+    for driver in drivers:
+        driver.call("keyspace_swap", keys=["eu/~1", "eu/~2", "eu/~3"], version=0, value="")
+        driver.expect({"count": 3}, "keyspace_delete", prefix="eu/~")
+    for route, node in (("eu", "n2"), ("us", "n3")):
+        for text in (f"{route}/bound", f"{route}/{{ada}}/1"):
+            assert [name for name, proxy in cluster.proxies.items() if proxy.has_seen(text)] == [node], text
+    assert not cluster.proxies["n1"].has_seen("root-password")
+
+
+def add_route(cluster: Cluster, prefix: str, region: str) -> None:
+    cluster.change("keyspace/add-route", name="players", prefix=encode(prefix), shards=3, replicas=1, regions=[region])
+
+
+def check_watches(drivers: list[Driver], keys: list[str]) -> None:
+    """Each watch has every change once. So has a chain of watches in which each language continues from another's cursor."""
+    expected = [(key, str(version)) for key in keys for version in range(len(drivers))]
+
+    def read_rest(driver: Driver, events: list[Json]) -> list[Json]:
+        events = events + [driver.call("keyspace_next") for _ in expected[len(events) :]]
+        assert sorted(((event["key"], event["value"]) for event in events), key=lambda pair: pair[0]) == expected, (driver.language, events)
+        return events
+
+    chain = [read_rest(driver, [])[0] for driver in drivers][:1]
+    for driver in drivers * 2:
+        driver.call("keyspace_watch", prefix="", cursor=chain[-1]["cursor"])
+        chain.append(driver.call("keyspace_next"))
+    read_rest(drivers[-1], chain)
