@@ -7,19 +7,26 @@
 //! not even `aud`. Keys may be in any format that etcd's library reads (`ring_provider`).
 //!
 //! A node with only a public key verifies externally signed tokens and cannot authenticate by password. Signing runs on a blocking thread.
-//! Verification runs on the node's thread, because it takes only tens of microseconds.
+//!
+//! Verifying a signature takes tens of microseconds on the node's thread, so the claims of valid tokens are cached. The cache replaces only
+//! that step, and lives as long as the key. Every request checks the times and the scope, and the store checks the auth revision.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::TokenScope;
 use super::error::AuthError;
+use super::{TokenScope, token_digest};
 use concur_core::GroupId;
 use concur_kv::{Account, AuthRevision};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
 
 use super::ring_provider;
+
+/// The number of cached tokens, and the size of the text claims of each. A full cache takes 3 to 7 MB.
+const CACHED_TOKENS_MAX: usize = 16 << 10;
+const CACHED_TEXT_BYTES_MAX: usize = 256;
 
 /// The claims that this node signs.
 #[derive(Serialize)]
@@ -48,6 +55,20 @@ struct ReceivedClaims {
     nbf: f64,
 }
 
+impl ReceivedClaims {
+    fn account(&self, scope: TokenScope, now_s: u64) -> Option<Account> {
+        let (Self { username, revision, concur_group, concur_history, exp, nbf }, now) = (self, now_s as f64);
+        let is_in_scope = concur_group.as_ref().map_or(scope.is_primary, |group| u64::from_str_radix(group, 16) == Ok(scope.group.0));
+        let is_in_history = concur_history.as_ref().is_none_or(|history| history.parse() == Ok(scope.history));
+        let is_valid = is_in_scope && is_in_history && (*exp == 0.0 || now < exp.floor()) && nbf.floor() <= now;
+        is_valid.then(|| Account::User { name: username.clone(), revision: AuthRevision(*revision as u64) })
+    }
+
+    fn text_bytes(&self) -> usize {
+        self.concur_group.iter().chain(&self.concur_history).chain([&self.username]).map(String::len).sum()
+    }
+}
+
 /// Verifies tokens, and signs them if it has a private key.
 pub(super) struct Jwt {
     algorithm: Algorithm,
@@ -55,6 +76,8 @@ pub(super) struct Jwt {
     public_key: DecodingKey,
     private_key: Option<Arc<EncodingKey>>,
     ttl: Duration,
+    /// By the token's digest, so that neither memory nor the time of a lookup reveals a token.
+    cache: Mutex<BTreeMap<[u8; 32], ReceivedClaims>>,
 }
 
 impl std::fmt::Debug for Jwt {
@@ -90,20 +113,43 @@ impl Jwt {
         validation.required_spec_claims.clear();
         // `verify` checks the times itself, and no option configures an audience.
         (validation.validate_exp, validation.validate_nbf, validation.validate_aud) = (false, false, false);
-        let jwt = Self { algorithm, validation, public_key, private_key: signing_key.map(Arc::new), ttl };
+        let jwt = Self { algorithm, validation, public_key, private_key: signing_key.map(Arc::new), ttl, cache: Mutex::default() };
         jwt.self_test()?;
         Ok(jwt)
     }
 
     /// Returns the token's user if its signature and times are valid, and it belongs to this namespace.
     pub(super) fn verify(&self, token: &str, scope: TokenScope) -> Option<Account> {
-        let decoded = jsonwebtoken::decode::<ReceivedClaims>(token, &self.public_key, &self.validation).ok()?;
-        let ReceivedClaims { username, revision, concur_group, concur_history, exp, nbf } = decoded.claims;
-        let now = now_s() as f64;
-        let is_in_scope = concur_group.map_or(scope.is_primary, |group| u64::from_str_radix(&group, 16) == Ok(scope.group.0));
-        let is_in_history = concur_history.is_none_or(|history| history.parse() == Ok(scope.history));
-        let is_valid = is_in_scope && is_in_history && (exp == 0.0 || now < exp.floor()) && nbf.floor() <= now;
-        is_valid.then_some(Account::User { name: username, revision: AuthRevision(revision as u64) })
+        self.verify_at(token, scope, now_s())
+    }
+
+    fn verify_at(&self, token: &str, scope: TokenScope, now_s: u64) -> Option<Account> {
+        let digest = token_digest(token);
+        if let Some(claims) = self.cache().get(&digest) {
+            return claims.account(scope, now_s);
+        }
+        let claims = jsonwebtoken::decode::<ReceivedClaims>(token, &self.public_key, &self.validation).ok()?.claims;
+        let account = claims.account(scope, now_s)?;
+        self.cache_claims(digest, claims);
+        Some(account)
+    }
+
+    fn cache_claims(&self, digest: [u8; 32], claims: ReceivedClaims) {
+        if claims.text_bytes() > CACHED_TEXT_BYTES_MAX {
+            return;
+        }
+        let mut cache = self.cache();
+        // Digests are uniform, so evicting the next one is random replacement.
+        if cache.len() >= CACHED_TOKENS_MAX
+            && let Some((&evicted, _)) = cache.range(digest..).chain(&*cache).next()
+        {
+            cache.remove(&evicted);
+        }
+        cache.insert(digest, claims);
+    }
+
+    fn cache(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], ReceivedClaims>> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Issues a token for a user.
@@ -189,6 +235,39 @@ mod tests {
         let etcd_claims = serde_json::json!({ "username": "root", "revision": 7 });
         let etcd_token = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &etcd_claims, &EncodingKey::from_secret(secret));
         assert_eq!(accepted_by(&etcd_token.expect("the claims can be signed")), [true, false, false]);
+    }
+
+    fn hmac_jwt(secret: &str) -> Jwt {
+        Jwt::new(Algorithm::HS256, None, Some(secret.into()), Duration::from_secs(3600)).expect("the secret is valid")
+    }
+
+    #[tokio::test]
+    async fn cached_token_keeps_its_revision_expiry_scope_and_key() {
+        let jwt = hmac_jwt("first");
+        let token = jwt.sign("alice", AuthRevision(7), PRIMARY).await.expect("a private key can sign");
+        for is_cached in [false, true] {
+            assert_eq!(jwt.verify_at(&token, PRIMARY, now_s() + 3600), None);
+            assert_eq!(jwt.verify(&token, TokenScope { history: 1, ..PRIMARY }), None);
+            assert_eq!(hmac_jwt("second").verify(&token, PRIMARY), None);
+            assert_eq!(jwt.cache().contains_key(&token_digest(&token)), is_cached);
+            assert_eq!(jwt.verify(&token, PRIMARY), Some(alice(7)));
+        }
+    }
+
+    #[test]
+    fn cache_is_bounded_and_admits_new_tokens() {
+        let jwt = hmac_jwt("secret");
+        let is_admitted = |username: String| {
+            let digest = token_digest(&username);
+            jwt.cache_claims(
+                digest,
+                ReceivedClaims { username, revision: 1.0, concur_group: None, concur_history: None, exp: 0.0, nbf: 0.0 },
+            );
+            jwt.cache().contains_key(&digest)
+        };
+        assert!((0..CACHED_TOKENS_MAX + 100).all(|number| is_admitted(number.to_string())));
+        assert!(!is_admitted("a".repeat(CACHED_TEXT_BYTES_MAX + 1)));
+        assert_eq!(jwt.cache().len(), CACHED_TOKENS_MAX);
     }
 
     fn alice(revision: u64) -> Account {
