@@ -179,7 +179,7 @@ impl Driver {
     fn tick(&mut self, now: Time) {
         self.pause_meter.record_tick(now.since(self.next_tick_at));
         self.next_tick_at = next_tick(now);
-        let flush_result = self.resources.write_behind.lock().flush();
+        let flush_result = self.resources.write_behind.lock().tick(Instant::now());
         if let Err(error) = flush_result {
             self.resources.host.report(Report::EngineFailed(error));
         }

@@ -478,7 +478,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
         let mut has_deferred_writes = false;
         with_engine(io, |write_behind| {
             has_deferred_writes = write_behind.write_pending_changes(*id, replica, Some(*now))?;
-            write_behind.flush()?;
+            write_behind.submit_commands()?;
             replica.set_fetch_paused(write_behind.is_backlogged() || self.storage_status.is_engine_stalled);
             Ok(())
         });

@@ -1,7 +1,10 @@
 //! The write-behind queue passes applied changes to the state engine in small batches, off the reply path.
 //!
-//! Changes are buffered here and sent to the engine's thread when they reach a size threshold, or at the next tick. While the engine's
-//! queue is full the buffer keeps growing. Above [`BUFFERED_BYTES_MAX`] the node rejects client commands until the engine catches up.
+//! Changes are buffered here and sent to the engine's thread when they reach a size threshold, after [`FLUSH_DELAY`], or before
+//! any other command, such as a sync or the barrier of a snapshot. So the delay postpones neither durability nor the log's truncation.
+//!
+//! While the engine's queue is full the buffer keeps growing. Above [`BUFFERED_BYTES_MAX`] the node rejects client commands until the
+//! engine catches up.
 //!
 //! If the engine has failed, changes are dropped: they remain in memory and in the log.
 //!
@@ -21,8 +24,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// Buffered changes of this size are flushed without waiting for a tick.
+/// A group's changes of this size are flushed at once, and those of all groups together at the next tick.
 const FLUSH_THRESHOLD_BYTES: usize = 512 << 10;
+/// How long smaller changes wait for others to share their transaction.
+const FLUSH_DELAY: Duration = Duration::from_secs(1);
 /// The buffer exceeds this size only if the engine cannot keep up.
 const BUFFERED_BYTES_MAX: usize = 128 << 20;
 /// After a full-state read, the node waits this multiple of the read's duration before the next one, up to `FULL_READ_BACKOFF_MAX`.
@@ -62,6 +67,8 @@ pub(crate) struct WriteBehindQueue {
     /// Optional writes are deferred, because disk space is low or the engine's readers are waiting.
     pub(super) defers_maintenance: bool,
     buffered_changes: BTreeMap<GroupId, BufferedChanges>,
+    /// When the buffered changes are due.
+    flush_at: Option<Instant>,
     /// Commands that did not fit in the engine's queue, in order.
     commands: VecDeque<EngineCommand>,
     has_unsynced_writes: bool,
@@ -90,6 +97,7 @@ impl WriteBehindQueue {
                 has_failed: false,
                 defers_maintenance: false,
                 buffered_changes,
+                flush_at: None,
                 commands,
                 has_unsynced_writes: false,
                 stored_states,
@@ -138,11 +146,12 @@ impl WriteBehindQueue {
             group_changes.changes.extend(changes);
         }
         group_changes.mark = batch.mark.to_bytes();
+        self.flush_at.get_or_insert_with(|| Instant::now() + FLUSH_DELAY);
         if group_changes.bytes > 2 * BUFFERED_BYTES_MAX {
             // The engine accepts no writes while it verifies its file, but other members keep proposing. Block to bound the buffer.
             self.engine.reader().wait_until_verified()?;
         }
-        if group_changes.bytes >= FLUSH_THRESHOLD_BYTES { self.flush() } else { Ok(()) }
+        if batch.is_full_state || group_changes.bytes >= FLUSH_THRESHOLD_BYTES { self.flush() } else { Ok(()) }
     }
 
     /// Keeps the index in step with changes that were flushed between ticks.
@@ -257,10 +266,17 @@ impl WriteBehindQueue {
         self.submit_commands()
     }
 
-    /// Submits all buffered changes to the engine.
-    pub(crate) fn flush(&mut self) -> Result<(), EngineError> {
+    /// Submits the waiting commands, and the buffered changes if they are old or large enough.
+    pub(crate) fn tick(&mut self, now: Instant) -> Result<(), EngineError> {
+        let is_due = self.flush_at.is_some_and(|flush_at| now >= flush_at) || self.buffered_bytes() >= FLUSH_THRESHOLD_BYTES;
+        if is_due { self.flush() } else { self.submit_commands() }
+    }
+
+    /// Submits all buffered changes to the engine. If its queue is full, each tick tries again.
+    fn flush(&mut self) -> Result<(), EngineError> {
         self.submit_commands()?;
         if !self.commands.is_empty() {
+            self.flush_at = Some(Instant::now());
             return Ok(());
         }
         self.enqueue_buffered();
@@ -269,6 +285,7 @@ impl WriteBehindQueue {
 
     /// Enqueues all buffered changes after the waiting commands.
     fn enqueue_buffered(&mut self) {
+        self.flush_at = None;
         for (group, buffered) in std::mem::take(&mut self.buffered_changes) {
             let write = GroupWrite { group, batch: buffered.changes, mark: buffered.mark };
             self.commands.push_back(if buffered.is_full_state { EngineCommand::Replace(write) } else { EngineCommand::Write(write) });
@@ -299,10 +316,15 @@ impl WriteBehindQueue {
 
     /// Whether the buffer has exceeded its limit, so that new commands should be rejected.
     pub(crate) fn is_over_limit(&self) -> bool {
-        self.buffered_changes.values().map(|buffered| buffered.bytes).sum::<usize>() > BUFFERED_BYTES_MAX
+        self.buffered_bytes() > BUFFERED_BYTES_MAX
     }
 
-    fn submit_commands(&mut self) -> Result<(), EngineError> {
+    fn buffered_bytes(&self) -> usize {
+        self.buffered_changes.values().map(|buffered| buffered.bytes).sum()
+    }
+
+    /// Submits the commands that now fit in the engine's queue.
+    pub(crate) fn submit_commands(&mut self) -> Result<(), EngineError> {
         if self.has_failed {
             self.commands.clear();
         }
