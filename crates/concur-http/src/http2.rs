@@ -15,17 +15,16 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use h2::Reason;
 use h2::server::{Builder, Connection};
 use http::Request;
-use tokio::task::unconstrained;
 use tokio::time::sleep;
 
 use super::authority_repair::AuthorityRepairStream;
 use super::http2_stream::{RequestBody, Responder};
 use super::metered_stream::MeteredStream;
 use super::write_coalescer::WriteCoalescer;
+use crate::call_set::{CallFuture, CallSet};
 use crate::limits::ServeLimits;
 use crate::message::{ClientInfo, ConnectionResult, is_grpc};
 use crate::pinger::Pinger;
@@ -33,9 +32,6 @@ use crate::response_budget::ResponseBudget;
 use crate::scheduling::ClientConnection;
 use crate::shedding::Shedding;
 use crate::sliced_reader::SlicedReader;
-
-/// A call that runs inside its connection's task.
-pub type CallFuture<'s> = Pin<Box<dyn Future<Output = ()> + Send + 's>>;
 
 /// A service that handles HTTP/2 requests without hyper.
 pub trait Http2Service: Send + Sync + std::fmt::Debug {
@@ -74,14 +70,8 @@ pub(super) async fn serve(
     .await?;
     poll_fn(|cx| transport.poll_send(cx)).await?;
     let (mut pinger, mut shedding) = (Pinger::new(connection.ping_pong(), limits), ClientConnection::current().map(Shedding::new));
-    let mut driver = ConnectionDriver {
-        connection,
-        transport: &transport,
-        service,
-        client,
-        budget: ResponseBudget::default(),
-        calls: FuturesUnordered::new(),
-    };
+    let mut driver =
+        ConnectionDriver { connection, transport: &transport, service, client, budget: ResponseBudget::default(), calls: CallSet::new() };
     let (mut stop, mut is_stopping) = (pin!(stop), false);
     let mut is_overloaded = false;
     let result = poll_fn(|cx| {
@@ -150,35 +140,32 @@ struct ConnectionDriver<'c> {
     client: &'c ClientInfo,
     budget: ResponseBudget,
     /// In-flight calls, started in arrival order and bounded by [`ServeLimits::streams_max`].
-    calls: FuturesUnordered<CallFuture<'c>>,
+    calls: CallSet<'c>,
 }
 
 impl ConnectionDriver<'_> {
     fn poll_connection(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionResult> {
-        loop {
-            // Bypass Tokio's cooperative budget. Otherwise many responses would exhaust it before the write.
-            while let Poll::Ready(Some(())) = pin!(unconstrained(self.calls.next())).poll(cx) {}
-            let call_count_before = self.calls.len();
-            // `poll_accept` also encodes the queued responses.
-            while let Poll::Ready(accept_result) = self.connection.poll_accept(cx) {
-                let Some((mut request, respond)) = accept_result.transpose()? else { return Poll::Ready(Ok(())) };
-                let mut responder = Responder::new(respond, self.budget.clone());
-                if responder.is_cancelled() {
-                    continue;
-                }
-                // Extensions allocate, and only the plain HTTP rules need the `Encrypted` marker.
-                if self.client.is_encrypted && is_grpc(&request) {
-                    self.client.add_client_name(&mut request);
-                } else {
-                    self.client.add_tls_extensions(&mut request);
-                }
-                self.calls.extend(self.service.start_call(request.map(RequestBody::new), responder));
+        self.calls.poll_woken();
+        // `poll_accept` also encodes the queued responses.
+        while let Poll::Ready(accept_result) = self.connection.poll_accept(&mut self.calls.connection_context()) {
+            let Some((mut request, respond)) = accept_result.transpose()? else { return Poll::Ready(Ok(())) };
+            let mut responder = Responder::new(respond, self.budget.clone());
+            if responder.is_cancelled() {
+                continue;
             }
-            if self.calls.len() == call_count_before {
-                // A full socket wakes the task when it becomes writable.
-                let _ = self.transport.poll_send(cx)?;
-                return Poll::Pending;
+            // Extensions allocate, and only the plain HTTP rules need the `Encrypted` marker.
+            if self.client.is_encrypted && is_grpc(&request) {
+                self.client.add_client_name(&mut request);
+            } else {
+                self.client.add_tls_extensions(&mut request);
+            }
+            if let Some(call) = self.service.start_call(request.map(RequestBody::new), responder) {
+                self.calls.start(call);
             }
         }
+        // A full socket wakes the task when it becomes writable.
+        let _ = self.transport.poll_send(cx)?;
+        self.calls.suspend(cx.waker());
+        Poll::Pending
     }
 }

@@ -199,9 +199,14 @@ fn grpc_response<B>(metadata: HeaderMap, body: B) -> Response<B> {
 /// Sends a body's frames as fast as flow control allows.
 async fn send_body(mut stream: SendStream<Bytes>, mut body: Body, budget: &ResponseBudget) -> Result<(), h2::Error> {
     loop {
-        let next_frame = poll_fn(|cx| match stream.poll_reset(cx)? {
-            Poll::Ready(reason) => Poll::Ready(Err(h2::Error::from(reason))),
-            Poll::Pending => Pin::new(&mut body).poll_frame(cx).map(Ok),
+        let next_frame = poll_fn(|cx| {
+            let frame = Pin::new(&mut body).poll_frame(cx);
+            // `h2` has one waker for resets and capacity. If it were ours, reserving capacity below would wake this task again.
+            let waker = if frame.is_ready() { Waker::noop() } else { cx.waker() };
+            match stream.poll_reset(&mut Context::from_waker(waker))? {
+                Poll::Ready(reason) => Poll::Ready(Err(h2::Error::from(reason))),
+                Poll::Pending => frame.map(Ok),
+            }
         });
         let data = match next_frame.await?.map(|frame| frame.map(Frame::into_data)) {
             Some(Ok(Ok(data))) => budget.charge(data),

@@ -8,6 +8,7 @@
 
 mod authority_repair;
 mod backlog_age;
+mod call_set;
 pub mod chunked_response;
 #[cfg(fuzzing)]
 #[doc(hidden)]
@@ -35,8 +36,9 @@ mod sliced_reader;
 mod threads;
 mod write_coalescer;
 
+pub use call_set::CallFuture;
 pub use http_rules::HttpRules;
-pub use http2::{CallFuture, Http2Service};
+pub use http2::Http2Service;
 pub use http2_stream::{RequestBody, Responder};
 pub use interceptor::ConnectionInterceptor;
 pub use limits::ServeLimits;

@@ -4,37 +4,43 @@
 //! no-ops, and the connection's task calls [`WriteCoalescer::poll_send`] before it yields. If the client does not read, at most
 //! [`BUFFER_BYTES_MAX`] are buffered, and further writes wait.
 
+use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 const BUFFER_BYTES_MAX: usize = 64 << 10;
+
+thread_local! {
+    /// The buffer that was drained last. It stays in the processor's cache, and an idle connection holds none.
+    static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// A connection that `h2` reads and writes through a shared reference. Only one task uses it; the mutex just makes that task `Send`.
 pub(super) struct WriteCoalescer<S>(Mutex<State<S>>);
 
 struct State<S> {
     stream: S,
-    buffer: BytesMut,
+    buffer: Vec<u8>,
     last_read_at: Instant,
 }
 
 impl<S: AsyncWrite + Unpin> WriteCoalescer<S> {
     pub(super) fn new(stream: S) -> Self {
-        Self(Mutex::new(State { stream, buffer: BytesMut::new(), last_read_at: Instant::now() }))
+        Self(Mutex::new(State { stream, buffer: Vec::new(), last_read_at: Instant::now() }))
     }
 
     /// Writes and flushes the buffered bytes.
     pub(super) fn poll_send(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.state();
         ready!(state.poll_drain(cx))?;
-        // Free the buffer, so that an idle connection uses no memory for it.
-        state.buffer = BytesMut::new();
+        if state.buffer.capacity() > 0 {
+            SPARE_BUFFER.set(std::mem::take(&mut state.buffer));
+        }
         Pin::new(&mut state.stream).poll_flush(cx)
     }
 
@@ -57,7 +63,7 @@ impl<S: AsyncWrite + Unpin> State<S> {
         while !self.buffer.is_empty() {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                byte_count => self.buffer.advance(byte_count),
+                byte_count => drop(self.buffer.drain(..byte_count)),
             }
         }
         Poll::Ready(Ok(()))
@@ -81,6 +87,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for &WriteCoalescer<S> {
         }
         if bytes.len() > BUFFER_BYTES_MAX {
             return Pin::new(&mut state.stream).poll_write(cx, bytes);
+        }
+        if state.buffer.capacity() == 0 {
+            state.buffer = SPARE_BUFFER.take();
         }
         state.buffer.extend_from_slice(bytes);
         Poll::Ready(Ok(bytes.len()))

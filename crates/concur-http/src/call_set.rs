@@ -1,0 +1,199 @@
+//! `CallSet` runs the short calls of one connection inside its task.
+//!
+//! Unlike `FuturesUnordered`, it polls a call as soon as it is added, reuses its wakers, and does not wake the task for work that the
+//! current poll completes, such as sending a response. It keeps about 100 bytes for each call of the connection's largest burst.
+
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Wake, Waker};
+
+use tokio::task::unconstrained;
+
+/// A call that runs inside its connection's task.
+pub type CallFuture<'s> = Pin<Box<dyn Future<Output = ()> + Send + 's>>;
+
+/// The calls in flight. Each poll of the task starts with [`poll_woken`](Self::poll_woken), and ends with [`suspend`](Self::suspend).
+pub(super) struct CallSet<'c> {
+    calls: Vec<(Option<CallFuture<'c>>, TrackedWaker)>,
+    vacant_indexes: Vec<usize>,
+    connection_waker: TrackedWaker,
+    wakeups: Arc<Mutex<Wakeups>>,
+    index_buffer: Vec<usize>,
+}
+
+#[derive(Default)]
+struct Wakeups {
+    call_indexes: Vec<usize>,
+    /// `None` while the task runs or is about to.
+    task: Option<Waker>,
+}
+
+impl<'c> CallSet<'c> {
+    pub(super) fn new() -> Self {
+        let wakeups = Arc::default();
+        let connection_waker = TrackedWaker::new(None, &wakeups);
+        Self { calls: Vec::new(), vacant_indexes: Vec::new(), connection_waker, wakeups, index_buffer: Vec::new() }
+    }
+
+    /// Polls each woken call once, in the order of the wakeups. The connection must be polled next, which answers its wakeups so far.
+    pub(super) fn poll_woken(&mut self) {
+        let mut wakeups = lock(&self.wakeups);
+        wakeups.task = None;
+        let mut indexes = std::mem::replace(&mut wakeups.call_indexes, std::mem::take(&mut self.index_buffer));
+        drop(wakeups);
+        indexes.drain(..).for_each(|index| self.poll_call(index));
+        self.index_buffer = indexes;
+        // Only here: later polls in the same slice may not look at the socket again.
+        self.connection_waker.reset();
+    }
+
+    /// Adds a call and polls it.
+    pub(super) fn start(&mut self, call: CallFuture<'c>) {
+        let index = self.vacant_indexes.pop().unwrap_or_else(|| {
+            self.calls.push((None, TrackedWaker::new(Some(self.calls.len()), &self.wakeups)));
+            self.calls.len() - 1
+        });
+        self.calls[index].0 = Some(call);
+        self.poll_call(index);
+    }
+
+    /// The context for a poll of the connection.
+    pub(super) fn connection_context(&self) -> Context<'_> {
+        Context::from_waker(&self.connection_waker.waker)
+    }
+
+    /// Wakes `task` as soon as a call or the connection has an unanswered wakeup.
+    pub(super) fn suspend(&self, task: &Waker) {
+        let mut wakeups = lock(&self.wakeups);
+        wakeups.call_indexes.retain(|&index| matches!(&self.calls[index], (Some(_), waker) if waker.is_woken()));
+        if wakeups.call_indexes.is_empty() && !self.connection_waker.is_woken() {
+            wakeups.task = Some(task.clone());
+        } else {
+            drop(wakeups);
+            task.wake_by_ref();
+        }
+    }
+
+    fn poll_call(&mut self, index: usize) {
+        let (Some(call), waker) = &mut self.calls[index] else { return };
+        // Bypass Tokio's cooperative budget. Otherwise many responses would exhaust it before the write.
+        if pin!(unconstrained(call)).poll(&mut waker.reset()).is_ready() {
+            // `h2` may still hold the waker. The flag silences it until the next call.
+            waker.state.is_woken.store(true, Ordering::Relaxed);
+            self.calls[index].0 = None;
+            self.vacant_indexes.push(index);
+        }
+    }
+}
+
+struct TrackedWaker {
+    state: Arc<WakerState>,
+    waker: Waker,
+}
+
+struct WakerState {
+    /// `None` for the connection.
+    call_index: Option<usize>,
+    is_woken: AtomicBool,
+    wakeups: Arc<Mutex<Wakeups>>,
+}
+
+impl TrackedWaker {
+    fn new(call_index: Option<usize>, wakeups: &Arc<Mutex<Wakeups>>) -> Self {
+        let state = Arc::new(WakerState { call_index, is_woken: AtomicBool::new(false), wakeups: wakeups.clone() });
+        Self { waker: state.clone().into(), state }
+    }
+
+    fn is_woken(&self) -> bool {
+        self.state.is_woken.load(Ordering::Acquire)
+    }
+
+    fn reset(&self) -> Context<'_> {
+        // This pairs with the swap in `wake_by_ref`, so the poll sees the cause of every wakeup that found the flag set.
+        self.state.is_woken.swap(false, Ordering::AcqRel);
+        Context::from_waker(&self.waker)
+    }
+}
+
+impl Wake for WakerState {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        if !self.is_woken.swap(true, Ordering::AcqRel) {
+            let mut wakeups = lock(&self.wakeups);
+            wakeups.call_indexes.extend(self.call_index);
+            let task = wakeups.task.take();
+            drop(wakeups);
+            task.into_iter().for_each(Waker::wake);
+        }
+    }
+}
+
+fn lock(wakeups: &Mutex<Wakeups>) -> MutexGuard<'_, Wakeups> {
+    wakeups.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::poll_fn;
+    use std::task::Poll;
+    use tokio::sync::oneshot;
+
+    fn suspend(calls: &CallSet<'_>) -> TrackedWaker {
+        let task = TrackedWaker::new(None, &Arc::default());
+        calls.suspend(&task.waker);
+        task
+    }
+
+    #[test]
+    fn calls_finish_in_the_order_of_their_replies_and_reuse_their_slots() {
+        let finished = &Mutex::new(Vec::new());
+        let mut calls = CallSet::new();
+        for _ in 0..2 {
+            let replies = [0, 1, 2].map(|number| {
+                let (sender, reply) = oneshot::channel::<()>();
+                calls.start(Box::pin(async move {
+                    reply.await.unwrap();
+                    finished.lock().unwrap().push(number);
+                }));
+                sender
+            });
+            let task = suspend(&calls);
+            assert!(!task.is_woken());
+            replies.into_iter().rev().for_each(|reply| reply.send(()).unwrap());
+            assert!(task.is_woken());
+            calls.poll_woken();
+        }
+        assert_eq!((&finished.lock().unwrap()[..], calls.calls.len()), (&[2, 1, 0, 2, 1, 0][..], 3));
+    }
+
+    #[test]
+    fn call_that_wakes_itself_yields_the_task_until_it_finishes() {
+        let (mut calls, mut results) = (CallSet::new(), [Poll::Pending, Poll::Pending, Poll::Ready(())].into_iter());
+        calls.start(Box::pin(poll_fn(move |cx| {
+            cx.waker().wake_by_ref();
+            results.next().unwrap()
+        })));
+        for is_pending in [true, true, false] {
+            assert_eq!(suspend(&calls).is_woken(), is_pending);
+            calls.poll_woken();
+        }
+    }
+
+    #[test]
+    fn wakeup_of_the_connection_lasts_until_the_next_poll_of_the_task() {
+        let mut calls = CallSet::new();
+        let connection = calls.connection_context().waker().clone();
+        connection.wake_by_ref();
+        assert!(suspend(&calls).is_woken());
+        calls.poll_woken();
+        let task = suspend(&calls);
+        assert!(!task.is_woken());
+        connection.wake();
+        assert!(task.is_woken());
+    }
+}
