@@ -8,12 +8,12 @@ use super::{
 use crate::metrics::Call;
 use concur_core::Freshness;
 use concur_http::scheduling::{bulk_task, mark_bulk};
-use concur_kv::{Account, Answer, Command, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget};
+use concur_kv::{Account, Answer, Command, LazyRange, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget};
 use concur_kv_grpc::{ReadSummary, WriteSummary, range_fingerprint};
 use concur_node::handle::Level;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_server::Kv;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -66,50 +66,58 @@ impl Kv for Etcd {
 impl Etcd {
     pub(super) async fn handle_range(&self, head: &Request<()>, request: pb::RangeRequest) -> Result<Response<pb::RangeResponse>, Status> {
         let context = self.authorize_request(Call::Range, head).await?;
-        let read_metadata = ReadMetadata::from_metadata(head.metadata())?;
-        let freshness = read_metadata.as_ref().and_then(ReadMetadata::level).unwrap_or_else(|| read_level(request.serializable).into());
-        let level = read_level(freshness != Freshness::Strong);
-        convert::check_range(&request).map_err(kv_error_status)?;
-        let query = convert::range(request).map_err(kv_error_status)?;
+        // The rare steps are boxed, so that the future of every read stays small.
+        let read_metadata = ReadMetadata::from_metadata(head.metadata())?.map(Box::new);
+        let (freshness, query) = parse_range(request, read_metadata.as_deref())?;
         let (meter, summary) = (self.meter(head.metadata().as_ref()), ReadSummary::of(&query));
         if let Some(read_metadata) = &read_metadata {
-            self.wait_for_level(read_metadata, freshness, &context).await?;
+            Box::pin(self.wait_for_level(read_metadata, freshness, &context)).await?;
         }
         let started_at = std::time::Instant::now();
-        let answer = match self.read_range(query, level, &context).await {
-            Ok(answer) => answer,
+        let last_step = match self.read_range(query, read_level(freshness != Freshness::Strong), &context).await {
+            Ok(range) => {
+                let answer = self.range_response(range);
+                if let Some(meter) = meter {
+                    meter.record_read(&summary, freshness, || response_fingerprint(&answer));
+                }
+                concur_http::scheduling::record_success((&self.namespace, freshness == Freshness::Strong), started_at, context.deadline);
+                let Some(read_metadata) = read_metadata else { return Ok(answer) };
+                self.attach_token(*read_metadata, freshness, false, &context, answer).boxed()
+            }
             Err(status) => {
                 meter.into_iter().for_each(|meter| meter.record_error(&status));
-                return Err(Box::pin(paced(status, context.deadline)).await);
+                paced(status, context.deadline).map(Err).boxed()
             }
         };
-        if let Some(meter) = meter {
-            let (response, is_streamed) = (answer.get_ref(), || answer.extensions().get::<LargeRange>().is_some());
-            let fingerprint = || range_fingerprint(response.count as u64, response.kvs.iter().map(|kv| kv.mod_revision));
-            // The keys of a streamed response are not at hand, so it equals no other.
-            meter.record_read(&summary, freshness, || if is_streamed() { concur_node::random::random() } else { fingerprint() });
-        }
-        concur_http::scheduling::record_success((&self.namespace, freshness == Freshness::Strong), started_at, context.deadline);
-        match read_metadata {
-            Some(read_metadata) => self.attach_token(read_metadata, freshness, false, &context, answer).await,
-            None => Ok(answer),
-        }
+        last_step.await
     }
 
-    async fn read_range(&self, query: RangeQuery, level: Level, context: &RequestContext) -> Result<Response<pb::RangeResponse>, Status> {
+    fn read_range<'a>(
+        &'a self,
+        query: RangeQuery,
+        level: Level,
+        context: &'a RequestContext,
+    ) -> impl Future<Output = Result<LazyRange, Status>> {
         if self.is_per_key() {
-            let answer = Box::pin(self.read_range_per_key(query, level, context)).await?;
-            return Ok(Response::new(convert::range_response(self.header(answer.revision), answer)));
+            let answer = Box::pin(self.read_range_per_key(query, level, context));
+            return answer.map_ok(|answer| LazyRange { answer, stored: Vec::new() }).left_future();
         }
-        let answer = RangeReader { store: &self.store, account: &context.account, deadline: context.deadline }.read(query, level).await?;
-        Ok(match LargeRange::try_new(self.header(answer.answer.revision), answer) {
+        RangeReader { store: &self.store, account: &context.account, deadline: context.deadline }.read(query, level).right_future()
+    }
+
+    fn range_response(&self, range: LazyRange) -> Response<pb::RangeResponse> {
+        let header = self.header(range.answer.revision);
+        if self.is_per_key() {
+            return Response::new(convert::range_response(header, range.answer));
+        }
+        match LargeRange::try_new(header, range) {
             Err((header, answer)) => Response::new(convert::range_response(header, answer)),
             Ok(large_range) => {
                 let mut response = Response::new(pb::RangeResponse::default());
                 response.extensions_mut().insert(large_range);
                 response
             }
-        })
+        }
     }
 
     pub(super) async fn handle_put(&self, head: &Request<()>, request: pb::PutRequest) -> Result<Response<pb::PutResponse>, Status> {
@@ -379,6 +387,20 @@ impl RangeStreamer {
 pub(super) fn split_request<Q>(request: Request<Q>) -> (Request<()>, Q) {
     let (metadata, extensions, message) = request.into_parts();
     (Request::from_parts(metadata, extensions, ()), message)
+}
+
+fn parse_range(request: pb::RangeRequest, read_metadata: Option<&ReadMetadata>) -> Result<(Freshness, RangeQuery), Status> {
+    let freshness = read_metadata.and_then(ReadMetadata::level).unwrap_or_else(|| read_level(request.serializable).into());
+    convert::check_range(&request).map_err(kv_error_status)?;
+    Ok((freshness, convert::range(request).map_err(kv_error_status)?))
+}
+
+fn response_fingerprint(response: &Response<pb::RangeResponse>) -> u64 {
+    match response.extensions().get::<LargeRange>() {
+        // The keys of a streamed response are not at hand, so it equals no other.
+        Some(_) => concur_node::random::random(),
+        None => range_fingerprint(response.get_ref().count as u64, response.get_ref().kvs.iter().map(|kv| kv.mod_revision)),
+    }
 }
 
 fn read_level(is_serializable: bool) -> Level {

@@ -12,7 +12,9 @@
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
 use concur_proto::etcdserverpb as pb;
 use prost::Message;
 use tonic::body::Body;
@@ -48,10 +50,10 @@ where
         return None;
     }
     match kv_method.filter(|_| use_fast_path) {
-        Some("Range") => Some(serve_unary::<pb::RangeRequest>(frontend, request, responder)),
-        Some("Put") => Some(serve_unary::<pb::PutRequest>(frontend, request, responder)),
-        Some("DeleteRange") => Some(serve_unary::<pb::DeleteRangeRequest>(frontend, request, responder)),
-        Some("Txn") => Some(serve_unary::<pb::TxnRequest>(frontend, request, responder)),
+        Some("Range") => start_unary::<pb::RangeRequest>(frontend, request, responder),
+        Some("Put") => start_unary::<pb::PutRequest>(frontend, request, responder),
+        Some("DeleteRange") => start_unary::<pb::DeleteRangeRequest>(frontend, request, responder),
+        Some("Txn") => start_unary::<pb::TxnRequest>(frontend, request, responder),
         _ => {
             responder.spawn(frontend.route(request.map(Body::new)));
             None
@@ -59,23 +61,44 @@ where
     }
 }
 
-fn serve_unary<'f, Q: Unary>(
+/// The message usually arrives with its headers. The call's future then need not hold the request.
+fn start_unary<'f, Q: Unary>(
     frontend: impl Deref<Target = EtcdFrontend> + Send + 'f,
     mut request: http::Request<RequestBody>,
+    responder: Responder,
+) -> Option<CallFuture<'f>> {
+    let bytes_max = frontend.etcd().message_bytes_max();
+    if let Poll::Ready(message) = request.body_mut().poll_message(&mut Context::from_waker(Waker::noop()), bytes_max) {
+        return serve_message::<Q>(frontend, request, message, responder);
+    }
+    Some(Box::pin(async move {
+        let message = poll_fn(|cx| request.body_mut().poll_message(cx, bytes_max)).await;
+        if let Some(call) = serve_message::<Q>(frontend, request, message, responder) {
+            call.await;
+        }
+    }))
+}
+
+fn serve_message<'f, Q: Unary>(
+    frontend: impl Deref<Target = EtcdFrontend> + Send + 'f,
+    request: http::Request<RequestBody>,
+    message: Option<Bytes>,
     mut responder: Responder,
-) -> CallFuture<'f> {
-    Box::pin(async move {
-        let etcd = frontend.etcd();
-        let message = poll_fn(|cx| request.body_mut().poll_message(cx, etcd.message_bytes_max())).await;
-        let message = match message.map(Q::decode) {
-            Some(Ok(message)) => message,
-            Some(Err(error)) => return responder.send_error(translate_decode_error(Status::internal(error.to_string()))),
-            None => return responder.spawn(frontend.route(request.map(Body::new))),
+) -> Option<CallFuture<'f>> {
+    let Some(message) = message else {
+        responder.spawn(frontend.route(request.map(Body::new)));
+        return None;
+    };
+    let head = Request::from_http(request.map(drop));
+    Some(Box::pin(async move {
+        let message = match Q::decode(message) {
+            Ok(message) => message,
+            Err(error) => return responder.send_error(translate_decode_error(Status::internal(error.to_string()))),
         };
-        if let Err(status) = frontend.check_namespace_id(request.headers()) {
+        if let Err(status) = frontend.check_namespace_id(head.metadata().as_ref()) {
             return responder.send_error(status);
         }
-        let head = Request::from_http(request.map(drop));
+        let etcd = frontend.etcd();
         let start = etcd.metrics.record_start(Q::CALL);
         let Some(result) = responder.unless_cancelled(pin!(message.run(etcd, &head))).await else { return };
         etcd.metrics.record_response(Q::CALL, start, &result);
@@ -83,7 +106,7 @@ fn serve_unary<'f, Q: Unary>(
             Ok(result) => respond(&frontend, responder, head, result),
             Err(status) => responder.send_error(mark_status(status)),
         }
-    })
+    }))
 }
 
 fn respond(frontend: &EtcdFrontend, responder: Responder, head: Request<()>, result: Response<impl Message>) {

@@ -7,6 +7,7 @@ use concur_core::StateMachine;
 use concur_kv::{Account, Kv, LazyRange, RangeQuery, Revision, SortTarget};
 use concur_kv_service::StoreHandle;
 use concur_node::handle::Level;
+use futures_util::{FutureExt, TryFutureExt};
 use std::time::Instant;
 use tonic::{Code, Status};
 
@@ -15,7 +16,7 @@ const FIRST_BATCH_KEYS: usize = 512;
 const BATCH_KEYS: usize = 2048;
 
 /// Reads ranges on behalf of one request.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub struct RangeReader<'a> {
     /// The store.
     pub store: &'a StoreHandle,
@@ -30,25 +31,36 @@ impl RangeReader<'_> {
     /// Long ranges take turns for their batches, so that many of them delay other requests no more than a few.
     ///
     /// With per-key order, a strong read must follow a committed query of the same range. It fails if that has been locked since.
-    pub async fn read(&self, query: RangeQuery, level: Level) -> Result<LazyRange, Status> {
-        let charge = &mut RangeCharge::default();
+    pub fn read(self, query: RangeQuery, level: Level) -> impl Future<Output = Result<LazyRange, Status>> {
         let is_in_key_order = query.is_in_default_order() && query.sort_target == SortTarget::Key && !query.is_filtered();
         // With per-key ordering, no revision keeps the batches consistent.
         if !is_in_key_order || self.store.serving_state().is_per_key() || query.count_only || query.limit > 0 || query.range_end.is_empty()
         {
-            return self.read_batch(query, None, level, charge).await;
+            return self.read_whole(query, level).left_future();
         }
-        let mut range = self.read_batch(query.clone(), Some(FIRST_BATCH_KEYS), level, charge).await?;
+        // Boxed, so that the future of every read stays small.
+        Box::pin(self.read_in_batches(query, level)).right_future()
+    }
+
+    fn read_whole(self, query: RangeQuery, level: Level) -> impl Future<Output = Result<LazyRange, Status>> {
+        self.read_batch(query, None, level, RangeCharge::default()).map_ok(|(range, _)| range)
+    }
+
+    async fn read_in_batches(self, query: RangeQuery, level: Level) -> Result<LazyRange, Status> {
+        let (mut range, mut charge) = self.read_batch(query.clone(), Some(FIRST_BATCH_KEYS), level, RangeCharge::default()).await?;
         let revision = if query.revision > Revision::CURRENT { query.revision } else { range.answer.revision };
         let mut batches: Vec<LazyRange> = Vec::new();
         while let Some(key) = next_key(batches.last().unwrap_or(&range)) {
             let next_query = RangeQuery { key, revision, ..query.clone() };
             let _permit = self.store.scan_permit(self.deadline).await.map_err(rejection_status)?;
             match self.read_batch(next_query, Some(BATCH_KEYS), Level::Eventual, charge).await {
-                Ok(batch) => batches.push(batch),
+                Ok((batch, total_charge)) => {
+                    batches.push(batch);
+                    charge = total_charge;
+                }
                 Err(status) if matches!(status.code(), Code::ResourceExhausted | Code::Unavailable) => return Err(status),
                 // The revision was compacted meanwhile. Fall back to a single read.
-                Err(_) => return self.read_batch(query, None, level, charge).await,
+                Err(_) => return self.read_whole(query, level).await,
             }
         }
         // Growing the list while reading would copy all of it in one poll.
@@ -63,14 +75,15 @@ impl RangeReader<'_> {
         Ok(range)
     }
 
-    async fn read_batch(
-        &self,
+    /// Reads a batch, and adds it to `charge`.
+    fn read_batch(
+        self,
         query: RangeQuery,
         keys_max: Option<usize>,
         level: Level,
-        charge: &mut RangeCharge,
-    ) -> Result<LazyRange, Status> {
-        let (account, footprint, mut new_charge) = (self.account.clone(), query.footprint(), std::mem::take(charge));
+        mut charge: RangeCharge,
+    ) -> impl Future<Output = Result<(LazyRange, RangeCharge), Status>> {
+        let (account, footprint) = (self.account.clone(), query.footprint());
         let checks_locks = level == Level::Strong && self.store.serving_state().is_per_key();
         let level = if checks_locks { Level::Eventual } else { level };
         // The store's thread checks the budget, because it may answer many reads before their tasks run.
@@ -83,12 +96,10 @@ impl RangeReader<'_> {
                 return Err(oversized_status(oversized));
             }
             let range = kv.lazy_range_as(&account, &query, keys_max).map_err(kv_error_status)?;
-            new_charge.add(&range);
-            new_charge.check().map(|()| (range, new_charge))
+            charge.add(&range);
+            charge.check().map(|()| (range, charge))
         };
-        let range;
-        (range, *charge) = self.store.read(level, footprint, self.deadline, read_range).await.map_err(rejection_status)??;
-        Ok(range)
+        self.store.read(level, footprint, self.deadline, read_range).map(|result| result.map_err(rejection_status)?)
     }
 }
 

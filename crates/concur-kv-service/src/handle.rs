@@ -102,7 +102,7 @@ impl StoreHandle {
         command: Bytes,
         deadline: Instant,
     ) -> Result<(Bytes, Option<Confirmation>), StoreRequestError> {
-        match self.group.for_client(client).execute_until(None, command.clone(), deadline).await {
+        match self.group.execute_as(client, None, command.clone(), deadline).await {
             Err(Refused::Busy) if self.lacks_space_for(&command) => Err(StoreRequestError::NoSpace),
             Err(rejection) => Err(self.to_store_error(rejection)),
             Ok((reply, confirmation)) => Ok((reply.body, confirmation)),
@@ -114,20 +114,20 @@ impl StoreHandle {
         self.serving_state.is_disk_full() && needs_space(command)
     }
 
-    /// Calls `read_fn` with the state, at the consistency `level`.
-    pub async fn read<T, F>(
+    /// Calls `read_fn` with the state, at the consistency `level`. The read is enqueued before the future is polled.
+    pub fn read<T, F>(
         &self,
         level: impl Into<Consistency>,
         footprint: Footprint,
         deadline: Instant,
         read_fn: F,
-    ) -> Result<T, StoreRequestError>
+    ) -> impl Future<Output = Result<T, StoreRequestError>>
     where
         T: Send + 'static,
         F: FnOnce(&Kv) -> T + Send + 'static,
     {
-        let result = self.group.read_until(level.into(), footprint, deadline, read_fn).await;
-        result.map(|(value, _)| value).map_err(|rejection| self.to_store_error(rejection))
+        let response = self.group.read_until(level.into(), footprint, deadline, read_fn);
+        async { response.await.map(|(value, _)| value).map_err(|rejection| self.to_store_error(rejection)) }
     }
 
     /// Calls `read_fn` with the state, linearizably, and also returns the epoch in which the read was served.

@@ -236,8 +236,20 @@ impl<M: StateMachine> Handle<M> {
     /// Enqueues the command immediately, before the returned future is polled.
     #[doc(hidden)]
     pub fn execute_until(&self, session: Option<SessionPosition>, body: Bytes, deadline: Instant) -> impl Future<Output = ConfirmedResult> {
+        self.execute_as(self.client, session, body, deadline)
+    }
+
+    /// Like [`execute_until`](Self::execute_until), for another client than this handle's.
+    #[doc(hidden)]
+    pub fn execute_as(
+        &self,
+        client: ClientId,
+        session: Option<SessionPosition>,
+        body: Bytes,
+        deadline: Instant,
+    ) -> impl Future<Output = ConfirmedResult> {
         let enqueue_result = self.budget.reserve(body.len()).and_then(|reservation| {
-            Ok((reservation, self.enqueue(|reply| GroupRequest::Command { session, body, deadline, client: self.client, reply })?))
+            Ok((reservation, self.enqueue(|reply| GroupRequest::Command { session, body, deadline, client, reply })?))
         });
         async {
             let (_reservation, response) = enqueue_result?;
@@ -292,14 +304,15 @@ impl<M: StateMachine> Handle<M> {
         Ok((value.ok_or(Refused::Unknown)?, stamp))
     }
 
+    /// Enqueues the read immediately, so that the returned future holds only the reply channel.
     #[doc(hidden)]
-    pub async fn read_until<T, F>(
+    pub fn read_until<T, F>(
         &self,
         consistency: Consistency,
         footprint: Footprint,
         deadline: Instant,
         read_state: F,
-    ) -> Result<(T, Stamp), Refused>
+    ) -> impl Future<Output = Result<(T, Stamp), Refused>>
     where
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
@@ -315,7 +328,8 @@ impl<M: StateMachine> Handle<M> {
                 }
             }),
         };
-        self.send_request(make_request).await?
+        let response = self.enqueue(make_request);
+        async { response?.await.unwrap_or(Err(Refused::Unknown)) }
     }
 
     /// Changes the membership or the strategy. The reply's body is a [`concur_peers::Outcome`].

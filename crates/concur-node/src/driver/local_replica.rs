@@ -306,13 +306,14 @@ impl<M: StateMachine> LocalReplica<M> {
 
     /// Sends the replies of a step to their waiters.
     pub(super) fn send_replies(&mut self, output: &mut Output) {
-        let mut unconfirmed_members = output.unconfirmed_members.drain(..).peekable();
+        let (mut unconfirmed_members, mut now) = (output.unconfirmed_members.drain(..).peekable(), None);
         for (request_id, response) in output.replies.drain(..) {
             let unconfirmed = unconfirmed_members.next_if(|(id, _)| *id == request_id);
             let Some((waiter, query, lock_check)) = self.waiters.try_remove(request_id.0 as usize) else { continue };
             match response {
                 Ok(reply) if query.is_some() || matches!(waiter, Waiter::ReadCallback(_)) => {
-                    self.ready_reads.push_back(ReadyRead { waiter, query, level: reply.stamp.level, ready_at: Instant::now(), lock_check })
+                    let ready_at = *now.get_or_insert_with(Instant::now);
+                    self.ready_reads.push_back(ReadyRead { waiter, query, level: reply.stamp.level, ready_at, lock_check })
                 }
                 _ => self.respond(waiter, response, unconfirmed.map(|(_, members)| self.confirmation(members))),
             }
