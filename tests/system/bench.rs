@@ -22,6 +22,26 @@ fn compare_suite_pairs_strategies_and_derives_the_open_loop_rate_from_the_baseli
 }
 
 #[test]
+fn native_client_reads_the_keys_that_it_wrote() {
+    let report = run_bench("compare --native --workloads get --keys 20 --rounds 1 -c 3 -d 300ms --warm-up 0s --no-syncs --no-open-loop");
+    let run = &report["cases"][0]["ours"][0];
+    assert!(run["connections"] == 1 && run["missing"] == 0 && report["cases"][0]["errors"]["ours"] == 0, "{report}");
+    assert_eq!(report["open_loop"].as_array().unwrap().len(), 0);
+}
+
+#[test]
+fn leases_suite_measures_each_system() {
+    let report = run_bench("leases --leases 70 --warm-up 0s -d 10ms");
+    assert_eq!([0, 1].map(|index| report["systems"][index]["system"]["name"].clone()), ["Concur", "Concur (baseline)"]);
+}
+
+#[test]
+fn list_suite_counts_every_key_with_a_partial_last_page() {
+    let report = run_bench("list --keys 25 --page-keys 10");
+    assert_eq!([0, 1].map(|index| report["listings"][index]["keys"].clone()), [25, 25]);
+}
+
+#[test]
 fn large_suite_finds_every_key_and_previous_value_after_the_restart() {
     let report = run_bench("large --keys 2500 --reads 500");
     let steps = report["ours"]["steps"].as_array().unwrap();

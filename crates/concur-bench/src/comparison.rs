@@ -13,7 +13,7 @@
 
 mod binaries;
 
-pub(crate) use binaries::{baseline_system, concur_system};
+pub(crate) use binaries::{all_systems, baseline_system, concur_system};
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -214,7 +214,8 @@ fn run_in_dir(args: &CompareArgs, dir: &Path, log_progress: &mut impl FnMut(&str
         let rate = (OPEN_LOOP_LOAD_FACTOR * rank_baselines(workload)[0].1).round().max(1.0);
         (Case { workload, clients: OPEN_LOOP_CLIENTS, placement: Placement::Spread }, Some(rate))
     };
-    let open_loop_loads: Vec<CaseAndRate> = args.workloads.iter().map(open_loop_load).collect();
+    let open_loop_loads: Vec<CaseAndRate> =
+        if args.no_open_loop { Vec::new() } else { args.workloads.iter().map(open_loop_load).collect() };
     let open_loop_runs = run_rounds(args, &systems, &open_loop_loads, (dir, "open"), log_progress)?;
     let syncs = count_syncs(args, &systems, dir, log_progress)?;
 
@@ -270,6 +271,9 @@ fn run_rounds(
     log_progress: &mut impl FnMut(&str),
 ) -> Result<Vec<ReportsByRound>, BenchError> {
     let mut runs = vec![ReportsByRound::new(); systems.len()];
+    if loads.is_empty() {
+        return Ok(runs);
+    }
     for round in 0..args.rounds {
         for index in ratios::run_order(round, systems.len()) {
             let SystemInfo { name, version } = SystemInfo::of(&systems[index]);
@@ -325,7 +329,7 @@ fn run_cases(
     for (case, rate) in loads {
         let populate_keys = case.workload.has_reads() && !is_populated;
         is_populated |= populate_keys;
-        let report = load::run(&LoadPlan { populate_keys, rate: *rate, ..build_plan(args, &cluster, *case)? })?;
+        let report = load::run(&LoadPlan { populate_keys, rate: *rate, ..build_plan(args, system, &cluster, *case)? })?;
         cluster.check_alive()?;
         on_report(*case, &report);
         reports.push(report);
@@ -333,19 +337,20 @@ fn run_cases(
     Ok(reports)
 }
 
-fn build_plan(args: &CompareArgs, cluster: &Cluster, case: Case) -> Result<LoadPlan, BenchError> {
+fn build_plan(args: &CompareArgs, system: &SystemUnderTest, cluster: &Cluster, case: Case) -> Result<LoadPlan, BenchError> {
     let mut endpoints = cluster.endpoints();
     if case.placement != Placement::Spread {
         let leader = cluster.find_leader()?.unwrap_or(0);
         let index = if case.placement == Placement::Leader { leader } else { (leader + 1) % DEFAULT_NODE_COUNT };
         endpoints = vec![endpoints.swap_remove(index)];
     }
+    let is_native = args.native && system.name != binaries::ETCD_NAME;
     Ok(LoadPlan {
         endpoints,
-        protocol: ClientProtocol::Etcd,
+        protocol: if is_native { ClientProtocol::Native } else { ClientProtocol::Etcd },
         client_region: None,
         client_count: case.clients,
-        connection_count: case.clients.min(CONNECTIONS_MAX),
+        connection_count: if is_native { 1 } else { case.clients.min(CONNECTIONS_MAX) },
         thread_count: 1,
         workload: case.workload,
         read_ratio: args.read_ratio,
@@ -426,7 +431,8 @@ fn count_syncs(
         let dir = dir.join(format!("traced-{index}-{}", system.name));
         let cluster = Cluster::start(ClusterOptions { system, dir: &dir, trace_syncs: true, keep_data: args.keep, node_args: &[] })?;
         let case = Case { workload: Workload::Put, clients: TRACED_CLIENTS, placement: Placement::Spread };
-        let report = load::run(&LoadPlan { stop_condition: StopCondition::Elapsed(TRACED_DURATION), ..build_plan(args, &cluster, case)? })?;
+        let report =
+            load::run(&LoadPlan { stop_condition: StopCondition::Elapsed(TRACED_DURATION), ..build_plan(args, system, &cluster, case)? })?;
         let traces = cluster.stop_and_read_traces()?;
         let sync_count = sync_trace::count_in_window(traces.iter().map(String::as_str), report.window, report.operations);
         log_progress(&format!("traced · {} · {} syncs for {} puts", system.name, sync_count.syncs, sync_count.puts));

@@ -2,13 +2,12 @@
 //!
 //! Internal: only what the public crates, such as `concur`, re-export from here is stable.
 //!
-//! The generator uses etcd's v3 API or ZooKeeper's protocol, so it can drive Concur, etcd, ZooKeeper or any other compatible server.
+//! The generator uses etcd's v3 API, ZooKeeper's protocol or `concur-client`, so it can drive Concur, etcd, ZooKeeper or any compatible server.
 //!
 //! A run is either a closed loop (a fixed number of clients, each with one operation in flight) or an open loop (a fixed rate, with latency
 //! measured from each operation's scheduled time). It reports throughput, latency percentiles and failures by kind. Given the servers'
-//! process IDs, it also reports their CPU time per operation and their memory. [`CompareArgs`], [`ScaleArgs`], [`LargeArgs`],
-//! [`PausesArgs`] and [`FloodArgs`] configure the suites, which start clusters of Concur and etcd and print the tables of
-//! `docs/benchmarks.md`.
+//! process IDs, it also reports their CPU time per operation and their memory. [`BenchCommand`] lists the suites, which start clusters of
+//! Concur and etcd and measure the figures of `docs/benchmarks.md`.
 //!
 //! Responses are not checked for correctness. That is the job of the simulator and the checkers.
 
@@ -20,11 +19,13 @@ mod disk_probe;
 mod error;
 mod flood;
 mod grpc_client;
+mod idle_leases;
 mod large_store;
 mod load;
 mod load_client;
 mod measurement;
 mod paced_puts;
+mod paged_list;
 mod pauses;
 mod precise_timer;
 mod ratios;
@@ -44,8 +45,8 @@ use std::path::{Path, PathBuf};
 use load_client::ClientProtocol;
 
 pub use args::{
-    BenchArgs, BenchCommand, BinaryArgs, CompareArgs, FloodArgs, LargeArgs, LoadArgs, OutputFormat, PausesArgs, RegionsArgs, ScaleArgs,
-    parse_region,
+    BenchArgs, BenchCommand, BinaryArgs, CompareArgs, FloodArgs, LargeArgs, LeasesArgs, ListArgs, LoadArgs, OutputFormat, PausesArgs,
+    RegionsArgs, ScaleArgs, parse_region,
 };
 pub use comparison::{Case, CaseResult, Comparison, ErrorCount, MachineInfo, Placement, SyncComparison, SystemInfo};
 pub use error::BenchError;
@@ -84,6 +85,8 @@ pub fn run_with_chart(args: BenchArgs, chart: Option<FloodChart>) -> i32 {
         Some(BenchCommand::Regions(regions)) => run_regions(regions),
         Some(BenchCommand::Large(large)) => run_large(large),
         Some(BenchCommand::Flood(flood)) => run_flood(flood, chart),
+        Some(BenchCommand::Leases(leases)) => run_leases(leases),
+        Some(BenchCommand::List(list)) => run_list(list),
         None => run_load(&args.load),
     });
     match result {
@@ -104,6 +107,8 @@ fn check_output_files(args: &BenchArgs) -> Result<(), BenchError> {
         Some(BenchCommand::Regions(regions)) => vec![&regions.json_file],
         Some(BenchCommand::Large(large)) => vec![&large.json_file],
         Some(BenchCommand::Flood(flood)) => vec![&flood.json_file, &flood.svg_file],
+        Some(BenchCommand::Leases(leases)) => vec![&leases.json_file],
+        Some(BenchCommand::List(list)) => vec![&list.json_file],
         None => Vec::new(),
     };
     let has_no_directory = |file: &&PathBuf| file.parent().is_some_and(|parent| !parent.as_os_str().is_empty() && !parent.is_dir());
@@ -147,6 +152,14 @@ fn run_regions(args: &RegionsArgs) -> Result<(), BenchError> {
 
 fn run_large(args: &LargeArgs) -> Result<(), BenchError> {
     write_report(&large_store::run(args, print_progress)?, report_format::format_large_store, args.json_file.as_deref(), args.output)
+}
+
+fn run_leases(args: &LeasesArgs) -> Result<(), BenchError> {
+    write_report(&idle_leases::run(args, print_progress)?, report_format::format_idle_leases, args.json_file.as_deref(), args.output)
+}
+
+fn run_list(args: &ListArgs) -> Result<(), BenchError> {
+    write_report(&paged_list::run(args, print_progress)?, report_format::format_listings, args.json_file.as_deref(), args.output)
 }
 
 fn run_flood(args: &FloodArgs, chart: Option<FloodChart>) -> Result<(), BenchError> {
@@ -194,10 +207,15 @@ fn build_plan(args: &LoadArgs) -> Result<load::LoadPlan, BenchError> {
         Some(name) => resource_usage::find_pids_by_name(name)?,
         None => args.server_pids.clone(),
     };
-    let connections =
-        if args.zookeeper { args.clients } else { args.connections.unwrap_or(CONNECTIONS_PER_ENDPOINT * args.endpoints.len()) };
+    let (protocol, connections) = if args.zookeeper {
+        (ClientProtocol::ZooKeeper, args.clients)
+    } else if args.native {
+        (ClientProtocol::Native, args.threads)
+    } else {
+        (ClientProtocol::Etcd, args.connections.unwrap_or(CONNECTIONS_PER_ENDPOINT * args.endpoints.len()))
+    };
     Ok(load::LoadPlan {
-        protocol: if args.zookeeper { ClientProtocol::ZooKeeper } else { ClientProtocol::Etcd },
+        protocol,
         endpoints: args.endpoints.clone(),
         client_region: args.client_region.clone(),
         client_count: args.clients,
@@ -329,6 +347,10 @@ mod tests {
             "pauses --alone --etcd /bin/etcd",
             "pauses --rate 0",
             "large --nodes 2",
+            "--native --zookeeper",
+            "--native --connections 2",
+            "leases -d 0s",
+            "list --page-keys 0",
             "flood --limit memory",
             "flood --phase 0s",
             "flood --timeout 0s",

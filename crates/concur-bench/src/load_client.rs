@@ -1,11 +1,13 @@
-//! `LoadClient` executes a run's operations in either protocol. This module also connects the clients and populates the key space.
+//! `LoadClient` executes a run's operations in any protocol. This module also connects the clients and populates the key space.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use concur_client::{ClientError, Level, Options, Store};
 use concur_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use tokio::task::JoinSet;
+use tonic::Code;
 
 use crate::BenchError;
 use crate::grpc_client::{CallError, Endpoint, RpcMethod, SharedConnection, UnaryClient};
@@ -21,11 +23,13 @@ const MULTI_NODES_MAX: usize = 100;
 const MULTI_BYTES_MAX: usize = 256 << 10;
 /// The number of sessions that a thread opens at once. ZooKeeper's listen backlog is 50.
 const CONCURRENT_HANDSHAKES_MAX: usize = 32;
+const READY_KEY: &[u8] = b"bench-ready";
 
 /// The protocol in which clients talk to the servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ClientProtocol {
     Etcd,
+    Native,
     ZooKeeper,
 }
 
@@ -43,6 +47,7 @@ pub(crate) struct Connector<'a> {
 /// One client of a run.
 pub(crate) enum LoadClient {
     Etcd(Box<UnaryClient>),
+    Native(Store),
     ZooKeeper(Box<ZooKeeperClient>),
 }
 
@@ -57,6 +62,7 @@ impl LoadClient {
     pub(crate) async fn execute(&mut self, operation: &Operation) -> Result<KeyLookup, CallError> {
         match self {
             LoadClient::Etcd(client) => execute_in_etcd(client, operation).await,
+            LoadClient::Native(store) => execute_natively(store, operation).await.map_err(|error| to_call_error(&error)),
             LoadClient::ZooKeeper(client) => Ok(if client.execute(operation).await? { KeyLookup::Hit } else { KeyLookup::Miss }),
         }
     }
@@ -64,7 +70,7 @@ impl LoadClient {
     /// Awaits `future`, and meanwhile keeps the client's session alive.
     pub(crate) async fn idle_until<T>(&mut self, future: impl Future<Output = T>) -> T {
         match self {
-            LoadClient::Etcd(_) => future.await,
+            LoadClient::Etcd(_) | LoadClient::Native(_) => future.await,
             LoadClient::ZooKeeper(client) => client.ping_until(future).await,
         }
     }
@@ -76,6 +82,10 @@ impl Connector<'_> {
         if self.protocol == ClientProtocol::ZooKeeper {
             let sessions = self.open_sessions(client_indices).await?;
             return Ok(sessions.into_iter().map(|(index, client)| (index, LoadClient::ZooKeeper(Box::new(client)))).collect());
+        }
+        if self.protocol == ClientProtocol::Native {
+            let store = self.open_store().await?;
+            return Ok(client_indices.map(|index| (index, LoadClient::Native(store.clone()))).collect());
         }
         let connections: Vec<Arc<SharedConnection>> = (0..self.connection_count)
             .map(|connection_index| SharedConnection::new(self.endpoint(connection_index), self.timeout))
@@ -95,7 +105,7 @@ impl Connector<'_> {
         let generator = |client_index: usize| OperationGenerator::new(spec, seed, u64::MAX - 1 - client_index as u64);
         let failure = |error: CallError| BenchError::MeasurementFailed(format!("cannot populate the key space: {error}"));
         let mut tasks = JoinSet::<Result<(), CallError>>::new();
-        if self.protocol == ClientProtocol::Etcd {
+        if self.protocol != ClientProtocol::ZooKeeper {
             let client_count = POPULATE_CLIENT_COUNT.min(spec.key_count) as usize;
             let connector = Connector { connection_count: self.endpoints.len(), ..self };
             for (client_index, mut client) in connector.connect(0..client_count).await? {
@@ -132,6 +142,23 @@ impl Connector<'_> {
         Ok(())
     }
 
+    /// Opens the native client, and checks that the servers answer it.
+    async fn open_store(self) -> Result<Store, BenchError> {
+        for endpoint in self.endpoints {
+            let socket = tokio::time::timeout(self.timeout, endpoint.connect()).await;
+            socket.ok().and_then(Result::ok).ok_or_else(|| BenchError::ServerUnreachable(endpoint.clone()))?;
+        }
+        let region = self.client_region.unwrap_or_default().into();
+        let options = Options { timeout: self.timeout, region, ..Options::new(self.endpoints.iter().map(Endpoint::to_string)) };
+        let store = Store::open(options).map_err(|error| BenchError::InvalidArgument(error.to_string()))?;
+        match store.get(READY_KEY, Level::Strong).await {
+            Ok(_) => Ok(store),
+            Err(error) => {
+                Err(BenchError::MeasurementFailed(format!("--native needs a store of Concur, but the first read failed: {error}")))
+            }
+        }
+    }
+
     async fn open_sessions(self, mut client_indices: impl Iterator<Item = usize>) -> Result<Vec<(usize, ZooKeeperClient)>, BenchError> {
         let (mut handshakes, mut clients) = (JoinSet::new(), Vec::new());
         loop {
@@ -156,8 +183,26 @@ impl Connector<'_> {
 /// Writes one key through an endpoint of etcd's API. A server that acknowledges the write is ready.
 pub(crate) async fn check_ready(endpoint: &Endpoint, timeout: Duration) -> Result<(), CallError> {
     let mut client = UnaryClient::new(SharedConnection::new(endpoint.clone(), timeout), timeout);
-    let operation = Operation { kind: OperationKind::Put, key: Bytes::from_static(b"bench-ready"), value: Bytes::new() };
+    let operation = Operation { kind: OperationKind::Put, key: Bytes::from_static(READY_KEY), value: Bytes::new() };
     execute_in_etcd(&mut client, &operation).await.map(|_| ())
+}
+
+async fn execute_natively(store: &Store, operation: &Operation) -> Result<KeyLookup, ClientError> {
+    if operation.kind.is_write() {
+        return store.put(operation.key.clone(), operation.value.clone()).await.map(|_| KeyLookup::Hit);
+    }
+    let level = if operation.kind == OperationKind::GetSerializable { Level::Eventual } else { Level::Strong };
+    Ok(if store.get(operation.key.clone(), level).await?.value.is_some() { KeyLookup::Hit } else { KeyLookup::Miss })
+}
+
+/// Reports count the native client's errors under the nearest gRPC status.
+fn to_call_error(error: &ClientError) -> CallError {
+    match error {
+        ClientError::NotDone(_) => CallError::Status(Code::Unavailable as u16),
+        ClientError::Unknown(_) => CallError::Status(Code::Unknown as u16),
+        ClientError::Malformed(_) => CallError::MalformedResponse,
+        _ => CallError::Status(Code::FailedPrecondition as u16),
+    }
 }
 
 async fn execute_in_etcd(client: &mut UnaryClient, operation: &Operation) -> Result<KeyLookup, CallError> {

@@ -3,8 +3,10 @@
 use concur_core::internal::{format_thousands, pluralise};
 
 use crate::comparison::{CaseResult, Comparison, MachineInfo, OPEN_LOOP_LOAD_FACTOR, Pairing, Pairings, Placement, SystemInfo};
+use crate::idle_leases::{IdleCost, IdleLeasesReport};
 use crate::large_store::{self, LargeStoreReport};
 use crate::measurement::{Latency, LoadReport};
+use crate::paged_list::{ListReport, Listing};
 use crate::pauses::{PauseEvent, PausesReport};
 use crate::ratios::PairedMetric;
 use crate::regions::{READ_LEVELS, RegionsReport};
@@ -127,11 +129,13 @@ fn format_pairing(Pairing { closed_loop: comparison, open_loop }: &Pairing) -> S
     for case in comparison.cases.iter().chain(open_loop) {
         _ = writeln!(text, "{}", format_row(case));
     }
-    _ = writeln!(
-        text,
-        "\nThe open loop offers {:.0} % of the peak throughput of the fastest etcd, or of the baseline if no etcd ran.",
-        100.0 * OPEN_LOOP_LOAD_FACTOR
-    );
+    if !open_loop.is_empty() {
+        _ = writeln!(
+            text,
+            "\nThe open loop offers {:.0} % of the peak throughput of the fastest etcd, or of the baseline if no etcd ran.",
+            100.0 * OPEN_LOOP_LOAD_FACTOR
+        );
+    }
     if let Some(syncs) = &comparison.syncs {
         _ = writeln!(text, "\nDisk syncs in an extra traced run with 64 writers:\n");
         _ = writeln!(text, "| system | puts | fsync + fdatasync, three nodes | puts per sync | median sync time |");
@@ -228,6 +232,39 @@ pub(crate) fn format_large_store(large: &LargeStoreReport) -> String {
             format_both(|step| Some(format_thousands(step.errors))),
         ];
         _ = writeln!(text, "| {} | {} |", ours.what, cells.join(" | "));
+    }
+    text
+}
+
+/// Formats the cost of idle leases as Markdown.
+pub(crate) fn format_idle_leases(report: &IdleLeasesReport) -> String {
+    let setup = report.systems.first().map(|ours| format_setup(&report.machine, THREE_NODES, &ours.system, None));
+    let mut text = setup.unwrap_or_default();
+    _ = writeln!(text, "{} idle for {} s. Rates are the sums of all nodes.\n", pluralise(report.leases, "lease"), report.seconds);
+    _ = writeln!(text, "| system | CPU | disk writes | resident, largest node |\n|{}", " --- |".repeat(4));
+    for IdleCost { system: SystemInfo { name, version }, cpu_ms_per_second, written_kib_per_second, resident_mib } in &report.systems {
+        _ = writeln!(
+            text,
+            "| {name} {version} | {cpu_ms_per_second:.1} ms/s | {written_kib_per_second:.1} KiB/s | {resident_mib:.0} MiB |"
+        );
+    }
+    text
+}
+
+/// Formats the durations of paged listings as Markdown.
+pub(crate) fn format_listings(report: &ListReport) -> String {
+    let setup = report.listings.first().map(|ours| format_setup(&report.machine, "one durable node", &ours.system, None));
+    let mut text = setup.unwrap_or_default();
+    let (page, listings) = (pluralise(report.page_keys, "key"), pluralise(report.rounds, "listing"));
+    _ = writeln!(text, "Pages of {page} with {}-byte values; the median of {listings}.\n", report.value_bytes);
+    _ = writeln!(text, "| system | keys | duration | server CPU per key |\n|{}", " --- |".repeat(4));
+    for Listing { system: SystemInfo { name, version }, keys, seconds, cpu_us_per_key } in &report.listings {
+        _ = writeln!(
+            text,
+            "| {name} {version} | {} | {} | {cpu_us_per_key:.2} µs |",
+            format_thousands(*keys),
+            format_micros(seconds * 1e6)
+        );
     }
     text
 }

@@ -28,6 +28,12 @@ pub(crate) fn concur_system(args: &BinaryArgs) -> Result<SystemUnderTest, BenchE
     Ok(SystemUnderTest { name: "Concur".into(), binary, leading_args: vec!["serve".into()], trailing_args })
 }
 
+/// Returns Concur and then, unless it runs alone, the baselines.
+pub(crate) fn all_systems(args: &BinaryArgs, is_alone: bool) -> Result<Vec<SystemUnderTest>, BenchError> {
+    let baselines = if is_alone { Vec::new() } else { baseline_systems(args)? };
+    Ok(std::iter::once(concur_system(args)?).chain(baselines).collect())
+}
+
 /// Returns one Concur system per listed strategy.
 pub(super) fn strategy_systems(args: &BinaryArgs) -> Result<Vec<SystemUnderTest>, BenchError> {
     let Some(list) = args.strategy.as_ref().filter(|list| list.contains(',')) else { return Ok(vec![concur_system(args)?]) };
