@@ -54,7 +54,7 @@ impl CostEstimate<'_> {
 
     pub(crate) fn add_query(&mut self, query: &Query) {
         match query {
-            Query::Range(range) => self.add_range(range),
+            Query::Range(range) => self.add_page(range),
             Query::Txn(txn) => self.add_txn(txn),
             Query::HashAt { .. } => self.add_keys(&[], &[0], PROCESSED_KEY_NS),
             Query::Leases => self.ns += self.kv.leases.len() as u64 * PROCESSED_KEY_NS,
@@ -92,6 +92,19 @@ impl CostEstimate<'_> {
         self.put_count += 1;
         if put.ignore_value || put.ignore_lease {
             self.add_values(&put.key, &[], None);
+        }
+    }
+
+    /// A further page of a list visits its own keys, and twice those since the previous page.
+    fn add_page(&mut self, range: &RangeQuery) {
+        let is_page = range.limit > 0 && range.is_in_default_order() && range.sort_target == SortTarget::Key && !range.is_filtered();
+        let store = &self.kv.store;
+        match is_page.then(|| store.count_cursors.previous_key(&range.key, &range.range_end, range.read_revision())).flatten() {
+            Some(previous_key) => {
+                self.ns += store.live_key_count.min(range.limit.unsigned_abs()) * KEY_NS;
+                self.add_keys(&previous_key, &range.key, 2 * KEY_NS);
+            }
+            None => self.add_range(range),
         }
     }
 

@@ -49,7 +49,7 @@ impl Kv {
     }
 
     fn count_deleted_keys(&self, delete: &DeleteRange) -> usize {
-        if delete.range_end.is_empty() { 1 } else { self.store.count_keys(&delete.key, &delete.range_end, None) as usize }
+        if delete.range_end.is_empty() { 1 } else { self.store.range(&delete.key, &delete.range_end, None).count() }
     }
 
     /// Estimates the deleted keys from both branches. Stops counting once the transaction is known to be large.

@@ -104,6 +104,12 @@ impl Versions {
         self.latest_up_to((revision, u64::MAX))
     }
 
+    /// The version at a revision or in the current state, if the key is live there.
+    #[inline]
+    pub(crate) fn live_at(&self, revision: Option<Revision>) -> Option<&Version> {
+        revision.map_or(Some(&self.latest), |revision| self.at_revision(revision)).filter(|version| !version.is_delete())
+    }
+
     /// The version with exactly this id.
     pub(crate) fn find(&self, version_id: (Revision, u64)) -> Option<&Version> {
         self.latest_up_to(version_id).filter(|version| version.id() == version_id)

@@ -39,6 +39,7 @@ mod command;
 mod compaction;
 mod config;
 mod cost;
+mod count_cursors;
 pub mod cross_txn;
 mod erasure;
 mod error;

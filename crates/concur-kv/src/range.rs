@@ -145,7 +145,10 @@ impl Kv {
         if query.is_in_default_order() && !query.is_filtered() {
             // One key beyond the limit determines `more`; the rest are only counted.
             key_versions = keys.by_ref().take(query.keys_max().saturating_add(1)).collect();
-            count = key_versions.len() + keys.count();
+            count = match key_versions.len() > query.keys_max() {
+                true => self.store.count_keys(&query.key, &query.range_end, query.read_revision()) as usize,
+                false => key_versions.len(),
+            };
         } else {
             key_versions = keys.collect();
             count = key_versions.len();

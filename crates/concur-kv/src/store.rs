@@ -10,6 +10,7 @@
 //!
 //! This layer has no leases and rejects nothing.
 
+use crate::count_cursors::CountCursors;
 use crate::index::{Index, Version};
 use crate::record::RecordView;
 use crate::state_key::{RECORD_PREFIX, state_key};
@@ -39,6 +40,7 @@ pub(crate) struct Store {
     /// With per-key ordering, a new key starts above this revision.
     pub(crate) revision_floor: Revision,
     pub(crate) keys: Index,
+    pub(crate) count_cursors: CountCursors,
     pub(crate) values: Values,
     /// The changes of each revision, from `log_start` on.
     pub(crate) log: VecDeque<RevisionRecords>,
@@ -123,6 +125,7 @@ impl Store {
             compaction_cursor: None,
             revision_floor: Revision(0),
             keys: Index::new(),
+            count_cursors: CountCursors::default(),
             values: Values::new(ordering),
             log: VecDeque::new(),
             log_start: Revision::EMPTY.next(),
@@ -200,15 +203,12 @@ impl Store {
         range_end: &'a [u8],
         read_revision: Option<Revision>,
     ) -> impl Iterator<Item = KeyVersion<'a>> {
-        self.keys.range(key, range_end).filter_map(move |(key, versions)| {
-            let version = read_revision.map_or(Some(&versions.latest), |revision| versions.at_revision(revision))?;
-            (!version.is_delete()).then_some((key, version))
-        })
+        self.keys.range(key, range_end).filter_map(move |(key, versions)| Some((key, versions.live_at(read_revision)?)))
     }
 
     /// The number of live keys in a range.
     pub(crate) fn count_keys(&self, key: &[u8], range_end: &[u8], read_revision: Option<Revision>) -> u64 {
-        self.range(key, range_end, read_revision).count() as u64
+        self.count_cursors.count(&self.keys, key, range_end, read_revision)
     }
 
     /// Writes a version of a key in the open revision. `None` deletes the key, which must be live. Returns the key's previous lease.
@@ -250,6 +250,9 @@ impl Store {
             self.used_bytes += version.size_bytes();
             version
         });
+        if previous_version.is_some_and(|version| !version.is_delete()) != new_value.is_some() {
+            self.count_cursors.record_change(key, new_value.is_some());
+        }
         self.live_digest = self.live_digest.wrapping_sub(previous_version.as_ref().map_or(0, Version::live_hash));
         if let (Some(replaced_version), Ordering::PerKey) = (&previous_version, self.ordering) {
             self.release_version(replaced_version);

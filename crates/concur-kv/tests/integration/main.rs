@@ -7,6 +7,7 @@ mod etcd_semantics;
 mod large_responses;
 mod locks;
 mod model;
+mod paged_lists;
 mod per_key;
 mod retention;
 mod stored_index;

@@ -1,0 +1,95 @@
+//! `CountCursors` remembers the number of keys in recently counted ranges, so that a paged list takes linear time.
+//!
+//! Each page reports how many keys remain. A *cursor* holds that count for the previous page, so only the keys between the two pages are
+//! visited. A count at a past revision never changes, and writes adjust the counts of the current state. Counts are exact with or without
+//! a cursor, so replicas may have different cursors.
+
+use crate::Revision;
+use crate::index::Index;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The number of lists that can proceed at once without recounting.
+const CURSORS_MAX: usize = 64;
+/// A range with fewer keys, or with longer bounds, gets no cursor.
+const SCANNED_KEYS_MIN: u64 = 1024;
+const BOUNDS_BYTES_MAX: usize = 4096;
+
+/// The cursors, least recently used first. The mutex exists only because queries borrow the store.
+#[derive(Debug, Default)]
+pub(crate) struct CountCursors(Mutex<Vec<Cursor>>);
+
+#[derive(Debug)]
+struct Cursor {
+    key: Box<[u8]>,
+    range_end: Box<[u8]>,
+    /// `None` for the current state.
+    revision: Option<Revision>,
+    live_count: u64,
+    /// An unused cursor is dropped once its upkeep has cost about as much as a recount.
+    writes_left: u64,
+}
+
+impl CountCursors {
+    /// The number of live keys in a range, at a committed revision or in the current state.
+    pub(crate) fn count(&self, index: &Index, key: &[u8], range_end: &[u8], revision: Option<Revision>) -> u64 {
+        let mut cursors = self.lock();
+        let mut remaining_keys = liveness(index, key, range_end, revision);
+        let (mut live_count, mut scanned_count, mut used_position) = (0, 0, None);
+        if let Some(position) = nearest(&cursors, key, range_end, revision) {
+            let cursor = &cursors[position];
+            // As the end of a range, the key `\0` would mean no bound.
+            let mut passed_keys = (*cursor.key != *key).then(|| liveness(index, &cursor.key, key, revision)).into_iter().flatten();
+            let mut passed_count = 0;
+            // The cursor may be further away than the range's end, so both scans advance until one finishes.
+            for is_live in remaining_keys.by_ref() {
+                let Some(is_passed_key_live) = passed_keys.next() else {
+                    (live_count, used_position) = (cursor.live_count - passed_count, Some(position));
+                    break;
+                };
+                passed_count += u64::from(is_passed_key_live);
+                (live_count, scanned_count) = (live_count + u64::from(is_live), scanned_count + 1);
+            }
+        } else {
+            remaining_keys.for_each(|is_live| (live_count, scanned_count) = (live_count + u64::from(is_live), scanned_count + 1));
+        }
+        if (used_position.is_some() || scanned_count >= SCANNED_KEYS_MIN) && key.len() + range_end.len() <= BOUNDS_BYTES_MAX {
+            if let Some(position) = used_position.or((cursors.len() == CURSORS_MAX).then_some(0)) {
+                cursors.remove(position);
+            }
+            cursors.push(Cursor { key: key.into(), range_end: range_end.into(), revision, live_count, writes_left: live_count / 2 });
+        }
+        live_count
+    }
+
+    /// The key from which [`count`](Self::count) would continue an earlier count.
+    pub(crate) fn previous_key(&self, key: &[u8], range_end: &[u8], revision: Option<Revision>) -> Option<Box<[u8]>> {
+        let cursors = self.lock();
+        nearest(&cursors, key, range_end, revision).map(|position| cursors[position].key.clone())
+    }
+
+    /// Records that a key was created, or else deleted.
+    pub(crate) fn record_change(&mut self, key: &[u8], is_created: bool) {
+        self.0.get_mut().unwrap_or_else(PoisonError::into_inner).retain_mut(|cursor| {
+            if cursor.revision.is_none() && *cursor.key <= *key && (*cursor.range_end == [0] || *key < *cursor.range_end) {
+                cursor.live_count = if is_created { cursor.live_count + 1 } else { cursor.live_count - 1 };
+            }
+            cursor.writes_left = cursor.writes_left.saturating_sub(1);
+            cursor.writes_left > 0
+        });
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Cursor>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The position of the last cursor of the same list that is not beyond `key`.
+fn nearest(cursors: &[Cursor], key: &[u8], range_end: &[u8], revision: Option<Revision>) -> Option<usize> {
+    let is_usable = |cursor: &Cursor| cursor.revision == revision && *cursor.range_end == *range_end && *cursor.key <= *key;
+    (0..cursors.len()).filter(|&position| is_usable(&cursors[position])).max_by_key(|&position| &cursors[position].key)
+}
+
+/// Whether each indexed key of a range is live.
+fn liveness<'a>(index: &'a Index, key: &'a [u8], range_end: &'a [u8], revision: Option<Revision>) -> impl Iterator<Item = bool> {
+    index.range(key, range_end).map(move |(_, versions)| versions.live_at(revision).is_some())
+}
