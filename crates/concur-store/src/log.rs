@@ -92,6 +92,8 @@ const SPARE_BIT: u64 = 1 << 63;
 
 /// A larger buffer is freed after it was written.
 const RETAINED_BUFFER_BYTES_MAX: usize = 8 << 20;
+/// A larger buffer is freed when the log is idle.
+const IDLE_BUFFER_BYTES_MAX: usize = 512 << 10;
 
 /// A byte offset in the log stream. Positions only increase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -332,6 +334,9 @@ impl<D: Disk> Log<D> {
     /// Returns whether it wrote a frame.
     pub fn attest(&mut self) -> Result<bool, LogError> {
         self.check_not_poisoned()?;
+        if self.pending_frame.is_empty() && self.pending_frame.capacity() > IDLE_BUFFER_BYTES_MAX {
+            self.pending_frame = AlignedBuffer::default();
+        }
         if self.attested_position >= self.content_end || self.synced_position < self.content_end || self.pending_bytes() > 0 {
             return Ok(false);
         }
@@ -457,10 +462,11 @@ impl<D: Disk> Log<D> {
         self.pending_frame.resize(self.pending_frame.len().next_multiple_of(BLOCK_BYTES));
         self.dirty_segments.insert(segment);
         let offset = self.tail_position % self.segment_bytes;
-        if let Err(error) = self.disk.write(segment, offset, self.pending_frame.as_slice()) {
+        let frame_bytes = self.pending_frame.len() as u64;
+        if let Err(error) = self.disk.write_buffer(segment, offset, &mut self.pending_frame) {
             return Err(self.poison("write", segment, &error));
         }
-        self.tail_position += self.pending_frame.len() as u64;
+        self.tail_position += frame_bytes;
         self.attested_position = self.synced_position;
         self.written_floor = floor;
         if record_bytes > 0 {
