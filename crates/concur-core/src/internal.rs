@@ -1,6 +1,7 @@
 //! Small functions that Concur's crates share. They are not part of the public API.
 
 use std::borrow::Borrow;
+use std::collections::VecDeque;
 use std::error::Error;
 use std::fmt::Display;
 
@@ -20,6 +21,14 @@ pub fn hash_field(hash: u64, field: &[u8]) -> u64 {
 #[inline]
 fn hash_byte(hash: u64, byte: &u8) -> u64 {
     (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+}
+
+/// Frees spare capacity once a long queue has lost most of its items.
+pub fn shrink_if_sparse<T>(queue: &mut VecDeque<T>) {
+    if queue.capacity() > 3 * queue.len() + 256 {
+        // An allocator may shrink in place without reclaiming the difference.
+        *queue = queue.drain(..).collect();
+    }
 }
 
 /// The exclusive end of the range of keys with a prefix. As in etcd, a single zero byte ends an unbounded range.

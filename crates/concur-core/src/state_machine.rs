@@ -144,6 +144,9 @@ pub trait StateMachine: 'static {
     /// state is loaded. The default ignores it.
     fn stored_in(&mut self, _state: Arc<dyn StoredState>) {}
 
+    /// Evicts cached data beyond [`StoredState::cache_bytes_max`]. A node calls it between commands, about once per second or more often.
+    fn trim_cache(&mut self) {}
+
     /// Changes to the machine's *stored index*: a second map, from which the machine can start without reading its full state. The index is
     /// local to this replica, so snapshots omit it, and it is empty after a snapshot is installed. The engine writes these changes in one
     /// transaction, after all [`changes`](Self::changes) reported so far. A node calls this at least ten times a second while its engine

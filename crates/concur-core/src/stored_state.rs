@@ -41,7 +41,7 @@ pub trait StoredState: Debug + Send + Sync {
         1_000_000
     }
 
-    /// The maximum size of stored data that the machine may cache in memory.
+    /// The maximum size of stored data that the machine may cache in memory. It changes with the group's share of the node's memory.
     fn cache_bytes_max(&self) -> usize;
 }
 

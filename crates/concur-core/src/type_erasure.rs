@@ -216,6 +216,10 @@ pub trait AnyProtocol {
     }
     /// Sets [`Context::link_delays`] for the next steps.
     fn set_link_delays(&mut self, _delays: &LinkDelays) {}
+    /// Sets [`Config::retained_bytes_max`](crate::Config::retained_bytes_max) for the next steps, and returns whether that has lowered it.
+    fn set_retained_bytes_max(&mut self, _bytes_max: usize) -> bool {
+        false
+    }
     /// The protocol's state, for status output and tests.
     fn inspect(&self) -> Inspection;
     /// The ticket of the last persisted record.
@@ -388,6 +392,10 @@ impl<P: Protocol> AnyProtocol for ErasedProtocol<P> {
 
     fn proposal_routing(&self) -> ProposalRouting {
         self.protocol.proposal_routing()
+    }
+
+    fn set_retained_bytes_max(&mut self, bytes_max: usize) -> bool {
+        bytes_max < std::mem::replace(&mut Arc::make_mut(&mut self.context.config).retained_bytes_max, bytes_max)
     }
 
     fn set_link_delays(&mut self, delays: &LinkDelays) {

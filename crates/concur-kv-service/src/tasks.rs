@@ -16,7 +16,7 @@ use crate::status::alarm_name;
 use crate::transactions::{self, ResolverTask};
 use crate::watch::{WatchHub, WatchRequest};
 use bytes::Bytes;
-use concur_core::Wire;
+use concur_core::{StateMachine, Wire};
 use concur_kv::cross_txn::CrossCommand;
 use concur_kv::{AlarmKind, AutoCompaction, Command, Kv, Retention};
 use concur_node::handle::{Answer, GroupStatus};
@@ -64,6 +64,8 @@ pub(crate) struct StoreTasks {
     is_leader: bool,
     expiry_pacer: ExpiryPacer,
     per_key_maintenance: PerKeyMaintenance,
+    /// [`Kv::non_renewal_count`] at the last tick.
+    non_renewal_count: u64,
 }
 
 impl StoreTasks {
@@ -83,6 +85,7 @@ impl StoreTasks {
             is_leader: false,
             expiry_pacer: ExpiryPacer::default(),
             per_key_maintenance: PerKeyMaintenance::default(),
+            non_renewal_count: 0,
         }
     }
 
@@ -211,6 +214,12 @@ impl GroupTasks<Kv> for StoreTasks {
 
     fn has_pending_work(&self) -> bool {
         self.options.watch_hub.has_pending_work()
+    }
+
+    /// Time ticks and renewals only overwrite the clock and the deadlines. Deferring them saves three quarters of the disk writes of
+    /// idle leases, and a restart replays up to a minute more of the log.
+    fn may_defer_writes(&mut self, kv: &Kv) -> bool {
+        std::mem::replace(&mut self.non_renewal_count, kv.non_renewal_count()) == kv.non_renewal_count() && kv.awaits_time()
     }
 
     fn fill_status(&self, machine: &Kv, status: &mut GroupStatus) {

@@ -40,6 +40,7 @@ pub struct Kv {
     /// Encoded changes to the stored state. They precede those in `store.pending_changes`.
     pub(crate) encoded_changes: Vec<Change>,
     pub(crate) last_erasure: LastErasure,
+    pub(crate) non_renewal_count: u64,
     /// The [cost](crate::cost) of the requests since the replica last asked. It is atomic only because queries borrow the store.
     pub(crate) work_ns: AtomicU64,
 }
@@ -61,6 +62,7 @@ impl Kv {
             job: None,
             encoded_changes: Vec::new(),
             last_erasure: LastErasure::default(),
+            non_renewal_count: 0,
             work_ns: AtomicU64::new(0),
         }
     }
@@ -88,6 +90,11 @@ impl Kv {
     /// The size of the records cached in memory, excluding the index, as the quota counts them.
     pub fn cached_bytes(&self) -> usize {
         self.store.values.cached_bytes
+    }
+
+    /// The number of commands other than lease renewals that a replica has applied since the store was loaded.
+    pub fn non_renewal_count(&self) -> u64 {
+        self.non_renewal_count
     }
 
     /// Applies a command at a logged time. The reply has no size limit; [`StateMachine::apply`](concur_core::StateMachine::apply) has one.

@@ -38,6 +38,7 @@ impl Kv {
     fn finish_command(&mut self, command: &Command, reply: &Reply, budget: &Budget, reply_needs: ReplyNeeds) -> ApplyStep {
         let is_read = matches!(command, Command::Read(_));
         self.end_command(is_read);
+        self.non_renewal_count += u64::from(!matches!(command, Command::LeaseRenew { .. }));
         self.record_work(budget.used_bytes() as u64);
         let is_write = !is_read && !matches!(command, Command::Txn(txn) if txn.is_read_only());
         self.encode_replies(reply, is_write, budget, reply_needs)
@@ -89,6 +90,7 @@ impl StateMachine for Kv {
         let is_supported = |command: &Command| reply_needs.can_redact || !matches!(command.split_account().1, Command::Erase { .. });
         let Some(command) = Command::from_bytes(command).ok().filter(is_supported) else {
             self.store.begin_command();
+            self.non_renewal_count += 1;
             if let Some(step) = self.apply_cross(command, context.time_ms, reply_needs) {
                 return step;
             }
@@ -191,6 +193,10 @@ impl StateMachine for Kv {
     fn stored_in(&mut self, stored_state: Arc<dyn StoredState>) {
         self.store.values.stored_state = Some(stored_state);
         self.store.evict_records();
+    }
+
+    fn trim_cache(&mut self) {
+        self.store.trim_cache();
     }
 
     fn index_changes(&mut self) -> Vec<Change> {

@@ -16,6 +16,7 @@ use crate::record::RecordView;
 use crate::state_key::{RECORD_PREFIX, state_key};
 use crate::values::{Values, verify_hash};
 use crate::{LeaseId, Ordering, Record, Revision};
+use concur_core::internal::shrink_if_sparse;
 use concur_core::{Corrupt, StateLost};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::OnceLock;
@@ -281,6 +282,14 @@ impl Store {
         self.digest = self.digest.wrapping_sub(version.hash);
         self.used_bytes -= version.size_bytes();
         self.values.remove(version);
+    }
+
+    /// Evicts records, and frees the capacity that earlier commands needed.
+    pub(crate) fn trim_cache(&mut self) {
+        self.evict_records();
+        shrink_if_sparse(&mut self.log);
+        self.written_records.shrink_to_fit();
+        self.scratch = Vec::new();
     }
 
     /// Evicts old records from memory once the engine has stored them.

@@ -7,6 +7,7 @@ use crate::error::{NodeError, io};
 use crate::group_table::GroupEntry;
 use crate::handle::{Handle, InFlightBudget};
 use crate::lineage::LineageStore;
+use crate::memory_budget::MemoryShare;
 use crate::peers::LocalIdentity;
 use crate::random::random;
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// Reads and probes share a group's channel with commands. With a small limit on commands, the replica must be the one that rejects them.
 const REQUEST_QUEUE_MIN: usize = 4096;
@@ -167,7 +169,7 @@ pub(crate) struct SealedCopy {
 pub(crate) trait AnyKind: Send + Sync {
     fn check_entries(&self, group: &GroupOptions, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt>;
 
-    fn start_group(&self, group: UnstartedGroup) -> Result<StartedGroup, NodeError>;
+    fn start_group(&self, group: UnstartedGroup, memory_share: Arc<MemoryShare>) -> Result<StartedGroup, NodeError>;
     /// Applies a group's whole log in memory; `None` if it has no state.
     fn replay_group(&self, group: UnstartedGroup) -> Result<Option<SealedCopy>, NodeError>;
     fn write_seed(&self, seed: &Seed, scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>) -> Result<(), Corrupt>;
@@ -178,12 +180,14 @@ impl<K: Kind> AnyKind for K {
         self.check_state(group, entries)
     }
 
-    fn start_group(&self, group: UnstartedGroup) -> Result<StartedGroup, NodeError> {
+    fn start_group(&self, group: UnstartedGroup, memory_share: Arc<MemoryShare>) -> Result<StartedGroup, NodeError> {
         let UnstartedGroup { options, is_hidden, settings, recovered_state, stored_state, context } = group;
         let (clock, machine, rng) = (context.clock, self.create_machine(&options), Rng::new(random()));
         let recovered_bytes = recovered_state.records.iter().map(|record| record.len() as u64).sum();
         let is_new_group = recovered_state.state_entries.is_empty() && !settings.has_joined_existing;
 
+        // The machine fills its cache while it loads.
+        memory_share.update(0, Instant::now());
         let mut output = Output::default();
         let start_replica = || {
             Replica::start_from(
@@ -210,7 +214,7 @@ impl<K: Kind> AnyKind for K {
         let entry = GroupEntry::new(options.id, options.name, handle, service).with_views(local.views.subscribe());
         let entry = Arc::new(entry.with_settings(options.settings, is_hidden));
         let registration = local.registration(entry, recovered_bytes, options.checkpoint_bytes);
-        Ok(StartedGroup { group: Box::new(ReplicaGroup::new(local, tasks, output, requests)), registration })
+        Ok(StartedGroup { group: Box::new(ReplicaGroup::new(local, tasks, output, requests, memory_share)), registration })
     }
 
     fn replay_group(&self, group: UnstartedGroup) -> Result<Option<SealedCopy>, NodeError> {

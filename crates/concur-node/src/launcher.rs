@@ -7,6 +7,7 @@ use crate::driver::{GroupLaunch, LaunchGroup};
 use crate::error::NodeError;
 use crate::ids::is_directory_id;
 use crate::kind::{GroupContext, Kinds, SealedCopy, UnstartedGroup};
+use crate::memory_budget::MemoryBudget;
 use crate::metadata_files;
 use crate::random::random_id;
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 pub(crate) struct GroupLauncher {
     pub(crate) context: Arc<GroupContext>,
     pub(crate) kinds: Kinds,
+    pub(crate) memory_budget: Arc<MemoryBudget>,
     pub(crate) cluster_identity: ClusterIdentity,
     pub(crate) stored_states: StoredStates,
     /// The feature level at which the data directory was created, and at which new groups begin.
@@ -132,7 +134,8 @@ impl GroupLauncher {
         let is_hidden = is_directory_id(id) || hosted.hidden.contains(&id);
         let group =
             UnstartedGroup { options: membership.group, is_hidden, settings, recovered_state, stored_state: stored_state.clone(), context };
-        Ok(GroupLaunch { id, stored_state, start: Box::new(move || kind.start_group(group)) })
+        let memory_share = self.memory_budget.add_share(stored_state.cache_bytes_max.clone());
+        Ok(GroupLaunch { id, stored_state, start: Box::new(move || kind.start_group(group, memory_share)) })
     }
 }
 

@@ -40,6 +40,7 @@ mod kind;
 mod launcher;
 mod lineage;
 mod memberships;
+mod memory_budget;
 pub mod metadata_files;
 #[cfg(feature = "serve")]
 pub mod metrics;

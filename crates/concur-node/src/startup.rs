@@ -10,6 +10,7 @@ use crate::ids::{Identity, member_id, public_cluster_id, public_member_id};
 use crate::kind::{GroupContext, Kinds};
 use crate::launcher::GroupLauncher;
 use crate::lineage::{LineageRecord, LineageStore};
+use crate::memory_budget::MemoryBudget;
 use crate::peers::{LocalIdentity, PeerTransport};
 use crate::random::{random, random_id};
 use crate::{engine, memberships, metadata_files, region};
@@ -86,6 +87,7 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
     let initial_memberships = memberships.iter().cloned().chain(sealed).filter(|membership| !membership.is_hosted).collect();
     let mut launcher = GroupLauncher {
         context: context.clone(),
+        memory_budget: Arc::new(MemoryBudget::new(&context.config)),
         kinds,
         cluster_identity,
         stored_states,

@@ -27,6 +27,11 @@ impl Inbox {
         self.events.push_back(event);
     }
 
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.events.shrink_to_fit();
+        self.deferred_events.shrink_to_fit();
+    }
+
     pub(crate) fn pop(&mut self) -> Option<Event> {
         self.events.pop_front()
     }

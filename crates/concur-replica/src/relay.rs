@@ -82,6 +82,11 @@ impl Relay {
         is_next
     }
 
+    /// Whether the protocol waits until the engine holds the relayed entries.
+    pub(crate) fn is_awaiting_engine(&self) -> bool {
+        self.pending_mark.is_some()
+    }
+
     /// Notifies the protocol of the relayed decisions that are durable, and selects the position for the next notification.
     pub(crate) fn notify_protocol(&mut self, durable_frontier: &Frontier, sequencer: &Sequencer, replication: &mut Replication) {
         if let Some(mark) = self.pending_mark.take_if(|mark| durable_frontier.covers(&mark.frontier)) {

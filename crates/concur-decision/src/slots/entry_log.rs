@@ -1,5 +1,6 @@
 //! `EntryLog` is the in-memory log of a protocol whose followers copy a prefix of the leader's log, without holes.
 
+use concur_core::internal::shrink_if_sparse;
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -134,6 +135,7 @@ impl<E: LogEntry> EntryLog<E> {
             self.floor_bytes -= size;
             self.base = entry.position(self.base() + 1);
         }
+        shrink_if_sparse(&mut self.entries);
     }
 
     /// The offset in `entries` of an index, clamped to the retained range.

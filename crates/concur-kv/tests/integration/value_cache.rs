@@ -97,6 +97,19 @@ fn compaction_does_not_read_large_values() {
 }
 
 #[test]
+fn idle_store_evicts_records_once_they_are_stored() {
+    let (mut kv, engine) = install_copy(&filled_store(1, "v"), 2 << 20);
+    (0..50).for_each(|key| drop(kv.execute(&Command::Put(put(&key.to_string(), &"v".repeat(100_000))), 0)));
+    let changes = kv.changes();
+    kv.trim_cache();
+    assert!(kv.cached_bytes() > 5_000_000);
+    engine.write(changes);
+    kv.trim_cache();
+    assert!((3 << 19..=2 << 20).contains(&kv.cached_bytes()));
+    assert_eq!(kv.get(b"0").unwrap().value.len(), 100_000);
+}
+
+#[test]
 fn large_range_defers_reading_values() {
     let in_memory_store = filled_store(300, &"v".repeat(1000));
     let (disk_backed_store, engine) = install_copy(&in_memory_store, 10_000);

@@ -35,6 +35,10 @@ pub trait GroupTasks<M> {
     fn needs_ticks(&self, local: &LocalReplica<M>) -> bool;
     /// Whether [`GroupTasks::after_step`] should be called again immediately.
     fn has_pending_work(&self) -> bool;
+    /// Whether the changes since the last call will soon be overwritten, so that the engine need not store them yet. The log has them.
+    fn may_defer_writes(&mut self, _machine: &M) -> bool {
+        false
+    }
     /// Adds the tasks' fields to the group's status.
     fn fill_status(&self, machine: &M, status: &mut GroupStatus);
     /// Whether a command may grow the state. Only such commands are rejected when the disk is full.

@@ -323,6 +323,12 @@ impl<M: StateMachine> LocalReplica<M> {
         }
     }
 
+    pub(super) fn shrink_queues(&mut self) {
+        self.waiters.shrink_to_fit();
+        self.ready_reads.shrink_to_fit();
+        self.replica.shrink_queues();
+    }
+
     pub(super) fn has_ready_reads(&self) -> bool {
         !self.ready_reads.is_empty()
     }

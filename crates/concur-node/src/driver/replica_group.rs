@@ -9,6 +9,7 @@ use super::reports::{EngineRequest, GroupCondition, Report};
 use super::write_behind::WriteBehindQueue;
 use crate::handle::token::TokenWaiter;
 use crate::handle::{GroupRequest, TokenRequest};
+use crate::memory_budget::MemoryShare;
 use crate::peers::PeerInfo;
 use bytes::Bytes;
 use concur_core::{Records, StateMachine, Time, Wire};
@@ -16,6 +17,7 @@ use concur_peers::{Change, ChangeError, Outcome};
 use concur_replica::{ClientId, Event, MemberState, Output, Refused, Reply, Request, ResourceLoad, ViewChunk, ViewRequest};
 use concur_store::engine::EngineError;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -29,6 +31,10 @@ const IDLE_TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// A group uses the disk and the links for this long after it has logged a record or sent a message of this size.
 const RESOURCE_USE_TIME: Duration = Duration::from_secs(5);
 const DATA_MESSAGE_BYTES_MIN: usize = 512;
+/// How often the queues return the capacity that a burst has left.
+const QUEUE_SHRINK_INTERVAL: Duration = Duration::from_secs(10);
+/// How long [deferrable](GroupTasks::may_defer_writes) changes may stay only in memory and in the log.
+const WRITE_DEFERRAL_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) struct ReplicaGroup<M: StateMachine> {
     local: LocalReplica<M>,
@@ -56,6 +62,12 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     is_closing: bool,
     /// The node id and the highest supported feature level of each peer, by name.
     peer_levels: BTreeMap<String, (u64, u32)>,
+    memory_share: Arc<MemoryShare>,
+    /// The replica's applied bytes that the share has counted.
+    counted_bytes: u64,
+    next_shrink_at: Instant,
+    /// From this time on, a tick passes even deferrable changes to the engine.
+    write_deadline: Instant,
 }
 
 impl<M: StateMachine> Group for ReplicaGroup<M> {
@@ -264,8 +276,13 @@ impl<M: StateMachine> ReplicaGroup<M> {
         tasks: Option<Box<dyn GroupTasks<M>>>,
         output: Output,
         requests: mpsc::Receiver<GroupRequest<M>>,
+        memory_share: Arc<MemoryShare>,
     ) -> Self {
         Self {
+            memory_share,
+            counted_bytes: 0,
+            next_shrink_at: local.now,
+            write_deadline: local.now,
             local,
             tasks,
             requests,
@@ -474,15 +491,33 @@ impl<M: StateMachine> ReplicaGroup<M> {
         if let Some(tasks) = &mut self.tasks {
             tasks.tick(&mut self.local, clock.wall_clock_ms());
         }
+        self.trim_memory();
         let LocalReplica { id, replica, now, .. } = &mut self.local;
+        let may_defer = self.tasks.as_mut().is_some_and(|tasks| tasks.may_defer_writes(replica.machine()));
+        let is_deferring = replica.defer_writes(may_defer && *now < self.write_deadline);
         let mut has_deferred_writes = false;
         with_engine(io, |write_behind| {
-            has_deferred_writes = write_behind.write_pending_changes(*id, replica, Some(*now))?;
+            if !is_deferring {
+                has_deferred_writes = write_behind.write_pending_changes(*id, replica, Some(*now))?;
+                self.write_deadline = if has_deferred_writes { *now } else { *now + WRITE_DEFERRAL_MAX };
+            }
             write_behind.submit_commands()?;
             replica.set_fetch_paused(write_behind.is_backlogged() || self.storage_status.is_engine_stalled);
             Ok(())
         });
         self.needs_tick = has_deferred_writes || replica.is_fetching_snapshot();
+    }
+
+    fn trim_memory(&mut self) {
+        let (now, applied_bytes) = (self.local.now, self.local.replica.applied_bytes());
+        self.memory_share.update(applied_bytes.saturating_sub(std::mem::replace(&mut self.counted_bytes, applied_bytes)), now);
+        self.local.replica.trim_memory(self.memory_share.retained_bytes_max());
+        if now >= self.next_shrink_at {
+            self.next_shrink_at = now + QUEUE_SHRINK_INTERVAL;
+            self.request_buffer.shrink_to_fit();
+            self.output.replies.shrink_to_fit();
+            self.local.shrink_queues();
+        }
     }
 
     /// Passes the step's snapshot chunks and applied changes to the engine.

@@ -110,7 +110,7 @@ impl WriteBehindQueue {
 
     /// Registers a group's stored state. A group that ran before keeps its entry, which also counts the installs that were aborted.
     pub(crate) fn add_group(&mut self, group: GroupId, stored_state: &RedbStoredState) {
-        self.stored_states.entry(group).or_insert_with(|| stored_state.clone());
+        self.stored_states.entry(group).or_insert_with(|| stored_state.clone()).cache_bytes_max = stored_state.cache_bytes_max.clone();
     }
 
     /// Stops submitting commands to a failed engine.

@@ -79,6 +79,13 @@ impl FeedSender {
         self.window.trim(bytes_max, ready_followers.map(|follower| follower.next_number).chain(retained_from).min());
     }
 
+    /// Shortens the window to `bytes_max`, unless a follower is catching up.
+    pub(crate) fn trim(&mut self, bytes_max: usize) {
+        if self.followers.values().all(|follower| follower.next_number >= self.window.end()) {
+            self.window.trim(bytes_max, None);
+        }
+    }
+
     /// Handles a follower's request to start a feed, or its acknowledgement of a chunk.
     pub(crate) fn handle_request(&mut self, from: ReplicaId, frontier: Option<Frontier>, is_start: bool, cx: &Context, out: &mut Output) {
         if cx.lifecycle.is_empty() {

@@ -1,5 +1,6 @@
 //! The window of recently applied entries from which feeds are served.
 
+use concur_core::internal::shrink_if_sparse;
 use concur_core::{Epoch, Frontier, Instance, Value};
 use concur_network::FeedEntry;
 use std::collections::VecDeque;
@@ -73,6 +74,7 @@ impl FeedWindow {
                 }
             }
         }
+        shrink_if_sparse(&mut self.entries);
     }
 
     /// Clears the window after a snapshot has replaced the state.

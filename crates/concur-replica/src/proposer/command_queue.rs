@@ -68,6 +68,11 @@ impl CommandQueue {
         self.commands.front().map(|command| command.queued_at)
     }
 
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.commands.shrink_to_fit();
+        self.blocked_commands.shrink_to_fit();
+    }
+
     pub(crate) fn push(&mut self, command: QueuedCommand) {
         self.bytes += command.item.size_bytes();
         self.commands.push_back(command);

@@ -333,6 +333,10 @@ impl Proposer {
         self.pacer.measured_under(cx.epoch(), leader);
     }
 
+    pub(crate) fn shrink_queues(&mut self) {
+        self.queues.iter_mut().for_each(CommandQueue::shrink_to_fit);
+    }
+
     /// The number of commands waiting for a batch.
     pub(crate) fn pending_command_count(&self) -> usize {
         self.queues.iter().map(CommandQueue::len).sum()

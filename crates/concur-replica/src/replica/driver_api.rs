@@ -214,6 +214,14 @@ impl<M: StateMachine> Replica<M> {
             .then(|| self.storage.build_write_batch(applied_bytes, &mut self.state, &self.cx))
     }
 
+    /// Sets whether changes accumulate for longer before the engine gets them. Returns whether they do, so that the driver may skip
+    /// [`take_unflushed`](Self::take_unflushed): they do not while progress depends on the engine.
+    pub fn defer_writes(&mut self, should_defer: bool) -> bool {
+        let is_deferring = should_defer && !self.relay.is_awaiting_engine();
+        self.storage.set_deferring_writes(is_deferring);
+        is_deferring
+    }
+
     /// Whether the state machine reports its full state instead of incremental changes.
     pub fn reports_full_state(&self) -> bool {
         self.storage.reports_full_state()
@@ -247,6 +255,31 @@ impl<M: StateMachine> Replica<M> {
             self.storage.set_engine_verifying(is_verifying);
             self.peers.expedite_report(self.cx.now);
         }
+    }
+}
+
+/// Memory.
+impl<M: StateMachine> Replica<M> {
+    /// The total size of the entries applied since the replica started.
+    pub fn applied_bytes(&self) -> u64 {
+        self.feeds.sender.applied_bytes()
+    }
+
+    /// Trims the state machine's cache, and the decisions that are retained for lagging members. Call it periodically.
+    pub fn trim_memory(&mut self, retained_bytes_max: usize) {
+        if !self.is_applying() {
+            self.state.machine.trim_cache();
+        }
+        self.storage.limit_retention(retained_bytes_max, &mut self.replication, &mut self.cx);
+        if self.snapshots.sender.retained_feed_start().is_none() {
+            self.feeds.sender.trim(retained_bytes_max);
+        }
+    }
+
+    /// Frees the capacity that a burst of requests has left in the queues.
+    pub fn shrink_queues(&mut self) {
+        self.inbox.shrink_to_fit();
+        self.proposer.shrink_queues();
     }
 }
 

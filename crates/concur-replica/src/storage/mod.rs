@@ -15,6 +15,9 @@ use crate::stored_state::{CONFIGURATION_KEY, MACHINE_PREFIX, MARK_KEY, REPLICA_P
 use bytes::Bytes;
 use concur_core::{Change, Epoch, Frontier, StateMachine, Wire};
 
+/// While the driver defers writes, a step emits a write batch only at this multiple of the usual size.
+const DEFERRAL_FACTOR: u64 = 16;
+
 /// The unflushed changes, the engine's condition and durable position, and the log truncation point.
 #[derive(Debug)]
 pub(crate) struct Storage {
@@ -30,6 +33,7 @@ pub(crate) struct Storage {
     has_full_state_reports: bool,
     /// Some applied changes have not been passed to the engine.
     has_unflushed: bool,
+    is_deferring_writes: bool,
     /// The total of applied bytes at the last flush.
     flushed_bytes: u64,
     /// The engine is waiting for disk space.
@@ -48,6 +52,7 @@ impl Storage {
             is_flush_urgent: false,
             has_full_state_reports: false,
             has_unflushed: false,
+            is_deferring_writes: false,
             flushed_bytes: 0,
             is_engine_out_of_space: false,
             is_engine_verifying: false,
@@ -78,7 +83,8 @@ impl Storage {
             return;
         }
         self.has_unflushed = true;
-        let is_small = applied_bytes.abs_diff(self.flushed_bytes) < cx.settings.write_batch_bytes_min;
+        let size_factor = if self.is_deferring_writes { DEFERRAL_FACTOR } else { 1 };
+        let is_small = applied_bytes.abs_diff(self.flushed_bytes) / size_factor < cx.settings.write_batch_bytes_min;
         let can_coalesce = is_small && !self.is_configuration_unflushed && !self.is_engine_out_of_space;
         if is_applying || ((self.has_full_state_reports || can_coalesce) && !self.is_flush_urgent) {
             return;
@@ -132,6 +138,10 @@ impl Storage {
 
     pub(crate) fn reports_full_state(&self) -> bool {
         self.has_full_state_reports
+    }
+
+    pub(crate) fn set_deferring_writes(&mut self, is_deferring: bool) {
+        self.is_deferring_writes = is_deferring;
     }
 
     pub(crate) fn has_unflushed(&self) -> bool {

@@ -42,6 +42,16 @@ impl Storage {
         }
     }
 
+    /// Limits the decisions that the protocol retains below the floor. A partial order keeps its configured limit, because a snapshot cannot
+    /// always replace its decisions; it drops them once all voters have them.
+    pub(crate) fn limit_retention(&self, bytes_max: usize, replication: &mut Replication, cx: &mut Context) {
+        let is_total_order = cx.settings.strategy.traits.order == Ordering::Total;
+        let is_lowered = is_total_order && cx.lifecycle.protocol_mut().is_some_and(|protocol| protocol.set_retained_bytes_max(bytes_max));
+        if is_lowered && self.floor.epoch == cx.epoch() {
+            replication.push_input(AnyInput::Floor(self.floor.clone()));
+        }
+    }
+
     /// The prefix of each lane that this replica and all `others` hold durably, if they have all reported and together form a quorum.
     ///
     /// In a partial order, two replicas may each have applied an instance that the other has not. If both truncated it, neither snapshot

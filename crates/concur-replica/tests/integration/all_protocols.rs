@@ -208,6 +208,23 @@ fn lag_behind_truncation(cluster: &mut TestCluster, index: usize) {
 }
 
 #[test]
+fn idle_replicas_drop_retained_decisions_when_their_limit_falls() {
+    for setup in protocol_setups(3).filter(|setup| setup.strategy.traits.order == Ordering::Total) {
+        let (name, mut cluster) = (setup.strategy.traits.name, start_ready_cluster(setup));
+        open_session(&mut cluster, 0);
+        lag_behind_truncation(&mut cluster, 2);
+        cluster.isolate(2);
+        let retained_bytes = cluster.replica(0).inspect().retained_bytes;
+        cluster.nodes.iter_mut().flat_map(|node| &mut node.replica).for_each(|replica| replica.trim_memory(0));
+        cluster
+            .run_until(&format!("{name} drops its decisions"), |cluster| cluster.replica(0).inspect().retained_bytes < retained_bytes / 10);
+        cluster.heal_links();
+        cluster.converge();
+        assert!(cluster.trace_notes.contains("state installed"), "{name}: {:?}", cluster.trace_notes);
+    }
+}
+
+#[test]
 fn lagging_replica_installs_a_snapshot_with_sessions() {
     for setup in protocol_setups(3) {
         let mut cluster = start_ready_cluster(Setup { retained_bytes_max: 0, ..setup });

@@ -1,7 +1,7 @@
 //! The engine's state that is shared with reader threads.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
 use bytes::Bytes;
@@ -33,7 +33,8 @@ pub struct RedbStoredState {
     group: GroupId,
     generation: u64,
     map: MapTables,
-    cache_bytes_max: usize,
+    /// The limit of the state machine's cache, which clones share.
+    pub cache_bytes_max: Arc<AtomicUsize>,
 }
 
 /// A map as one transaction sees it.
@@ -173,6 +174,7 @@ impl StoredStates {
 
 impl RedbStoredState {
     fn new(shared: &Arc<SharedState>, group: GroupId, generation: u64, cache_bytes_max: usize) -> Self {
+        let cache_bytes_max = Arc::new(AtomicUsize::new(cache_bytes_max));
         Self { shared: Arc::downgrade(shared), group, generation, map: MapTables::for_state(group, generation), cache_bytes_max }
     }
 
@@ -207,7 +209,7 @@ impl StoredState for RedbStoredState {
     }
 
     fn cache_bytes_max(&self) -> usize {
-        self.cache_bytes_max
+        self.cache_bytes_max.load(Ordering::Relaxed)
     }
 }
 
