@@ -46,6 +46,7 @@ const PARTS: &[Part] = &[
     Part { name: "search", minutes: Some((7, 3)), count: Some(("states per partial search", 200_000, 10_000)), run: explore_state_space },
     Part { name: "sweep", minutes: None, count: Some(("seeds per strategy, at 3 and at 5 replicas", 20_000, 100)), run: run_seed_sweep },
     Part { name: "defects", minutes: None, count: Some(("seeds per defect at most", 10_000, 10_000)), run: run_seeded_defects },
+    Part { name: "instructions", minutes: Some((1, 1)), count: None, run: count_instructions },
     Part { name: "bench", minutes: Some((3, 2)), count: Some(("paired rounds", 3, 1)), run: run_benchmarks },
     Part { name: "packages", minutes: Some((1, 1)), count: None, run: check_packages },
     Part { name: "kubernetes", minutes: Some((10, 10)), count: None, run: check_deployments },
@@ -408,6 +409,12 @@ fn run_seed_sweep(options: &Options) -> Result<()> {
 fn run_seeded_defects(options: &Options) -> Result<()> {
     tools::require(&["timeout"])?;
     defects::run(options.filter.as_deref(), options.count, &options.pass_log)
+}
+
+fn count_instructions(_: &Options) -> Result<()> {
+    tools::require(&["python3", "valgrind"])?;
+    command_line("cargo build --locked -q --release").run()?;
+    script("tools/instructions/count.py").arg(target_path("release/concur")).arg("--profiles").arg(target_path("instructions")).run()
 }
 
 /// Compares speed and size with etcd. No result is asserted.

@@ -9,7 +9,7 @@ const RUFF_VERSION: &str = "0.17.8";
 const MYPY_VERSION: &str = "2.5.0";
 
 /// The Debian package of each program.
-const PACKAGES: [(&str, &str); 21] = [
+const PACKAGES: [(&str, &str); 22] = [
     ("c++", "g++"),
     ("chromium", "chromium"),
     ("curl", "curl"),
@@ -31,6 +31,7 @@ const PACKAGES: [(&str, &str); 21] = [
     ("strace", "strace"),
     ("timeout", "coreutils"),
     ("unshare", "util-linux"),
+    ("valgrind", "valgrind"),
 ];
 
 /// Installs any of the programs that are not on `PATH`.
@@ -66,18 +67,18 @@ pub(crate) fn is_root() -> Result<bool> {
 
 /// The Python linter.
 pub(crate) fn ruff() -> Result<PathBuf> {
-    python_tool("ruff", RUFF_VERSION)
+    python_package("ruff", RUFF_VERSION, "ruff")
 }
 
 /// The Python type checker.
 pub(crate) fn mypy() -> Result<PathBuf> {
-    python_tool("mypy", MYPY_VERSION)
+    python_package("mypy", MYPY_VERSION, "mypy")
 }
 
 /// A program from PyPI, in a virtual environment of its own.
-fn python_tool(name: &str, version: &str) -> Result<PathBuf> {
+pub(crate) fn python_package(name: &str, version: &str, program: &str) -> Result<PathBuf> {
     let venv = target_path(&format!("tools/{name}-{version}"));
-    let program = venv.join("bin").join(name);
+    let program = venv.join("bin").join(program);
     if !program.exists() {
         require_venv()?;
         command_line("python3 -m venv").arg(&venv).run()?;
