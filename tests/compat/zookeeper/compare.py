@@ -1,4 +1,4 @@
-"""Measures three durable servers of Concur and of ZooKeeper, and prints the figures of docs/benchmarks.md.
+"""Measures three durable servers of Concur and of ZooKeeper, for docs/benchmarks.md.
 
 The data goes to TMPDIR, which must be on a disk. Progress goes to standard error.
 """
@@ -106,10 +106,14 @@ def log_bytes(system: System, server: Server) -> int:
 MEMORY_HEADER = ["resident memory", "heap after a full GC"]
 
 
-def memory_cells(system: System, ensemble: Ensemble) -> list[str]:
+def measure_memory(system: System, ensemble: Ensemble) -> Report:
     """The figures of the largest server. Resident memory is read before the collection."""
-    resident = f"{max(map(resident_bytes, ensemble)) / MIB:,.0f} MiB"
-    return [resident, "" if system.program else f"{max(map(live_heap_bytes, ensemble)) / MIB:,.0f} MiB"]
+    memory = {"resident_mib": max(map(resident_bytes, ensemble)) / MIB}
+    return memory if system.program else {**memory, "heap_mib": max(map(live_heap_bytes, ensemble)) / MIB}
+
+
+def memory_cells(result: Report) -> list[str]:
+    return [f"{result[key]:,.0f} MiB" if key in result else "" for key in ("resident_mib", "heap_mib")]
 
 
 def bench(options: argparse.Namespace, ensemble: Ensemble, flags: str) -> Report:
@@ -128,7 +132,7 @@ def paired_cell(pairs: Sequence[Sequence[Report]], metric: Callable[[Report], fl
     return f"{medians} · **{statistics.median(ratios):.2f}×** ({min(ratios):.2f}–{max(ratios):.2f})"
 
 
-def compare_throughput(options: argparse.Namespace, concur: System, zookeeper: System) -> None:
+def compare_throughput(options: argparse.Namespace, concur: System, zookeeper: System) -> Report:
     """Both ensembles run throughout, so that the JVMs stay warm. Only one is under load at a time."""
     metrics: dict[str, tuple[Callable[[Report], float], str]] = {
         "operations/s": (lambda report: report["throughput"], "{:,.0f}"),
@@ -136,7 +140,7 @@ def compare_throughput(options: argparse.Namespace, concur: System, zookeeper: S
         "p99": (lambda report: report["latency"]["p99_us"] / 1000, "{:.2f} ms"),
         "server CPU per operation": (lambda report: report["servers"]["cpu_us_per_op"], "{:.1f} µs"),
     }
-    rows = []
+    rows, results = [], {}
     with concur.start() as ours, zookeeper.start() as theirs:
         log("warming up")
         for ensemble, seconds in (ours, options.seconds), (theirs, options.warm_up):
@@ -147,12 +151,14 @@ def compare_throughput(options: argparse.Namespace, concur: System, zookeeper: S
                 order = -1 if round_index % 2 else 1
                 pairs.append([bench(options, ensemble, flags) for ensemble in [ours, theirs][::order]][::order])
                 log(f"{workload}, {clients} clients: " + " / ".join(f"{report['throughput']:,.0f}" for report in pairs[-1]))
+            results[f"{workload}, {clients} clients"] = {concur.name: [pair[0] for pair in pairs], zookeeper.name: [pair[1] for pair in pairs]}
             rows.append([workload, str(clients), *(paired_cell(pairs, *metric) for metric in metrics.values())])
     print_table(["workload", "clients", *metrics], rows)
+    return results
 
 
-def compare_memory(options: argparse.Namespace, *systems: System) -> None:
-    rows = []
+def compare_memory(options: argparse.Namespace, *systems: System) -> Report:
+    rows, results = [], {}
     for system in systems:
         with system.start() as ensemble:
             log(f"{system.name}: creating {options.nodes:,} nodes")
@@ -160,8 +166,10 @@ def compare_memory(options: argparse.Namespace, *systems: System) -> None:
             bench(options, ensemble, f"--workload set --keys {options.nodes} --warm-up 0s -n 2000")
             for server in ensemble:
                 wait_for("all nodes", lambda: read_number(r"Node count: (\d+)", server.send_word("srvr")) > options.nodes)  # noqa: B023 (called before the next iteration)
-            rows.append([system.name, f"{options.nodes:,}", *memory_cells(system, ensemble)])
+            results[system.name] = {"nodes": options.nodes, **measure_memory(system, ensemble)}
+            rows.append([system.name, f"{options.nodes:,}", *memory_cells(results[system.name])])
     print_table(["system", "nodes", *MEMORY_HEADER], rows)
+    return results
 
 
 @dataclass
@@ -256,8 +264,8 @@ class IdleSessions:
             session.connection.close()
 
 
-def compare_sessions(options: argparse.Namespace, *systems: System) -> None:
-    rows = []
+def compare_sessions(options: argparse.Namespace, *systems: System) -> Report:
+    rows, results = [], {}
     for system in systems:
         with system.start() as ensemble:
 
@@ -278,14 +286,23 @@ def compare_sessions(options: argparse.Namespace, *systems: System) -> None:
                 log(f"warning: this script stalled for {sessions.longest_stall:.1f} s, which can lose sessions; use an idle machine")
             if sessions.losses:
                 log(f"{system.name} lost sessions: {dict(sessions.losses)}\n" + "\n".join(ensemble.get_logs()))
+            results[system.name] = {
+                "sessions": options.sessions,
+                "lost": options.sessions - survivors,
+                "cpu_ms_per_second": 1000 * cpu / seconds,
+                "logged_kib_per_second": logged / seconds / 1024,
+                "written_kib_per_second": written / seconds / 1024,
+                **measure_memory(system, ensemble),
+            }
             rates = [f"{cpu / seconds:.0%}", f"{logged / seconds / 1024:,.0f} KiB/s", f"{written / seconds / 1024:,.0f} KiB/s"]
-            rows.append([system.name, f"{survivors:,} of {options.sessions:,}", *rates, *memory_cells(system, ensemble)])
+            rows.append([system.name, f"{survivors:,} of {options.sessions:,}", *rates, *memory_cells(results[system.name])])
         sessions.close()
     print_table(["system", "surviving sessions", "CPU of all servers", "log", "disk writes", *MEMORY_HEADER], rows)
+    return results
 
 
 def main() -> None:
-    parts: dict[str, Callable[..., None]] = {"throughput": compare_throughput, "memory": compare_memory, "sessions": compare_sessions}
+    parts: dict[str, Callable[..., Report]] = {"throughput": compare_throughput, "memory": compare_memory, "sessions": compare_sessions}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("concur", type=os.path.abspath, help="a release build of the concur program")
     parser.add_argument("tools", type=Path, help="the directory into which run.sh has installed ZooKeeper")
@@ -295,6 +312,7 @@ def main() -> None:
     parser.add_argument("--warm-up", type=int, default=40, help="seconds of load for ZooKeeper's JIT compiler")
     parser.add_argument("--nodes", type=int, default=1_000_000, help="the size of the tree whose memory is measured")
     parser.add_argument("--sessions", type=int, default=10_000, help="the number of idle sessions")
+    parser.add_argument("--out", type=Path, help="also write the results to this JSON file")
     options = parser.parse_args()
     if min(options.rounds, options.seconds, options.warm_up, options.nodes, options.sessions) < 1:
         parser.error("every number must be at least 1")
@@ -306,8 +324,10 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     os.environ["ZOOKEEPER_JARS"] = str(options.tools.resolve() / "server")
     os.environ.setdefault("JVM_FLAGS", JVM_FLAGS)
-    for part in options.only:
-        parts[part](options, System("Concur", options.concur, "concur/**/log/*"), System("ZooKeeper", "", "version-2/log.*"))
+    systems = System("Concur", options.concur, "concur/**/log/*"), System("ZooKeeper", "", "version-2/log.*")
+    results = {part: parts[part](options, *systems) for part in options.only}
+    if options.out:
+        options.out.write_text(json.dumps(results))
     log("done")
 
 

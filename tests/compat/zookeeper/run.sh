@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs ZooKeeper and its real clients, and runs them against Concur.
 #
-#   run.sh CONCUR TOOLS_DIR [zkcli|import|export|kafka|kazoo|curator|differential|faults|compare...]
+#   run.sh CONCUR TOOLS_DIR [install|zkcli|import|export|kafka|kazoo|curator|differential|faults|compare...]
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 concur=$(realpath "$1")
@@ -22,6 +22,7 @@ install_jars server
 status=0
 for suite in "${suites[@]}"; do
     case $suite in
+    install) ;;
     zkcli) python3 "$here/zkcli.py" "$concur" "$tools" || status=1 ;;
     import) python3 "$here/importer.py" "$concur" "$tools" || status=1 ;;
     export) python3 "$here/round_trip.py" "$concur" "$tools" || status=1 ;;

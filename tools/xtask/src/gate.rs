@@ -12,11 +12,12 @@ const SWEEP_SEEDS: &str = "100";
 type Step = (&'static str, fn() -> Result<()>);
 
 /// Fast steps come first.
-const STEPS: [Step; 18] = [
+const STEPS: [Step; 19] = [
     ("tools", install_tools),
     ("format", check_format),
     ("scripts", lint_scripts),
     ("alerts", alerts::check),
+    ("benchmarks", || script("tools/benchmarks/render.py").arg("--check").run()),
     ("defects", defects::check_snippets),
     ("features", shared_build::check),
     ("clippy", run_clippy),
@@ -104,7 +105,8 @@ fn lint_scripts() -> Result<()> {
     tools::require(&["shellcheck"])?;
     command_line("shellcheck --external-sources").args(&shell_scripts).run()?;
     command(tools::ruff()?).args(["check", "--quiet", "--no-cache"]).args(&python_scripts).arg("examples/notebooks").run()?;
-    let typed_scripts = ["tools/testkit/testkit.py", "tests/drill/drill.py", "tests/compat/zookeeper"];
+    let typed_scripts =
+        ["tools/testkit/testkit.py", "tests/drill/drill.py", "tests/compat/zookeeper", "tools/benchmarks", "tools/instructions"];
     command(tools::mypy()?).args(["--strict", "--no-error-summary", "--cache-dir", "/dev/null"]).args(typed_scripts).run()?;
     println!("{} shell and {} Python scripts", shell_scripts.len(), python_scripts.len());
     Ok(())

@@ -2,6 +2,7 @@
 
 mod alerts;
 mod api;
+mod benchmarks;
 mod defects;
 mod full;
 mod gate;
@@ -34,6 +35,7 @@ usage: cargo xtask COMMAND
       --only TEXT          defects: run only those whose name contains TEXT
                            overload: run only a STRATEGY, a LIMIT (cpu, disk, link), a STRATEGY/LIMIT, or the `tests`
   status [PART[=COUNT]...] the commit at which each part last passed; takes the flags of `full`
+  benchmarks [SECTION...]  measure the shipped build and generate docs/benchmarks.md; takes the flags of tools/benchmarks/measure.py
   bless                    rewrite golden files and generated code
   api-listing COMMIT       record the public API of a released commit in tests/released/api
 ";
@@ -74,6 +76,7 @@ fn run(arguments: &[&str]) -> Result<()> {
         ["ci", steps @ ..] => gate::run(steps),
         ["full", arguments @ ..] => full::run(arguments),
         ["status", arguments @ ..] => full::print_status(arguments),
+        ["benchmarks", arguments @ ..] => benchmarks::run(arguments),
         ["bless"] => gate::bless(),
         ["api-listing", commit] => api::write_listing(commit),
         ["api-listing", ..] => Err(UsageError("api-listing takes one commit".into()).into()),

@@ -81,6 +81,20 @@ pub(crate) fn build_binary(commit: &str) -> Result<PathBuf> {
     Ok(binary)
 }
 
+/// Like [`build_binary`], with the commit's own `dist` profile.
+pub(crate) fn build_dist_binary(commit: &str) -> Result<PathBuf> {
+    let binary = target_path(&format!("released/{commit}/concur-dist"));
+    if !binary.exists() {
+        println!("building commit {commit} with the profile dist");
+        command_line("cargo build --locked -q --profile dist --bin concur --target-dir")
+            .arg(build_dir())
+            .current_dir(checkout(commit)?)
+            .run()?;
+        std::fs::rename(build_dir().join("dist/concur"), &binary)?;
+    }
+    Ok(binary)
+}
+
 /// Builds `tests/released/lock_client.rs` as a program of the released `concur-client`, and returns its path.
 pub(crate) fn build_lock_client() -> Result<PathBuf> {
     let tree = checkout(LOCK_CLIENT_COMMIT)?;
