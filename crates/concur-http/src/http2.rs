@@ -25,6 +25,7 @@ use super::http2_stream::{RequestBody, Responder};
 use super::metered_stream::MeteredStream;
 use super::write_coalescer::WriteCoalescer;
 use crate::call_set::{CallFuture, CallSet};
+use crate::duplex::DuplexLimits;
 use crate::limits::ServeLimits;
 use crate::message::{ClientInfo, ConnectionResult, is_grpc};
 use crate::pinger::Pinger;
@@ -73,14 +74,16 @@ pub(super) async fn serve(
     let mut driver =
         ConnectionDriver { connection, transport: &transport, service, client, budget: ResponseBudget::default(), calls: CallSet::new() };
     let (mut stop, mut is_stopping) = (pin!(stop), false);
+    let duplex_limits = DuplexLimits::install(limits);
     let mut is_overloaded = false;
     let result = poll_fn(|cx| {
         if !is_stopping && stop.as_mut().poll(cx).is_ready() {
             is_stopping = true;
             driver.connection.graceful_shutdown();
+            duplex_limits.signal_stop();
         }
         let slice_bytes = shedding.as_mut().map_or(usize::MAX, |shedding| shedding.start_slice(cx, pinger.backlog.age(Instant::now)));
-        transport.with_stream(|reader| reader.limit_slice(slice_bytes));
+        transport.with_stream(|reader| reader.limit_slice(slice_bytes.min(duplex_limits.slice_bytes_max())));
         let Poll::Pending = driver.poll_connection(cx)? else { return Poll::Ready(Ok(())) };
         let has_backlog = finish_slice();
         let has_ping_timed_out = pinger.poll_timeout(cx, has_backlog, || transport.idle_time()).is_ready();

@@ -164,6 +164,11 @@ impl Responder {
         tokio::spawn(bulk_task(async move { log_send_error(self.send(grpc_response(metadata, body)).await) }));
     }
 
+    /// Sends the headers of a gRPC stream; `None` if the client has cancelled it.
+    pub(super) fn start_stream(mut self) -> Option<(SendStream<Bytes>, ResponseBudget)> {
+        Some((self.respond.send_response(grpc_response(HeaderMap::new(), ()), false).ok()?, self.budget))
+    }
+
     /// Spawns a task that awaits a response and sends it. The task ends with the stream.
     pub fn spawn(mut self, response_future: crate::message::ResponseFuture) {
         tokio::spawn(request_task(async move {

@@ -10,6 +10,7 @@ mod authority_repair;
 mod backlog_age;
 mod call_set;
 pub mod chunked_response;
+mod duplex;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -37,6 +38,7 @@ mod threads;
 mod write_coalescer;
 
 pub use call_set::CallFuture;
+pub use duplex::DuplexStream;
 pub use http_rules::HttpRules;
 pub use http2::Http2Service;
 pub use http2_stream::{RequestBody, Responder};

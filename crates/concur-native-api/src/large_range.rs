@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use concur_core::{Freshness, Wire};
-use concur_kv::{Answer, KeyValue, LazyRange, Oversized, Query, RangeAnswer, Reply};
+use concur_kv::{Answer, KeyValue, LazyRange, Query, RangeAnswer, Reply};
 use concur_kv_grpc::RangeReader;
 use concur_kv_grpc::chunked_body::{ChunkedBody, Encoding, grpc_prefix, ok_trailers};
 use concur_kv_service::StoreHandle;
@@ -21,16 +21,13 @@ pub(super) struct StreamedRange {
     pub(super) reply: pb::ReadReply,
 }
 
-/// If `answer` reports an oversized range, reads the range again without loading its large values. The state is at least as recent as that
-/// of `answer`.
+/// Reads a range whose answer was oversized again, without loading its large values. The state is at least as recent as before.
 pub(super) async fn reread_oversized_range(
-    store: Option<&StoreHandle>,
+    store: &StoreHandle,
     query: &Bytes,
-    answer: &Bytes,
     level: Freshness,
     timeout: Duration,
 ) -> Result<Option<LazyRange>, Status> {
-    let Some(store) = store.filter(|_| Oversized::from_reply(answer).is_some()) else { return Ok(None) };
     let Ok(query) = Query::from_bytes(query) else { return Ok(None) };
     let (account, Query::Range(range)) = query.split_account() else { return Ok(None) };
     // That state may have new locks.

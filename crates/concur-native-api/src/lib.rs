@@ -29,12 +29,14 @@
 
 mod access;
 mod admin;
+mod call;
 mod directory;
 mod frontend;
 mod large_range;
 mod measurements;
 mod operators;
 mod pinned_views;
+mod pipeline;
 mod probe;
 
 mod service;
@@ -50,6 +52,7 @@ pub use snapshot::snapshot_namespace;
 pub use tree_access::{ConfiguredTrees, is_tree_superuser};
 
 use access::{is_auth_enabled, store_of};
+use call::{CallContext, ReadResult};
 use frontend::{NativeFrontend, Shared};
 
 use concur_http::overload::{OverloadCause, overload_status};
@@ -59,10 +62,10 @@ use concur_kv_grpc::{
 };
 
 use bytes::Bytes;
-use concur_core::{Freshness, ReadToken, SessionId, Wire};
+use concur_core::{Freshness, GroupId, ReadToken, SessionId, Wire};
 use concur_directory::health::{open_cluster_warning, open_namespace_warning};
-use concur_kv::Command;
 use concur_kv::cross_txn::CrossCommand;
+use concur_kv::{Command, Oversized};
 use concur_node::handle::{ClientId, GroupStatus, MemberStatus, ReadOptions, TokenRequest};
 use concur_node::{GroupEntry, Identity};
 use concur_peers::{Change, Outcome};
@@ -218,112 +221,24 @@ impl Concur for NativeFrontend {
     }
 
     async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::ExecuteReply>, Status> {
-        let credentials = access::credentials_of(&request);
-        let (metadata, _, request) = request.into_parts();
-        let group = self.find_group(&request.namespace)?;
-        check_namespace_header(&metadata, &group)?;
-        let (name, handle, meter) = (group.name.as_str(), group.any_handle(), RequestMeter::start(&group, metadata.as_ref()));
-        if request.command.len() > self.shared.request_bytes_max {
-            return Err(Status::invalid_argument(format!(
-                "the command is too large: the limit is {} bytes",
-                self.shared.request_bytes_max
-            )));
-        }
-        let (number, received_below) = (request.number, request.received_below);
-        if number > SessionPosition::NUMBER_MAX {
-            return Err(Status::invalid_argument(format!("a command's sequence number must be at most {}", SessionPosition::NUMBER_MAX)));
-        }
-        if received_below > number {
-            return Err(Status::invalid_argument("the client has already acknowledged the reply to this command"));
-        }
-        let timeout = self.timeout(request.deadline_ms);
-        if is_overdue(timeout) && !is_urgent(&group, &request.command) {
-            return Err(overdue_status(meter));
-        }
-        let deadline = Instant::now() + timeout;
-        let session = SessionId(request.session);
-        let session_position = (request.session != 0).then_some(SessionPosition { session, number, received_below });
-        let summary = summaries::summarize_command(&group, &request.command);
-        let command = self.authenticated_command(&group, &credentials, request.command).await?;
-        let operation = TokenRequest::Write { session: session_position, body: command.clone() };
-        let handle = handle.for_client(ClientId(connection_id()));
-        let result = handle.with_token_confirmed(parse_token(&request.token)?, operation, timeout).await;
-        let lacks_space = || {
-            store_of(&group).is_some_and(|store| store.lacks_space_for(&command))
-                || tree_access::tree_of(&group).is_some_and(|tree| tree.is_disk_full() && concur_tree::Command::needs_space(&command))
-        };
-        let result = result.map_err(|reason| {
-            token_rejection_status(reason, |reason| match reason {
-                Refused::Busy if lacks_space() => Status::resource_exhausted(
-                    "the disk is full or has failed, on this member or on too many voters: writes that need space are rejected",
-                ),
-                reason => rejection_status(reason),
-            })
-        });
-        let (reply, token, confirmation) = match result {
-            Ok(result) => result,
-            Err(status) => {
-                meter.record_error(&status);
-                return Err(paced(status, deadline).await);
-            }
-        };
-        if let Some(summary) = summary {
-            meter.record_write(summary);
-        }
-        record_success(name, deadline - timeout, deadline);
-        let confirmation = confirmation.map(|confirmation| pb::Confirmation { unconfirmed: confirmation.unconfirmed });
-        let stamp = self.stamp(name, reply.stamp, Freshness::Strong, &token).map(|stamp| pb::Stamp { confirmation, ..stamp });
-        Ok(namespace_response(group.id, pb::ExecuteReply { reply: reply.body, stamp }))
+        let (metadata, extensions, request) = request.into_parts();
+        let result = self.handle_execute(&CallContext::new(metadata, &extensions), request).await?;
+        Ok(namespace_response(GroupId(result.namespace_id()), pb::ExecuteReply { reply: result.payload, stamp: result.stamp }))
     }
 
     async fn read(&self, request: Request<pb::ReadRequest>) -> Result<Response<pb::ReadReply>, Status> {
-        let credentials = access::credentials_of(&request);
-        let (metadata, _, request) = request.into_parts();
-        let group = self.find_group(&request.namespace)?;
-        check_namespace_header(&metadata, &group)?;
-        let (name, handle, meter) = (group.name.as_str(), group.any_handle(), RequestMeter::start(&group, metadata.as_ref()));
-        let level = match pb::Level::try_from(request.level) {
-            Ok(pb::Level::Strong) => Freshness::Strong,
-            Ok(pb::Level::Bounded) => Freshness::Bounded(Duration::from_millis(request.staleness_ms_max.into())),
-            Ok(pb::Level::Causal) => Freshness::Causal,
-            Ok(pb::Level::Monotonic) => Freshness::Monotonic,
-            Ok(pb::Level::ReadYourWrites) => Freshness::ReadYourWrites,
-            Ok(pb::Level::Eventual) => Freshness::Eventual,
-            Err(_) => return Err(Status::invalid_argument("unknown read level")),
-        };
-        let level = requested_level(&metadata, level);
-        let uses_default_level = level.is_none();
-        let timeout = self.timeout(request.deadline_ms);
-        if is_overdue(timeout) {
-            return Err(overdue_status(meter));
+        let (metadata, extensions, request) = request.into_parts();
+        let read = self.handle_read(&CallContext::new(metadata, &extensions), request).await?;
+        let ReadResult { result, large_range } = read.ok_or_else(|| Status::internal("a unary read was declined"))?;
+        let mut response =
+            namespace_response(GroupId(result.namespace_id()), pb::ReadReply { answer: result.payload, stamp: result.stamp });
+        if let Some(range) = large_range {
+            let reply = std::mem::take(response.get_mut());
+            response.extensions_mut().insert(large_range::StreamedRange { range: *range, reply });
         }
-        let deadline = Instant::now() + timeout;
-        let summary = summaries::summarize_query(&group, &request.query);
-        let (body, client_token) = (self.authenticated_query(&group, &credentials, request.query).await?, parse_token(&request.token)?);
-        let options = ReadOptions { level, degrade: request.degrade };
-        let default_level = if uses_default_level { self.default_read_level(&group) } else { Freshness::Strong };
-        let (served_level, result) = handle.read(client_token, options, default_level, body.clone(), timeout).await;
-        let (reply, token) = match result {
-            Ok(result) => result,
-            Err(reason) => {
-                let status = token_rejection_status(reason, rejection_status);
-                meter.record_error(&status);
-                return Err(paced(status, deadline).await);
-            }
-        };
-        meter.record_read(&summary, served_level, || summaries::answer_fingerprint(&reply.body));
-        record_success((name, served_level == Freshness::Strong), deadline - timeout, deadline);
-        let mut response = namespace_response(group.id, pb::ReadReply::default());
-        match large_range::reread_oversized_range(store_of(&group), &body, &reply.body, served_level, timeout).await? {
-            None => *response.get_mut() = pb::ReadReply { answer: reply.body, stamp: self.stamp(name, reply.stamp, served_level, &token) },
-            Some(range) => {
-                let refresh_result = handle.with_token(token, TokenRequest::Refresh { is_write: false }, timeout).await;
-                let (reply, token) = refresh_result.map_err(|reason| token_rejection_status(reason, rejection_status))?;
-                let reply = pb::ReadReply { answer: Bytes::new(), stamp: self.stamp(name, reply.stamp, served_level, &token) };
-                response.extensions_mut().insert(large_range::StreamedRange { range, reply });
-            }
-        }
-        if uses_default_level && let Ok(text) = served_level.to_string().replace('µ', "u").parse() {
+        if !result.level.is_empty()
+            && let Ok(text) = result.level.parse()
+        {
             response.metadata_mut().insert(LEVEL_HEADER, text);
         }
         Ok(response)
@@ -369,6 +284,122 @@ impl Concur for NativeFrontend {
             groups,
             errors,
         }))
+    }
+}
+
+impl NativeFrontend {
+    async fn handle_execute(&self, context: &CallContext, request: pb::ExecuteRequest) -> Result<pb::CallResult, Status> {
+        let CallContext { metadata, credentials, .. } = context;
+        let group = self.find_group(&request.namespace)?;
+        check_namespace_header(metadata, &group)?;
+        let (name, handle, meter) = (group.name.as_str(), group.any_handle(), RequestMeter::start(&group, metadata.as_ref()));
+        if request.command.len() > self.shared.request_bytes_max {
+            return Err(Status::invalid_argument(format!(
+                "the command is too large: the limit is {} bytes",
+                self.shared.request_bytes_max
+            )));
+        }
+        let (number, received_below) = (request.number, request.received_below);
+        if number > SessionPosition::NUMBER_MAX {
+            return Err(Status::invalid_argument(format!("a command's sequence number must be at most {}", SessionPosition::NUMBER_MAX)));
+        }
+        if received_below > number {
+            return Err(Status::invalid_argument("the client has already acknowledged the reply to this command"));
+        }
+        let timeout = self.timeout(request.deadline_ms);
+        if is_overdue(timeout) && !is_urgent(&group, &request.command) {
+            return Err(overdue_status(meter));
+        }
+        let deadline = Instant::now() + timeout;
+        let session = SessionId(request.session);
+        let session_position = (request.session != 0).then_some(SessionPosition { session, number, received_below });
+        let summary = summaries::summarize_command(&group, &request.command);
+        let command = self.authenticated_command(&group, credentials, request.command).await?;
+        let operation = TokenRequest::Write { session: session_position, body: command.clone() };
+        let handle = handle.for_client(ClientId(connection_id()));
+        let result = handle.with_token_confirmed(parse_token(&request.token)?, operation, timeout).await;
+        let lacks_space = || {
+            store_of(&group).is_some_and(|store| store.lacks_space_for(&command))
+                || tree_access::tree_of(&group).is_some_and(|tree| tree.is_disk_full() && concur_tree::Command::needs_space(&command))
+        };
+        let result = result.map_err(|reason| {
+            token_rejection_status(reason, |reason| match reason {
+                Refused::Busy if lacks_space() => Status::resource_exhausted(
+                    "the disk is full or has failed, on this member or on too many voters: writes that need space are rejected",
+                ),
+                reason => rejection_status(reason),
+            })
+        });
+        let (reply, token, confirmation) = match result {
+            Ok(result) => result,
+            Err(status) => {
+                meter.record_error(&status);
+                return Err(paced(status, deadline).await);
+            }
+        };
+        if let Some(summary) = summary {
+            meter.record_write(summary);
+        }
+        record_success(name, deadline - timeout, deadline);
+        let confirmation = confirmation.map(|confirmation| pb::Confirmation { unconfirmed: confirmation.unconfirmed });
+        let stamp = self.stamp(name, reply.stamp, Freshness::Strong, &token).map(|stamp| pb::Stamp { confirmation, ..stamp });
+        Ok(pb::CallResult { payload: reply.body, stamp, namespace_id: Some(group.id.0), level: String::new() })
+    }
+
+    /// `None` if the call is pipelined and its answer needs a stream of its own.
+    async fn handle_read(&self, context: &CallContext, request: pb::ReadRequest) -> Result<Option<ReadResult>, Status> {
+        let CallContext { metadata, credentials, .. } = context;
+        let group = self.find_group(&request.namespace)?;
+        check_namespace_header(metadata, &group)?;
+        let (name, handle, meter) = (group.name.as_str(), group.any_handle(), RequestMeter::start(&group, metadata.as_ref()));
+        let level = match pb::Level::try_from(request.level) {
+            Ok(pb::Level::Strong) => Freshness::Strong,
+            Ok(pb::Level::Bounded) => Freshness::Bounded(Duration::from_millis(request.staleness_ms_max.into())),
+            Ok(pb::Level::Causal) => Freshness::Causal,
+            Ok(pb::Level::Monotonic) => Freshness::Monotonic,
+            Ok(pb::Level::ReadYourWrites) => Freshness::ReadYourWrites,
+            Ok(pb::Level::Eventual) => Freshness::Eventual,
+            Err(_) => return Err(Status::invalid_argument("unknown read level")),
+        };
+        let level = requested_level(metadata, level);
+        let uses_default_level = level.is_none();
+        let timeout = self.timeout(request.deadline_ms);
+        if is_overdue(timeout) {
+            return Err(overdue_status(meter));
+        }
+        let deadline = Instant::now() + timeout;
+        let summary = summaries::summarize_query(&group, &request.query);
+        let (body, client_token) = (self.authenticated_query(&group, credentials, request.query).await?, parse_token(&request.token)?);
+        let options = ReadOptions { level, degrade: request.degrade };
+        let default_level = if uses_default_level { self.default_read_level(&group) } else { Freshness::Strong };
+        let (served_level, result) = handle.read(client_token, options, default_level, body.clone(), timeout).await;
+        let (mut reply, mut token) = match result {
+            Ok(result) => result,
+            Err(reason) => {
+                let status = token_rejection_status(reason, rejection_status);
+                meter.record_error(&status);
+                return Err(paced(status, deadline).await);
+            }
+        };
+        let store = store_of(&group).filter(|_| Oversized::from_reply(&reply.body).is_some());
+        if store.is_some() && context.is_pipelined {
+            return Ok(None);
+        }
+        meter.record_read(&summary, served_level, || summaries::answer_fingerprint(&reply.body));
+        record_success((name, served_level == Freshness::Strong), deadline - timeout, deadline);
+        let large_range = match store {
+            // Boxed, so that the future of every request stays small.
+            Some(store) => Box::pin(large_range::reread_oversized_range(store, &body, served_level, timeout)).await?.map(Box::new),
+            None => None,
+        };
+        if large_range.is_some() {
+            let refresh_result = handle.with_token(token, TokenRequest::Refresh { is_write: false }, timeout).await;
+            (reply, token) = refresh_result.map_err(|reason| token_rejection_status(reason, rejection_status))?;
+            reply.body.clear();
+        }
+        let level = if uses_default_level { served_level.to_string().replace('µ', "u") } else { String::new() };
+        let stamp = self.stamp(name, reply.stamp, served_level, &token);
+        Ok(Some(ReadResult { result: pb::CallResult { payload: reply.body, stamp, namespace_id: Some(group.id.0), level }, large_range }))
     }
 }
 

@@ -1,8 +1,9 @@
 //! `NativeService` serves the HTTP requests of the native API.
 
+use crate::call::is_rejection;
 use crate::large_range::stream_range;
 use crate::{NativeContext, NativeFrontend};
-use concur_http::{RequestMemoryBudget, ResponseFuture};
+use concur_http::{CallFuture, DuplexStream, RequestBody, RequestMemoryBudget, Responder, ResponseFuture};
 use concur_kv::KvError;
 use concur_proto::concur::admin::v1::admin_server::AdminServer;
 use concur_proto::concur::v1::concur_server::ConcurServer;
@@ -15,6 +16,7 @@ use tonic::{Code, Status};
 use tower_service::Service;
 
 const PATH_PREFIX: &str = "/concur.v1.Concur/";
+const PIPELINE_PATH: &str = "/concur.v1.Pipeline/Run";
 const ADMIN_PATH_PREFIX: &str = "/concur.admin.v1.Admin/";
 const DIRECTORY_PATH_PREFIX: &str = "/concur.v1.Directory/";
 const MEASUREMENTS_PATH_PREFIX: &str = "/concur.v1.Measurements/";
@@ -25,6 +27,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 /// The native API of one node.
 #[derive(Debug, Clone)]
 pub struct NativeService {
+    frontend: NativeFrontend,
     server: ConcurServer<NativeFrontend>,
     admin_server: AdminServer<NativeFrontend>,
     directory_server: DirectoryServer<NativeFrontend>,
@@ -41,8 +44,9 @@ impl NativeService {
         let measurements_server = MeasurementsServer::new(frontend.clone()).max_decoding_message_size(DIRECTORY_REQUEST_BYTES_MAX);
         let admin_server =
             AdminServer::new(frontend.clone()).max_decoding_message_size(DIRECTORY_REQUEST_BYTES_MAX).accept_compressed(Gzip);
-        let server = ConcurServer::new(frontend);
+        let server = ConcurServer::new(frontend.clone());
         Self {
+            frontend,
             server: server.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip),
             admin_server,
             directory_server,
@@ -56,6 +60,17 @@ impl NativeService {
         [PATH_PREFIX, ADMIN_PATH_PREFIX, DIRECTORY_PATH_PREFIX, MEASUREMENTS_PATH_PREFIX]
             .into_iter()
             .any(|prefix| request.uri().path().starts_with(prefix))
+    }
+
+    /// Whether a request opens a pipeline.
+    pub fn is_pipeline<B>(request: &Request<B>) -> bool {
+        request.uri().path() == PIPELINE_PATH && concur_http::is_grpc(request)
+    }
+
+    /// Starts a pipeline, which the connection's task must drive.
+    pub fn start_pipeline(&self, request: Request<RequestBody>, responder: Responder) -> Option<CallFuture<'_>> {
+        let (head, body) = request.into_parts();
+        Some(Box::pin(crate::pipeline::serve(&self.frontend, head, DuplexStream::accept(body, responder)?)))
     }
 
     /// Handles a request that this API [accepts](Self::accepts).
@@ -95,7 +110,7 @@ fn with_standard_code(mut response: Response<Body>) -> Response<Body> {
 /// Marks an error as not applied, unless its code stands for an unknown outcome.
 fn mark_rejection(mut response: Response<Body>) -> Response<Body> {
     let code = response.headers().get(Status::GRPC_STATUS).map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
-    if !matches!(code, Code::Ok | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal) {
+    if is_rejection(code) {
         response.headers_mut().insert(concur_proto::metadata::NOT_APPLIED, HeaderValue::from_static("true"));
     }
     response

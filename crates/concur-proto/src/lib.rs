@@ -8,7 +8,9 @@
 //! The Rust code under `src/generated` is checked in, so a build needs neither protoc nor a generator. `tools/protogen` compares it with
 //! `proto/`, and `cargo xtask bless` regenerates it. Every `bytes` field is a [`bytes::Bytes`], a slice of the frame it arrived in.
 //!
-//! This crate has no behaviour. The frontends convert and validate requests.
+//! The frontends convert and validate requests.
+
+mod call_metadata;
 
 /// The client-facing `.proto` files, compiled to a `FileDescriptorSet`. It is checked in and verified like the generated Rust code.
 pub const DESCRIPTORS: &[u8] = include_bytes!("descriptors.bin");

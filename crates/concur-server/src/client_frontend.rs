@@ -172,6 +172,9 @@ impl ClientRouter {
 
 impl Http2Service for ClientRouter {
     fn start_call(&self, request: Request<RequestBody>, responder: Responder) -> Option<CallFuture<'_>> {
+        if NativeService::is_pipeline(&request) {
+            return self.native.start_pipeline(request, responder);
+        }
         if !NativeService::accepts(&request) && !is_admin_api_path(request.uri().path()) {
             return self.etcd.start_call(request, responder);
         }

@@ -40,6 +40,8 @@ pub(crate) struct ClientConnection {
     pub(crate) id: u64,
     /// Set after the TLS handshake, before the first request.
     pub(crate) origin: std::sync::OnceLock<super::ClientOrigin>,
+    /// Set once the connection uses HTTP/2.
+    pub(crate) duplex_limits: std::sync::OnceLock<Arc<crate::duplex::DuplexLimits>>,
     scheduler: Arc<Scheduler>,
     account: Mutex<Account>,
     counters: Mutex<ConnectionCounters>,
@@ -60,7 +62,14 @@ impl ClientConnection {
     pub(crate) fn new(scheduler: Arc<Scheduler>) -> Arc<Self> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        Arc::new(Self { id, origin: std::sync::OnceLock::new(), scheduler, account: Mutex::default(), counters: Mutex::default() })
+        Arc::new(Self {
+            id,
+            origin: std::sync::OnceLock::new(),
+            duplex_limits: std::sync::OnceLock::new(),
+            scheduler,
+            account: Mutex::default(),
+            counters: Mutex::default(),
+        })
     }
 
     /// The connection of the current task.
