@@ -2,8 +2,9 @@
 
 use crate::client::{Client, ClientInner};
 use crate::error::{ClientError, ErrorClass, classify, is_token_rejection, proves_not_applied, rejection_reason, root_cause_message};
-use crate::members::{MemberClient, NodeChannel};
+use crate::members::NodeChannel;
 use crate::nearest::{NearestMember, Route};
+use crate::pipeline::Call;
 use crate::retry::{backoff, retry_pushback};
 use crate::scope::{Scope, locate};
 use concur_proto::concur::admin::v1::rejection::Reason;
@@ -13,7 +14,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use tonic::{Code, Response, Status};
+use tonic::{Code, Request, Status};
 
 /// The extra time allowed after an attempt's deadline, for the member to report the timeout itself.
 const TIMEOUT_GRACE: Duration = Duration::from_millis(200);
@@ -50,7 +51,6 @@ impl<'s> RetryState<'s> {
     /// Begins a request that needs no login.
     pub(crate) fn new(inner: &'s Arc<ClientInner>, deadline: Instant, has_effect: bool) -> Self {
         inner.retry_budget.deposit();
-        let last_error = "the timeout expired before the first attempt".to_owned();
         Self {
             client: inner,
             route: Route::Quorum,
@@ -62,7 +62,7 @@ impl<'s> RetryState<'s> {
             retry_count: 0,
             redirecting_addresses: BTreeSet::new(),
             node: None,
-            last_error,
+            last_error: String::new(),
             member_error: None,
         }
     }
@@ -77,12 +77,11 @@ impl<'s> RetryState<'s> {
     }
 
     /// Sends one attempt to the current member.
-    pub(crate) async fn send_attempt<T>(
-        &mut self,
-        call: impl AsyncFnOnce(MemberClient) -> Result<Response<T>, Status>,
-    ) -> Result<Response<T>, Status> {
+    pub(crate) async fn send_attempt(&mut self, request: impl Fn() -> Request<Call>) -> Result<pb::CallResult, Status> {
         let (node, timeout) = self.begin_attempt();
-        with_timeout(timeout, async move { call(node.member_client().await?).await }).await
+        let result = with_timeout(timeout, std::pin::pin!(node.call(request))).await?;
+        self.client.token_tracker.record_namespace_id(result.namespace_id);
+        Ok(result)
     }
 
     /// Chooses the node and the timeout of the next attempt.
@@ -110,11 +109,12 @@ impl<'s> RetryState<'s> {
     /// Prepares the retry of a failed attempt, with a new auth token if it needs one, or returns the final error.
     pub(crate) async fn handle_failure(&mut self, status: &Status) -> Result<(), ClientError> {
         if self.client.options.login.is_none() || !is_token_rejection(status.message()) {
-            return self.back_off(status, classify(status)).await;
+            // Boxed, so that the future of every request stays small.
+            return Box::pin(self.back_off(status, classify(status))).await;
         }
         if std::mem::replace(&mut self.has_renewed_token, true) {
             // A member that rejects a new token may have a wrong clock or key.
-            self.back_off(status, ErrorClass::Unavailable).await?;
+            Box::pin(self.back_off(status, ErrorClass::Unavailable)).await?;
         } else {
             self.record_failure(status);
         }
@@ -176,7 +176,8 @@ impl<'s> RetryState<'s> {
     }
 
     fn final_error(&self) -> ClientError {
-        let last_error = self.last_error.clone();
+        let last_error =
+            if self.last_error.is_empty() { "the timeout expired before the first attempt" } else { &self.last_error }.to_owned();
         if self.may_be_applied { ClientError::Unknown(last_error) } else { ClientError::NotDone(last_error) }
     }
 }

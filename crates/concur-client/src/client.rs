@@ -4,9 +4,10 @@ use crate::attempt::{RetryState, with_timeout};
 use crate::auth_state::AuthState;
 use crate::cluster_check::ClusterCheck;
 use crate::error::{ClientError, ErrorClass, classify, root_cause_message};
-use crate::members::{MemberChannels, NodeChannel};
+use crate::members::{LEVEL_METADATA_KEY, MemberChannels, NodeChannel, namespace_id_of};
 use crate::nearest::{NearestMember, Route};
 use crate::options::Options;
+use crate::pipeline::Call;
 use crate::retry::RetryBudget;
 use crate::scope::Scope;
 use crate::session::{SequenceGuard, SessionManager};
@@ -97,9 +98,6 @@ pub(crate) struct ClientInner {
     /// The latest ticket for transactions with this home, as an id, and when it was requested.
     pub(crate) ticket: Mutex<Option<(TxnId, Instant)>>,
 }
-
-/// The metadata key with which a read requests the namespace's level, and with which the response reports the level served.
-const LEVEL_METADATA_KEY: &str = "concur-level";
 
 impl ClientInner {
     /// The id of the only namespace that may serve a request.
@@ -206,7 +204,7 @@ impl Client {
             match self.send_command(&sequence, &command, deadline).await? {
                 SendOutcome::Replied(mut reply) => {
                     let confirmation = reply.stamp.as_mut().and_then(|stamp| stamp.confirmation.take());
-                    let (stamped_response, _) = self.record_response(reply.reply, reply.stamp)?;
+                    let (stamped_response, _) = self.record_response(reply.payload, reply.stamp)?;
                     return Ok((stamped_response, confirmation.map(|confirmation| Confirmation::new(confirmation.unconfirmed))));
                 }
                 SendOutcome::NoSession => {}
@@ -283,9 +281,9 @@ impl Client {
             retry_state.route = Route::Member;
         }
         loop {
-            let mut request = self.inner.request(
-                level.uses_token(),
-                pb::ReadRequest {
+            let deadline_ms = retry_state.attempt_timeout_ms()?;
+            let request = || {
+                let read = pb::ReadRequest {
                     namespace: self.inner.options.namespace.clone(),
                     level: level_to_proto(level) as i32,
                     // The namespace's level may depend on the token.
@@ -296,23 +294,22 @@ impl Client {
                         0
                     },
                     query: query.clone(),
-                    deadline_ms: retry_state.attempt_timeout_ms()?,
+                    deadline_ms,
                     degrade: options.degrade,
-                },
-            );
-            if options.level.is_none() {
-                request.metadata_mut().insert(LEVEL_METADATA_KEY, MetadataValue::from_static("namespace"));
-            }
-            match retry_state.send_attempt(async |mut member| member.read(request).await).await {
-                Ok(response) => {
-                    let level =
-                        response.metadata().get(LEVEL_METADATA_KEY).and_then(|text| text.to_str().ok()?.parse().ok()).unwrap_or(level);
+                };
+                let mut request = self.inner.request(level.uses_token(), Call::Read(read));
+                if options.level.is_none() {
+                    request.metadata_mut().insert(LEVEL_METADATA_KEY, MetadataValue::from_static("namespace"));
+                }
+                request
+            };
+            match retry_state.send_attempt(request).await {
+                Ok(reply) => {
+                    let level = if reply.level.is_empty() { level } else { reply.level.parse().unwrap_or(level) };
                     if options.level.is_none() {
                         self.inner.is_default_level_weak.store(level != Freshness::Strong, Ordering::Relaxed);
                     }
-                    self.inner.token_tracker.record_namespace_id(response.metadata());
-                    let reply = response.into_inner();
-                    let (stamped_response, served_level) = self.record_response(reply.answer, reply.stamp)?;
+                    let (stamped_response, served_level) = self.record_response(reply.payload, reply.stamp)?;
                     // A member of an earlier release serves an unknown level as a strong read, and reports that.
                     return Ok((
                         stamped_response,
@@ -347,7 +344,7 @@ impl Client {
             }
             let _guard = sessions.open_lock.lock().await;
             if sessions.next_number().is_err() {
-                self.open_session(deadline).await?;
+                Box::pin(self.open_session(deadline)).await?;
             }
         }
     }
@@ -365,7 +362,8 @@ impl Client {
             {
                 Ok(response) => {
                     // The releases that send ids also mark their rejections.
-                    node.marks_outcomes.store(self.inner.token_tracker.record_namespace_id(response.metadata()), Ordering::Relaxed);
+                    node.marks_outcomes
+                        .store(self.inner.token_tracker.record_namespace_id(namespace_id_of(response.metadata())), Ordering::Relaxed);
                     self.inner.sessions.mark_open(session);
                     return Ok(());
                 }
@@ -377,21 +375,18 @@ impl Client {
     async fn send_command(&self, sequence: &SequenceGuard<'_>, command: &Bytes, deadline: Instant) -> Result<SendOutcome, ClientError> {
         let mut retry_state = RetryState::start(self, deadline, true).await?;
         loop {
-            let request = pb::ExecuteRequest {
+            let deadline_ms = retry_state.attempt_timeout_ms()?;
+            let request = || pb::ExecuteRequest {
                 namespace: self.inner.options.namespace.clone(),
                 session: sequence.session,
                 number: sequence.number,
                 command: command.clone(),
-                deadline_ms: retry_state.attempt_timeout_ms()?,
+                deadline_ms,
                 received_below: sequence.received_below(),
                 token: self.inner.token_tracker.token_for_write(),
             };
-            let request = self.inner.request(false, request);
-            match retry_state.send_attempt(async |mut member| member.execute(request).await).await {
-                Ok(reply) => {
-                    self.inner.token_tracker.record_namespace_id(reply.metadata());
-                    return Ok(SendOutcome::Replied(reply.into_inner()));
-                }
+            match retry_state.send_attempt(|| self.inner.request(false, Call::Execute(request()))).await {
+                Ok(reply) => return Ok(SendOutcome::Replied(reply)),
                 Err(status) if classify(&status) == ErrorClass::NoSession => {
                     self.inner.sessions.mark_lost(sequence.session);
                     // A new session would apply the command again.
@@ -411,7 +406,7 @@ impl Client {
 
 /// The outcome of sending a command.
 enum SendOutcome {
-    Replied(pb::ExecuteReply),
+    Replied(pb::CallResult),
     NoSession,
     HistoryMismatch,
 }

@@ -5,6 +5,7 @@
 //! themselves are trusted: their cluster may be restored while the client runs. etcd and earlier releases show no identity, and pass.
 
 use crate::Options;
+use crate::connections::ConnectionPool;
 use crate::error::root_cause_message;
 use concur_core::Wire;
 use concur_core::internal::root_cause;
@@ -31,6 +32,8 @@ pub(crate) struct ClusterCheck {
     timeout: Duration,
     /// The identity that an endpoint last showed.
     identity: watch::Sender<Option<ClusterIdentity>>,
+    /// The connections that this check guards. All clients with this check share them.
+    pub(crate) connections: ConnectionPool,
 }
 
 /// Connects to one address, and checks it first.
@@ -42,7 +45,13 @@ pub(crate) struct CheckedConnector {
 impl ClusterCheck {
     pub(crate) fn new(options: &Options) -> Arc<Self> {
         let endpoints = options.endpoints.iter().map(|endpoint| concur_tls::address(endpoint)).collect();
-        Arc::new(Self { endpoints, dialer: options.dialer.clone(), timeout: options.attempt_time_max, identity: watch::Sender::new(None) })
+        Arc::new(Self {
+            endpoints,
+            dialer: options.dialer.clone(),
+            timeout: options.attempt_time_max,
+            identity: watch::Sender::new(None),
+            connections: ConnectionPool::default(),
+        })
     }
 
     /// A check that admits only one cluster, even at the endpoints.
@@ -53,7 +62,14 @@ impl ClusterCheck {
             dialer: self.dialer.clone(),
             timeout: self.timeout,
             identity: watch::Sender::new(Some(identity)),
+            connections: ConnectionPool::default(),
         })
+    }
+
+    /// The same check, for a client that must not queue behind the requests of the others.
+    pub(crate) fn with_own_connections(&self) -> Arc<Self> {
+        let (endpoints, dialer, identity) = (self.endpoints.clone(), self.dialer.clone(), self.identity.clone());
+        Arc::new(Self { endpoints, dialer, timeout: self.timeout, identity, connections: ConnectionPool::default() })
     }
 
     pub(crate) fn connector(self: &Arc<Self>, address: &str) -> CheckedConnector {

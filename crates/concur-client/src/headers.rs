@@ -3,7 +3,7 @@
 use crate::auth_state::AuthState;
 use crate::{ClientError, Options};
 use std::sync::Arc;
-use tonic::metadata::AsciiMetadataValue;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
@@ -29,6 +29,15 @@ impl RequestHeaders {
         Self { namespace, ..self.clone() }
     }
 
+    pub(crate) fn add_to(&self, metadata: &mut MetadataMap) {
+        let region = (concur_measure::REGION_HEADER, self.region.clone());
+        for (name, value) in [("token", self.auth.token()), region, ("concur-namespace", self.namespace.clone())] {
+            if let Some(value) = value {
+                metadata.insert(name, value);
+            }
+        }
+    }
+
     /// Whether a request may carry a token. After a login, one may arrive at any moment.
     pub(crate) fn has_credentials(&self) -> bool {
         self.auth.generation() > 0
@@ -37,12 +46,7 @@ impl RequestHeaders {
 
 impl Interceptor for RequestHeaders {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let region = (concur_measure::REGION_HEADER, self.region.clone());
-        for (name, value) in [("token", self.auth.token()), region, ("concur-namespace", self.namespace.clone())] {
-            if let Some(value) = value {
-                request.metadata_mut().insert(name, value);
-            }
-        }
+        self.add_to(request.metadata_mut());
         Ok(request)
     }
 }

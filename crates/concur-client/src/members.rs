@@ -5,7 +5,9 @@
 
 use crate::auth_state::AuthState;
 use crate::cluster_check::ClusterCheck;
+use crate::connections::{CONNECTION_WINDOW_BYTES, ConnectionKey, STREAM_WINDOW_BYTES, SharedConnection};
 use crate::headers::RequestHeaders;
+use crate::pipeline::Call;
 use crate::scope::Scope;
 use crate::{ClientError, Options};
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
@@ -14,18 +16,22 @@ use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
-use concur_proto::metadata::NOT_APPLIED;
+use concur_proto::metadata::{NAMESPACE_ID, NOT_APPLIED};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tonic::Status;
-use tonic::metadata::MetadataValue;
+use tokio::sync::OwnedSemaphorePermit;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status};
 
 /// The interval and timeout of HTTP/2 keep-alive pings.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The metadata key with which a read requests the namespace's level, and with which the response reports the level served.
+pub(crate) const LEVEL_METADATA_KEY: &str = "concur-level";
 
 type AuthenticatedChannel = InterceptedService<Channel, RequestHeaders>;
 
@@ -34,7 +40,10 @@ pub(crate) type MemberClient = ConcurClient<AuthenticatedChannel>;
 /// A gRPC client of one node's administration service.
 pub(crate) type AdminServiceClient = AdminClient<AuthenticatedChannel>;
 
-/// The channel to one node. It connects lazily, and reconnects after a failure.
+/// A watch's place on a connection.
+pub(crate) type WatchPermit = (Arc<SharedConnection>, OwnedSemaphorePermit);
+
+/// One client's channel to one node.
 #[derive(Debug)]
 pub(crate) struct NodeChannel {
     pub(crate) address: String,
@@ -44,6 +53,8 @@ pub(crate) struct NodeChannel {
     /// Whether the node has confirmed that it is within the scope, and has not failed since.
     is_within_scope: AtomicBool,
     pub(crate) anonymous_channel: Channel,
+    connection: Arc<SharedConnection>,
+    endpoint: Endpoint,
     headers: RequestHeaders,
     response_bytes_max: usize,
 }
@@ -64,15 +75,72 @@ impl NodeChannel {
         let builder = Endpoint::from_shared(concur_tls::url(&address)).map_err(|error| invalid_endpoint(&error))?;
         let builder =
             builder.connect_timeout(options.attempt_time_max).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
+        let endpoint = builder.initial_stream_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+        let connection = shared_connection(check, &endpoint, &address, 0);
         Ok(Arc::new(Self {
             address,
             marks_outcomes: AtomicBool::new(false),
             scope: scope.clone(),
             is_within_scope: AtomicBool::new(false),
-            anonymous_channel: builder.connect_with_connector_lazy(check.connector(endpoint)),
+            anonymous_channel: connection.channel.clone(),
+            connection,
+            endpoint,
             headers: headers.clone(),
             response_bytes_max: options.answer_bytes_max,
         }))
+    }
+
+    /// Sends a command or a read: in the pipeline if it can, and otherwise as a unary call.
+    pub(crate) async fn call(&self, request: impl Fn() -> Request<Call>) -> Result<pb::CallResult, Status> {
+        if !self.is_within_scope.load(Ordering::Relaxed) {
+            self.confirm_scope().await?;
+        }
+        let pending_call = {
+            let (mut metadata, _, call) = request().into_parts();
+            self.headers.add_to(&mut metadata);
+            self.connection.pipeline.start(metadata, call, self.response_bytes_max)
+        };
+        if let Some(mut call) = pending_call
+            && let Some(result) = call.outcome().await
+        {
+            return result;
+        }
+        // Boxed, so that the future of every request stays small.
+        Box::pin(self.call_unary(request())).await
+    }
+
+    async fn call_unary(&self, request: Request<Call>) -> Result<pb::CallResult, Status> {
+        let (mut member, (metadata, extensions, call)) = (self.node_client().await?, request.into_parts());
+        let response = match call {
+            Call::Execute(call) => {
+                member.execute(Request::from_parts(metadata, extensions, call)).await?.map(|reply| (reply.reply, reply.stamp))
+            }
+            Call::Read(call) => {
+                member.read(Request::from_parts(metadata, extensions, call)).await?.map(|reply| (reply.answer, reply.stamp))
+            }
+        };
+        let (metadata, (payload, stamp), _) = response.into_parts();
+        let level = metadata.get(LEVEL_METADATA_KEY).and_then(|text| text.to_str().ok()).unwrap_or_default().into();
+        Ok(pb::CallResult { payload, stamp, namespace_id: namespace_id_of(&metadata), level })
+    }
+
+    /// A client for one watch, on the first connection that has room for it.
+    pub(crate) async fn watch_client(&self, check: &Arc<ClusterCheck>) -> Result<(MemberClient, WatchPermit), Status> {
+        let mut index = 0;
+        let (connection, permit) = loop {
+            let connection = shared_connection(check, &self.endpoint, &self.address, index);
+            match connection.watch_permits.clone().try_acquire_owned() {
+                Ok(permit) => break (connection, permit),
+                Err(_) => index += 1,
+            }
+        };
+        if index == 0 {
+            return Ok((self.member_client().await?, (connection, permit)));
+        }
+        // A load balancer may have connected it to another node.
+        Box::pin(self.scope.probe(&connection.channel, &self.address)).await?;
+        let client = ConcurClient::new(InterceptedService::new(connection.channel.clone(), self.headers.clone()));
+        Ok((client.max_decoding_message_size(self.response_bytes_max), (connection, permit)))
     }
 
     /// A client for the calls that may carry keys, which only a member may receive.
@@ -131,6 +199,16 @@ impl NodeChannel {
     }
 }
 
+fn shared_connection(check: &Arc<ClusterCheck>, endpoint: &Endpoint, address: &str, index: usize) -> Arc<SharedConnection> {
+    let key = ConnectionKey { address: address.into(), connect_timeout: endpoint.get_connect_timeout(), index };
+    check.connections.get_or_open(key, || endpoint.connect_with_connector_lazy(check.connector(address)))
+}
+
+/// The id of the namespace that sent a response.
+pub(crate) fn namespace_id_of(metadata: &MetadataMap) -> Option<u64> {
+    metadata.get(NAMESPACE_ID)?.to_str().ok()?.parse().ok()
+}
+
 /// The channels to the candidates.
 #[derive(Debug)]
 pub(crate) struct MemberChannels {
@@ -176,6 +254,7 @@ impl MemberChannels {
     /// Switches to the next candidate, unless a concurrent request has already switched away from this one.
     pub(crate) fn fail_over(&self, node: &Arc<NodeChannel>) {
         node.is_within_scope.store(false, Ordering::Relaxed);
+        node.connection.pipeline.retire_stream();
         let mut rotation = self.lock();
         if Arc::ptr_eq(&rotation.candidates[rotation.current], node) {
             rotation.current = (rotation.current + 1) % rotation.candidates.len();

@@ -59,8 +59,12 @@ impl Store {
     /// A client that shares only the auth token with this one.
     pub(crate) fn open_sibling(&self) -> Result<Self, ClientError> {
         let inner = &self.client.inner;
-        let client =
-            Client::open_in(Scope::of(&inner.options.namespace), inner.members.check.clone(), inner.options.clone(), inner.auth.clone())?;
+        let client = Client::open_in(
+            Scope::of(&inner.options.namespace),
+            inner.members.check.with_own_connections(),
+            inner.options.clone(),
+            inner.auth.clone(),
+        )?;
         client.inner.needs_built_in_kind.store(inner.needs_built_in_kind.load(Relaxed), Relaxed);
         Ok(Self { client })
     }

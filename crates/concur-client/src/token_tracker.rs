@@ -11,6 +11,10 @@ pub(crate) struct TokenTracker(Mutex<TrackedToken>);
 #[derive(Debug, Default)]
 struct TrackedToken {
     token: ReadToken,
+    /// The token's encoding, until it changes.
+    encoded: Option<Bytes>,
+    /// The token of the last response. The responses of one batch often have the same.
+    last_response: Vec<u8>,
     /// The cluster has moved to another history. Writes no longer carry the token, and reads that depend on it are rejected until it is
     /// reset.
     is_invalid: bool,
@@ -18,31 +22,40 @@ struct TrackedToken {
     namespace_ids: Option<(u64, u64)>,
 }
 
+impl TrackedToken {
+    fn encode(&mut self) -> Bytes {
+        self.encoded.get_or_insert_with(|| self.token.to_bytes()).clone()
+    }
+}
+
 impl TokenTracker {
     /// The token for a read at this level.
     pub(crate) fn token_for_read(&self, level: Freshness) -> Bytes {
-        let state = self.lock();
-        if level.uses_token() && !state.token.is_empty() { state.token.to_bytes() } else { Bytes::new() }
+        let mut state = self.lock();
+        if level.uses_token() && !state.token.is_empty() { state.encode() } else { Bytes::new() }
     }
 
     /// The token for a command.
     pub(crate) fn token_for_write(&self) -> Bytes {
-        let state = self.lock();
-        if state.is_invalid || state.token.is_empty() { Bytes::new() } else { state.token.to_bytes() }
+        let mut state = self.lock();
+        if state.is_invalid || state.token.is_empty() { Bytes::new() } else { state.encode() }
     }
 
     /// Merges the token of a response.
     pub(crate) fn merge_response(&self, token: &Bytes) {
-        if let Some(response) = Some(token).filter(|token| !token.is_empty()).and_then(|token| ReadToken::from_bytes(token).ok()) {
-            let mut state = self.lock();
+        let mut state = self.lock();
+        if *token != state.last_response
+            && let Ok(response) = ReadToken::from_bytes(token)
+        {
+            token[..].clone_into(&mut state.last_response);
+            state.encoded = None;
             let is_mismatch = state.token.merge_response(&response).is_err();
             state.is_invalid |= is_mismatch;
         }
     }
 
     /// Records the id of the namespace that sent a response, and returns whether the response has one.
-    pub(crate) fn record_namespace_id(&self, metadata: &tonic::metadata::MetadataMap) -> bool {
-        let id = metadata.get(concur_proto::metadata::NAMESPACE_ID).and_then(|value| value.to_str().ok()?.parse().ok());
+    pub(crate) fn record_namespace_id(&self, id: Option<u64>) -> bool {
         id.inspect(|&id| self.lock().namespace_ids.get_or_insert((id, id)).1 = id).is_some()
     }
 
@@ -68,7 +81,9 @@ impl TokenTracker {
     }
 
     pub(crate) fn merge(&self, token: &ReadToken) -> Result<(), HistoryMismatch> {
-        self.lock().token.join(token)
+        let mut state = self.lock();
+        state.encoded = None;
+        state.token.join(token)
     }
 
     pub(crate) fn reset(&self) {

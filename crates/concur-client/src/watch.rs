@@ -10,7 +10,7 @@
 use crate::attempt::{RetryState, with_timeout};
 use crate::client::Client;
 use crate::error::{ClientError, is_token_rejection};
-use crate::members::NodeChannel;
+use crate::members::{NodeChannel, WatchPermit};
 use crate::retry::backoff;
 use bytes::Bytes;
 use concur_core::{ReadToken, Wire};
@@ -101,6 +101,7 @@ struct WatchStream {
     replies: Streaming<pb::WatchReply>,
     /// Kept open, so that the member does not treat the end of the request stream as a disconnect.
     _requests: mpsc::Sender<pb::WatchRequest>,
+    _permit: WatchPermit,
 }
 
 impl Watcher {
@@ -266,13 +267,14 @@ impl Watcher {
         let (requests, stream) = mpsc::channel(1);
         let request = pb::WatchRequest { request: Some(WatchRequestKind::Create(create_request)) };
         requests.send(request).await.map_err(|_| Status::internal("the request queue is closed"))?;
-        let (metadata, mut replies, _) = node.member_client().await?.watch(ReceiverStream::new(stream)).await?.into_parts();
+        let (mut member, permit) = node.watch_client(&self.client.inner.members.check).await?;
+        let (metadata, mut replies, _) = member.watch(ReceiverStream::new(stream)).await?.into_parts();
         let first_reply = replies.message().await?.ok_or_else(|| Status::unavailable("the member ended the watch"))?;
         let interval_ms = metadata.get(PROGRESS_METADATA_KEY).and_then(|text| text.to_str().ok()?.parse().ok());
         let silence_max =
             interval_ms.map_or(Duration::MAX, Duration::from_millis).saturating_add(self.client.inner.options.attempt_time_max);
         let silence_max = silence_max.saturating_mul(2_u32.saturating_pow(self.silent_stream_count));
-        Ok((first_reply, WatchStream { node, silence_max, last_reply_at: Instant::now(), replies, _requests: requests }))
+        Ok((first_reply, WatchStream { node, silence_max, last_reply_at: Instant::now(), replies, _requests: requests, _permit: permit }))
     }
 
     /// A read of the namespace's revision. It is strong when the watch resumes, so only a member with a quorum answers it.

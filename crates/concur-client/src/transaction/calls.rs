@@ -3,6 +3,7 @@
 use crate::attempt::{RetryState, with_timeout};
 use crate::client::Client;
 use crate::error::{ClientError, rejection_reason};
+use crate::pipeline::Call;
 use bytes::Bytes;
 use concur_core::{Epoch, GroupId};
 use concur_kv::Account;
@@ -62,17 +63,20 @@ impl Client {
     async fn send_cross(&self, command: Bytes, deadline: Instant) -> Result<(CrossReply, bool), ClientError> {
         let mut retry_state = RetryState::start(self, deadline, false).await?;
         let response = loop {
-            let (namespace, deadline_ms) = (self.namespace().into(), retry_state.attempt_timeout_ms()?);
-            let mut request =
-                self.inner.request(false, ExecuteRequest { namespace, command: command.clone(), deadline_ms, ..Default::default() });
-            request.metadata_mut().insert("concur-built-in-kind", MetadataValue::from_static("true"));
-            match retry_state.send_attempt(async |mut member| member.execute(request).await).await {
+            let deadline_ms = retry_state.attempt_timeout_ms()?;
+            let request = || {
+                let call =
+                    ExecuteRequest { namespace: self.namespace().into(), command: command.clone(), deadline_ms, ..Default::default() };
+                let mut request = self.inner.request(false, Call::Execute(call));
+                request.metadata_mut().insert("concur-built-in-kind", MetadataValue::from_static("true"));
+                request
+            };
+            match retry_state.send_attempt(request).await {
                 Ok(response) => break response,
                 Err(status) => self.prepare_retry(&mut retry_state, &status).await?,
             }
         };
-        self.inner.token_tracker.record_namespace_id(response.metadata());
-        let (reply, stamp) = (CrossReply::decode(&response.get_ref().reply), response.into_inner().stamp.unwrap_or_default());
+        let (reply, stamp) = (CrossReply::decode(&response.payload), response.stamp.unwrap_or_default());
         self.inner.token_tracker.merge_response(&stamp.token);
         match reply {
             CrossReply::Refused(error) => Err(self.rejection(error)),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-async fn start_cluster(system: System) -> (Cluster<Kv>, Vec<Channel>) {
+pub(crate) async fn start_cluster(system: System) -> (Cluster<Kv>, Vec<Channel>) {
     let heartbeat = Duration::from_millis(50);
     let timeouts = Timeouts { heartbeat, election: 20 * heartbeat, request: Duration::from_secs(60), ..Timeouts::default() };
     let cluster = System { quorum_size: 3, timeouts, ..system }.concur().await.unwrap();
@@ -26,7 +26,7 @@ async fn start_cluster(system: System) -> (Cluster<Kv>, Vec<Channel>) {
 }
 
 /// Adds root, and alice with write access to `a`, through different members, then enables auth.
-async fn enable_auth(channels: &[Channel]) {
+pub(crate) async fn enable_auth(channels: &[Channel]) {
     let mut auth: Vec<_> = channels.iter().cloned().map(AuthClient::new).collect();
     let user = |name: &str| pb::AuthUserAddRequest { name: name.into(), password: "secret".into(), ..Default::default() };
     let grant = |user: &str, role: &str| pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
@@ -48,12 +48,12 @@ async fn wait_for_all_members(channels: &[Channel]) {
     }
 }
 
-async fn authenticate(channel: &Channel, name: &str) -> String {
+pub(crate) async fn authenticate(channel: &Channel, name: &str) -> String {
     let request = pb::AuthenticateRequest { name: name.into(), password: "secret".into() };
     AuthClient::new(channel.clone()).authenticate(request).await.unwrap().into_inner().token
 }
 
-fn with_token<T>(message: T, token: &str) -> Request<T> {
+pub(crate) fn with_token<T>(message: T, token: &str) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("token", token.parse().unwrap());
     request

@@ -8,6 +8,7 @@ mod conflicting_metadata;
 mod embedded;
 mod nearest;
 mod outcomes;
+mod pipeline;
 mod read_levels;
 mod recipes;
 mod tree;

@@ -6,6 +6,7 @@ use concur_client::kv::cross_txn::CrossReply;
 use concur_client::kv::{Answer, Reply};
 use concur_core::Wire;
 use concur_proto::concur::v1 as native;
+use concur_proto::concur::v1::{pipeline_reply::Event, pipeline_request::Action};
 use concur_proto::etcdserverpb::WatchResponse;
 use h2::client::SendRequest;
 use prost::Message;
@@ -43,6 +44,8 @@ pub(super) async fn connect(address: &str) -> SendRequest<Bytes> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Protocol {
     Grpc,
+    /// The same call inside a pipeline.
+    Pipeline,
     Json,
     Plain,
 }
@@ -72,7 +75,7 @@ pub(super) struct Credentials {
 }
 
 impl Route {
-    /// A method's gRPC route, followed by its JSON routes.
+    /// A method's gRPC route, followed by its pipelined route or its JSON routes.
     pub(super) fn all_of(method: &MethodDescriptor, message: &DynamicMessage) -> Vec<Self> {
         let (service, encoded) = (method.parent_service(), message.encode_to_vec());
         let header = match service.package_name() {
@@ -80,8 +83,18 @@ impl Route {
             "concur.v1" | "concur.admin.v1" => NamespaceHeader::Sender,
             _ => NamespaceHeader::Target,
         };
-        let body = [&[0][..], &(encoded.len() as u32).to_be_bytes(), &encoded].concat().into();
+        let frame = |message: &[u8]| Bytes::from([&[0][..], &(message.len() as u32).to_be_bytes(), message].concat());
+        let body = frame(&encoded);
         let mut routes = vec![Self { path: format!("/{}/{}", service.full_name(), method.name()), protocol: Protocol::Grpc, header, body }];
+        let action = match method.full_name() {
+            "concur.v1.Concur.Execute" => Some(Action::Execute(message.transcode_to().unwrap())),
+            "concur.v1.Concur.Read" => Some(Action::Read(message.transcode_to().unwrap())),
+            _ => None,
+        };
+        if action.is_some() {
+            let body = frame(&native::PipelineRequest { id: 1, metadata: None, action }.encode_to_vec());
+            routes.push(Self { path: "/concur.v1.Pipeline/Run".into(), protocol: Protocol::Pipeline, header, body });
+        }
         for (path, ..) in concur_etcd_api::GATEWAY_PATHS.iter().filter(|path| path.1 == service.full_name() && path.2 == method.name()) {
             let body = serde_json::to_vec(message).unwrap().into();
             routes.push(Self { path: format!("/v3/{path}"), protocol: Protocol::Json, header, body });
@@ -111,7 +124,7 @@ impl Route {
             NamespaceHeader::Sender => sender.namespace,
         };
         let (method, content_type) = match self.protocol {
-            Protocol::Grpc => ("POST", "application/grpc"),
+            Protocol::Grpc | Protocol::Pipeline => ("POST", "application/grpc"),
             Protocol::Json => ("POST", "application/json"),
             Protocol::Plain => ("GET", ""),
         };
@@ -147,6 +160,12 @@ impl Route {
     /// Watches and state machines report their errors in a successful response.
     fn embedded_error(&self, message: &[u8], is_tree: bool) -> Option<String> {
         let reply = match self.path.as_str() {
+            // The reply follows an empty message and its own prefix.
+            _ if self.protocol == Protocol::Pipeline => match native::PipelineReply::decode(&message[10..]).unwrap().event {
+                Some(Event::Result(result)) => result.payload,
+                Some(Event::Error(error)) => return Some(error.message),
+                event => panic!("unexpected event {event:?}"),
+            },
             "/concur.v1.Concur/Execute" => native::ExecuteReply::decode(message).unwrap().reply,
             "/concur.v1.Concur/Read" => native::ReadReply::decode(message).unwrap().answer,
             "/concur.v1.Concur/Watch" => {

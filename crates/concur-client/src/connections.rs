@@ -1,0 +1,49 @@
+//! `ConnectionPool` lets related clients, such as those of a keyspace's shards, share one connection to each node.
+//!
+//! A watch keeps an HTTP/2 stream open, and a proxy may allow as few as 100 per connection. Watches that do not fit therefore get further
+//! connections, so that they never hold up calls.
+
+use crate::pipeline::Pipeline;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tonic::transport::Channel;
+
+const WATCHES_PER_CONNECTION_MAX: u32 = 64;
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+/// Watches that the application does not read cannot fill this window.
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 2 * WATCHES_PER_CONNECTION_MAX * STREAM_WINDOW_BYTES;
+
+/// A connection to one node. It connects lazily, reconnects after a failure, and closes with its last user.
+#[derive(Debug)]
+pub(crate) struct SharedConnection {
+    pub(crate) channel: Channel,
+    pub(crate) pipeline: Arc<Pipeline>,
+    pub(crate) watch_permits: Arc<Semaphore>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ConnectionKey {
+    pub(crate) address: String,
+    pub(crate) connect_timeout: Option<Duration>,
+    /// Connection 0 carries the calls.
+    pub(crate) index: usize,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionPool(Mutex<BTreeMap<ConnectionKey, Weak<SharedConnection>>>);
+
+impl ConnectionPool {
+    pub(crate) fn get_or_open(&self, key: ConnectionKey, open: impl FnOnce() -> Channel) -> Arc<SharedConnection> {
+        let mut connections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(connection) = connections.get(&key).and_then(Weak::upgrade) {
+            return connection;
+        }
+        let (channel, watch_permits) = (open(), Arc::new(Semaphore::new(WATCHES_PER_CONNECTION_MAX as usize)));
+        let connection = Arc::new(SharedConnection { pipeline: Pipeline::new(channel.clone()), channel, watch_permits });
+        connections.retain(|_, connection| connection.strong_count() > 0);
+        connections.insert(key, Arc::downgrade(&connection));
+        connection
+    }
+}

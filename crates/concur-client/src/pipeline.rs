@@ -1,0 +1,279 @@
+//! `Pipeline` carries the commands and reads of a busy connection on one stream, which saves the HTTP/2 request of each.
+//!
+//! There is no timer: the calls that are queued when the connection next writes leave in one frame. A call never waits for a stream. It is
+//! unary unless one is open and has room, so members and proxies that lack pipelines need no other handling.
+//!
+//! A *retired* stream gets no new calls, and ends with its last one.
+
+use bytes::Bytes;
+use concur_proto::concur::v1 as pb;
+use concur_proto::concur::v1::pipeline_client::PipelineClient;
+use concur_proto::concur::v1::pipeline_reply::Event;
+use concur_proto::concur::v1::pipeline_request::Action;
+use std::collections::BTreeMap;
+use std::error::Error as _;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+
+/// The unary calls after which a stream is opened, and their number after a member has refused one.
+const CALLS_BEFORE_OPENING: u32 = 64;
+const CALLS_AFTER_REFUSAL: u32 = 4096;
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// A stream is retired after a period of this length without a new call.
+const IDLE_PERIOD: Duration = Duration::from_secs(2);
+/// A larger call would delay the others, and gain little.
+const CALL_BYTES_MAX: usize = 16 << 10;
+/// Upper bounds of the encoding's overhead: for a call with its cancellation, and for an entry of its metadata.
+const CALL_OVERHEAD_BYTES: usize = 80;
+const ENTRY_OVERHEAD_BYTES: usize = 10;
+const OPEN_CALLS_MAX: usize = 2048;
+/// All the requests of a stream. This bounds its queue, and is nginx's default limit for a request. Its successor is opened halfway.
+const STREAM_BYTES_MAX: usize = 1 << 20;
+
+/// A command or a read.
+pub(crate) enum Call {
+    Execute(pb::ExecuteRequest),
+    Read(pb::ReadRequest),
+}
+
+/// The outcome of a call; `None` if it had no effect and must be sent as a unary call.
+type Outcome = Option<Result<pb::CallResult, Status>>;
+
+#[derive(Debug)]
+pub(crate) struct Pipeline {
+    channel: Channel,
+    state: Mutex<PipelineState>,
+}
+
+#[derive(Debug)]
+struct PipelineState {
+    current: Option<Arc<CallStream>>,
+    /// The calls that must still ask for a new stream before it is opened; `None` while it is being opened.
+    calls_until_opening: Option<u32>,
+}
+
+#[derive(Debug)]
+struct CallStream {
+    requests: mpsc::UnboundedSender<pb::PipelineRequest>,
+    state: Mutex<StreamState>,
+}
+
+#[derive(Debug, Default)]
+struct StreamState {
+    last_id: u64,
+    sent_bytes: usize,
+    /// The metadata of the last call.
+    metadata: MetadataMap,
+    waiters: BTreeMap<u64, Waiter>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    outcome: oneshot::Sender<Outcome>,
+    fragments: Vec<Bytes>,
+    bytes_left: usize,
+}
+
+/// A call on a stream. Dropping it cancels the call.
+pub(crate) struct PendingCall {
+    stream: Arc<CallStream>,
+    id: u64,
+    outcome: oneshot::Receiver<Outcome>,
+}
+
+impl Pipeline {
+    pub(crate) fn new(channel: Channel) -> Arc<Self> {
+        Arc::new(Self { channel, state: Mutex::new(PipelineState { current: None, calls_until_opening: Some(CALLS_BEFORE_OPENING) }) })
+    }
+
+    /// Sends a call, unless it must be unary.
+    pub(crate) fn start(self: &Arc<Self>, metadata: MetadataMap, call: Call, response_bytes_max: usize) -> Option<PendingCall> {
+        let (message_bytes, action) = match call {
+            Call::Execute(request) => (request.namespace.len() + request.token.len() + request.command.len(), Action::Execute(request)),
+            Call::Read(request) => (request.namespace.len() + request.token.len() + request.query.len(), Action::Read(request)),
+        };
+        let metadata_bytes: usize =
+            metadata.as_ref().iter().map(|(name, value)| name.as_str().len() + value.len() + ENTRY_OVERHEAD_BYTES).sum();
+        if message_bytes + metadata_bytes > CALL_BYTES_MAX {
+            return None;
+        }
+        // The lock is held to the end, so no call joins a retired stream.
+        let mut pipeline = lock(&self.state);
+        let Some(stream) = pipeline.current.clone() else {
+            self.request_stream(&mut pipeline);
+            return None;
+        };
+        let mut state = lock(&stream.state);
+        if state.sent_bytes > STREAM_BYTES_MAX / 2 {
+            self.request_stream(&mut pipeline);
+        }
+        let has_new_metadata = state.metadata.as_ref() != metadata.as_ref();
+        let sent_bytes = state.sent_bytes + CALL_OVERHEAD_BYTES + message_bytes + if has_new_metadata { metadata_bytes } else { 0 };
+        if sent_bytes > STREAM_BYTES_MAX || state.waiters.len() >= OPEN_CALLS_MAX {
+            return None;
+        }
+        let (id, (sender, outcome)) = (state.last_id + 1, oneshot::channel());
+        stream
+            .requests
+            .send(pb::PipelineRequest { id, metadata: has_new_metadata.then(|| (&metadata).into()), action: Some(action) })
+            .ok()?;
+        (state.last_id, state.sent_bytes, state.metadata) = (id, sent_bytes, metadata);
+        state.waiters.insert(id, Waiter { outcome: sender, fragments: Vec::new(), bytes_left: response_bytes_max });
+        drop(state);
+        Some(PendingCall { stream, id, outcome })
+    }
+
+    /// Retires the current stream, so that a load balancer can choose another member.
+    pub(crate) fn retire_stream(&self) {
+        lock(&self.state).current = None;
+    }
+
+    fn request_stream(self: &Arc<Self>, state: &mut PipelineState) {
+        if state.calls_until_opening == Some(0) {
+            tokio::spawn(run_stream(Arc::downgrade(self), self.channel.clone()));
+        }
+        state.calls_until_opening = state.calls_until_opening.and_then(|count| count.checked_sub(1));
+    }
+}
+
+impl PendingCall {
+    pub(crate) async fn outcome(&mut self) -> Outcome {
+        (&mut self.outcome).await.unwrap_or_else(|_| Some(Err(Status::unavailable("the pipeline has ended"))))
+    }
+}
+
+impl Drop for PendingCall {
+    fn drop(&mut self) {
+        if !self.outcome.is_terminated() && lock(&self.stream.state).waiters.remove(&self.id).is_some() {
+            self.stream.send_cancellation(self.id);
+        }
+    }
+}
+
+impl CallStream {
+    fn send_cancellation(&self, id: u64) {
+        let _ = self.requests.send(pb::PipelineRequest { id, metadata: None, action: Some(Action::Cancel(true)) });
+    }
+
+    fn handle_reply(&self, id: u64, event: Event) {
+        let mut state = lock(&self.state);
+        let Some(mut waiter) = state.waiters.remove(&id) else { return };
+        let outcome = match event {
+            Event::Fragment(payload) | Event::Result(pb::CallResult { payload, .. }) if payload.len() > waiter.bytes_left => {
+                self.send_cancellation(id);
+                Some(Err(Status::out_of_range("the response is too large: it exceeds `answer_bytes_max`")))
+            }
+            Event::Fragment(fragment) => {
+                waiter.bytes_left -= fragment.len();
+                waiter.fragments.push(fragment);
+                state.waiters.insert(id, waiter);
+                return;
+            }
+            Event::Result(result) => {
+                drop(state);
+                // A slice would keep the replies of other calls in memory for as long as the application keeps this one.
+                let payload = if waiter.fragments.is_empty() {
+                    result.payload.to_vec()
+                } else {
+                    waiter.fragments.push(result.payload);
+                    waiter.fragments.concat()
+                };
+                Some(Ok(pb::CallResult { payload: payload.into(), ..result }))
+            }
+            Event::Error(pb::CallError { code, message, metadata }) => {
+                let metadata = metadata.and_then(|metadata| metadata.append_to(Default::default()));
+                Some(Err(Status::with_metadata(code.into(), message, metadata.unwrap_or_default())))
+            }
+            Event::Declined(_) => None,
+            Event::Draining(_) => return,
+        };
+        let _ = waiter.outcome.send(outcome);
+    }
+}
+
+/// Opens a stream, makes it the current one, and delivers its replies.
+async fn run_stream(pipeline: Weak<Pipeline>, channel: Channel) {
+    let mut reader = StreamReader { pipeline, stream: Weak::new(), is_open: false, error: Status::unavailable("the pipeline has ended") };
+    let (requests, queue) = mpsc::unbounded_channel();
+    let open = async {
+        let mut replies = PipelineClient::new(channel).run(UnboundedReceiverStream::new(queue)).await.ok()?.into_inner();
+        replies.message().await.ok()?.map(|_greeting| replies)
+    };
+    let Ok(Some(replies)) = timeout(OPEN_TIMEOUT, open).await else { return };
+    reader.publish(Arc::new(CallStream { requests, state: Mutex::default() }));
+    if let Err(status) = reader.run(replies).await {
+        // The status of the stream says nothing about the outcome of its calls.
+        reader.error = if status.source().is_some() { status } else { Status::unavailable(status.message()) };
+    }
+}
+
+/// The receiving end of a stream. Dropping it, even with its runtime, fails the stream's calls and allows a new stream.
+struct StreamReader {
+    pipeline: Weak<Pipeline>,
+    stream: Weak<CallStream>,
+    is_open: bool,
+    error: Status,
+}
+
+impl StreamReader {
+    fn publish(&mut self, stream: Arc<CallStream>) {
+        (self.stream, self.is_open) = (Arc::downgrade(&stream), true);
+        if let Some(pipeline) = self.pipeline.upgrade() {
+            *lock(&pipeline.state) = PipelineState { current: Some(stream), calls_until_opening: Some(CALLS_BEFORE_OPENING) };
+        }
+    }
+
+    async fn run(&self, replies: Streaming<pb::PipelineReply>) -> Result<(), Status> {
+        let (mut delivery, mut previous_id) = (pin!(self.deliver(replies)), 0);
+        loop {
+            if let Ok(result) = timeout(IDLE_PERIOD, &mut delivery).await {
+                return result;
+            }
+            let Some(last_id) = self.stream.upgrade().map(|stream| lock(&stream.state).last_id) else { return Ok(()) };
+            if std::mem::replace(&mut previous_id, last_id) == last_id {
+                self.retire();
+            }
+        }
+    }
+
+    async fn deliver(&self, mut replies: Streaming<pb::PipelineReply>) -> Result<(), Status> {
+        while let Some(reply) = replies.message().await? {
+            match (reply.event, self.stream.upgrade()) {
+                (Some(Event::Draining(_)), _) => self.retire(),
+                (Some(event), Some(stream)) => stream.handle_reply(reply.id, event),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn retire(&self) {
+        if let Some(pipeline) = self.pipeline.upgrade() {
+            lock(&pipeline.state).current.take_if(|current| std::ptr::eq(Arc::as_ptr(current), self.stream.as_ptr()));
+        }
+    }
+}
+
+impl Drop for StreamReader {
+    fn drop(&mut self) {
+        if let Some(pipeline) = self.pipeline.upgrade().filter(|_| !self.is_open) {
+            lock(&pipeline.state).calls_until_opening = Some(CALLS_AFTER_REFUSAL);
+        }
+        self.retire();
+        let waiters = self.stream.upgrade().map(|stream| std::mem::take(&mut lock(&stream.state).waiters));
+        for waiter in waiters.unwrap_or_default().into_values() {
+            let _ = waiter.outcome.send(Some(Err(self.error.clone())));
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
