@@ -16,6 +16,7 @@ use concur_tls::{Connector, Dialer};
 use std::error::Error as _;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -40,6 +41,8 @@ pub(crate) struct ClusterCheck {
 pub(crate) struct CheckedConnector {
     check: Arc<ClusterCheck>,
     address: String,
+    /// How often it has begun to connect.
+    pub(crate) connect_count: Arc<AtomicU64>,
 }
 
 impl ClusterCheck {
@@ -79,7 +82,7 @@ impl ClusterCheck {
             let check = self.clone();
             tokio::spawn(async move { check.ask_endpoints(|_| true).await });
         }
-        CheckedConnector { check: self.clone(), address }
+        CheckedConnector { check: self.clone(), address, connect_count: Arc::default() }
     }
 
     async fn verify(self: Arc<Self>, address: String) -> io::Result<()> {
@@ -129,6 +132,7 @@ impl Service<Uri> for CheckedConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
+        self.connect_count.fetch_add(1, Ordering::Relaxed);
         let (connection, verification) = (self.check.dialer.connector().call(uri), self.check.clone().verify(self.address.clone()));
         Box::pin(async move { Ok(tokio::try_join!(connection, verification)?.0) })
     }

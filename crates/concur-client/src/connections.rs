@@ -5,6 +5,7 @@
 
 use crate::pipeline::Pipeline;
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -19,6 +20,8 @@ pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 2 * WATCHES_PER_CONNECTION_MAX *
 #[derive(Debug)]
 pub(crate) struct SharedConnection {
     pub(crate) channel: Channel,
+    /// How often the channel has begun to connect. Behind a load balancer, it may reach another node each time.
+    pub(crate) connect_count: Arc<AtomicU64>,
     pub(crate) pipeline: Arc<Pipeline>,
     pub(crate) watch_permits: Arc<Semaphore>,
 }
@@ -35,13 +38,13 @@ pub(crate) struct ConnectionKey {
 pub(crate) struct ConnectionPool(Mutex<BTreeMap<ConnectionKey, Weak<SharedConnection>>>);
 
 impl ConnectionPool {
-    pub(crate) fn get_or_open(&self, key: ConnectionKey, open: impl FnOnce() -> Channel) -> Arc<SharedConnection> {
+    pub(crate) fn get_or_open(&self, key: ConnectionKey, open: impl FnOnce() -> (Channel, Arc<AtomicU64>)) -> Arc<SharedConnection> {
         let mut connections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(connection) = connections.get(&key).and_then(Weak::upgrade) {
             return connection;
         }
-        let (channel, watch_permits) = (open(), Arc::new(Semaphore::new(WATCHES_PER_CONNECTION_MAX as usize)));
-        let connection = Arc::new(SharedConnection { pipeline: Pipeline::new(channel.clone()), channel, watch_permits });
+        let ((channel, connect_count), watch_permits) = (open(), Arc::new(Semaphore::new(WATCHES_PER_CONNECTION_MAX as usize)));
+        let connection = Arc::new(SharedConnection { pipeline: Pipeline::new(channel.clone()), channel, connect_count, watch_permits });
         connections.retain(|_, connection| connection.strong_count() > 0);
         connections.insert(key, Arc::downgrade(&connection));
         connection

@@ -17,7 +17,7 @@ use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
 use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::metadata::{NAMESPACE_ID, NOT_APPLIED};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
@@ -32,6 +32,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The metadata key with which a read requests the namespace's level, and with which the response reports the level served.
 pub(crate) const LEVEL_METADATA_KEY: &str = "concur-level";
+
+const UNCONFIRMED: u64 = u64::MAX;
 
 type AuthenticatedChannel = InterceptedService<Channel, RequestHeaders>;
 
@@ -50,8 +52,8 @@ pub(crate) struct NodeChannel {
     /// Whether the node is known to mark every request that it rejects.
     pub(crate) marks_outcomes: AtomicBool,
     pub(crate) scope: Scope,
-    /// Whether the node has confirmed that it is within the scope, and has not failed since.
-    is_within_scope: AtomicBool,
+    /// The connection's `connect_count` when the node confirmed that it is within the scope, or [`UNCONFIRMED`] if it has failed since.
+    confirmed_connection: AtomicU64,
     pub(crate) anonymous_channel: Channel,
     connection: Arc<SharedConnection>,
     endpoint: Endpoint,
@@ -81,7 +83,7 @@ impl NodeChannel {
             address,
             marks_outcomes: AtomicBool::new(false),
             scope: scope.clone(),
-            is_within_scope: AtomicBool::new(false),
+            confirmed_connection: AtomicU64::new(UNCONFIRMED),
             anonymous_channel: connection.channel.clone(),
             connection,
             endpoint,
@@ -92,15 +94,13 @@ impl NodeChannel {
 
     /// Sends a command or a read: in the pipeline if it can, and otherwise as a unary call.
     pub(crate) async fn call(&self, request: impl Fn() -> Request<Call>) -> Result<pb::CallResult, Status> {
-        if !self.is_within_scope.load(Ordering::Relaxed) {
-            self.confirm_scope().await?;
-        }
-        let pending_call = {
+        // The first call after a failure is unary, so that a load balancer can choose another member for it.
+        let pending_call = self.is_within_scope().then(|| {
             let (mut metadata, _, call) = request().into_parts();
             self.headers.add_to(&mut metadata);
             self.connection.pipeline.start(metadata, call, self.response_bytes_max)
-        };
-        if let Some(mut call) = pending_call
+        });
+        if let Some(mut call) = pending_call.flatten()
             && let Some(result) = call.outcome().await
         {
             return result;
@@ -110,7 +110,7 @@ impl NodeChannel {
     }
 
     async fn call_unary(&self, request: Request<Call>) -> Result<pb::CallResult, Status> {
-        let (mut member, (metadata, extensions, call)) = (self.node_client().await?, request.into_parts());
+        let (mut member, (metadata, extensions, call)) = (self.member_client().await?, request.into_parts());
         let response = match call {
             Call::Execute(call) => {
                 member.execute(Request::from_parts(metadata, extensions, call)).await?.map(|reply| (reply.reply, reply.stamp))
@@ -145,7 +145,7 @@ impl NodeChannel {
 
     /// A client for the calls that may carry keys, which only a member may receive.
     pub(crate) async fn member_client(&self) -> Result<MemberClient, Status> {
-        if !self.is_within_scope.load(Ordering::Relaxed) {
+        if !self.is_within_scope() {
             self.confirm_scope().await?;
         }
         self.node_client().await
@@ -172,6 +172,10 @@ impl NodeChannel {
         Ok(DirectoryClient::new(self.namespace_channel().await?).max_decoding_message_size(self.response_bytes_max))
     }
 
+    fn is_within_scope(&self) -> bool {
+        self.confirmed_connection.load(Ordering::Relaxed) == self.connection.connect_count.load(Ordering::Relaxed)
+    }
+
     /// Checks that the node may receive the client's keys and credentials.
     pub(crate) async fn confirm_scope(&self) -> Result<(), Status> {
         // Boxed, so that the future of every request stays small.
@@ -181,7 +185,7 @@ impl NodeChannel {
             status.metadata_mut().insert(NOT_APPLIED, MetadataValue::from_static("true"));
             return Err(status);
         }
-        self.is_within_scope.store(true, Ordering::Relaxed);
+        self.confirmed_connection.store(self.connection.connect_count.load(Ordering::Relaxed), Ordering::Relaxed);
         Ok(())
     }
 
@@ -192,7 +196,7 @@ impl NodeChannel {
     }
 
     async fn channel(&self, headers: RequestHeaders) -> Result<AuthenticatedChannel, Status> {
-        if !self.is_within_scope.load(Ordering::Relaxed) && headers.has_credentials() {
+        if !self.is_within_scope() && headers.has_credentials() {
             self.confirm_scope().await?;
         }
         Ok(InterceptedService::new(self.anonymous_channel.clone(), headers))
@@ -201,7 +205,11 @@ impl NodeChannel {
 
 fn shared_connection(check: &Arc<ClusterCheck>, endpoint: &Endpoint, address: &str, index: usize) -> Arc<SharedConnection> {
     let key = ConnectionKey { address: address.into(), connect_timeout: endpoint.get_connect_timeout(), index };
-    check.connections.get_or_open(key, || endpoint.connect_with_connector_lazy(check.connector(address)))
+    check.connections.get_or_open(key, || {
+        let connector = check.connector(address);
+        let connect_count = connector.connect_count.clone();
+        (endpoint.connect_with_connector_lazy(connector), connect_count)
+    })
 }
 
 /// The id of the namespace that sent a response.
@@ -253,7 +261,7 @@ impl MemberChannels {
 
     /// Switches to the next candidate, unless a concurrent request has already switched away from this one.
     pub(crate) fn fail_over(&self, node: &Arc<NodeChannel>) {
-        node.is_within_scope.store(false, Ordering::Relaxed);
+        node.confirmed_connection.store(UNCONFIRMED, Ordering::Relaxed);
         node.connection.pipeline.retire_stream();
         let mut rotation = self.lock();
         if Arc::ptr_eq(&rotation.candidates[rotation.current], node) {

@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -28,6 +29,8 @@ const CALLS_AFTER_REFUSAL: u32 = 4096;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A stream is retired after a period of this length without a new call.
 const IDLE_PERIOD: Duration = Duration::from_secs(2);
+/// A failed call retires no younger stream, so one failing namespace cannot keep the others unary.
+const RETIREMENT_AGE_MIN: Duration = Duration::from_secs(1);
 /// A larger call would delay the others, and gain little.
 const CALL_BYTES_MAX: usize = 16 << 10;
 /// Upper bounds of the encoding's overhead: for a call with its cancellation, and for an entry of its metadata.
@@ -49,6 +52,8 @@ type Outcome = Option<Result<pb::CallResult, Status>>;
 #[derive(Debug)]
 pub(crate) struct Pipeline {
     channel: Channel,
+    /// The runtime of the channel. A caller's own may stop running while other callers use the stream.
+    runtime: Handle,
     state: Mutex<PipelineState>,
 }
 
@@ -61,6 +66,7 @@ struct PipelineState {
 
 #[derive(Debug)]
 struct CallStream {
+    opened_at: Instant,
     requests: mpsc::UnboundedSender<pb::PipelineRequest>,
     state: Mutex<StreamState>,
 }
@@ -90,7 +96,11 @@ pub(crate) struct PendingCall {
 
 impl Pipeline {
     pub(crate) fn new(channel: Channel) -> Arc<Self> {
-        Arc::new(Self { channel, state: Mutex::new(PipelineState { current: None, calls_until_opening: Some(CALLS_BEFORE_OPENING) }) })
+        Arc::new(Self {
+            channel,
+            runtime: Handle::current(),
+            state: Mutex::new(PipelineState { current: None, calls_until_opening: Some(CALLS_BEFORE_OPENING) }),
+        })
     }
 
     /// Sends a call, unless it must be unary.
@@ -130,14 +140,21 @@ impl Pipeline {
         Some(PendingCall { stream, id, outcome })
     }
 
-    /// Retires the current stream, so that a load balancer can choose another member.
+    /// Retires the current stream after a failed call, so that a load balancer can choose another member.
     pub(crate) fn retire_stream(&self) {
-        lock(&self.state).current = None;
+        self.retire_if(|current| current.opened_at.elapsed() >= RETIREMENT_AGE_MIN);
+    }
+
+    fn retire_if(&self, condition: impl FnOnce(&CallStream) -> bool) {
+        let mut state = lock(&self.state);
+        if state.current.take_if(|current| condition(current)).is_some() {
+            state.calls_until_opening = state.calls_until_opening.map(|count| count.max(CALLS_BEFORE_OPENING));
+        }
     }
 
     fn request_stream(self: &Arc<Self>, state: &mut PipelineState) {
         if state.calls_until_opening == Some(0) {
-            tokio::spawn(run_stream(Arc::downgrade(self), self.channel.clone()));
+            self.runtime.spawn(run_stream(Arc::downgrade(self), self.channel.clone()));
         }
         state.calls_until_opening = state.calls_until_opening.and_then(|count| count.checked_sub(1));
     }
@@ -207,7 +224,7 @@ async fn run_stream(pipeline: Weak<Pipeline>, channel: Channel) {
         replies.message().await.ok()?.map(|_greeting| replies)
     };
     let Ok(Some(replies)) = timeout(OPEN_TIMEOUT, open).await else { return };
-    reader.publish(Arc::new(CallStream { requests, state: Mutex::default() }));
+    reader.publish(Arc::new(CallStream { opened_at: Instant::now(), requests, state: Mutex::default() }));
     if let Err(status) = reader.run(replies).await {
         // The status of the stream says nothing about the outcome of its calls.
         reader.error = if status.source().is_some() { status } else { Status::unavailable(status.message()) };
@@ -226,7 +243,7 @@ impl StreamReader {
     fn publish(&mut self, stream: Arc<CallStream>) {
         (self.stream, self.is_open) = (Arc::downgrade(&stream), true);
         if let Some(pipeline) = self.pipeline.upgrade() {
-            *lock(&pipeline.state) = PipelineState { current: Some(stream), calls_until_opening: Some(CALLS_BEFORE_OPENING) };
+            *lock(&pipeline.state) = PipelineState { current: Some(stream), calls_until_opening: Some(0) };
         }
     }
 
@@ -256,7 +273,7 @@ impl StreamReader {
 
     fn retire(&self) {
         if let Some(pipeline) = self.pipeline.upgrade() {
-            lock(&pipeline.state).current.take_if(|current| std::ptr::eq(Arc::as_ptr(current), self.stream.as_ptr()));
+            pipeline.retire_if(|current| std::ptr::eq(current, self.stream.as_ptr()));
         }
     }
 }

@@ -71,7 +71,7 @@ impl Proxy {
                 continue;
             }
             if !is_request && head[3] == DATA {
-                // The reply to the first request, which checks the membership, is empty too.
+                // The first reply, to the check of the membership, is empty too.
                 let is_greeting = payload == [0; 5] && self.requests.load(SeqCst) > 1;
                 self.pipelines.fetch_add(is_greeting.into(), SeqCst);
                 let code =
@@ -151,6 +151,22 @@ async fn namespaces_share_a_connection() {
     tokio::join!(write_concurrently(&default, 2), write_concurrently(&orders, 2));
     assert_eq!(proxy.connections.load(SeqCst), connections);
     assert_ne!(default.client().namespace_id(), orders.client().namespace_id());
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn stream_does_not_depend_on_the_runtime_of_a_caller() {
+    let cluster = start_member().await;
+    let (proxy, store) = Proxy::default().start(&cluster, Options { retries_max: 0, ..Options::default() }).await;
+    let (runtime, clone) = (tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap(), store.clone());
+    let open_stream = move || {
+        runtime.block_on(proxy.wait_for_pipeline(&clone));
+        runtime
+    };
+    let idle_runtime = tokio::task::spawn_blocking(open_stream).await.unwrap();
+    let result = store.get("a", Level::Strong).await;
+    idle_runtime.shutdown_background();
+    result.unwrap();
     cluster.stop().await.unwrap();
 }
 
