@@ -5,6 +5,7 @@
 //! themselves are trusted: their cluster may be restored while the client runs. etcd and earlier releases show no identity, and pass.
 
 use crate::Options;
+use crate::connections::ConnectionPool;
 use crate::error::root_cause_message;
 use concur_core::Wire;
 use concur_core::internal::root_cause;
@@ -15,6 +16,7 @@ use concur_tls::{Connector, Dialer};
 use std::error::Error as _;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -31,18 +33,28 @@ pub(crate) struct ClusterCheck {
     timeout: Duration,
     /// The identity that an endpoint last showed.
     identity: watch::Sender<Option<ClusterIdentity>>,
+    /// The connections that this check guards. All clients with this check share them.
+    pub(crate) connections: ConnectionPool,
 }
 
 /// Connects to one address, and checks it first.
 pub(crate) struct CheckedConnector {
     check: Arc<ClusterCheck>,
     address: String,
+    /// How often it has begun to connect.
+    pub(crate) connect_count: Arc<AtomicU64>,
 }
 
 impl ClusterCheck {
     pub(crate) fn new(options: &Options) -> Arc<Self> {
         let endpoints = options.endpoints.iter().map(|endpoint| concur_tls::address(endpoint)).collect();
-        Arc::new(Self { endpoints, dialer: options.dialer.clone(), timeout: options.attempt_time_max, identity: watch::Sender::new(None) })
+        Arc::new(Self {
+            endpoints,
+            dialer: options.dialer.clone(),
+            timeout: options.attempt_time_max,
+            identity: watch::Sender::new(None),
+            connections: ConnectionPool::default(),
+        })
     }
 
     /// A check that admits only one cluster, even at the endpoints.
@@ -53,7 +65,14 @@ impl ClusterCheck {
             dialer: self.dialer.clone(),
             timeout: self.timeout,
             identity: watch::Sender::new(Some(identity)),
+            connections: ConnectionPool::default(),
         })
+    }
+
+    /// The same check, for a client that must not queue behind the requests of the others.
+    pub(crate) fn with_own_connections(&self) -> Arc<Self> {
+        let (endpoints, dialer, identity) = (self.endpoints.clone(), self.dialer.clone(), self.identity.clone());
+        Arc::new(Self { endpoints, dialer, timeout: self.timeout, identity, connections: ConnectionPool::default() })
     }
 
     pub(crate) fn connector(self: &Arc<Self>, address: &str) -> CheckedConnector {
@@ -63,7 +82,7 @@ impl ClusterCheck {
             let check = self.clone();
             tokio::spawn(async move { check.ask_endpoints(|_| true).await });
         }
-        CheckedConnector { check: self.clone(), address }
+        CheckedConnector { check: self.clone(), address, connect_count: Arc::default() }
     }
 
     async fn verify(self: Arc<Self>, address: String) -> io::Result<()> {
@@ -113,6 +132,7 @@ impl Service<Uri> for CheckedConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
+        self.connect_count.fetch_add(1, Ordering::Relaxed);
         let (connection, verification) = (self.check.dialer.connector().call(uri), self.check.clone().verify(self.address.clone()));
         Box::pin(async move { Ok(tokio::try_join!(connection, verification)?.0) })
     }

@@ -164,6 +164,11 @@ impl Responder {
         tokio::spawn(bulk_task(async move { log_send_error(self.send(grpc_response(metadata, body)).await) }));
     }
 
+    /// Sends the headers of a gRPC stream; `None` if the client has cancelled it.
+    pub(super) fn start_stream(mut self) -> Option<(SendStream<Bytes>, ResponseBudget)> {
+        Some((self.respond.send_response(grpc_response(HeaderMap::new(), ()), false).ok()?, self.budget))
+    }
+
     /// Spawns a task that awaits a response and sends it. The task ends with the stream.
     pub fn spawn(mut self, response_future: crate::message::ResponseFuture) {
         tokio::spawn(request_task(async move {
@@ -199,9 +204,14 @@ fn grpc_response<B>(metadata: HeaderMap, body: B) -> Response<B> {
 /// Sends a body's frames as fast as flow control allows.
 async fn send_body(mut stream: SendStream<Bytes>, mut body: Body, budget: &ResponseBudget) -> Result<(), h2::Error> {
     loop {
-        let next_frame = poll_fn(|cx| match stream.poll_reset(cx)? {
-            Poll::Ready(reason) => Poll::Ready(Err(h2::Error::from(reason))),
-            Poll::Pending => Pin::new(&mut body).poll_frame(cx).map(Ok),
+        let next_frame = poll_fn(|cx| {
+            let frame = Pin::new(&mut body).poll_frame(cx);
+            // `h2` has one waker for resets and capacity. If it were ours, reserving capacity below would wake this task again.
+            let waker = if frame.is_ready() { Waker::noop() } else { cx.waker() };
+            match stream.poll_reset(&mut Context::from_waker(waker))? {
+                Poll::Ready(reason) => Poll::Ready(Err(h2::Error::from(reason))),
+                Poll::Pending => frame.map(Ok),
+            }
         });
         let data = match next_frame.await?.map(|frame| frame.map(Frame::into_data)) {
             Some(Ok(Ok(data))) => budget.charge(data),

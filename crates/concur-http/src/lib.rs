@@ -8,7 +8,9 @@
 
 mod authority_repair;
 mod backlog_age;
+mod call_set;
 pub mod chunked_response;
+mod duplex;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -35,8 +37,10 @@ mod sliced_reader;
 mod threads;
 mod write_coalescer;
 
+pub use call_set::CallFuture;
+pub use duplex::DuplexStream;
 pub use http_rules::HttpRules;
-pub use http2::{CallFuture, Http2Service};
+pub use http2::Http2Service;
 pub use http2_stream::{RequestBody, Responder};
 pub use interceptor::ConnectionInterceptor;
 pub use limits::ServeLimits;

@@ -8,6 +8,7 @@ mod keyspace;
 mod large_responses;
 mod locks;
 mod model;
+mod paged_lists;
 mod per_key;
 mod retention;
 mod stored_index;
