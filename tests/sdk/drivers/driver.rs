@@ -1,9 +1,9 @@
 //! The scenarios' driver for `concur-client`. `../README.md` defines the protocol.
 
 use bytes::Bytes;
-use concur_client::kv::{Compare, Op, Put, Relation, Target, Txn};
+use concur_client::kv::{Compare, Op, Put, RangeQuery, Relation, Target, Txn};
 use concur_client::tls::{Dialer, TlsOptions, TlsPolicy};
-use concur_client::{Change, ClientError, Freshness, Lock, Login, Options, Store, Watch, Watcher};
+use concur_client::{Change, ClientError, Freshness, Keyspace, KeyspaceWatcher, Level, Lock, Login, Options, Store, Watch, Watcher};
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::error::Error;
@@ -33,13 +33,14 @@ struct Driver {
     watcher: Option<Watcher>,
     changes: VecDeque<Change>,
     lock: Option<Lock>,
+    keyspace: Option<Keyspace>,
+    keyspace_watcher: Option<KeyspaceWatcher>,
 }
 
 impl Driver {
     async fn handle_request(&mut self, request: &Value) -> Result<Value, Box<dyn Error>> {
         let text = |name: &str| request[name].as_str().unwrap_or_default().to_owned();
         let number = |name: &str| request[name].as_u64().unwrap_or_default();
-        let decode = |bytes: Bytes| String::from_utf8_lossy(&bytes).into_owned();
         let store = self.store.clone().ok_or("not connected");
         match text("op").as_str() {
             "connect" => {
@@ -55,7 +56,10 @@ impl Driver {
                     let tls = TlsOptions { trusted_ca_file: path.into(), ..TlsOptions::default() };
                     options.dialer = Dialer::new(tls, TlsPolicy::default(), false)?;
                 }
-                self.store = Some(Store::open(options)?);
+                match request["keyspace"].as_str() {
+                    Some(name) => self.keyspace = Some(Keyspace::open(name, options)?),
+                    None => self.store = Some(Store::open(options)?),
+                }
             }
             "put" => return Ok(json!({"revision": store?.put(text("key"), text("value")).await?.value.revision.0})),
             "get" => {
@@ -63,13 +67,7 @@ impl Driver {
                 let (value, version) = entry.map_or((None, 0), |entry| (Some(decode(entry.value)), entry.version));
                 return Ok(json!({"value": value, "version": version}));
             }
-            "swap" => {
-                let target = Target::Version(number("version").try_into()?);
-                let compare = Compare { key: text("key").into(), range_end: Bytes::new(), relation: Relation::Equal, target };
-                let put = Op::Put(Put { key: text("key").into(), value: text("value").into(), ..Put::default() });
-                let reply = store?.txn(Txn { compare: vec![compare], success: vec![put], failure: Vec::new() }).await?;
-                return Ok(json!({"succeeded": reply.value.succeeded}));
-            }
+            "swap" => return Ok(json!({"succeeded": store?.txn(swap(vec![text("key")], request)).await?.value.succeeded})),
             "token" => return Ok(json!({"token": store?.client().token().to_string()})),
             "merge_token" => store?.client().merge_token(&text("token").parse::<concur_client::ReadToken>()?)?,
             "watch" => {
@@ -88,8 +86,67 @@ impl Driver {
             }
             "held" => return Ok(json!({"held": self.lock.as_ref().is_some_and(Lock::is_held)})),
             "unlock" => self.lock.take().ok_or("no lock")?.release().await?,
+            _ => return Box::pin(self.handle_keyspace_request(request)).await,
+        }
+        Ok(json!({}))
+    }
+
+    async fn handle_keyspace_request(&mut self, request: &Value) -> Result<Value, Box<dyn Error>> {
+        let text = |name: &str| request[name].as_str().unwrap_or_default().to_owned();
+        let keyspace = self.keyspace.as_ref().ok_or("no keyspace");
+        match text("op").as_str() {
+            "keyspace_put" => drop(keyspace?.put(text("key"), text("value")).await?),
+            "keyspace_get" => {
+                let entry = keyspace?.get(text("key"), Level::Strong).await?.value;
+                return Ok(json!({"value": entry.map(|entry| decode(entry.value))}));
+            }
+            "keyspace_delete" => return Ok(json!({"count": keyspace?.delete_prefix(text("prefix")).await?.deleted})),
+            "keyspace_swap" => {
+                let txn = swap(serde_json::from_value(request["keys"].clone())?, request);
+                return Ok(json!({"succeeded": keyspace?.txn(txn).await?.succeeded}));
+            }
+            "keyspace_range" => {
+                let query = RangeQuery { key: text("key").into(), range_end: text("end").into(), ..RangeQuery::default() };
+                let mut entries = Vec::new();
+                if request["atomic"] == true {
+                    entries.extend(keyspace?.range_atomic(query).await?.kvs);
+                } else {
+                    let mut pages = keyspace?.pages(Level::Strong, query, 2).await?;
+                    while let Some(page) = pages.next().await? {
+                        entries.extend(page);
+                    }
+                }
+                return Ok(json!({"keys": Vec::from_iter(entries.into_iter().map(|entry| decode(entry.key)))}));
+            }
+            "keyspace_watch" => {
+                let watch = Watch::prefix(text("prefix"));
+                self.keyspace_watcher = Some(match request["cursor"].as_str() {
+                    Some(cursor) => keyspace?.resume_watch(watch, cursor.parse()?).await?,
+                    None => keyspace?.watch(watch).await?,
+                });
+            }
+            "keyspace_next" => {
+                let watcher = self.keyspace_watcher.as_mut().ok_or("no watch")?;
+                let change = watcher.next_retrying().await?.change;
+                return Ok(json!({"key": decode(change.key), "value": change.value.map(decode), "cursor": watcher.cursor().to_string()}));
+            }
             other => return Err(format!("unknown operation `{other}`").into()),
         }
         Ok(json!({}))
     }
+}
+
+/// Writes the request's value to the keys, if they all have its version.
+fn swap(keys: Vec<String>, request: &Value) -> Txn {
+    let (mut txn, value) = (Txn::default(), Bytes::from(request["value"].as_str().unwrap_or_default().to_owned()));
+    for key in keys.into_iter().map(Bytes::from) {
+        let target = Target::Version(request["version"].as_i64().unwrap_or_default());
+        txn.compare.push(Compare { key: key.clone(), range_end: Bytes::new(), relation: Relation::Equal, target });
+        txn.success.push(Op::Put(Put { key, value: value.clone(), ..Put::default() }));
+    }
+    txn
+}
+
+fn decode(bytes: Bytes) -> String {
+    String::from_utf8_lossy(&bytes).into_owned()
 }
