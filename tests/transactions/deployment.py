@@ -26,16 +26,20 @@ TWO_REGIONS = {"eu1": "ireland", "eu2": "ireland", "eu3": "ireland", "us1": "vir
 FAULT_SECONDS = 4
 
 
-def parse_arguments(description, rounds=None, needs_release=False):
+def parse_arguments(description, needs_release=False, **counts):
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("concur", type=os.path.abspath)
     if needs_release:
         parser.add_argument("released_concur", type=os.path.abspath)
-    if rounds:
-        parser.add_argument("--rounds", type=int, default=rounds)
+    for name, default in counts.items():
+        parser.add_argument(f"--{name.replace('_', '-')}", type=int, default=default, help=f"{default} by default")
     sys.stdout.reconfigure(line_buffering=True)
     random.seed(os.environ.get("CONCUR_SEED", "1"))
     return parser.parse_args()
+
+
+def member_table(name, region, peer, client):
+    return f'[[members]]\nname = "{name}"\nregion = "{region}"\npeer = "{peer}"\nclient = "{client}"\n'
 
 
 class Deployment(contextlib.ExitStack):
@@ -46,14 +50,14 @@ class Deployment(contextlib.ExitStack):
         self.program, self.network, self.directory = program, network, Path(tempfile.mkdtemp(prefix="concur-transactions-"))
         regions = nodes if isinstance(nodes, dict) else {f"n{number + 1}": "" for number in range(nodes)}
         self.nodes = {name: Member(name, str(self.directory / name)) for name in regions}
-        self.config, self.endpoints = self.directory / "cluster.toml", []
+        self.config, self.endpoints, self._added_members = self.directory / "cluster.toml", [], ""
         with self.config.open("w") as config:
             for name, node in self.nodes.items():
                 peer, client = node.peer_url.removeprefix("http://"), node.client
                 if network:
                     peer = network.listen(free_port(), name, peer, is_peer=True)
                     client = network.listen(free_port(), name, client, is_peer=False) if relays_clients else client
-                config.write(f'[[members]]\nname = "{name}"\nregion = "{regions[name]}"\npeer = "{peer}"\nclient = "{client}"\n')
+                config.write(member_table(name, regions[name], peer, client))
                 self.endpoints.append(client)
         self.push(self._clean_up)
         self.client = self.enter_context(concurdb.connect(self.endpoints, timeout=60))
@@ -66,6 +70,17 @@ class Deployment(contextlib.ExitStack):
             node.spawn([self.program, "serve", *flags, "--listen-peer-urls", node.peer_url, "--listen-client-urls", f"http://{node.client}"])
         for node in nodes:
             node.wait_until_serving()
+
+    def add_node(self, name, region):
+        node = self.nodes[name] = Member(name, str(self.directory / name))
+        output = self.run(f"node add {name} {node.peer_url} --client-url http://{node.client} --region {region}")
+        [command] = [line for line in output.splitlines() if line.startswith("concur serve")]
+        node.spawn([self.program, *shlex.split(command)[1:], "--data-dir", node.data_dir])
+        self._added_members += member_table(name, region, node.peer_url.removeprefix("http://"), node.client)
+
+    def configure_added_nodes(self):
+        """Makes the added nodes founders of the next cluster, for a restore."""
+        self.config.write_text(self.config.read_text() + self._added_members)
 
     def start_mixed_scope(self):
         self.start()

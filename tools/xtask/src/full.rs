@@ -32,6 +32,7 @@ const PARTS: &[Part] = &[
     Part { name: "residency", minutes: Some((4, 1)), count: Some(("strategies", 7, 1)), run: run_auditor_search },
     Part { name: "drill", minutes: Some((5, 5)), count: None, run: run_drill },
     Part { name: "transactions", minutes: Some((10, 5)), count: Some(("rounds of faults", 3, 1)), run: run_transaction_tests },
+    Part { name: "keyspaces", minutes: Some((15, 5)), count: Some(("MiB in each of 64 shards", 64, 1)), run: run_keyspace_tests },
     Part { name: "scrub", minutes: Some((3, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
     Part { name: "backups", minutes: Some((4, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_backups },
     Part { name: "locks", minutes: Some((4, 1)), count: Some(("real rounds, and ten times as many simulated", 100, 12)), run: run_lock_tests },
@@ -297,6 +298,14 @@ fn run_transaction_tests(options: &Options) -> Result<()> {
     let released_binary = released::build_binary("87b69355")?;
     test("upgrade").arg(&released_binary).run()?;
     test("throughput").arg(&released_binary).args(["--rounds", &rounds]).run()
+}
+
+fn run_keyspace_tests(options: &Options) -> Result<()> {
+    tools::require(&["etcdctl"])?;
+    command_line("cargo build --locked -q --release").run()?;
+    let (python, binary) = (sdk::install_from_source()?, target_path("release/concur"));
+    command(&python).arg("tests/keyspaces/growth.py").arg(&binary).run()?;
+    command(&python).arg("tests/keyspaces/cost.py").arg(&binary).args(["--shard-mib", &options.count.to_string()]).run()
 }
 
 fn run_power_loss_tests(options: &Options) -> Result<()> {
