@@ -39,23 +39,24 @@ class Section(NamedTuple):
 
 
 # The warm-up must cover the time in which new members preallocate their logs.
-PAIRED = "--rounds {3|1} -d {1s|300ms} --warm-up {800ms|0s}"
+PAIRED = "--rounds {3|1} -d {2s|300ms} --warm-up {800ms|0s}"
 CLOSED_LOOP = f"{PAIRED} --no-open-loop --no-syncs"
 PUTS_AND_GETS = "--workloads put,get --keys {10000|100}"
 ZOOKEEPER = "python3 tests/compat/zookeeper/compare.py CONCUR ZOOKEEPER --only"
 STRATEGIES = "raft,{multipaxos,zab,fastpaxos,mencius,paxos,|}epaxos"
 SECTIONS = {
-    "etcd": Section(210, f"concur bench compare --against OLD_ETCD,ETCD,PREVIOUS {PUTS_AND_GETS} -c 64,256,1 {CLOSED_LOOP}"),
-    "native": Section(35, f"concur bench compare --native --against PREVIOUS {PUTS_AND_GETS} -c 256 {CLOSED_LOOP}"),
-    "values": Section(45, f"concur bench compare --against OLD_ETCD,ETCD,PREVIOUS --value-bytes 100000 --keys 100 -c 16 {CLOSED_LOOP}"),
-    "leases": Section(65, "concur bench leases --against ETCD,PREVIOUS --leases {50000|100} --warm-up {3s|0s} -d {10s|1s}"),
+    "etcd": Section(310, f"concur bench compare --against OLD_ETCD,ETCD,PREVIOUS {PUTS_AND_GETS} -c 64,256,1 {CLOSED_LOOP}"),
+    "native": Section(50, f"concur bench compare --native --against PREVIOUS {PUTS_AND_GETS} -c 256 {CLOSED_LOOP}"),
+    "values": Section(60, f"concur bench compare --against OLD_ETCD,ETCD,PREVIOUS --value-bytes 100000 --keys 100 -c 16 {CLOSED_LOOP}"),
+    # The window must include one of the checkpoints that Concur writes once a minute.
+    "leases": Section(215, "concur bench leases --against ETCD,PREVIOUS --leases {50000|100} --warm-up {3s|0s} -d {60s|1s}"),
     "list": Section(30, "concur bench list --against ETCD,PREVIOUS --keys {100000|1000}"),
     "long-list": Section(25, "concur bench list --alone --keys {1000000|10000}"),
-    "open-loop": Section(75, f"concur bench compare --against OLD_ETCD,ETCD -c 256 {PAIRED}"),
+    "open-loop": Section(95, f"concur bench compare --against OLD_ETCD,ETCD -c 256 {PAIRED}"),
     "large": Section(110, "concur bench large --alone --keys {10000000|2000} --reads {50000|200}"),
     "zookeeper": Section(100, ZOOKEEPER + " throughput memory --rounds {2|1} --seconds 1 --warm-up {30|1} --nodes {200000|500}"),
-    "strategies": Section(75, f"concur bench compare --strategy {STRATEGIES} --against CONCUR -c 64 {CLOSED_LOOP}"),
-    "transports": Section(35, f"concur bench compare --concur-arg=--peer-transport=grpc --against CONCUR {PUTS_AND_GETS} -c 256 {CLOSED_LOOP}"),
+    "strategies": Section(100, f"concur bench compare --strategy {STRATEGIES} --against CONCUR -c 64 {CLOSED_LOOP}"),
+    "transports": Section(50, f"concur bench compare --concur-arg=--peer-transport=grpc --against CONCUR {PUTS_AND_GETS} -c 256 {CLOSED_LOOP}"),
     "regions": Section(25, "concur bench regions --reads {30|10}"),
     "overload": Section(60, "concur bench flood --against ETCD --limit link --phase {3s|1s} --recovery-max {10s|1s}"),
     "scale": Section(

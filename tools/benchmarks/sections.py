@@ -94,7 +94,7 @@ def render_etcd(page: Page, report: Json) -> Iterator[str]:
     put_ratio, get_ratio = (median(rate.ratios(rate.best_rival) or [float("inf")]) for rate in (puts, gets))
     page.headlines.append(
         f"With 256 clients, three members on one machine serve {put_ratio:.1f} times the puts and {get_ratio:.1f} times the linearizable gets "
-        f"the faster of {' and '.join(puts.rivals)}."
+        f"of the faster of {' and '.join(puts.rivals)}."
     )
 
 
@@ -159,6 +159,7 @@ def render_zookeeper(page: Page, report: Json) -> Iterator[str]:
     cases = {label: zookeeper_results(page, runs) for label, runs in report["throughput"].items()}
     for quantity in RATE, CPU, P99:
         yield page.compare(quantity, [load_metric(runs, quantity, f"{label[:3]}s", label) for label, runs in cases.items()])
+    yield from note_load_failures(cases)
     results = zookeeper_results(page, report["memory"])
     yield page.compare(f"{results[CONCUR]['nodes']:,} nodes", tree_memory(results, "memory: large trees"))
 

@@ -189,7 +189,7 @@ def main() -> None:
             counts |= count(server, options.concur)
     compiler = subprocess.check_output(["rustc", "--version"], text=True).split()[1]
     measured = {"rustc": compiler, **counts}
-    baseline = baselines.get(architecture, measured)
+    baseline = measured | baselines.get(architecture, {}) if should_write else baselines[architecture]
     changes = {name: instructions / baseline[name] - 1 for name, instructions in counts.items()}
     print(f"{'':14}{'baseline':>10}{'now':>10}\n{'rustc':14}{baseline['rustc']:>10}{compiler:>10}")
     for name, change in changes.items():

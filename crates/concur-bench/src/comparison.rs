@@ -339,12 +339,13 @@ fn run_cases(
 
 fn build_plan(args: &CompareArgs, system: &SystemUnderTest, cluster: &Cluster, case: Case) -> Result<LoadPlan, BenchError> {
     let mut endpoints = cluster.endpoints();
-    if case.placement != Placement::Spread {
+    let is_native = args.native && system.name != binaries::ETCD_NAME;
+    // The native client uses one member, which must have the same role in every round.
+    if case.placement != Placement::Spread || is_native {
         let leader = cluster.find_leader()?.unwrap_or(0);
-        let index = if case.placement == Placement::Leader { leader } else { (leader + 1) % DEFAULT_NODE_COUNT };
+        let index = if case.placement == Placement::Follower { (leader + 1) % DEFAULT_NODE_COUNT } else { leader };
         endpoints = vec![endpoints.swap_remove(index)];
     }
-    let is_native = args.native && system.name != binaries::ETCD_NAME;
     Ok(LoadPlan {
         endpoints,
         protocol: if is_native { ClientProtocol::Native } else { ClientProtocol::Etcd },
