@@ -3,6 +3,7 @@
 //! Unlike `FuturesUnordered`, it polls a call as soon as it is added, reuses its wakers, and does not wake the task for work that the
 //! current poll completes, such as sending a response. It keeps about 100 bytes for each call of the connection's largest burst.
 
+use std::collections::VecDeque;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,18 +14,18 @@ use tokio::task::unconstrained;
 /// A call that runs inside its connection's task.
 pub type CallFuture<'s> = Pin<Box<dyn Future<Output = ()> + Send + 's>>;
 
-/// The calls in flight. Each poll of the task starts with [`poll_woken`](Self::poll_woken), and ends with [`suspend`](Self::suspend).
+/// The calls in flight. Each poll of the task starts with [`resume`](Self::resume), and ends with [`suspend`](Self::suspend).
 pub(super) struct CallSet<'c> {
     calls: Vec<(Option<CallFuture<'c>>, TrackedWaker)>,
     vacant_indexes: Vec<usize>,
     connection_waker: TrackedWaker,
     wakeups: Arc<Mutex<Wakeups>>,
-    index_buffer: Vec<usize>,
+    index_buffer: VecDeque<usize>,
 }
 
 #[derive(Default)]
 struct Wakeups {
-    call_indexes: Vec<usize>,
+    call_indexes: VecDeque<usize>,
     /// `None` while the task runs or is about to.
     task: Option<Waker>,
 }
@@ -33,19 +34,23 @@ impl<'c> CallSet<'c> {
     pub(super) fn new() -> Self {
         let wakeups = Arc::default();
         let connection_waker = TrackedWaker::new(None, &wakeups);
-        Self { calls: Vec::new(), vacant_indexes: Vec::new(), connection_waker, wakeups, index_buffer: Vec::new() }
+        Self { calls: Vec::new(), vacant_indexes: Vec::new(), connection_waker, wakeups, index_buffer: VecDeque::new() }
     }
 
-    /// Polls each woken call once, in the order of the wakeups. The connection must be polled next, which answers its wakeups so far.
-    pub(super) fn poll_woken(&mut self) {
-        let mut wakeups = lock(&self.wakeups);
-        wakeups.task = None;
-        let mut indexes = std::mem::replace(&mut wakeups.call_indexes, std::mem::take(&mut self.index_buffer));
-        drop(wakeups);
-        indexes.drain(..).for_each(|index| self.poll_call(index));
-        self.index_buffer = indexes;
+    /// Polls the woken calls. The connection must be polled next, which answers its wakeups so far.
+    pub(super) fn resume(&mut self) {
+        lock(&self.wakeups).task = None;
+        self.poll_woken();
         // Only here: later polls in the same slice may not look at the socket again.
         self.connection_waker.reset();
+    }
+
+    /// Polls each woken call once, in the order of the wakeups.
+    pub(super) fn poll_woken(&mut self) {
+        std::mem::swap(&mut lock(&self.wakeups).call_indexes, &mut self.index_buffer);
+        while let Some(index) = self.index_buffer.pop_front() {
+            self.poll_call(index);
+        }
     }
 
     /// Adds a call and polls it.
@@ -166,7 +171,7 @@ mod tests {
             assert!(!task.is_woken());
             replies.into_iter().rev().for_each(|reply| reply.send(()).unwrap());
             assert!(task.is_woken());
-            calls.poll_woken();
+            calls.resume();
         }
         assert_eq!((&finished.lock().unwrap()[..], calls.calls.len()), (&[2, 1, 0, 2, 1, 0][..], 3));
     }
@@ -180,7 +185,7 @@ mod tests {
         })));
         for is_pending in [true, true, false] {
             assert_eq!(suspend(&calls).is_woken(), is_pending);
-            calls.poll_woken();
+            calls.resume();
         }
     }
 
@@ -190,7 +195,7 @@ mod tests {
         let connection = calls.connection_context().waker().clone();
         connection.wake_by_ref();
         assert!(suspend(&calls).is_woken());
-        calls.poll_woken();
+        calls.resume();
         let task = suspend(&calls);
         assert!(!task.is_woken());
         connection.wake();

@@ -148,10 +148,12 @@ struct ConnectionDriver<'c> {
 
 impl ConnectionDriver<'_> {
     fn poll_connection(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionResult> {
-        self.calls.poll_woken();
+        self.calls.resume();
         // `poll_accept` also encodes the queued responses.
         while let Poll::Ready(accept_result) = self.connection.poll_accept(&mut self.calls.connection_context()) {
             let Some((mut request, respond)) = accept_result.transpose()? else { return Poll::Ready(Ok(())) };
+            // An earlier call may have received its message in the same read, and must not be overtaken.
+            self.calls.poll_woken();
             let mut responder = Responder::new(respond, self.budget.clone());
             if responder.is_cancelled() {
                 continue;
@@ -166,6 +168,8 @@ impl ConnectionDriver<'_> {
                 self.calls.start(call);
             }
         }
+        // The requests that arrived on open streams count in the slice that read them.
+        self.calls.poll_woken();
         // A full socket wakes the task when it becomes writable.
         let _ = self.transport.poll_send(cx)?;
         self.calls.suspend(cx.waker());

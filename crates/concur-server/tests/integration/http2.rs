@@ -177,6 +177,26 @@ async fn cancelled_call_is_dropped_and_shutdown_drains_the_rest() {
 }
 
 #[tokio::test]
+async fn write_whose_message_arrives_after_its_headers_is_not_overtaken() {
+    let frame = |kind: u8, flags: u8, stream: u8, body: &[u8]| [&[0, 0, body.len() as u8, kind, flags, 0, 0, 0, stream], body].concat();
+    let headers = |stream| frame(1, 4, stream, b"\x83\x86\x04\x14/etcdserverpb.KV/Put\x01\x01a\x0f\x10\x10application/grpc");
+    let message = |stream: u8| frame(0, 1, stream, &put(stream.into()));
+    let (handle, mut requests) = Handle::new(8);
+    let etcd = crate::common::etcd_with_mock_store(StoreHandle::new(handle, TOKEN_TTL).0, EtcdLimits::default());
+    let ((socket, address), (_stop, stop_receiver)) = (bind_socket().await, watch::channel(false));
+    tokio::spawn(EtcdFrontend::new(etcd).serve(socket, ServeLimits::default(), stop_receiver));
+    let mut next_command_bytes = async || match timeout(TIMEOUT, requests.recv()).await.unwrap() {
+        Some(GroupRequest::Command { body, .. }) => body.len(),
+        _ => panic!("expected a command request"),
+    };
+    let mut client = TcpStream::connect(address).await.unwrap();
+    client.write_all(&[CLIENT_PREFACE.to_vec(), headers(1), message(1), headers(3)].concat()).await.unwrap();
+    let first_bytes = next_command_bytes().await;
+    client.write_all(&[message(3), headers(5), message(5)].concat()).await.unwrap();
+    assert_eq!([next_command_bytes().await, next_command_bytes().await], [first_bytes + 2, first_bytes + 4]);
+}
+
+#[tokio::test]
 async fn keepalive_disconnects_only_unresponsive_clients() {
     let serve_limits =
         ServeLimits { ping_interval: Duration::from_millis(20), ping_time_max: Duration::from_secs(2), ..ServeLimits::default() };
