@@ -10,7 +10,6 @@
 //! The commands only parse arguments, send requests and print results; the libraries do the work.
 
 mod advise;
-mod allocator;
 mod auth;
 mod backup_files;
 mod bench;
@@ -60,6 +59,10 @@ mod zookeeper;
 use clap::{FromArgMatches, Parser, Subcommand};
 use exit::{CliResult, ExitStatus};
 use std::process::ExitCode;
+
+/// Both the simulator and the server make many small, short-lived allocations.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Run and operate replicated systems with a choice of consensus protocols.
 #[derive(Debug, Parser)]
