@@ -1,4 +1,4 @@
-//! A member's wall clock jumps forward and back while it runs. No lease may expire early or late.
+//! A member's wall clock jumps forward and back while it runs. No lease may expire early or late. Nor may a crash lose a renewal.
 //!
 //! An `LD_PRELOAD` library shifts the clock of that process alone, by an offset that it reads from a file.
 
@@ -89,4 +89,22 @@ async fn lease_expiry_is_unaffected_by_wall_clock_jumps() {
             );
         }
     }
+}
+
+/// The engine stores ticks and renewals late, so a restart must find them in the log.
+#[tokio::test]
+async fn renewal_and_elapsed_time_survive_a_crash() {
+    let mut cluster = cluster("lease-crash", 1).start_all();
+    let (renewed_lease, idle_lease) = (grant_lease(&cluster, 0, HOUR_S).await, grant_lease(&cluster, 0, HOUR_S).await);
+    wait_until!(cluster, remaining_ttl(&cluster, 0, idle_lease).await < Some(HOUR_S - 1));
+    let request = tokio_stream::once(pb::LeaseKeepAliveRequest { id: renewed_lease });
+    let mut responses = LeaseClient::new(channel(cluster.client_address(0))).lease_keep_alive(request).await.unwrap().into_inner();
+    assert_eq!(responses.message().await.unwrap().unwrap().ttl, HOUR_S);
+    cluster.kill(0);
+    cluster.start(0);
+    cluster.put(0, "ready", "").await;
+    assert!(remaining_ttl(&cluster, 0, idle_lease).await < Some(HOUR_S - 1));
+    // Leases are listed by deadline.
+    let leases = LeaseClient::new(channel(cluster.client_address(0))).lease_leases(pb::LeaseLeasesRequest {}).await.unwrap().into_inner();
+    assert!(leases.leases.iter().map(|lease| lease.id).eq([idle_lease, renewed_lease]));
 }
