@@ -205,6 +205,7 @@ pub enum Input<P: Protocol> {
     /// A snapshot up to this mark was installed from a peer and is durable.
     Installed(Mark<P::Order>),
     /// The truncation point: every replica that needs the decisions up to here has applied them, so the protocol may drop them.
+    /// It is repeated when a node with many groups lowers [`Config::retained_bytes_max`].
     Floor(Frontier),
     /// The connection to a peer changed: a hint, never a proof.
     Peer(ReplicaId, Health),

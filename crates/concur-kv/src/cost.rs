@@ -95,13 +95,20 @@ impl CostEstimate<'_> {
         }
     }
 
-    /// A further page of a list visits its own keys, and twice those since the previous page.
+    /// A further page of a list visits its own keys, including deleted ones, and twice those since the previous page.
     fn add_page(&mut self, range: &RangeQuery) {
         let is_page = range.limit > 0 && range.is_in_default_order() && range.sort_target == SortTarget::Key && !range.is_filtered();
         let store = &self.kv.store;
         match is_page.then(|| store.count_cursors.previous_key(&range.key, &range.range_end, range.read_revision())).flatten() {
             Some(previous_key) => {
-                self.ns += store.live_key_count.min(range.limit.unsigned_abs()) * KEY_NS;
+                let (mut keys, mut live_count) = (store.keys.range(&range.key, &range.range_end), 0);
+                while self.ns <= self.ns_max
+                    && live_count <= range.limit
+                    && let Some((_, versions)) = keys.next()
+                {
+                    live_count += i64::from(versions.live_at(range.read_revision()).is_some());
+                    self.ns += KEY_NS;
+                }
                 self.add_keys(&previous_key, &range.key, 2 * KEY_NS);
             }
             None => self.add_range(range),

@@ -8,6 +8,7 @@
 
 use crate::budget::Budget;
 use crate::command::{Command, DeleteRange, Op};
+use crate::count_cursors::CountCursors;
 use crate::footprint::key_span;
 use crate::incremental_apply::SLICE_KEYS_MAX;
 use crate::job::{Job, Step};
@@ -55,6 +56,7 @@ impl Kv {
     pub(crate) fn begin_erasure(&mut self, command: &Command) -> Step {
         self.store.commit_revision();
         self.is_summary_dirty = true;
+        self.store.count_cursors = CountCursors::default();
         self.index_writer.iter_mut().for_each(IndexWriter::discard_parts);
         if let Command::Erase { key, range_end } = command {
             self.cross.drop_reservations(&Footprint::Spans { reads: Vec::new(), writes: vec![key_span(key, range_end)] });

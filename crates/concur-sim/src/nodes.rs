@@ -39,6 +39,11 @@ impl<'a> Mode<'a> for OrdinaryRun<'a> {
     }
 
     fn check_step(world: &mut World<'a>, group: usize, node: usize, out: &mut Output) -> Result<(), Violation> {
+        if let Some(bytes_max) = world.schedule.retention_change(world.now).filter(|_| world.run.overload.is_none())
+            && let Some(driver) = world.nodes[node].driver_mut(group)
+        {
+            driver.replica.trim_memory(bytes_max);
+        }
         world.check_step(group, node, out)
     }
 

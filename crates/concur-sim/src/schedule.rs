@@ -288,6 +288,12 @@ impl Schedule {
             (self.has_faults() && Rng::new(self.seed ^ 0x0e21_0ad5).chance(500_000)).then(|| self.tuning.heartbeat / 10);
     }
 
+    /// The retention that a node's memory budget leaves a replica, if it changes at this time. This has its own RNG.
+    pub(crate) fn retention_change(&self, now: concur_core::Time) -> Option<usize> {
+        let mut rng = (self.seed % 16 == 13 && self.has_faults()).then(|| Rng::new(self.seed ^ now.0))?;
+        rng.chance(20_000).then(|| self.tuning.retained_bytes_max >> rng.below(8))
+    }
+
     /// Whether the replies to commands wait for all members, as with the execution `everywhere`. This has its own RNG.
     pub fn executes_everywhere(&self) -> bool {
         self.has_faults() && self.tuning.volume == Fanout::Broadcast && Rng::new(self.seed ^ 0xe7e2_7e2e).chance(200_000)

@@ -89,7 +89,11 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             GroupNotice::Envelope { from, bytes } => local.offer_event_from(from, |from| Event::Message { from, bytes }),
             GroupNotice::LogDurable(ticket) => local.enqueue_event(Event::RecordsDurable(ticket)),
             GroupNotice::StateStored(frontier) => local.enqueue_event(Event::StateStored(*frontier)),
-            GroupNotice::WriteCheckpoint => io.host.report_checkpoint(local.id, local.replica.checkpoint_lazily()),
+            GroupNotice::WriteCheckpoint => {
+                // The next checkpoint waits until the engine has stored more.
+                self.write_deadline = local.now;
+                io.host.report_checkpoint(local.id, local.replica.checkpoint_lazily());
+            }
             GroupNotice::Flush => self.is_flush_requested = true,
             GroupNotice::OpenView(view) => self.open_view(view, io),
             GroupNotice::ViewUnavailable(view) => io.views.unavailable(local.id, view),

@@ -25,6 +25,8 @@ pub(crate) struct Storage {
     durable_frontier: Frontier,
     /// The truncation point.
     floor: Frontier,
+    /// The protocol retains less than configured, because the node's groups share its memory.
+    is_retention_reduced: bool,
     /// The configuration has changed and has not been passed to the engine.
     is_configuration_unflushed: bool,
     /// Progress depends on the latest changes, so the engine must write them without delay.
@@ -53,6 +55,7 @@ impl Storage {
             has_full_state_reports: false,
             has_unflushed: false,
             is_deferring_writes: false,
+            is_retention_reduced: false,
             flushed_bytes: 0,
             is_engine_out_of_space: false,
             is_engine_verifying: false,

@@ -33,6 +33,13 @@ impl Storage {
             Ordering::Partial => self.common_floor(cx.settings.config.others(), peers, cx),
         };
         let Some(mut floor) = floor else { return };
+        // A reduced retention may be less than one batch, so the floor waits for members that keep up, within the configured limit.
+        if self.is_retention_reduced && cx.inspect().retained_bytes <= cx.settings.config.retained_bytes_max as u64 {
+            for peer in cx.settings.config.others().iter().filter_map(|id| peers.get(id)).filter(|peer| peer.is_presumed_up(cx)) {
+                let is_keeping_up = |applied: &&Frontier| applied.epoch == cx.epoch() && applied.covers(&self.floor);
+                peer.applied_frontier.iter().filter(is_keeping_up).for_each(|applied| floor.intersect_prefix(applied));
+            }
+        }
         snapshot_sender.limit_floor(&mut floor);
         relay.floor_limit(cx).iter().for_each(|limit| floor.intersect_prefix(limit));
         floor.join(&self.floor);
@@ -44,10 +51,11 @@ impl Storage {
 
     /// Limits the decisions that the protocol retains below the floor. A partial order keeps its configured limit, because a snapshot cannot
     /// always replace its decisions; it drops them once all voters have them.
-    pub(crate) fn limit_retention(&self, bytes_max: usize, replication: &mut Replication, cx: &mut Context) {
+    pub(crate) fn limit_retention(&mut self, bytes_max: usize, replication: &mut Replication, cx: &mut Context) {
         let is_total_order = cx.settings.strategy.traits.order == Ordering::Total;
+        self.is_retention_reduced = is_total_order && bytes_max < cx.settings.config.retained_bytes_max;
         let is_lowered = is_total_order && cx.lifecycle.protocol_mut().is_some_and(|protocol| protocol.set_retained_bytes_max(bytes_max));
-        if is_lowered && self.floor.epoch == cx.epoch() {
+        if is_lowered && self.floor.epoch == cx.epoch() && self.floor.count() > 0 {
             replication.push_input(AnyInput::Floor(self.floor.clone()));
         }
     }

@@ -225,6 +225,25 @@ fn idle_replicas_drop_retained_decisions_when_their_limit_falls() {
 }
 
 #[test]
+fn reduced_retention_waits_for_a_member_that_lags_briefly() {
+    for setup in protocol_setups(3).filter(|setup| ["raft", "multipaxos"].contains(&setup.strategy.traits.name)) {
+        let mut cluster = start_ready_cluster(setup);
+        cluster.run_for(ELECTION_TIMEOUT * 4);
+        cluster.nodes.iter_mut().flat_map(|node| &mut node.replica).for_each(|replica| replica.trim_memory(0));
+        let leader = usize::from(cluster.replica(0).inspect().leader.unwrap().0);
+        cluster.isolate((leader + 1) % 3);
+        let request_id = cluster.submit_command(leader, None, &[1, 1]);
+        cluster.await_ok(request_id);
+        let applied = cluster.replica(leader).status().applied_frontier;
+        cluster.run_until("the command is stored", |cluster| cluster.replica(leader).status().durable_frontier.covers(&applied));
+        cluster.run_for(ELECTION_TIMEOUT / 2);
+        cluster.heal_links();
+        cluster.converge();
+        assert!(!cluster.trace_notes.contains("state installed"), "{:?}", cluster.trace_notes);
+    }
+}
+
+#[test]
 fn lagging_replica_installs_a_snapshot_with_sessions() {
     for setup in protocol_setups(3) {
         let mut cluster = start_ready_cluster(Setup { retained_bytes_max: 0, ..setup });
