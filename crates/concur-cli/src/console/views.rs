@@ -133,7 +133,10 @@ fn namespaces(overview: &Overview, selection: &Selection) -> String {
         ]
     };
     let (mut namespaces, mut is_listed) = (matching_namespaces(overview, selection), shard_filter());
-    namespaces.retain(|it| selection.is_filtered() || is_listed(keyspace_of_shard(it.name), it.problem.is_some()));
+    // Without the directory's listing, no route stands for the shards.
+    namespaces.retain(|it| {
+        selection.is_filtered() || overview.keyspaces.is_empty() || is_listed(keyspace_of_shard(it.name), it.problem.is_some())
+    });
     let (page, pager) = selection.page(&namespaces, PAGE_ROWS);
     let problem_count = overview.namespaces.iter().filter(|namespace| namespace.problem.is_some()).count();
     format!(

@@ -111,7 +111,12 @@ impl Admin {
         }));
         // Existing namespaces come first, so that `skip_existing` can continue an interrupted run.
         plans.sort_by_key(|plan| plan.replaced.is_none());
+        let (shard_count, mut shard_number) = (plans.iter().filter(|plan| keyspace_of_shard(plan.name).is_some()).count(), 0);
         for plan in plans {
+            if keyspace_of_shard(plan.name).is_some() {
+                shard_number += 1;
+                admin.connector.note(&format!("restoring shard {shard_number} of {shard_count}"));
+            }
             match Box::pin(admin.restore_namespace(&plan, options, &mut report)).await {
                 Ok(namespace) => report.restored.push(namespace),
                 Err(error) => drop(report.failed.insert(plan.name.into(), error)),

@@ -7,6 +7,7 @@ use crate::admin::handle::Admin;
 use crate::admin::snapshot::files::io_failure;
 use crate::admin::snapshot::transfer;
 use crate::directory::{DirectoryRequest, NamespaceView};
+use concur_directory::keyspace_of_shard;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{GetRestoreRequest, RestoreNamespaceRequest, RestoreTarget};
 use std::fs::File;
@@ -20,6 +21,8 @@ use tokio_stream::wrappers::ReceiverStream;
 const CHUNK_BYTES: usize = 60 << 10;
 const BUFFERED_CHUNKS_MAX: usize = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a shard's restore reports no steps, since there may be hundreds.
+const SHARD_QUIET_TIME: Duration = Duration::from_secs(5);
 /// How long nodes may refuse to report progress, as they do while the primary namespace is being replaced.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -94,7 +97,7 @@ impl Admin {
                 let withdrawal = format!("until its data is installed, `concur namespace cancel {name}` withdraws it");
                 return Err(Error::unreachable(format!("--wait-time has passed: {message}. The restore continues; {withdrawal}")));
             }
-            if message != last_message {
+            if message != last_message && (keyspace_of_shard(name).is_none() || started_at.elapsed() >= SHARD_QUIET_TIME) {
                 self.connector.note(&format!("{name}: {message}"));
                 last_message = message;
             }
