@@ -7,14 +7,14 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Stdio};
 
-struct Console {
+pub(crate) struct Console {
     process: Child,
     address: String,
     token: String,
 }
 
 impl Console {
-    fn start(arguments: &[&str]) -> Self {
+    pub(crate) fn start(arguments: &[&str]) -> Self {
         let (mut process, mut url) = (concur().arg("console").args(arguments).stdout(Stdio::piped()).spawn().unwrap(), String::new());
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut url).unwrap();
         let (address, token) = url.trim().trim_start_matches("http://").split_once("/#token=").expect("the console prints its URL");
@@ -35,7 +35,7 @@ impl Console {
         serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
     }
 
-    fn shows(&self, view: &str, text: &str) -> Option<()> {
+    pub(crate) fn shows(&self, view: &str, text: &str) -> Option<()> {
         let view = self.view(view);
         (view["html"].as_str().unwrap().contains(text) && view["error"].is_null()).then_some(())
     }

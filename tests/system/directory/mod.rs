@@ -14,6 +14,7 @@ mod histories;
 mod idle_cost;
 mod jurisdiction;
 mod keyspace_data;
+mod keyspace_operations;
 mod lab_commands;
 mod life_cycle;
 mod log_privacy;

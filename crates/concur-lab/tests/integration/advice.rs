@@ -372,3 +372,22 @@ fn skewed_keys_explain_a_slow_leaderless_namespace_only_if_writes_conflict() {
     assert!(advice.verdict != Verdict::Declined && advice.notes.iter().any(|note| note.contains("skewed keys")), "{advice:#?}");
     assert_eq!(advice_with(0).verdict, Verdict::Declined);
 }
+
+#[test]
+fn shard_is_hot_only_in_comparison_with_its_own_route() {
+    let hot_shards = |routes: &[&[u64]]| {
+        let mut measurements = cluster(&["virginia"], 1, "n0");
+        let views = &mut measurements.nodes[0].namespaces;
+        for (route, counts) in routes.iter().enumerate() {
+            for (index, count) in counts.iter().enumerate() {
+                let mut view = NamespaceMeasurements { name: format!("k.{route:08x}.{index:03}"), ..views[0].clone() };
+                (0..*count).for_each(|_| view.traffic.row(b"").writes.record(Duration::from_millis(1)));
+                views.push(view);
+            }
+        }
+        let findings = advise(&measurements, Scope::LEADERS).capacity.into_iter().filter(|finding| finding.kind == "hot-shard");
+        Vec::from_iter(findings.map(|finding| finding.text.split(' ').next().unwrap().to_owned()))
+    };
+    assert_eq!(hot_shards(&[&[5000, 5000], &[100, 900, 100, 100]]), ["k.00000001.001"]);
+    assert_eq!(hot_shards(&[&[5000], &[50, 0, 0], &[400, 200, 200]]), [""; 0]);
+}
