@@ -171,7 +171,7 @@ impl Driver {
         groups.for_each_active(|group| group.send_messages(&mut resources.group_io()));
         let mut has_outgoing = resources.host.flush_links();
         groups.for_each_active(|group| has_outgoing |= group.reply_and_append(&mut resources.group_io()));
-        resources.host.flush_log(has_outgoing, has_concurrent_requests(groups)).await?;
+        resources.host.flush_log(has_outgoing).await?;
         groups.for_each_active(|group| group.finish_step(&mut resources.group_io()));
         Ok(())
     }
@@ -231,9 +231,4 @@ impl Driver {
         self.resources.views.close_group(id);
         self.resources.host.report(Report::GroupStopped(id, records));
     }
-}
-
-#[inline(never)]
-fn has_concurrent_requests(groups: &Scheduler) -> bool {
-    groups.active().map(Group::waiter_count).sum::<usize>() > 1
 }

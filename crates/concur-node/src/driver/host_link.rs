@@ -47,9 +47,9 @@ impl HostLink {
 
     /// Starts making the reported records durable, and waits for that if the disk is fast. `has_outgoing` is true if tasks on this thread
     /// have data to send.
-    pub(super) async fn flush_log(&mut self, has_outgoing: bool, has_clients: bool) -> Result<(), NodeError> {
+    pub(super) async fn flush_log(&mut self, has_outgoing: bool) -> Result<(), NodeError> {
         match self {
-            Self::Direct(host) => host.flush_log(has_outgoing, has_clients).await,
+            Self::Direct(host) => host.flush_log(has_outgoing).await,
             Self::Proxy(proxy) => proxy.flush().await,
         }
     }

@@ -72,8 +72,8 @@ impl Host {
     }
 
     /// Starts making the appended records durable, and releases the drivers that wait. `has_outgoing` is true if tasks on this thread have
-    /// data to send. With `has_clients`, the thread serves its connections during the wait.
-    pub(crate) async fn flush_log(&mut self, has_outgoing: bool, has_clients: bool) -> Result<(), NodeError> {
+    /// data to send.
+    pub(crate) async fn flush_log(&mut self, has_outgoing: bool) -> Result<(), NodeError> {
         if self.resources.log_writer.is_busy() && self.resources.log_writer.log.pending_bytes() >= BUFFERED_BYTES_MAX {
             let times = poll_fn(|cx| self.resources.log_writer.poll(cx)).await?;
             self.finish_log_sync(times);
@@ -85,11 +85,7 @@ impl Host {
                 waiters.into_iter().for_each(|waiter| self.release(waiter));
             } else {
                 self.start_log_sync()?;
-                if !self.log_state.is_slow && has_clients && self.resources.log_writer.is_busy() {
-                    if let Ok(times) = tokio::time::timeout(SYNC_WAIT_MAX, poll_fn(|cx| self.resources.log_writer.poll(cx))).await {
-                        self.finish_log_sync(times?);
-                    }
-                } else if !self.log_state.is_slow {
+                if !self.log_state.is_slow {
                     if has_outgoing {
                         // Let messages and replies be sent while the disk is busy.
                         tokio::task::yield_now().await;
