@@ -159,7 +159,6 @@ def render_zookeeper(page: Page, report: Json) -> Iterator[str]:
     cases = {label: zookeeper_results(page, runs) for label, runs in report["throughput"].items()}
     for quantity in RATE, CPU, P99:
         yield page.compare(quantity, [load_metric(runs, quantity, f"{label[:3]}s", label) for label, runs in cases.items()])
-    yield from note_load_failures(cases)
     results = zookeeper_results(page, report["memory"])
     yield page.compare(f"{results[CONCUR]['nodes']:,} nodes", tree_memory(results, "memory: large trees"))
 
