@@ -64,8 +64,10 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) ->
     })?;
     // The command would silently act on the primary namespace, or on all.
     let (command, flags) = (find_command(&root, &arguments).1, std::iter::successors(Some(&matches), |it| Some(it.subcommand()?.1)).last());
-    let namespace_source =
-        find_variable(command, "CONCUR_NAMESPACE").zip(flags).map(|(flag, flags)| flags.value_source(flag.get_id().as_str()));
+    let namespace_source = find_variable(command, "CONCUR_NAMESPACE")
+        .or(find_variable(command, "CONCUR_LEASE_NAMESPACE"))
+        .zip(flags)
+        .map(|(flag, flags)| flags.value_source(flag.get_id().as_str()));
     if matches!(namespace_source, Some(None | Some(ValueSource::DefaultValue)))
         && find_variable(command, KEYSPACE_VARIABLE).is_none()
         && std::env::var_os(KEYSPACE_VARIABLE).is_some_and(|name| !name.is_empty())
@@ -96,7 +98,9 @@ fn keyspace_refusal(root: &Command, arguments: &[OsString], reason: &str) -> cla
         ["keyspace", ..] => "the keyspace's name is its first argument",
         ["namespace", ..] => "use `concur keyspace set`, `show` or `remove`",
         ["backup" | "snapshot", ..] => "use `concur backup save --keyspace` and `concur namespace restore --keyspace`",
-        _ if find_variable(command, "CONCUR_NAMESPACE").is_some() => "pass one shard as --namespace, which `concur keyspace show` lists",
+        _ if command.get_arguments().any(|flag| flag.get_long() == Some("namespace")) => {
+            "pass one shard as --namespace, which `concur keyspace show` lists"
+        }
         _ => "see `concur help keyspace`",
     };
     clap::Error::raw(ErrorKind::UnknownArgument, format!("{reason}: {remedy}\n"))

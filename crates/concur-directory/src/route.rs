@@ -29,6 +29,8 @@ pub struct NewRoute {
     pub regions: RegionRule,
     /// The settings of each shard.
     pub settings: NamespaceSettings,
+    /// A restored shard of a custom state machine, which cannot store its route. With it, that route is listed, and no shard is created.
+    pub restored_shard: Option<String>,
 }
 
 /// The directory's entry of a route. It refers to its shards by name, because a recovery or a restore changes their ids.
@@ -64,7 +66,15 @@ impl NewRoute {
     /// A route whose shards run Raft, with three replicas in any regions.
     pub fn new(prefix: impl Into<Bytes>, shard_count: u32) -> Self {
         let (placement, regions, settings) = Default::default();
-        Self { prefix: prefix.into(), shard_count, strategy: FIRST_STRATEGIES[0].into(), placement, regions, settings }
+        Self {
+            prefix: prefix.into(),
+            shard_count,
+            strategy: FIRST_STRATEGIES[0].into(),
+            placement,
+            regions,
+            settings,
+            restored_shard: None,
+        }
     }
 }
 
@@ -95,5 +105,5 @@ impl<'a> ShardName<'a> {
     }
 }
 
-wire_struct!(NewRoute { prefix, shard_count, strategy, placement, regions, settings });
+wire_struct!(NewRoute { prefix, shard_count, strategy, placement, regions, settings, restored_shard });
 wire_struct!(Route { id, prefix, shard_count, has_stores, is_removing });

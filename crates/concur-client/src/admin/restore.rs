@@ -122,7 +122,7 @@ impl Admin {
                 Err(error) => drop(report.failed.insert(plan.name.into(), error)),
             }
         }
-        if let Err(error) = admin.await_routes(&mut report).await {
+        if let Err(error) = admin.list_custom_routes(backups, options, &mut report).await.and(admin.await_routes(&mut report).await) {
             report.warn(&admin, &format!("the shards are restored, but their routes are not confirmed: {error}"));
         }
         Ok(report)
@@ -256,6 +256,9 @@ impl Admin {
 
 impl RestoreReport {
     fn warn(&mut self, admin: &Admin, warning: &str) {
+        if self.warnings.iter().any(|earlier| earlier == warning) {
+            return;
+        }
         admin.connector.warn(&warning.replace(char::is_control, " "));
         self.warnings.push(warning.into());
     }

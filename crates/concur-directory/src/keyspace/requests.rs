@@ -3,7 +3,7 @@
 use crate::DirectoryError::{self, AlreadyExists, Conflict, Impossible, Invalid, NotFound, NotReady};
 use crate::admin::check_name;
 use crate::planner::choose_shard_voters;
-use crate::route::{KEYSPACES_MAX, PREFIX_BYTES_MAX, ROUTES_MAX, SCOPE_PREFIX, SHARDS_PER_ROUTE_MAX};
+use crate::route::{KEYSPACES_MAX, PREFIX_BYTES_MAX, ROUTES_MAX, SCOPE_PREFIX, SHARDS_PER_ROUTE_MAX, ShardName};
 use crate::{
     AdminRequest, Command, Directory, Environment, GroupReport, KeyspaceChange, KeyspaceStep, NAMESPACES_MAX, NamespaceSettings,
     NamespaceSpec, NamespaceUpdate, NewRoute, Placement, RegionRule, Route,
@@ -30,6 +30,12 @@ impl Directory {
                 Err(Impossible(format!("the cluster has reached its limit of {KEYSPACES_MAX} keyspaces")))
             }
             KeyspaceChange::Create => Ok(Some(KeyspaceStep::Create)),
+            KeyspaceChange::AddRoute(NewRoute { restored_shard: Some(_), .. }) if environment.has_stores => {
+                Err(Invalid("a restored store lists its route by itself".into()))
+            }
+            KeyspaceChange::AddRoute(NewRoute { restored_shard: Some(shard), prefix, shard_count, .. }) => {
+                self.prepare_restored_route(name, &shard, prefix, shard_count)
+            }
             KeyspaceChange::AddRoute(new) => match self.routes(name)?.iter().find(|route| route.overlaps(&new.prefix)) {
                 Some(route) => self.check_repeated_route(name, route, &new).map(|()| None),
                 None => self.prepare_route(name, new, seed, environment),
@@ -110,7 +116,7 @@ impl Directory {
     }
 
     fn prepare_route(&self, name: &str, new: NewRoute, seed: u64, environment: &Environment) -> Prepared {
-        let NewRoute { prefix, shard_count, strategy, placement, regions, settings } = new;
+        let NewRoute { prefix, shard_count, strategy, placement, regions, settings, .. } = new;
         if !(1..=SHARDS_PER_ROUTE_MAX).contains(&shard_count) {
             return Err(Invalid(format!("a route must have 1 to {SHARDS_PER_ROUTE_MAX} shards")));
         }
@@ -137,6 +143,19 @@ impl Directory {
             shards.push(GroupReport { id, name, is_per_key: false, configuration });
         }
         Ok(Some(KeyspaceStep::AddRoute { route, shards, spec, initial_commands: environment.initial_commands.clone() }))
+    }
+
+    fn prepare_restored_route(&self, name: &str, shard: &str, prefix: Bytes, shard_count: u32) -> Prepared {
+        let (id, _) = self.require_namespace(shard)?;
+        let is_within_limits = shard_count <= SHARDS_PER_ROUTE_MAX && prefix.len() <= PREFIX_BYTES_MAX && !prefix.contains(&b'{');
+        let parsed = ShardName::parse(shard).filter(|parsed| is_within_limits && parsed.keyspace == name && parsed.index < shard_count);
+        let parsed = parsed.ok_or_else(|| Invalid(format!("`{shard}` cannot be a shard of this route of `{name}`")))?;
+        let route = Route { id: parsed.route_id, prefix, shard_count, has_stores: false, is_removing: false };
+        match self.keyspaces.get(name).into_iter().flatten().find(|other| other.id == route.id || other.overlaps(&route.prefix)) {
+            None => Ok(Some(KeyspaceStep::Adopt { id, route })),
+            Some(other) if *other == route => Ok(None),
+            Some(other) => Err(AlreadyExists(format!("the saved route conflicts with the route `{}` of `{name}`", show(&other.prefix)))),
+        }
     }
 
     fn prepare_shard_updates(&self, name: &str, route_id: Option<u32>, update: &NamespaceUpdate, environment: &Environment) -> Prepared {

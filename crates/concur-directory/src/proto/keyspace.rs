@@ -8,11 +8,21 @@ use concur_peers::FIRST_STRATEGIES;
 
 /// The message that adds a route, without the keyspace; `None` if no message means the same.
 pub fn route_to_proto(route: &NewRoute) -> Option<pb::AddRouteRequest> {
-    let NewRoute { prefix, shard_count: shards, strategy, placement, regions, settings } = route.clone();
+    let NewRoute { prefix, shard_count: shards, strategy, placement, regions, settings, restored_shard } = route.clone();
     let ((replicas, survive), (jurisdiction, regions)) = (placement_to_proto(&placement), rule_to_proto(regions));
     let settings = settings_to_proto(settings);
-    let message =
-        pb::AddRouteRequest { prefix, shards, strategy, replicas, survive, jurisdiction, regions, settings, ..Default::default() };
+    let message = pb::AddRouteRequest {
+        prefix,
+        shards,
+        strategy,
+        replicas,
+        survive,
+        jurisdiction,
+        regions,
+        settings,
+        restored_shard,
+        ..Default::default()
+    };
     (NewRoute::try_from(message.clone()).as_ref() == Ok(route)).then_some(message)
 }
 
@@ -27,6 +37,7 @@ impl TryFrom<pb::AddRouteRequest> for NewRoute {
             placement: placement_from_proto(message.replicas, message.survive, false)?.unwrap_or_default(),
             regions: rule_from_proto(message.jurisdiction, message.regions)?,
             settings: settings_from_proto(message.settings)?,
+            restored_shard: message.restored_shard,
         })
     }
 }

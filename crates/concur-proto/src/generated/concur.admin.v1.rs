@@ -2034,6 +2034,9 @@ pub struct AddRouteRequest {
     pub dry_run: bool,
     #[prost(bool, tag = "11")]
     pub include_cluster: bool,
+    /// Lists the saved route of this restored shard, and creates no shards. Only custom state machines need it: a store lists its own.
+    #[prost(string, optional, tag = "12")]
+    pub restored_shard: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateKeyspaceRequest {

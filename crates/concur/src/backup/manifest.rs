@@ -94,9 +94,9 @@ pub struct ManifestEntry {
     /// The cut of that scope. Among snapshots of one cut, every transaction is whole or absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cut: Option<String>,
-    /// The prefix of its route, if it is a keyspace's shard.
+    /// The prefix of its route and the number of shards there, if it is a keyspace's shard.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub route_prefix: Option<Vec<u8>>,
+    pub route: Option<(Vec<u8>, u32)>,
     allowed_regions: Option<Vec<String>>,
     placement: Option<PlacementEntry>,
     settings: NamespaceSettings,
@@ -270,7 +270,9 @@ impl ManifestEntry {
             disks: BTreeSet::new(),
             txn_scope: namespace.txn_scope.clone(),
             cut: None,
-            route_prefix: routes.find(|route| route.shards.contains(&namespace.name)).map(|route| route.prefix.to_vec()),
+            route: routes
+                .find(|route| route.shards.contains(&namespace.name))
+                .map(|route| (route.prefix.to_vec(), route.shards.len() as u32)),
             cluster: format!("{:016x}", summary.cluster),
             allowed_regions: configuration.allowed_regions,
             placement: cluster.has_directory.then_some(placement),

@@ -61,8 +61,9 @@ impl RestorePlan<'_> {
     pub(super) fn warnings(&self, restored: &NamespaceView, has_own_root: bool) -> Vec<String> {
         let (name, saved_name, mut warnings) = (self.name, &self.entry.name, Vec::new());
         if has_own_root && !self.is_rollback && !restored.is_primary {
+            let (flag, name) = concur_directory::keyspace_of_shard(name).map_or(("-n", name), |keyspace| ("--keyspace", keyspace));
             warnings.push(format!(
-                "`root` of {name} was saved with a password, perhaps an old one of the operator; see `concur user passwd root -n {name}`"
+                "`root` of {name} was saved with a password, perhaps an old one of the operator; see `concur user passwd root {flag} {name}`"
             ));
         }
         let stays = |node: &&String| [&restored.voters, &restored.learners, &restored.target].iter().any(|nodes| nodes.contains(node));

@@ -1,11 +1,11 @@
-//! The routes of restored shards. Each shard stores its route, and registers it with the directory when it starts.
+//! The routes of restored shards. A store registers its own with the directory when it starts; a custom state machine's is in the manifest.
 
-use super::RestoreReport;
+use super::{RestoreOptions, RestoreReport};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::admin::shard_messages::missing_shards;
-use crate::directory::{ClusterView, DirectoryRequest};
-use concur::offline::MergedBackup;
+use crate::directory::{ClusterView, DirectoryRequest, KeyspaceChange, NewRoute};
+use concur::offline::{MergedBackup, SavedBackup};
 use concur_directory::{Progress, keyspace_of_shard};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) fn check_routes(merged: &MergedBackup<'_>, view: &ClusterView) -> Result {
     for (_, entry) in merged.snapshots() {
         let keyspace = keyspace_of_shard(&entry.name).and_then(|name| view.keyspace(name));
-        let Some((keyspace, prefix)) = keyspace.zip(entry.route_prefix.as_ref()) else { continue };
+        let Some((keyspace, (prefix, _))) = keyspace.zip(entry.route.as_ref()) else { continue };
         let mut overlapping = keyspace.routes.iter().filter(|route| route.prefix.starts_with(prefix) || prefix.starts_with(&route.prefix));
         if let Some(route) = overlapping.find(|route| route.is_removing || !route.shards.contains(&entry.name)) {
             let (name, prefix) = (&keyspace.name, route.prefix.escape_ascii());
@@ -30,6 +30,29 @@ pub(super) fn check_routes(merged: &MergedBackup<'_>, view: &ClusterView) -> Res
 }
 
 impl Admin {
+    /// Lists the routes of custom state machines, also for shards that an earlier or an offline restore has brought back.
+    pub(super) async fn list_custom_routes(&self, backups: &[SavedBackup], options: &RestoreOptions, report: &mut RestoreReport) -> Result {
+        let entries = backups.iter().flat_map(|backup| &backup.manifest.namespaces).filter(|entry| entry.route.is_some());
+        let entries = Vec::from_iter(entries.filter(|entry| options.namespace.as_ref().is_none_or(|name| *name == entry.name)));
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let mut view = self.send(DirectoryRequest::list()).await?;
+        for entry in entries {
+            let keyspace = keyspace_of_shard(&entry.name).filter(|name| options.keyspace.as_ref().is_none_or(|only| only == name));
+            let Some((keyspace, (prefix, shard_count))) = keyspace.zip(entry.route.clone()) else { continue };
+            if view.serving_namespaces().any(|it| it.name == entry.name && it.keyspace.is_none() && !it.kind.is_empty()) {
+                let mut route = NewRoute::new(prefix, shard_count);
+                route.restored_shard = Some(entry.name.clone());
+                match self.send(DirectoryRequest::change_keyspace(keyspace, KeyspaceChange::AddRoute(route))).await {
+                    Ok(next_view) => view = next_view,
+                    Err(error) => drop(report.failed.insert(entry.name.clone(), error.with_context("its route is not listed"))),
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until the restored shards serve their routes, and warns of those that the routes still lack.
     pub(super) async fn await_routes(&self, report: &mut RestoreReport) -> Result {
         let shards = Vec::from_iter(report.restored.iter().map(|it| it.name.clone()).filter(|name| keyspace_of_shard(name).is_some()));
