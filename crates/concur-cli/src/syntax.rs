@@ -56,6 +56,10 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) ->
         {
             return keyspace_refusal(&root, &arguments, "this command does not take --keyspace");
         }
+        if error.kind() == ErrorKind::ArgumentConflict && std::env::var_os(KEYSPACE_VARIABLE).is_some() {
+            let tip = format!("{KEYSPACE_VARIABLE} is set, and counts as --keyspace");
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        }
         if may_want_listing {
             let tip = "`concur lock list [NAME]` lists the holders and waiters of locks and elections";
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
@@ -70,7 +74,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) ->
         .map(|(flag, flags)| flags.value_source(flag.get_id().as_str()));
     if matches!(namespace_source, Some(None | Some(ValueSource::DefaultValue)))
         && find_variable(command, KEYSPACE_VARIABLE).is_none()
-        && std::env::var_os(KEYSPACE_VARIABLE).is_some_and(|name| !name.is_empty())
+        && std::env::var_os(KEYSPACE_VARIABLE).is_some()
     {
         return Err(keyspace_refusal(&root, &arguments, &format!("{KEYSPACE_VARIABLE} is set, but this command does not take a keyspace")));
     }

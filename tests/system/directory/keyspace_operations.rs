@@ -39,11 +39,11 @@ async fn later_route_gets_the_users_on_which_all_shards_agree() {
     let eu = route_shards(&fleet.json(&format!("keyspace add-route k eu/ --shards 2 --replicas 1 {ROOT}"))["routes"][0]);
     fleet.run(&format!("user passwd root:tenant --keyspace k {ROOT}"));
     let as_tenant = |line: &str| fleet.command(&format!("{line} --keyspace k --user root:tenant"));
-    for line in ["user add ada:pw", "role add app", "user grant-role ada app", "role grant-permission app write e --prefix"] {
+    for line in ["user add ada:pw", "role add app", "user grant-role ada app", "role grant-permission app write eu/ --prefix"] {
         as_tenant(line).assert_success();
     }
     as_tenant("role grant-permission app read --prefix").arg("").assert_success();
-    as_tenant("role grant-permission app read us/ --prefix").assert_fails_with(3, &["no route"]);
+    as_tenant("role grant-permission app read a z").assert_fails_with(3, &["no route"]);
     as_tenant("user add ada:other").assert_fails_with(1, &["already exists"]);
     fleet.run(&format!("user add bob:old -n {} {ROOT}", eu[0]));
 
@@ -59,6 +59,10 @@ async fn later_route_gets_the_users_on_which_all_shards_agree() {
     as_tenant("user add bob:new").assert_success();
     as_tenant("user passwd ada:new").assert_success();
     assert_eq!(as_tenant("user list").json_output(), json!({"users": ["ada", "bob", "root"]}));
+
+    fleet.run(&format!("user remove bob -n {} {ROOT}", us[0]));
+    fleet.run(&format!("keyspace add-route k us/ --shards 1 --replicas 1 {ROOT}"));
+    as_tenant("user list").assert_fails_with(5, &["bob is missing from"]);
 }
 
 #[test]

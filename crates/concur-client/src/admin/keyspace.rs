@@ -10,7 +10,7 @@ use super::connection::{RequestKind, client};
 use super::erasure::{EraseOptions, Erasure};
 use super::error::{Error, Result};
 use super::handle::Admin;
-use super::shard_messages::{fold_shard_messages, unknown_keyspace};
+use super::shard_messages::{fold_shard_messages, unknown_keyspace, unrouted_shards};
 use crate::error::lacks_admin_service;
 use concur_core::internal::pluralise;
 use concur_kv::keyspace::{KeyspaceMap, Route};
@@ -81,7 +81,13 @@ impl KeyspaceAdmin {
             let options = EraseOptions { namespace: Some(range.shard.clone()), ..options.clone() };
             (range.shard, async move { Box::pin(self.admin.erase(range.key, range.range_end, &options)).await })
         }));
-        if calls.is_empty() { Err(self.no_route_error()) } else { Ok(run_all(calls).await) }
+        if calls.is_empty() {
+            return Err(self.no_route_error());
+        }
+        let results = run_all(calls).await;
+        let unreached = results.succeeded.values().next().and_then(|erasure| unrouted_shards(&erasure.view, Some(&self.name)));
+        unreached.iter().for_each(|warning| self.admin.connector.warn(warning));
+        Ok(results)
     }
 
     /// [Waits](Admin::wait_for_settings) until the shards' reachable members have applied their settings.

@@ -9,7 +9,7 @@ use super::directory_session::DirectorySession;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use super::member_list::ListedMember;
-use super::shard_messages::{fold_shard_messages, missing_shards};
+use super::shard_messages::{fold_shard_messages, missing_shards, unrouted_shards};
 use super::tenant::list_at;
 use crate::directory::{ClusterView, NodeView};
 use crate::scope::Scope;
@@ -159,6 +159,7 @@ impl ClusterStatus {
         let problems = self.health.namespaces.iter().flat_map(|it| it.problems.iter().map(|problem| (it.name.as_str(), problem)));
         let mut errors = fold_shard_messages(problems.filter(|(_, it)| it.is_error).map(|(name, it)| (name, it.message.clone())));
         errors.extend(self.directory.iter().flat_map(|view| view.keyspaces.iter().filter_map(|keyspace| missing_shards(view, keyspace))));
+        errors.extend(self.directory.as_ref().and_then(|view| unrouted_shards(view, None)));
         match self.primary().map(NamespaceStatus::health) {
             Some(NamespaceHealth::NoQuorum | NamespaceHealth::Lost) => {
                 Err(Error::new(ErrorKind::NoQuorum, "the primary namespace has no quorum"))

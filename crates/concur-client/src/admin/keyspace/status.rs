@@ -2,7 +2,7 @@
 
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::handle::Admin;
-use crate::admin::shard_messages::{fold_shard_messages, missing_shards, unknown_keyspace};
+use crate::admin::shard_messages::{fold_shard_messages, missing_shards, unknown_keyspace, unrouted_shards};
 use crate::directory::{ClusterView, KeyspaceView};
 use concur_proto::concur::admin::v1::{NamespaceHealth, Problem, ReplicaStatus, problem};
 use std::collections::BTreeMap;
@@ -61,10 +61,11 @@ impl KeyspaceStatus {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Unhealthy`] if a shard is missing, has an error, or has an unreachable voter.
+    /// [`ErrorKind::Unhealthy`] if a shard is missing or has no route, has an error, or has an unreachable voter.
     pub fn check(&self) -> Result {
         let mut errors = self.messages(true);
         errors.extend(missing_shards(&self.directory, &self.keyspace));
+        errors.extend(unrouted_shards(&self.directory, Some(&self.keyspace.name)));
         if errors.is_empty() { Ok(()) } else { Err(Error::new(ErrorKind::Unhealthy, errors.join("\n"))) }
     }
 

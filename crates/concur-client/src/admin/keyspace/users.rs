@@ -1,6 +1,6 @@
 //! The users and roles of a keyspace. Each shard has its own copy, which this module reads as a set of [`AuthEntry`]s.
 //!
-//! A permission names keys, so each route gets only its part of the range.
+//! A permission names keys, so only their route gets it. It is never clipped, because different permissions could then replace each other.
 
 use super::{KeyspaceAdmin, ShardResults, run_all};
 use crate::admin::connection::{RequestKind, client};
@@ -11,7 +11,7 @@ use crate::admin::shard_messages::join_namespaces;
 use crate::scope::Scope;
 use crate::{ClientError, Store};
 use bytes::Bytes;
-use concur_kv::keyspace::{KeyspaceMap, Route};
+use concur_kv::keyspace::KeyspaceMap;
 use concur_kv::{Access, AuthCommand, Command, KvError, Permission};
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{ExportUsersRequest, ExportUsersResponse, HashPasswordRequest, KeyPermission};
@@ -83,19 +83,23 @@ impl KeyspaceAdmin {
         result
     }
 
-    /// Applies a change to every shard, and a permission to the routes that it overlaps. Adding a user that only some shards have sets
+    /// Applies a change to every shard, and a permission to its route. Adding a user that only some shards have sets
     /// its password in all.
     ///
     /// # Errors
     ///
     /// As for [`ShardResults::check`]. Also fails if every shard already has the added entry or lacks the removed one, or if a
-    /// permission overlaps no route.
+    /// permission is neither within one route nor for all keys.
     pub async fn change_auth(&self, command: &AuthCommand) -> Result<AuthChange> {
-        let mut calls = Vec::new();
-        for route in self.map.routes() {
-            let Some(command) = clip_to_route(command.clone(), route) else { continue };
-            calls.extend(route.shards.iter().map(|shard| (shard.clone(), self.execute(shard, vec![command.clone()]))));
+        let range = confined_range(command);
+        if range.is_some_and(|(key, range_end)| !self.map.covers(key, range_end)) {
+            return Err(Error::invalid(
+                "no route has this whole range: a permission is for keys of one route, or for all keys ('' --prefix)",
+            ));
         }
+        let routes = self.map.routes().iter().filter(|route| range.is_none_or(|(key, _)| key.starts_with(&route.prefix)));
+        let calls =
+            routes.flat_map(|route| &route.shards).map(|shard| (shard.clone(), self.execute(shard, vec![command.clone()]))).collect();
         let results = run_all(calls).await;
         let unchanged = Vec::from_iter(results.succeeded.iter().filter(|(_, it)| it.is_some()).map(|(shard, _)| shard.clone()));
         let shard_count = results.succeeded.len();
@@ -111,7 +115,8 @@ impl KeyspaceAdmin {
     }
 
     /// Gives a new route the users, the roles and the permissions for all keys on which the other routes' shards agree, and enables
-    /// authentication if any of them has. It removes nothing, and keeps passwords that were set. The listener gets remaining differences.
+    /// authentication if any of them has. It removes nothing, keeps passwords that were set, and skips a route whose shards agree on
+    /// users of their own. The listener gets the remaining differences.
     ///
     /// # Errors
     ///
@@ -121,6 +126,12 @@ impl KeyspaceAdmin {
         let mut users = self.users().await?;
         users.shards.check()?;
         let (targets, sources): (Vec<_>, Vec<_>) = users.shards.succeeded.iter().partition(|(shard, _)| route.shards.contains(shard));
+        // A route that has users of its own may have revoked what the others still have. An interrupted copy leaves unequal shards.
+        let has_own_entry = |entry: &AuthEntry| matches!(entry, AuthEntry::Role(name) | AuthEntry::User { name, .. } if name != "root");
+        if targets.iter().all(|(_, entries)| *entries == targets[0].1 && entries.iter().any(has_own_entry)) {
+            users.differences().iter().for_each(|difference| self.admin.connector.warn(difference));
+            return Ok(());
+        }
         let mut wanted = BTreeSet::from_iter(sources.iter().flat_map(|(_, entries)| entries.iter()));
         if wanted.iter().any(|entry| entry.confined_key().is_some()) {
             let command = format!("concur role grant-permission --keyspace {}", self.name);
@@ -134,6 +145,8 @@ impl KeyspaceAdmin {
         let has_changes = !calls.is_empty();
         run_all(calls).await.check()?;
         if has_changes {
+            let names = Vec::from_iter(wanted.iter().filter_map(|entry| Some(entry.user_name()?.escape_debug().to_string())));
+            self.admin.connector.note(&format!("the route has received the roles and users of the others: [{}]", names.join(", ")));
             users = self.users().await?;
         }
         users.differences().iter().for_each(|difference| self.admin.connector.warn(difference));
@@ -357,15 +370,17 @@ fn is_all_keys(key: &[u8], range_end: &[u8]) -> bool {
     key == [0] && range_end == [0]
 }
 
-/// `None` for a permission outside the route. One for all keys names no key, and stays whole, so that later routes inherit it.
-fn clip_to_route(mut command: AuthCommand, route: &Route) -> Option<AuthCommand> {
-    if let AuthCommand::RoleGrantPermission { permission: Some(Permission { key, range_end, .. }), .. }
-    | AuthCommand::RoleRevokePermission { key, range_end, .. } = &mut command
-        && !is_all_keys(key, range_end)
-    {
-        (*key, *range_end) = route.clip(key, range_end)?;
+/// The range of a permission that belongs to one route.
+fn confined_range(command: &AuthCommand) -> Option<(&Bytes, &Bytes)> {
+    match command {
+        AuthCommand::RoleGrantPermission { permission: Some(Permission { key, range_end, .. }), .. }
+        | AuthCommand::RoleRevokePermission { key, range_end, .. }
+            if !is_all_keys(key, range_end) =>
+        {
+            Some((key, range_end))
+        }
+        _ => None,
     }
-    Some(command)
 }
 
 /// The error with which a store rejects the repetition of a command.
