@@ -79,7 +79,7 @@ impl<'s> RetryState<'s> {
     /// Sends one attempt to the current member.
     pub(crate) async fn send_attempt(&mut self, request: impl Fn() -> Request<Call>) -> Result<pb::CallResult, Status> {
         let (node, timeout) = self.begin_attempt();
-        let result = with_timeout(timeout, std::pin::pin!(node.call(request))).await?;
+        let result = with_timeout(timeout, std::pin::pin!(node.call(request, self.retry_count > 0))).await?;
         self.client.token_tracker.record_namespace_id(result.namespace_id);
         Ok(result)
     }

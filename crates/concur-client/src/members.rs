@@ -92,21 +92,19 @@ impl NodeChannel {
         }))
     }
 
-    /// Sends a command or a read: in the pipeline if it can, and otherwise as a unary call.
-    pub(crate) async fn call(&self, request: impl Fn() -> Request<Call>) -> Result<pb::CallResult, Status> {
-        // The first call after a failure is unary, so that a load balancer can choose another member for it.
-        let pending_call = self.is_within_scope().then(|| {
-            let (mut metadata, _, call) = request().into_parts();
-            self.headers.add_to(&mut metadata);
-            self.connection.pipeline.start(metadata, call, self.response_bytes_max)
-        });
-        if let Some(mut call) = pending_call.flatten()
-            && let Some(result) = call.outcome().await
-        {
-            return result;
+    /// Sends a command or a read. A retry is unary, so that a load balancer can choose another member for it.
+    pub(crate) async fn call(&self, request: impl Fn() -> Request<Call>, is_retry: bool) -> Result<pb::CallResult, Status> {
+        if !self.is_within_scope() {
+            self.confirm_scope().await?;
         }
         // Boxed, so that the future of every request stays small.
-        Box::pin(self.call_unary(request())).await
+        let unary = || Box::pin(self.call_unary(request()));
+        if is_retry {
+            return unary().await;
+        }
+        let (mut metadata, _, call) = request().into_parts();
+        self.headers.add_to(&mut metadata);
+        self.connection.pipeline.call(metadata, call, self.response_bytes_max, unary).await
     }
 
     async fn call_unary(&self, request: Request<Call>) -> Result<pb::CallResult, Status> {

@@ -4,7 +4,11 @@
 //! unary unless one is open and has room, so members and proxies that lack pipelines need no other handling.
 //!
 //! A *retired* stream gets no new calls, and ends with its last one.
+//!
+//! A member must receive commands in the order in which they were started. If a command takes another *path* (a stream, or unary calls)
+//! than unanswered earlier ones, it therefore waits for a *barrier*: an empty call on their path, which the member answers at once.
 
+use crate::scope::Scope;
 use bytes::Bytes;
 use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::pipeline_client::PipelineClient;
@@ -17,6 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::unconstrained;
 use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::metadata::MetadataMap;
@@ -26,6 +31,9 @@ use tonic::{Status, Streaming};
 /// The unary calls after which a stream is opened, and their number after a member has refused one.
 const CALLS_BEFORE_OPENING: u32 = 64;
 const CALLS_AFTER_REFUSAL: u32 = 4096;
+/// The commands that stay unary after one had to leave a stream. A mix of large and small commands then needs few barriers.
+const COMMANDS_BEFORE_RETURNING: u32 = 1024;
+/// The timeout for opening a stream, and for its barrier.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A stream is retired after a period of this length without a new call.
 const IDLE_PERIOD: Duration = Duration::from_secs(2);
@@ -36,6 +44,7 @@ const CALL_BYTES_MAX: usize = 16 << 10;
 /// Upper bounds of the encoding's overhead: for a call with its cancellation, and for an entry of its metadata.
 const CALL_OVERHEAD_BYTES: usize = 80;
 const ENTRY_OVERHEAD_BYTES: usize = 10;
+/// Half of a member's limit, so that it declines no command.
 const OPEN_CALLS_MAX: usize = 2048;
 /// All the requests of a stream. This bounds its queue, and is nginx's default limit for a request. Its successor is opened halfway.
 const STREAM_BYTES_MAX: usize = 1 << 20;
@@ -55,7 +64,20 @@ pub(crate) struct Pipeline {
     /// The runtime of the channel. A caller's own may stop running while other callers use the stream.
     runtime: Handle,
     state: Mutex<PipelineState>,
+    /// A fair lock, which is held across a wait only for the barrier before a unary command.
+    order: tokio::sync::Mutex<CommandOrder>,
+    /// Each call on a stream has a clone.
+    open_calls: Arc<()>,
 }
+
+#[derive(Debug, Default)]
+struct CommandOrder {
+    last_path: Weak<Path>,
+    unary_commands_left: u32,
+}
+
+/// A stream, or `None` for unary calls. Successive commands on one path share this value until they are answered.
+type Path = Option<Arc<CallStream>>;
 
 #[derive(Debug)]
 struct PipelineState {
@@ -78,6 +100,10 @@ struct StreamState {
     /// The metadata of the last call.
     metadata: MetadataMap,
     waiters: BTreeMap<u64, Waiter>,
+    /// The barriers that `held_requests` wait for.
+    barrier_count: usize,
+    held_requests: Vec<pb::PipelineRequest>,
+    has_ended: bool,
 }
 
 #[derive(Debug)]
@@ -88,7 +114,7 @@ struct Waiter {
 }
 
 /// A call on a stream. Dropping it cancels the call.
-pub(crate) struct PendingCall {
+struct PendingCall {
     stream: Arc<CallStream>,
     id: u64,
     outcome: oneshot::Receiver<Outcome>,
@@ -99,45 +125,87 @@ impl Pipeline {
         Arc::new(Self {
             channel,
             runtime: Handle::current(),
+            order: Default::default(),
+            open_calls: Arc::default(),
             state: Mutex::new(PipelineState { current: None, calls_until_opening: Some(CALLS_BEFORE_OPENING) }),
         })
     }
 
-    /// Sends a call, unless it must be unary.
-    pub(crate) fn start(self: &Arc<Self>, metadata: MetadataMap, call: Call, response_bytes_max: usize) -> Option<PendingCall> {
+    /// Sends a call on a stream if it can, and otherwise runs `unary`.
+    pub(crate) async fn call<F: Future<Output = Result<pb::CallResult, Status>>>(
+        self: &Arc<Self>,
+        metadata: MetadataMap,
+        call: Call,
+        response_bytes_max: usize,
+        unary: impl FnOnce() -> F,
+    ) -> Result<pb::CallResult, Status> {
         let (message_bytes, action) = match call {
             Call::Execute(request) => (request.namespace.len() + request.token.len() + request.command.len(), Action::Execute(request)),
             Call::Read(request) => (request.namespace.len() + request.token.len() + request.query.len(), Action::Read(request)),
         };
-        let metadata_bytes: usize =
-            metadata.as_ref().iter().map(|(name, value)| name.as_str().len() + value.len() + ENTRY_OVERHEAD_BYTES).sum();
-        if message_bytes + metadata_bytes > CALL_BYTES_MAX {
-            return None;
-        }
-        // The lock is held to the end, so no call joins a retired stream.
-        let mut pipeline = lock(&self.state);
-        let Some(stream) = pipeline.current.clone() else {
-            self.request_stream(&mut pipeline);
-            return None;
+        let bytes = message_bytes + metadata_bytes(&metadata);
+        // Yielding to the runtime before it has a place in the queue would let other commands overtake.
+        let mut order = if matches!(action, Action::Execute(_)) { Some(unconstrained(self.order.lock()).await) } else { None };
+        let (stream, _path) = match &mut order {
+            Some(order) => {
+                let path = self.choose_path(order, bytes).await;
+                (Path::clone(&path), Some(path))
+            }
+            None => (self.reserve(bytes), None),
         };
-        let mut state = lock(&stream.state);
-        if state.sent_bytes > STREAM_BYTES_MAX / 2 {
-            self.request_stream(&mut pipeline);
+        let pending_call = stream.and_then(|stream| stream.start(metadata, Some(action), response_bytes_max));
+        drop(order);
+        if let Some(mut call) = pending_call {
+            let _open_call = self.open_calls.clone();
+            if let Some(result) = call.outcome().await {
+                return result;
+            }
         }
-        let has_new_metadata = state.metadata.as_ref() != metadata.as_ref();
-        let sent_bytes = state.sent_bytes + CALL_OVERHEAD_BYTES + message_bytes + if has_new_metadata { metadata_bytes } else { 0 };
-        if sent_bytes > STREAM_BYTES_MAX || state.waiters.len() >= OPEN_CALLS_MAX {
+        unary().await
+    }
+
+    /// Chooses a command's path, on which it cannot overtake an earlier command.
+    async fn choose_path(self: &Arc<Self>, order: &mut CommandOrder, bytes: usize) -> Arc<Path> {
+        order.unary_commands_left = order.unary_commands_left.saturating_sub(1);
+        let stream = if order.unary_commands_left == 0 { self.reserve(bytes) } else { None };
+        let (previous, path) = match order.last_path.upgrade() {
+            Some(previous) if Option::as_ref(&previous).map(Arc::as_ptr) == stream.as_ref().map(Arc::as_ptr) => return previous,
+            previous => (previous, Arc::new(stream)),
+        };
+        if let Some(previous) = previous {
+            let barrier = Box::pin(pass_barrier(previous, self.channel.clone()));
+            if let Some(stream) = &*path {
+                // The stream holds the calls back. If their tasks queued for the lock instead, each would send a frame of its own.
+                lock(&stream.state).barrier_count += 1;
+                let path = path.clone();
+                self.runtime.spawn(async move {
+                    let _ = timeout(OPEN_TIMEOUT, barrier).await;
+                    path.iter().for_each(|stream| stream.release_requests());
+                });
+            } else {
+                barrier.await;
+                order.unary_commands_left = COMMANDS_BEFORE_RETURNING;
+            }
+        }
+        order.last_path = Arc::downgrade(&path);
+        path
+    }
+
+    /// The current stream, if it has room for a call of this size.
+    fn reserve(self: &Arc<Self>, bytes: usize) -> Path {
+        if bytes > CALL_BYTES_MAX || Arc::strong_count(&self.open_calls) > OPEN_CALLS_MAX {
             return None;
         }
-        let (id, (sender, outcome)) = (state.last_id + 1, oneshot::channel());
-        stream
-            .requests
-            .send(pb::PipelineRequest { id, metadata: has_new_metadata.then(|| (&metadata).into()), action: Some(action) })
-            .ok()?;
-        (state.last_id, state.sent_bytes, state.metadata) = (id, sent_bytes, metadata);
-        state.waiters.insert(id, Waiter { outcome: sender, fragments: Vec::new(), bytes_left: response_bytes_max });
-        drop(state);
-        Some(PendingCall { stream, id, outcome })
+        let mut state = lock(&self.state);
+        let sent_bytes = state.current.as_ref().map_or(usize::MAX, |stream| {
+            let mut stream = lock(&stream.state);
+            stream.sent_bytes = stream.sent_bytes.saturating_add(CALL_OVERHEAD_BYTES + bytes);
+            stream.sent_bytes
+        });
+        if sent_bytes > STREAM_BYTES_MAX / 2 {
+            self.request_stream(&mut state);
+        }
+        state.current.clone().filter(|_| sent_bytes <= STREAM_BYTES_MAX)
     }
 
     /// Retires the current stream after a failed call, so that a load balancer can choose another member.
@@ -161,22 +229,60 @@ impl Pipeline {
 }
 
 impl PendingCall {
-    pub(crate) async fn outcome(&mut self) -> Outcome {
+    async fn outcome(&mut self) -> Outcome {
         (&mut self.outcome).await.unwrap_or_else(|_| Some(Err(Status::unavailable("the pipeline has ended"))))
     }
 }
 
 impl Drop for PendingCall {
     fn drop(&mut self) {
-        if !self.outcome.is_terminated() && lock(&self.stream.state).waiters.remove(&self.id).is_some() {
-            self.stream.send_cancellation(self.id);
+        if !self.outcome.is_terminated() {
+            let mut state = lock(&self.stream.state);
+            if state.waiters.remove(&self.id).is_some() {
+                self.stream.send_cancellation(&mut state, self.id);
+            }
         }
     }
 }
 
 impl CallStream {
-    fn send_cancellation(&self, id: u64) {
-        let _ = self.requests.send(pb::PipelineRequest { id, metadata: None, action: Some(Action::Cancel(true)) });
+    /// Sends a call, unless the stream has ended.
+    fn start(self: Arc<Self>, metadata: MetadataMap, action: Option<Action>, response_bytes_max: usize) -> Option<PendingCall> {
+        let mut state = lock(&self.state);
+        if state.has_ended || self.requests.is_closed() {
+            return None;
+        }
+        let (id, (sender, outcome)) = (state.last_id + 1, oneshot::channel());
+        let new_metadata = (state.metadata.as_ref() != metadata.as_ref()).then(|| (&metadata).into());
+        if new_metadata.is_none() {
+            state.sent_bytes -= metadata_bytes(&metadata);
+        }
+        self.send(&mut state, pb::PipelineRequest { id, metadata: new_metadata, action });
+        (state.last_id, state.metadata) = (id, metadata);
+        state.waiters.insert(id, Waiter { outcome: sender, fragments: Vec::new(), bytes_left: response_bytes_max });
+        drop(state);
+        Some(PendingCall { stream: self, id, outcome })
+    }
+
+    fn send(&self, state: &mut StreamState, request: pb::PipelineRequest) {
+        if state.barrier_count > 0 {
+            state.held_requests.push(request);
+        } else {
+            // The reader fails the calls of a broken stream.
+            let _ = self.requests.send(request);
+        }
+    }
+
+    fn send_cancellation(&self, state: &mut StreamState, id: u64) {
+        self.send(state, pb::PipelineRequest { id, metadata: None, action: Some(Action::Cancel(true)) });
+    }
+
+    fn release_requests(&self) {
+        let mut state = lock(&self.state);
+        state.barrier_count -= 1;
+        for request in std::mem::take(&mut state.held_requests) {
+            self.send(&mut state, request);
+        }
     }
 
     fn handle_reply(&self, id: u64, event: Event) {
@@ -184,7 +290,7 @@ impl CallStream {
         let Some(mut waiter) = state.waiters.remove(&id) else { return };
         let outcome = match event {
             Event::Fragment(payload) | Event::Result(pb::CallResult { payload, .. }) if payload.len() > waiter.bytes_left => {
-                self.send_cancellation(id);
+                self.send_cancellation(&mut state, id);
                 Some(Err(Status::out_of_range("the response is too large: it exceeds `answer_bytes_max`")))
             }
             Event::Fragment(fragment) => {
@@ -213,6 +319,19 @@ impl CallStream {
         };
         let _ = waiter.outcome.send(outcome);
     }
+}
+
+/// Returns once the member has received the earlier calls on a path, or the path has failed.
+async fn pass_barrier(path: Arc<Path>, channel: Channel) {
+    match Path::clone(&path).map(|stream| stream.start(MetadataMap::new(), None, 0)) {
+        Some(Some(mut call)) => drop(call.outcome().await),
+        Some(None) => {}
+        None => drop(Scope::Cluster.probe(&channel, "").await),
+    }
+}
+
+fn metadata_bytes(metadata: &MetadataMap) -> usize {
+    metadata.as_ref().iter().map(|(name, value)| name.as_str().len() + value.len() + ENTRY_OVERHEAD_BYTES).sum()
 }
 
 /// Opens a stream, makes it the current one, and delivers its replies.
@@ -284,8 +403,10 @@ impl Drop for StreamReader {
             lock(&pipeline.state).calls_until_opening = Some(CALLS_AFTER_REFUSAL);
         }
         self.retire();
-        let waiters = self.stream.upgrade().map(|stream| std::mem::take(&mut lock(&stream.state).waiters));
-        for waiter in waiters.unwrap_or_default().into_values() {
+        let Some(stream) = self.stream.upgrade() else { return };
+        let mut state = lock(&stream.state);
+        state.has_ended = true;
+        for waiter in std::mem::take(&mut state.waiters).into_values() {
             let _ = waiter.outcome.send(Some(Err(self.error.clone())));
         }
     }

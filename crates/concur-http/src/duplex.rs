@@ -25,9 +25,10 @@ const MESSAGE_BYTES_MAX: usize = 32 << 10;
 const PREFIX_BYTES: usize = 5;
 /// The output that may wait for the socket. A new reply waits behind it.
 const UNSENT_BYTES_MAX: usize = 128 << 10;
-/// The duplex streams of one connection. They stay open, so they may also take only a small share of its streams.
+/// The duplex streams of one connection.
 const STREAMS_MAX: usize = 16;
-const STREAM_SHARE_DIVISOR: usize = 32;
+/// A client does not know the limit of calls, and keeps below this one. A connection with a lower limit accepts no duplex streams.
+const CALL_LIMIT_MIN: usize = 4096;
 /// Reading such a stream takes almost no time, so its slices are limited by size. A backlog then stays in the socket, where it is measured.
 const SLICE_BYTES_MAX: usize = 32 << 10;
 
@@ -44,7 +45,7 @@ impl DuplexLimits {
     /// Lets the current connection accept duplex streams.
     pub(crate) fn install(limits: &ServeLimits) -> Arc<Self> {
         let calls_max = (limits.streams_max as usize).min(Semaphore::MAX_PERMITS);
-        let streams_max = STREAMS_MAX.min(calls_max / STREAM_SHARE_DIVISOR);
+        let streams_max = if calls_max < CALL_LIMIT_MIN { 0 } else { STREAMS_MAX };
         let [streams, calls] = [streams_max, calls_max].map(|count| Arc::new(Semaphore::new(count)));
         let limits = Arc::new(Self { streams_max, streams, calls, is_stopping: watch::Sender::new(false) });
         if let Some(connection) = ClientConnection::current() {

@@ -13,6 +13,7 @@ use concur_proto::concur::v1::pipeline_reply::Event;
 use concur_proto::concur::v1::pipeline_request::Action;
 use concur_proto::etcdserverpb::{AuthRoleDeleteRequest, auth_client::AuthClient};
 use concur_testkit::TIMEOUT;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -167,6 +168,26 @@ async fn stream_does_not_depend_on_the_runtime_of_a_caller() {
     let result = store.get("a", Level::Strong).await;
     idle_runtime.shutdown_background();
     result.unwrap();
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn commands_keep_their_order_between_streams_and_unary_calls() {
+    let cluster = start_member().await;
+    let (proxy, store) = Proxy::default().start(&cluster, Options { retries_max: 0, ..Options::default() }).await;
+    let (mut revision, mut puts) = (store.put("a", "").await.unwrap().value.revision, VecDeque::new());
+    for index in 0..632 {
+        if index < 600 {
+            // This runtime starts its tasks in order.
+            let (store, value) = (store.clone(), vec![0; if index == 550 { 17_000 } else { 3000 }]);
+            puts.push_back(tokio::spawn(async move { store.put("a", value).await.unwrap() }));
+        }
+        if index >= 32 {
+            let next = puts.pop_front().unwrap().await.unwrap().value.revision;
+            assert!(std::mem::replace(&mut revision, next) < next, "put {} overtook another", index - 32);
+        }
+    }
+    assert!(proxy.pipelines.load(SeqCst) >= 2);
     cluster.stop().await.unwrap();
 }
 

@@ -172,11 +172,13 @@ pub struct PipelineRequest {
     /// If present, the metadata of this call and the later ones, in addition to the stream's own. At most 16 entries.
     #[prost(message, optional, tag = "2")]
     pub metadata: ::core::option::Option<CallMetadata>,
+    /// Calls start in their order. One without an action is declined at once, which shows that the earlier ones have arrived.
     #[prost(oneof = "pipeline_request::Action", tags = "3, 4, 5")]
     pub action: ::core::option::Option<pipeline_request::Action>,
 }
 /// Nested message and enum types in `PipelineRequest`.
 pub mod pipeline_request {
+    /// Calls start in their order. One without an action is declined at once, which shows that the earlier ones have arrived.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Action {
         #[prost(message, tag = "3")]
