@@ -3,6 +3,8 @@
 //! Each page reports how many keys remain. A *cursor* holds that count for the previous page, so only the keys between the two pages are
 //! visited. A count at a past revision never changes, and writes adjust the counts of the current state. Counts are exact with or without
 //! a cursor, so replicas may have different cursors.
+//!
+//! A page costs the same among a million keys as among 100,000. Creating or deleting a key costs two comparisons per cursor.
 
 use crate::Revision;
 use crate::index::Index;

@@ -21,7 +21,8 @@ use std::sync::Arc;
 
 /// The number of bytes evicted per probe of the stored state.
 const EVICTION_BYTES: usize = 128 << 10;
-/// A probe reads a whole record, so it evicts this many large ones, up to an eighth of the cache. That saves 6% of a 100 kB put's CPU time.
+/// A probe reads a whole record, so it evicts this many large ones, up to an eighth of the cache. Probing every other record takes
+/// about 5% of a 100 kB put's CPU time.
 const EVICTION_RECORDS: usize = 32;
 
 /// The records of all versions.
