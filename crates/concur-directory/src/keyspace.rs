@@ -43,6 +43,25 @@ impl Directory {
             .then(|| Command::Keyspace(name.keyspace.into(), KeyspaceStep::Adopt { id, route }))
     }
 
+    /// Checks that no restored or rediscovered shard has yet to report a route of this keyspace.
+    ///
+    /// # Errors
+    ///
+    /// [`DirectoryError::NotReady`], which names such a shard.
+    pub fn check_routes_known(&self, keyspace: &str) -> Result<(), DirectoryError> {
+        let is_awaited = |(id, namespace): &(GroupId, &Namespace)| {
+            crate::keyspace_of_shard(&namespace.name) == Some(keyspace)
+                && namespace.first_configuration.as_ref().is_none_or(|first| first.history.0 > 0)
+                && self.route_of(&namespace.name).is_none()
+                && self.scope_order(*id).is_none()
+        };
+        self.live_namespaces().find(is_awaited).map_or(Ok(()), |(_, Namespace { name, .. })| {
+            Err(DirectoryError::NotReady(format!(
+                "the restored shard `{name}` has not reported its route yet; start its members, or remove it"
+            )))
+        })
+    }
+
     pub(crate) fn keyspace_of<'a>(&self, namespace: &'a str) -> Option<&'a str> {
         self.route_of(namespace).and(crate::keyspace_of_shard(namespace))
     }

@@ -26,6 +26,15 @@ impl Namespaces {
             }
             copy => copy.unwrap_or_default(),
         };
+        directory.check_routes_known(keyspace).map_err(|error| Status::unavailable(error.to_string()))?;
+        let is_unlisted_shard = |group: &GroupEntry| {
+            keyspace_of_shard(&group.name) == Some(keyspace)
+                && !directory.namespaces.contains_key(&group.id)
+                && !directory.removed_ids.contains(&group.id)
+        };
+        if self.groups.all().iter().any(|group| is_unlisted_shard(group)) {
+            return Err(Status::unavailable(format!("the restored keyspace `{keyspace}` waits for the directory; start every node")));
+        }
         let shards = directory.live_namespaces().filter(|(_, namespace)| keyspace_of_shard(&namespace.name) == Some(keyspace));
         let mut locations = BTreeMap::from_iter(shards.filter_map(|(id, shard)| Some((&shard.name, location_of(&directory, id, shard)?))));
         let mut locate = |namespace: String| locations.remove(&namespace).unwrap_or(LocateResponse { namespace, ..Default::default() });

@@ -1,6 +1,7 @@
 //! The shards of a keyspace, as clients without routing see them.
 
-use super::Fleet;
+use super::{Fleet, names};
+use concur_client::kv::keyspace::{KeyspaceMap, Route, ShardRange};
 use concur_testkit::{CommandExt, http};
 use serde_json::{Value, json};
 
@@ -34,6 +35,21 @@ fn start_with_route() -> (Fleet, String) {
     let shard = locate_shard(&fleet).unwrap();
     fleet.retry(&format!("put eu/ada saved -n {shard}"));
     (fleet, shard)
+}
+
+#[test]
+fn routing_matches_the_vectors_of_the_other_languages() {
+    let vectors: Value = serde_json::from_str(include_str!("../../sdk/routing.json")).unwrap();
+    let bytes = |text: &str| Vec::from_iter(text.chars().map(|character| character as u8));
+    let routes = vectors["routes"].as_object().unwrap().iter().map(|(prefix, shards)| Route::new(bytes(prefix), names(shards)));
+    let map = KeyspaceMap::new(routes.collect()).unwrap();
+    for case in vectors["cases"].as_array().unwrap() {
+        let rows = Vec::from_iter(case.as_array().unwrap().iter().map(names));
+        let expected = rows[1..].iter().flat_map(|row| {
+            row[0].split(' ').map(|shard| ShardRange { shard: shard.into(), key: bytes(&row[1]).into(), range_end: bytes(&row[2]).into() })
+        });
+        assert_eq!(map.split(&bytes(&rows[0][0]), &bytes(&rows[0][1])), Vec::from_iter(expected), "{case}");
+    }
 }
 
 #[test]

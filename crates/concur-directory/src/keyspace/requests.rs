@@ -130,6 +130,7 @@ impl Directory {
         if self.is_paused() {
             return Err(NotReady("the recovered directory is paused; run `concur namespace recover @directory --resume` first".into()));
         }
+        self.check_routes_known(name)?;
         check_shared_spec(placement == Placement::Pinned, &settings, environment)?;
         let spec = NamespaceSpec { placement, regions, observers: None, settings };
         self.check_spec(GroupId(0), &spec)?;
@@ -174,6 +175,9 @@ impl Directory {
 
     fn prepare_route_removal(&self, name: &str, prefix: Option<Bytes>, force: bool, environment: &Environment) -> Prepared {
         let route_id = self.find_route(name, prefix)?;
+        if route_id.is_none() && !force {
+            self.check_routes_known(name)?;
+        }
         let mut holders = self.shards_of(name, route_id).flat_map(|(_, shard)| shard.holders.keys());
         if let Some(node) = holders.find(|node| !force && environment.availability.unreachable.contains(*node)) {
             return Err(NotReady(format!(

@@ -115,6 +115,10 @@ fn routes_survive_a_snapshot_and_return_with_their_shards() {
         assert_ne!(Goal::KeyspaceReady("players").progress(&new.view()), Progress::Done);
         let (id, configuration) = (id_of(&old, &name), old.namespace(&name).configuration.clone());
         new.directory.execute(Command::Report(GroupReport { id, name: name.clone(), is_per_key: false, configuration })).unwrap();
+        change(&mut new, KeyspaceChange::Create).unwrap();
+        if name.ends_with(".000") {
+            assert!(matches!(change(&mut new, KeyspaceChange::AddRoute(NewRoute::new("eu/", 2))), Err(DirectoryError::NotReady(_))));
+        }
         new.directory.execute(new.directory.shard_adoption(id, &"eu/".into(), 2).unwrap()).unwrap();
         assert_eq!(new.directory.shard_adoption(id, &"eu/".into(), 2), None);
         confirm(&mut new, &name);

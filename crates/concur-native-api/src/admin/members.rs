@@ -40,7 +40,11 @@ impl NativeFrontend {
                 members.sort_by_key(|member| !member.is_voter);
                 pb::LocateResponse { namespace: group.name.clone(), namespace_id: group.id.0, members }
             }
-            None => namespaces.locate(directory.as_deref(), name).ok_or_else(|| unknown_namespace(name))?,
+            None => namespaces.locate(directory.as_deref(), name).ok_or_else(|| {
+                // Clients learn of a route before its shards have started.
+                let is_starting = directory.is_some_and(|directory| directory.route_of(name).and(directory.namespace(name)).is_some());
+                if is_starting { Status::unavailable(format!("the shard `{name}` is starting; retry")) } else { unknown_namespace(name) }
+            })?,
         };
         let mut response = namespace_response(GroupId(location.namespace_id), location);
         if is_direct {
