@@ -14,7 +14,7 @@ use hyper::body::Body;
 use prost::Message;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
@@ -31,6 +31,8 @@ const STREAMS_MAX: usize = 16;
 const CALL_LIMIT_MIN: usize = 4096;
 /// Reading such a stream takes almost no time, so its slices are limited by size. A backlog then stays in the socket, where it is measured.
 const SLICE_BYTES_MAX: usize = 32 << 10;
+/// Bounds the time of a slice, because one frame may have thousands of requests.
+const SLICE_REQUESTS_MAX: usize = 128;
 
 /// What the duplex streams of one connection share.
 #[derive(Debug)]
@@ -39,6 +41,9 @@ pub(crate) struct DuplexLimits {
     streams: Arc<Semaphore>,
     calls: Arc<Semaphore>,
     is_stopping: watch::Sender<bool>,
+    slice_request_count: AtomicUsize,
+    /// Whether a request that was read waits for the next slice.
+    has_backlog: AtomicBool,
 }
 
 impl DuplexLimits {
@@ -47,14 +52,28 @@ impl DuplexLimits {
         let calls_max = (limits.streams_max as usize).min(Semaphore::MAX_PERMITS);
         let streams_max = if calls_max < CALL_LIMIT_MIN { 0 } else { STREAMS_MAX };
         let [streams, calls] = [streams_max, calls_max].map(|count| Arc::new(Semaphore::new(count)));
-        let limits = Arc::new(Self { streams_max, streams, calls, is_stopping: watch::Sender::new(false) });
+        let limits = Arc::new(Self {
+            streams_max,
+            streams,
+            calls,
+            is_stopping: watch::Sender::new(false),
+            slice_request_count: 0.into(),
+            has_backlog: false.into(),
+        });
         if let Some(connection) = ClientConnection::current() {
             connection.duplex_limits.get_or_init(|| limits.clone());
         }
         limits
     }
 
-    pub(crate) fn slice_bytes_max(&self) -> usize {
+    /// Returns how many bytes the connection may read in this slice.
+    pub(crate) fn start_slice(&self, cx: &Context<'_>) -> usize {
+        self.slice_request_count.store(0, Relaxed);
+        if self.has_backlog.swap(false, Relaxed) {
+            // The socket is not polled, and so will not wake the task.
+            cx.waker().wake_by_ref();
+            return 0;
+        }
         if self.streams.available_permits() < self.streams_max { SLICE_BYTES_MAX } else { usize::MAX }
     }
 
@@ -119,6 +138,11 @@ impl DuplexStream {
                     return Poll::Ready(Err(Status::invalid_argument(reason)));
                 }
                 if length <= rest.len() {
+                    if self.limits.slice_request_count.fetch_add(1, Relaxed) >= SLICE_REQUESTS_MAX {
+                        self.limits.has_backlog.store(true, Relaxed);
+                        cx.waker().wake_by_ref();
+                        return Poll::Pending;
+                    }
                     self.input.advance(PREFIX_BYTES);
                     return Poll::Ready(Ok(Some(self.input.split_to(length).freeze())));
                 }

@@ -83,7 +83,7 @@ pub(super) async fn serve(
             duplex_limits.signal_stop();
         }
         let slice_bytes = shedding.as_mut().map_or(usize::MAX, |shedding| shedding.start_slice(cx, pinger.backlog.age(Instant::now)));
-        transport.with_stream(|reader| reader.limit_slice(slice_bytes.min(duplex_limits.slice_bytes_max())));
+        transport.with_stream(|reader| reader.limit_slice(slice_bytes.min(duplex_limits.start_slice(cx))));
         let Poll::Pending = driver.poll_connection(cx)? else { return Poll::Ready(Ok(())) };
         let has_backlog = finish_slice();
         let has_ping_timed_out = pinger.poll_timeout(cx, has_backlog, || transport.idle_time()).is_ready();

@@ -23,8 +23,6 @@ use tonic::Status;
 
 const FRAGMENT_BYTES: usize = 16 << 10;
 const METADATA_ENTRIES_MAX: usize = 16;
-/// Bounds the time of one poll.
-const REQUESTS_PER_POLL_MAX: usize = 1024;
 /// No request is read while this many replies wait for the client.
 const QUEUED_REPLIES_MAX: usize = 2048;
 
@@ -50,8 +48,7 @@ pub(crate) async fn serve(frontend: &NativeFrontend, head: Parts, stream: Duplex
         }
         pipeline.write_replies(cx);
         if may_have_requests && pipeline.replies.len() < QUEUED_REPLIES_MAX {
-            // This wakes the task after the thread's other tasks have run.
-            let _ = pin!(tokio::task::yield_now()).poll(cx);
+            cx.waker().wake_by_ref();
         }
         if pipeline.has_ended && pipeline.open_calls.is_empty() { Poll::Ready(Ok(())) } else { Poll::Pending }
     })
@@ -92,12 +89,12 @@ struct Reply {
 }
 
 impl Pipeline {
-    /// Starts the calls that have arrived. Returns whether it stopped at a limit.
+    /// Starts the calls that have arrived. Returns whether it stopped because too many replies are queued.
     fn read_requests(&mut self, cx: &mut Context<'_>, mut start: impl FnMut(Call)) -> Result<bool, Status> {
         if self.has_ended {
             return Ok(false);
         }
-        for _ in 0..REQUESTS_PER_POLL_MAX.min(QUEUED_REPLIES_MAX.saturating_sub(self.replies.len())) {
+        while self.replies.len() < QUEUED_REPLIES_MAX {
             let Poll::Ready(message) = self.stream.poll_message(cx)? else { return Ok(false) };
             let Some(message) = message else {
                 self.has_ended = true;
