@@ -44,7 +44,7 @@ impl CopyArgs {
         let (admin, route) = (self.connect_args.admin()?, self.route.map(|prefix| prefix.into_encoded_bytes().into()));
         if self.cancel {
             admin.cancel_keyspace_copy(&from, &to, route).await?;
-            return self.output.print(&json!({ "from": from, "to": to, "cancelled": true }), |_| format!("{scope}{from} accepts writes\n"));
+            return self.output.print(&json!({ "from": from, "to": to, "cancelled": true }), |_| format!("{scope}the copy is cancelled\n"));
         }
         let report = admin.copy_keyspace(&from, &to, &CopyOptions { route, finish, pause_max, skip_leased }).await?;
         if report.leased_count > 0 {

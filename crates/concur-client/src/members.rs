@@ -281,8 +281,22 @@ impl MemberChannels {
             let known_node = rotation.candidates.iter().find(|node| node.address == *address).cloned();
             candidates.extend(known_node.or_else(|| NodeChannel::new(address, &self.scope, &self.interceptor, &self.check, options).ok()));
         }
+        if concur_directory::keyspace_of_shard(&options.namespace).is_some() {
+            self.spread_load(&mut candidates, members);
+        }
         candidates.extend(other_endpoints);
         *rotation = Rotation { candidates, current: 0, located_addresses: addresses };
+    }
+
+    /// Puts a random voter first, or else one node would serve all shards of a keyspace. A voter among the endpoints sets the region.
+    fn spread_load(&self, voters: &mut [Arc<NodeChannel>], members: &[pb::MemberLocation]) {
+        let region_of =
+            |node: &Arc<NodeChannel>| Some(&members.iter().find(|member| concur_tls::address(&member.client_url) == node.address)?.region);
+        let region = voters.first().filter(|first| self.endpoints.iter().any(|endpoint| Arc::ptr_eq(endpoint, first))).and_then(region_of);
+        let nearby = (0..voters.len()).filter(|&index| region.is_none() || region_of(&voters[index]) == region);
+        if let Some(index) = nearby.min_by_key(|_| crate::retry::random_nonzero()) {
+            voters[..=index].rotate_right(1);
+        }
     }
 
     /// The candidates, and channels to the other members. `known_node` keeps its connection.
@@ -327,6 +341,23 @@ mod tests {
     async fn members_come_first_and_endpoints_stay() {
         let candidates = candidates_after(&["127.0.0.1:1", "127.0.0.1:3"], &["http://127.0.0.1:2", "http://127.0.0.1:3", ""]);
         assert_eq!(candidates, ["127.0.0.1:3", "127.0.0.1:2", "127.0.0.1:1"]);
+    }
+
+    #[tokio::test]
+    async fn shards_use_all_voters_in_the_endpoints_region() {
+        let options = Options { namespace: "players.5f3a09c1.007".into(), ..Options::new(["127.0.0.1:1"]) };
+        let members = [(1, "a"), (2, "b"), (3, "a")].map(|(port, region)| pb::MemberLocation {
+            client_url: format!("http://127.0.0.1:{port}"),
+            region: region.into(),
+            is_voter: true,
+            ..Default::default()
+        });
+        let choose = |_| {
+            let channels = MemberChannels::new(Scope::Cluster, &options, Arc::default(), ClusterCheck::new(&options)).unwrap();
+            channels.set_members(&members, &options);
+            channels.current().address.clone()
+        };
+        assert_eq!(Vec::from_iter(std::collections::BTreeSet::from_iter((0..64).map(choose))), ["127.0.0.1:1", "127.0.0.1:3"]);
     }
 
     #[tokio::test]

@@ -106,21 +106,27 @@ struct WatchStream {
 
 impl Watcher {
     pub(crate) async fn open(client: Client, watch: Watch) -> Result<Self, ClientError> {
-        Self::start(client, watch, false).await
+        Self::start(client, watch, false, None).await
+    }
+
+    /// Opens a watch whose start follows a revision that the caller has seen. It fails if a restore has taken the store back before that.
+    pub(crate) async fn reopen(client: Client, watch: Watch) -> Result<Self, ClientError> {
+        let seen_revision = watch.revision.checked_sub(1);
+        Self::start(client, watch, false, seen_revision).await
     }
 
     pub(crate) async fn open_subtree(client: Client, path: &str) -> Result<Self, ClientError> {
-        Self::start(client, Watch { key: path.to_owned().into(), ..Watch::default() }, true).await
+        Self::start(client, Watch { key: path.to_owned().into(), ..Watch::default() }, true, None).await
     }
 
-    async fn start(client: Client, watch: Watch, is_subtree: bool) -> Result<Self, ClientError> {
+    async fn start(client: Client, watch: Watch, is_subtree: bool, seen_revision: Option<u64>) -> Result<Self, ClientError> {
         let mut watcher = Self {
             namespace_id: client.inner.required_namespace_id(false).unwrap_or(0),
             client,
             watch,
             is_subtree,
             history: ReadToken::default(),
-            seen_revision: None,
+            seen_revision,
             silent_stream_count: 0,
             journal_miss_count: 0,
             stream: None,

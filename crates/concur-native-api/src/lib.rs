@@ -293,7 +293,9 @@ impl NativeFrontend {
         let group = self.find_group(&request.namespace)?;
         check_namespace_header(metadata, &group)?;
         let (name, handle, meter) = (group.name.as_str(), group.any_handle(), RequestMeter::start(&group, metadata.as_ref()));
-        if request.command.len() > self.shared.request_bytes_max {
+        // A copy between keyspaces must be able to wrap the largest put.
+        let header_bytes = if CrossCommand::is_encoded(&request.command) { 64 } else { 0 };
+        if request.command.len() > self.shared.request_bytes_max + header_bytes {
             return Err(Status::invalid_argument(format!(
                 "the command is too large: the limit is {} bytes",
                 self.shared.request_bytes_max

@@ -68,6 +68,8 @@ async fn ranges_transactions_and_watches_span_shards() {
     assert_eq!(fleet.json("del eu/05 us/05 --keyspace k")["deleted"], 10);
     assert_eq!(fleet.json("del a z --per-shard --keyspace k")["deleted"], 9);
     fleet.command("watch a z --keyspace k --cursor other=1").assert_fails_with(3, &["not a shard of this keyspace"]);
+    let ahead = format!("watch a z --keyspace k --cursor {}=999", before.shards().next().unwrap());
+    fleet.command(&ahead).assert_fails_with(3, &["another history"]);
     fleet.command("get a --keyspace other").assert_fails_with(3, &["no keyspace"]);
 }
 
@@ -166,4 +168,36 @@ async fn matrix_copy_loses_no_keys_leases_or_users_and_can_be_undone() {
     copy(&format!("--finish --skip-leased {ROOT}")).assert_success();
     fleet.command("get a3 --keyspace new").assert_fails_with(3, &["user name is empty"]);
     assert_eq!(fleet.json("get a z --keyspace new --user root:other")["count"], 2);
+}
+
+#[tokio::test]
+#[ignore = "run by `cargo xtask full matrix`"]
+async fn matrix_copy_survives_a_rival_an_interrupted_pause_and_a_lost_source() {
+    let fleet = Fleet::start("keyspace-copy-interruptions", 3, [0, 1, 2]);
+    let [old, new, last] = ["old", "new", "last"].map(|name| create(&fleet, name, &["a --shards 2"]));
+    old.put("a-largest", vec![0; (3 << 19) - 20]).await.unwrap();
+    let admin = Admin::open(Options { timeout: TIMEOUT, ..Options::new(fleet.endpoints()) }).unwrap();
+    let options = CopyOptions { finish: true, pause_max: TIMEOUT, ..CopyOptions::default() };
+    let (copy, mut key_count) = (|| Box::pin(admin.copy_keyspace("old", "new", &options)), 1);
+    let rivals = async {
+        drop(tokio::join!(copy(), copy()));
+        copy().await.unwrap();
+        std::future::pending::<()>().await;
+    };
+    let write_until_refused = async {
+        while old.put(format!("a{key_count}"), "").await.inspect_err(|error| assert!(error.is_read_only(), "{error}")).is_ok() {
+            key_count += 1;
+        }
+    };
+    tokio::select! { () = rivals => {}, () = write_until_refused => {} }
+    fleet.retry("keyspace copy old new --finish");
+    new.put("a0", "").await.unwrap();
+    assert_eq!(fleet.json("keyspace copy new last")["keys"], key_count + 1);
+
+    fleet.run("keyspace remove new --yes");
+    create(&fleet, "new", &["a --shards 1"]);
+    fleet.command("keyspace copy new last --finish").assert_fails_with(3, &["already has keys"]);
+    fleet.run("keyspace remove new --yes");
+    fleet.run("keyspace copy new last --cancel");
+    assert_eq!(last.delete_prefix("").await.unwrap().deleted, key_count + 1);
 }

@@ -12,6 +12,7 @@ mod shard;
 
 use super::error::{Error, Result};
 use super::handle::Admin;
+use super::shard_messages::join_namespaces;
 use crate::directory::{ClusterView, RegionRule, RouteView};
 use crate::retry::random_nonzero;
 use crate::{ClientError, Keyspace};
@@ -73,30 +74,79 @@ impl Admin {
     /// Fails if the target lacks a route of the source, allows more regions, has keys of its own, or is in another copy. Also fails
     /// if a shard is unavailable for a minute, the pause would be too long, or another call takes over.
     pub async fn copy_keyspace(&self, from: &str, to: &str, options: &CopyOptions) -> Result<CopyReport> {
+        let (mut restart_count, mut write_count) = (0, 0);
+        loop {
+            let view = self.list().await?;
+            let mut run = Run::open(self, &view, from, to, options.route.as_ref()).await?;
+            let result = Box::pin(self.run_copy(&mut run, &view, from, to, options)).await;
+            write_count += run.targets.iter().map(|shard| shard.write_count).sum::<u64>();
+            match result {
+                Err(error) if restart_count < RESTARTS_MAX && matches!(error.downcast_ref(), Some(ClientError::Compacted { .. })) => {
+                    self.connector.note("a compaction has overtaken the copy, which compares all keys again");
+                    restart_count += 1;
+                }
+                result => return Ok(CopyReport { write_count, ..result? }),
+            }
+        }
+    }
+
+    /// Stops a copy, and makes its source writable. The target's shards stay read-only, unless their source is gone, or they are empty
+    /// and the source was not paused.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a shard is unavailable, or if the copy has finished and its target's routes still exist.
+    pub async fn cancel_keyspace_copy(&self, from: &str, to: &str, route: Option<Bytes>) -> Result {
         let view = self.list().await?;
-        let mut run = Run::open(self, &view, from, to, options.route.as_ref()).await?;
+        if self.open_orphaned_routes(&view, from, to, route.as_ref()).await? {
+            self.connector
+                .warn(&format!("the source is gone, so {to} now accepts writes, although its keys may be incomplete or outdated"));
+            if select_routes(&view, from, route.as_ref()).is_err() {
+                return Ok(());
+            }
+        }
+        let mut run = Run::open(self, &view, from, to, route.as_ref()).await?;
+        let was_paused = run.sources.iter().any(Shard::is_frozen);
+        if was_paused && !run.targets.iter().all(Shard::is_importing) {
+            return Err(Error::failed(format!(
+                "the copy has finished, and {to} may have newer data; to return to {from} and lose that, remove {to} first"
+            )));
+        }
+        run.targets.retain(Shard::is_importing);
+        run.claim().await?;
+        // During a pause, clients may be trying the target.
+        if was_paused { Ok(()) } else { Ok(update_all(&mut run.targets, Shard::open_if_empty).await?) }
+    }
+
+    /// Opens the unfinished routes whose source no longer exists, and returns whether there were any.
+    async fn open_orphaned_routes(&self, view: &ClusterView, from: &str, to: &str, route: Option<&Bytes>) -> Result<bool> {
+        let mut routes = select_routes(view, to, route).unwrap_or_default();
+        routes.retain(|route| !view.is_stale && view.keyspace(from).and_then(|source| source.route(&route.prefix)).is_none());
+        let mut shards = Shard::open_all(&self.keyspace(to)?, &routes).await?;
+        shards.retain(|shard| shard.fence.state == FenceState::Importing(copy_id(from, to, route)));
+        update_all(&mut shards, |shard| shard.set_state(FenceState::Open)).await?;
+        Ok(!shards.is_empty())
+    }
+
+    async fn run_copy(&self, run: &mut Run, view: &ClusterView, from: &str, to: &str, options: &CopyOptions) -> Result<CopyReport> {
         if run.is_committed() {
+            let unopened = join_namespaces(run.targets.iter().filter(|shard| shard.is_importing()).map(|shard| shard.name.as_str()));
+            if run.targets.iter().any(Shard::is_importing) {
+                self.connector
+                    .warn(&format!("the copy has finished except in {unopened}; a shard that was restored from a backup may lack keys"));
+            }
             run.open_target().await?;
             return Ok(CopyReport { key_count: shard::count_keys(&run.targets).await?, is_finished: true, ..CopyReport::default() });
         }
         for source in &run.routes {
-            let target = select_routes(&view, to, Some(&source.prefix))?;
-            target.iter().try_for_each(|target| check_regions(&view, source, target))?;
+            let target = select_routes(view, to, Some(&source.prefix))?;
+            target.iter().try_for_each(|target| check_regions(view, source, target))?;
         }
         run.claim().await?;
         let (source, target) = (self.keyspace_admin(from).await?, self.keyspace_admin(to).await?);
         let copy_users = || Box::pin(target.copy_users_from(&source, options.route.as_ref()));
         let mut has_other_users = copy_users().await?;
-        let mut restart_count = 0;
-        let mut mirror = loop {
-            match Box::pin(self.copy_and_verify(&mut run, options)).await {
-                Err(error) if restart_count < RESTARTS_MAX && matches!(error.downcast_ref(), Some(ClientError::Compacted { .. })) => {
-                    self.connector.note("a compaction has overtaken the copy, which compares all keys again");
-                    restart_count += 1;
-                }
-                result => break result?,
-            }
-        };
+        let mut mirror = Box::pin(self.copy_and_verify(run, options)).await?;
         let mut pause = None;
         if options.finish {
             let routes = select_routes(&self.list().await?, from, options.route.as_ref())?;
@@ -111,35 +161,16 @@ impl Admin {
                 "{to} keeps users, passwords or permissions that {from} does not have; see `concur user` and `concur role`"
             ));
         }
-        let (key_count, write_count) = (shard::count_keys(&run.targets).await?, run.targets.iter().map(|shard| shard.write_count).sum());
-        Ok(CopyReport { key_count, write_count, leased_count: mirror.leased_count(), is_finished: options.finish, pause })
-    }
-
-    /// Stops a copy, and makes its source writable. The target's shards stay read-only unless they are empty.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a shard is unavailable, or if the copy has finished and its target's routes still exist.
-    pub async fn cancel_keyspace_copy(&self, from: &str, to: &str, route: Option<Bytes>) -> Result {
-        let mut run = Run::open(self, &self.list().await?, from, to, route.as_ref()).await?;
-        let is_importing = |shard: &Shard| matches!(shard.fence.state, FenceState::Importing(_));
-        if run.sources.iter().any(Shard::is_frozen) && !run.targets.iter().all(is_importing) {
-            return Err(Error::failed(format!(
-                "the copy has finished, and {to} may have newer data; to return to {from} and lose that, remove {to} first"
-            )));
-        }
-        run.targets.retain(is_importing);
-        run.claim().await?;
-        Ok(update_all(&mut run.targets, Shard::open_if_empty).await?)
+        let key_count = shard::count_keys(&run.targets).await?;
+        Ok(CopyReport { key_count, leased_count: mirror.leased_count(), is_finished: options.finish, pause, ..CopyReport::default() })
     }
 
     async fn copy_and_verify(&self, run: &mut Run, options: &CopyOptions) -> Result<Mirror> {
         let prefix = options.route.clone().unwrap_or_default();
         let mut mirror = Mirror::open(run.source.clone(), run.target.clone(), prefix, run.sources.clone()).await?;
         for route in &run.routes {
-            let report = |verb: &'static str| {
-                move |count| self.connector.note(&format!("route `{}`: {verb} {count} keys", route.prefix.escape_ascii()))
-            };
+            let label = &if route.prefix.is_empty() { String::new() } else { format!("route `{}`: ", route.prefix.escape_ascii()) };
+            let report = |verb: &'static str| move |count| self.connector.note(&format!("{label}{verb} {count} keys"));
             if mirror.reconcile(&route.prefix, &mut run.targets, report("copied")).await? > 0
                 && let count @ 1.. = mirror.reconcile(&route.prefix, &mut run.targets, report("verified")).await?
             {
@@ -154,7 +185,6 @@ impl Admin {
 
 /// One call's view of a copy.
 struct Run {
-    /// The command's arguments, which identify the copy in the fences.
     id: String,
     routes: Vec<RouteView>,
     source: Keyspace,
@@ -172,7 +202,7 @@ impl Run {
         if view.is_stale {
             return Err(Error::unreachable("a copy needs the directory's quorum"));
         }
-        let id = format!("{from} {to}{}", route.map(|prefix| format!(" --route '{}'", prefix.escape_ascii())).unwrap_or_default());
+        let id = copy_id(from, to, route);
         let (routes, source, target) = (select_routes(view, from, route)?, admin.keyspace(from)?, admin.keyspace(to)?);
         if routes.iter().filter_map(|route| view.namespace(route.shards.first()?)).any(|shard| !shard.kind.is_empty()) {
             return Err(Error::invalid(format!("the shards of {from} run a custom state machine, whose keys only its program can move")));
@@ -198,8 +228,10 @@ impl Run {
 
     async fn claim(&mut self) -> Result {
         let (importing, token) = (FenceState::Importing(self.id.clone()), random_nonzero());
+        // A source that no run has claimed was created again, and did not supply the target's keys.
+        let has_source = |target: &Shard| self.sources.iter().any(|source| source.prefix == target.prefix && source.fence.token != 0);
         // Each claim checks this too, but would leave the empty shards of a wrong target read-only.
-        let unclaimed = Vec::from_iter(self.targets.iter().filter(|shard| shard.fence.state != importing).cloned());
+        let unclaimed = Vec::from_iter(self.targets.iter().filter(|shard| !shard.is_importing() || !has_source(shard)).cloned());
         if shard::count_keys(&unclaimed).await? > 0 {
             return Err(Error::invalid(shard::NOT_EMPTY));
         }
@@ -251,6 +283,11 @@ impl Run {
         let result = update_all(&mut self.targets, |shard| shard.set_state(FenceState::Imported(self.id.clone()))).await;
         result.map_err(|error| Error::from(error).with_context("some keys may stay read-only until the copy is repeated"))
     }
+}
+
+/// The command's arguments, which identify the copy in the fences.
+fn copy_id(from: &str, to: &str, route: Option<&Bytes>) -> String {
+    format!("{from} {to}{}", route.map(|prefix| format!(" --route '{}'", prefix.escape_ascii())).unwrap_or_default())
 }
 
 fn select_routes(view: &ClusterView, name: &str, prefix: Option<&Bytes>) -> Result<Vec<RouteView>> {

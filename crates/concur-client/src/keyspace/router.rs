@@ -136,7 +136,13 @@ impl Router {
         let map = KeyspaceMap::new(routes.iter().map(to_route).collect()).map_err(|_| ClientError::Malformed("the keyspace's routes"))?;
         let to_member = |pb::MemberLocation { name, region, client_url, is_voter }| MemberLocation { name, region, client_url, is_voter };
         let shards = routes.into_iter().flat_map(|route| route.shards);
-        let members: BTreeMap<_, _> = shards.map(|shard| (shard.namespace, shard.members.into_iter().map(to_member).collect())).collect();
+        let mut members: BTreeMap<_, Vec<_>> =
+            shards.map(|shard| (shard.namespace, shard.members.into_iter().map(to_member).collect())).collect();
+        // An endpoint that the cluster does not name may be a proxy, and the only address that this client can reach.
+        let endpoints = Vec::from_iter(self.options.endpoints.iter().map(|endpoint| concur_tls::address(endpoint)));
+        if !members.values().flatten().any(|member| endpoints.contains(&concur_tls::address(&member.client_url))) {
+            members.values_mut().for_each(Vec::clear);
+        }
         let mut cache = self.lock();
         cache.clients.retain(|shard, _| members.contains_key(shard));
         (cache.map, cache.members) = (map.into(), members);

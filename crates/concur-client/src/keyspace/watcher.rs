@@ -133,7 +133,11 @@ impl KeyspaceWatcher {
             Update::NewShards(result) => {
                 let result = result.map(|watchers| self.add_shards(watchers));
                 self.poll_routes();
-                result
+                // A new route gets its users and permissions only after its shards have started.
+                result.map_err(|error| match error {
+                    ClientError::Compacted { .. } => error,
+                    error => ClientError::NotDone(format!("a new route cannot be watched yet: {}", error.reason())),
+                })
             }
         }
     }
@@ -182,7 +186,9 @@ async fn open_shards(
     let calls = stores.into_iter().zip(ranges).map(|(store, ShardRange { shard, key, range_end })| {
         let revision = cursor.map_or(0, |cursor| cursor.start_revision(&shard).map_or(1, |revision| revision.0.unsigned_abs()));
         let watch = Watch { key, range_end, revision, previous: watch.previous };
-        async move { store.watch(watch).await.map_err(|error| name_shard(&shard, error)).map(|watcher| (shard, watcher)) }
+        async move {
+            Watcher::reopen(store.client().clone(), watch).await.map_err(|error| name_shard(&shard, error)).map(|watcher| (shard, watcher))
+        }
     });
     try_join_all(calls.collect()).await
 }

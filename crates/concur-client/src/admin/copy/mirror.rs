@@ -55,10 +55,16 @@ impl Mirror {
         let mut window = RangeQuery { limit: BATCH_KEYS_MIN as i64, ..prefix_range(prefix) };
         let (mut key_count, mut correction_count, mut reported_at) = (0, 0, Instant::now());
         loop {
-            let (mut source, mut target) = tokio::try_join!(
+            let pages = tokio::try_join!(
                 retry(|| self.source.range(Level::Strong, window.clone())),
                 retry(|| self.target.range(Level::Strong, window.clone()))
-            )?;
+            );
+            // The values may be much larger than those of the previous window.
+            if matches!(pages, Err(ClientError::Refused(_))) && window.limit > BATCH_KEYS_MIN as i64 {
+                window.limit = BATCH_KEYS_MIN as i64;
+                continue;
+            }
+            let (mut source, mut target) = pages?;
             let last_key = [&source, &target].iter().filter(|page| page.more).filter_map(|page| Some(page.kvs.last()?.key.clone())).min();
             let size_bytes: usize = source.kvs.iter().chain(&target.kvs).map(|entry| entry.key.len() + entry.value.len()).sum();
             for page in [&mut source, &mut target] {

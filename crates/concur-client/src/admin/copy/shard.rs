@@ -23,7 +23,7 @@ const WRITE_BYTES_MAX: usize = 256 << 10;
 #[derive(Clone)]
 pub(super) struct Shard {
     pub(super) name: String,
-    prefix: Bytes,
+    pub(super) prefix: Bytes,
     pub(super) fence: Fence,
     pub(super) write_count: u64,
     store: Store,
@@ -44,6 +44,10 @@ impl Shard {
 
     pub(super) fn is_frozen(&self) -> bool {
         matches!(self.fence.state, FenceState::Frozen(_))
+    }
+
+    pub(super) fn is_importing(&self) -> bool {
+        matches!(self.fence.state, FenceState::Importing(_))
     }
 
     /// The number of keys and the revision. The read waits until no prepared part has a write.
