@@ -31,6 +31,9 @@ pub(crate) struct CopyArgs {
     /// Stop an unfinished copy, and make its source writable
     #[arg(long, env = "CONCUR_COPY_CANCEL", conflicts_with = "finish")]
     cancel: bool,
+    /// Only check the target's routes and regions, and that it has no keys of its own
+    #[arg(long, env = "CONCUR_DRY_RUN", conflicts_with = "cancel")]
+    dry_run: bool,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -39,14 +42,19 @@ pub(crate) struct CopyArgs {
 
 impl CopyArgs {
     pub(crate) async fn run(self) -> CliResult {
-        let Self { from, to, finish, pause_max, skip_leased, .. } = self;
+        let Self { from, to, finish, pause_max, skip_leased, dry_run, .. } = self;
         let scope = self.route.as_ref().map(|prefix| format!("route `{}`: ", prefix.display())).unwrap_or_default();
         let (admin, route) = (self.connect_args.admin()?, self.route.map(|prefix| prefix.into_encoded_bytes().into()));
         if self.cancel {
             admin.cancel_keyspace_copy(&from, &to, route).await?;
             return self.output.print(&json!({ "from": from, "to": to, "cancelled": true }), |_| format!("{scope}the copy is cancelled\n"));
         }
-        let report = admin.copy_keyspace(&from, &to, &CopyOptions { route, finish, pause_max, skip_leased }).await?;
+        let report = admin.copy_keyspace(&from, &to, &CopyOptions { route, finish, pause_max, skip_leased, dry_run }).await?;
+        if dry_run {
+            return self
+                .output
+                .print(&json!({ "from": from, "to": to, "dry_run": true }), |_| format!("{scope}{from} can be copied to {to}\n"));
+        }
         if report.leased_count > 0 {
             print_message(MessageKind::Warning, &format!("keys with leases were not copied: {}", report.leased_count));
         }

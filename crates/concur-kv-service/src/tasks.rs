@@ -235,6 +235,7 @@ impl GroupTasks<Kv> for StoreTasks {
         status.root_hash = root_hash(machine.auth());
         status.warnings.extend(self.options.serving_state.port_error());
         status.warnings.extend(transactions::lock_warnings(machine, &status.namespace));
+        status.warnings.extend(transactions::fence_warning(machine));
         // Applied changes may not have reached the file yet.
         status.storage_bytes = std::fs::metadata(&self.options.state_file).map_or(0, |metadata| metadata.len()).max(store.used_bytes);
     }

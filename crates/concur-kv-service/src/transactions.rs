@@ -2,7 +2,7 @@
 //! directory or another namespace to the node, as [`TransactionDuties`].
 
 use concur_core::Time;
-use concur_kv::cross_txn::{CrossCommand, CrossStatus, Inquiry, PartState, Resolver, ResolverAction, ResolverOptions, StoreId};
+use concur_kv::cross_txn::{CrossCommand, CrossStatus, FenceState, Inquiry, PartState, Resolver, ResolverAction, ResolverOptions, StoreId};
 use concur_kv::{Account, Kv};
 use concur_node::{LocalReplica, Urgency};
 use std::time::Duration;
@@ -68,6 +68,18 @@ pub(crate) fn urgency_of(command: &CrossCommand) -> Urgency {
         _ if command.may_grow_store() => Urgency::PromptReply,
         _ => Urgency::Critical,
     }
+}
+
+/// The warning of a shard that refuses writes.
+pub(crate) fn fence_warning(kv: &Kv) -> Option<String> {
+    let (role, copy, advice) = match kv.fence().state {
+        FenceState::Frozen(copy) => ("source", copy, "if the target is read-only too, run that with --finish or --cancel"),
+        FenceState::Importing(copy) => ("unfinished target", copy, "run that with --finish, or remove the target"),
+        _ => return None,
+    };
+    // A client has chosen this text.
+    let copy: String = copy.chars().filter(|character| !character.is_control()).take(512).collect();
+    Some(format!("read-only as the {role} of `concur keyspace copy {copy}`; {advice}"))
 }
 
 /// One warning for the overdue parts, and one for those in doubt.

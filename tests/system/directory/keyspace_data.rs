@@ -68,6 +68,7 @@ async fn ranges_transactions_and_watches_span_shards() {
     assert_eq!(fleet.json("del eu/05 us/05 --keyspace k")["deleted"], 10);
     assert_eq!(fleet.json("del a z --per-shard --keyspace k")["deleted"], 9);
     fleet.command("watch a z --keyspace k --cursor other=1").assert_fails_with(3, &["not a shard of this keyspace"]);
+    fleet.command("del ue/ --prefix --keyspace k").assert_fails_with(3, &["no route"]);
     let ahead = format!("watch a z --keyspace k --cursor {}=999", before.shards().next().unwrap());
     fleet.command(&ahead).assert_fails_with(3, &["another history"]);
     fleet.command("get a --keyspace other").assert_fails_with(3, &["no keyspace"]);
@@ -140,6 +141,7 @@ async fn matrix_copy_loses_no_keys_leases_or_users_and_can_be_undone() {
     fleet.command("keyspace copy old new").assert_fails_with(3, &["no route `b`"]);
 
     let copy = |flags: &str| fleet.command(&format!("keyspace copy old new --route a {flags}"));
+    copy("--finish --dry-run").assert_success();
     new.put("a1", "").await.unwrap();
     copy("").assert_fails_with(3, &["already has keys"]);
     new.delete_prefix("").await.unwrap();
@@ -150,9 +152,10 @@ async fn matrix_copy_loses_no_keys_leases_or_users_and_can_be_undone() {
     copy("--finish --skip-leased --pause-max 0.01ms").assert_fails_with(1, &["has ended its pause"]);
     let shard_name = old.put("a2", "").await.unwrap().stamp.namespace;
     let admin = Admin::open(Options { timeout: TIMEOUT, ..Options::new(fleet.endpoints()) }).unwrap();
-    let options = CopyOptions { route: Some("a".into()), finish: true, pause_max: TIMEOUT, skip_leased: true };
+    let options = CopyOptions { route: Some("a".into()), finish: true, pause_max: TIMEOUT, skip_leased: true, dry_run: false };
     let report = tokio::spawn(async move { admin.copy_keyspace("old", "new", &options).await }).await.unwrap().unwrap();
     assert_eq!([report.key_count, report.leased_count], [1, 1]);
+    fleet.cluster.wait_for("a warning", || fleet.retry("status --keyspace old").contains("read-only as the source").then_some(()));
     old.put("b2", "").await.unwrap();
 
     fleet.run("keyspace remove new --yes");

@@ -38,11 +38,13 @@ pub struct CopyOptions {
     pub pause_max: Duration,
     /// Whether to finish although keys have leases. A lease cannot leave its shard, so such keys are never copied.
     pub skip_leased: bool,
+    /// Whether to check only that the copy can start, and report nothing.
+    pub dry_run: bool,
 }
 
 impl Default for CopyOptions {
     fn default() -> Self {
-        Self { route: None, finish: false, pause_max: Duration::from_secs(10), skip_leased: false }
+        Self { route: None, finish: false, pause_max: Duration::from_secs(10), skip_leased: false, dry_run: false }
     }
 }
 
@@ -113,6 +115,7 @@ impl Admin {
             )));
         }
         run.targets.retain(Shard::is_importing);
+        run.check_target().await?;
         run.claim().await?;
         // During a pause, clients may be trying the target.
         if was_paused { Ok(()) } else { Ok(update_all(&mut run.targets, Shard::open_if_empty).await?) }
@@ -130,6 +133,9 @@ impl Admin {
 
     async fn run_copy(&self, run: &mut Run, view: &ClusterView, from: &str, to: &str, options: &CopyOptions) -> Result<CopyReport> {
         if run.is_committed() {
+            if options.dry_run {
+                return Ok(CopyReport::default());
+            }
             let unopened = join_namespaces(run.targets.iter().filter(|shard| shard.is_importing()).map(|shard| shard.name.as_str()));
             if run.targets.iter().any(Shard::is_importing) {
                 self.connector
@@ -141,6 +147,10 @@ impl Admin {
         for source in &run.routes {
             let target = select_routes(view, to, Some(&source.prefix))?;
             target.iter().try_for_each(|target| check_regions(view, source, target))?;
+        }
+        run.check_target().await?;
+        if options.dry_run {
+            return Ok(CopyReport::default());
         }
         run.claim().await?;
         let (source, target) = (self.keyspace_admin(from).await?, self.keyspace_admin(to).await?);
@@ -226,8 +236,7 @@ impl Run {
         self.targets.iter().any(|shard| shard.fence.state == FenceState::Imported(self.id.clone()))
     }
 
-    async fn claim(&mut self) -> Result {
-        let (importing, token) = (FenceState::Importing(self.id.clone()), random_nonzero());
+    async fn check_target(&self) -> Result {
         // A source that no run has claimed was created again, and did not supply the target's keys.
         let has_source = |target: &Shard| self.sources.iter().any(|source| source.prefix == target.prefix && source.fence.token != 0);
         // Each claim checks this too, but would leave the empty shards of a wrong target read-only.
@@ -235,6 +244,11 @@ impl Run {
         if shard::count_keys(&unclaimed).await? > 0 {
             return Err(Error::invalid(shard::NOT_EMPTY));
         }
+        Ok(())
+    }
+
+    async fn claim(&mut self) -> Result {
+        let (importing, token) = (FenceState::Importing(self.id.clone()), random_nonzero());
         update_all(&mut self.targets, |shard| shard.claim_target(token, importing.clone())).await?;
         Ok(update_all(&mut self.sources, |shard| shard.claim_source(token)).await?)
     }

@@ -154,11 +154,11 @@ impl Router {
     }
 }
 
-/// Each shard's share of a range. A single key must have a route.
+/// Each shard's share of a range. It must meet a route, unless its bounds are reversed.
 pub(super) fn split(map: &KeyspaceMap, key: &[u8], range_end: &[u8]) -> Result<Vec<ShardRange>, ClientError> {
     match map.split(key, range_end) {
         _ if key.is_empty() => Err(KvError::EmptyKey.into()),
-        ranges if ranges.is_empty() && range_end.is_empty() => Err(no_route()),
+        ranges if ranges.is_empty() && (matches!(range_end, [] | [0]) || key < range_end) => Err(no_route()),
         ranges => Ok(ranges),
     }
 }

@@ -34,6 +34,11 @@ impl Kv {
         self.cross.status()
     }
 
+    /// The store's role in a copy between keyspaces.
+    pub fn fence(&self) -> Fence {
+        self.cross.fence.get(&()).cloned().unwrap_or_default()
+    }
+
     /// The parts whose keys are locked.
     pub fn prepared_parts(&self) -> impl Iterator<Item = (TxnId, &PreparedPart)> {
         self.cross.parts.iter().map(|(id, part)| (*id, part))
@@ -203,7 +208,7 @@ impl Kv {
 
     fn read_fence(&self, call: &Call) -> Result<Fence, KvError> {
         self.auth.check_root(&call.account)?;
-        Ok(self.cross.fence.get(&()).cloned().unwrap_or_default())
+        Ok(self.fence())
     }
 
     fn advance_fence(

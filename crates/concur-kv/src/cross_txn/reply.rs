@@ -120,9 +120,7 @@ pub enum CrossError {
     #[error("the namespace has no part of this transaction that is in doubt; `concur txn list` shows its parts")]
     NotInDoubt,
     /// The store's [`Fence`] refuses writes. A plain write gets this reply too.
-    #[error(
-        "the shard is read-only because of `concur keyspace copy`; write to the old keyspace until the copy has finished, and then to the new one"
-    )]
+    #[error("the shard is read-only because of `concur keyspace copy`; `concur status` names its keyspaces and the next step")]
     ReadOnly,
 }
 

@@ -126,7 +126,10 @@ impl Shard {
     async fn advance(&self, token: u64, state: Option<FenceState>, part: Txn) -> Result<Self, ClientError> {
         match self.send(CrossCommand::AdvanceFence { expected: self.fence.token, token, state, part }).await? {
             fence if fence.token == token => Ok(Self { fence, ..self.clone() }),
-            _ => Err(refused(format!("another `concur keyspace copy` has taken over the shard {}, or it was restored", self.name))),
+            _ => Err(refused(format!(
+                "another `concur keyspace copy` has taken over the shard {}, or it was restored; repeat the copy if no other is running",
+                self.name
+            ))),
         }
     }
 
@@ -140,7 +143,13 @@ impl Shard {
                 _ => Err(MISMATCHED_REPLY),
             }
         };
-        retry(send).await.map_err(|error| name_shard(&self.name, error))
+        retry(send).await.map_err(|error| match error {
+            ClientError::Store(KvError::NoSpace) => refused(format!(
+                "the shard {} is full; raise its quota with `concur keyspace set`, disarm its alarm, and repeat the copy",
+                self.name
+            )),
+            error => name_shard(&self.name, error),
+        })
     }
 
     async fn query(&self, query: Query) -> Result<Answer, ClientError> {
