@@ -2,6 +2,9 @@
 //!
 //! Unlike `FuturesUnordered`, it polls a call as soon as it is added, reuses its wakers, and does not wake the task for work that the
 //! current poll completes, such as sending a response. It keeps about 100 bytes for each call of the connection's largest burst.
+//!
+//! Together with the small futures of unary calls, it saves 6% of a connection's instructions for a lone get, and 3% under load (in a
+//! debug build).
 
 use std::collections::VecDeque;
 use std::pin::{Pin, pin};

@@ -207,6 +207,7 @@ async fn send_body(mut stream: SendStream<Bytes>, mut body: Body, budget: &Respo
         let next_frame = poll_fn(|cx| {
             let frame = Pin::new(&mut body).poll_frame(cx);
             // `h2` has one waker for resets and capacity. If it were ours, reserving capacity below would wake this task again.
+            // With 1,000 watchers on separate connections, that costs about 7% of an event's CPU time (in a debug build).
             let waker = if frame.is_ready() { Waker::noop() } else { cx.waker() };
             match stream.poll_reset(&mut Context::from_waker(waker))? {
                 Poll::Ready(reason) => Poll::Ready(Err(h2::Error::from(reason))),

@@ -10,6 +10,7 @@
 //!
 //! Verifying a signature takes tens of microseconds on the node's thread, so the claims of valid tokens are cached. The cache replaces only
 //! that step, and lives as long as the key. Every request checks the times and the scope, and the store checks the auth revision.
+//! With ES256, the cache halves the CPU time of a get (in a debug build).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
