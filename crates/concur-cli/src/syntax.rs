@@ -100,7 +100,9 @@ fn keyspace_refusal(root: &Command, arguments: &[OsString], reason: &str) -> cla
     let remedy = match path[..] {
         _ if command.is_subcommand_required_set() => "flags follow the subcommand",
         ["keyspace", ..] => "the keyspace's name is its first argument",
-        ["namespace", ..] => "use `concur keyspace set`, `show` or `remove`",
+        ["namespace" | "recover", ..] => {
+            "use the same verb of `concur keyspace`, such as `concur keyspace set` or `concur keyspace recover`"
+        }
         ["backup" | "snapshot", ..] => "use `concur backup save --keyspace` and `concur namespace restore --keyspace`",
         _ if command.get_arguments().any(|flag| flag.get_long() == Some("namespace")) => {
             "pass one shard as --namespace, which `concur keyspace show` lists"

@@ -150,7 +150,9 @@ impl Assessment<'_> {
         if let Some(reason) = stall.as_ref().or(listed.blocked.as_ref()) {
             self.add_error(Kind::MoveBlocked, &format!("cannot move: {reason}"));
         }
-        if !listed.former_holders.is_empty() {
+        if let Some(keyspace) = listed.keyspace.as_ref().filter(|_| !listed.former_holders.is_empty()) {
+            self.add(Kind::Other, false, format!("its former copies are kept; `concur keyspace release {keyspace}` erases them"));
+        } else if !listed.former_holders.is_empty() {
             let (nodes, name) = (listed.former_holders.join(", "), &listed.name);
             self.add(Kind::Other, false, format!("its former copies are kept on {nodes}; `concur namespace release {name}` erases them"));
         }

@@ -85,6 +85,7 @@ fn matrix_keyspace_is_maintained_and_monitored_as_one() {
         let erased = fleet.json(&format!("erase {prefix} --prefix --keyspace k"));
         assert_eq!((&erased["deleted"], erased["receipts"].as_array().unwrap().len()), (&json!(2), shard_count));
     }
+    assert_eq!(fleet.json("erase a/b --keyspace k --all-shards")["receipts"].as_array().unwrap().len(), 6);
     fleet.command("erase b --keyspace k").assert_fails_with(3, &["no route"]);
 
     fleet.run("keyspace set k --quota 16KiB");
@@ -110,8 +111,16 @@ fn matrix_keyspace_is_maintained_and_monitored_as_one() {
     fleet.retry("role add app --keyspace k");
     assert_eq!(fleet.run("role list --keyspace k"), "app\n");
 
+    fleet.run("keyspace set k --replicas 2");
+    fleet.cluster.kill(2);
+    let lost_count = shards.iter().filter(|shard| fleet.voters(shard).contains(&"n2".into())).count();
+    fleet.cluster.wait_for("the outage", || fleet.run("keyspace list").contains(&format!("{lost_count} unavailable")).then_some(()));
+    fleet.command("keyspace recover k").assert_fails_with(64, &["--yes"]);
+    assert_eq!(names(&fleet.json("keyspace recover k --yes")["recovered"]).len(), lost_count);
+    assert_eq!(fleet.retry("role list --keyspace k"), "app\n");
+
     fleet.command("keyspace delete k").assert_fails_with(64, &["6 shards", "--yes"]);
-    fleet.run("keyspace delete k --yes");
+    fleet.run("keyspace delete k --yes --force");
     assert_eq!(fleet.json("keyspace list"), json!([]));
 }
 

@@ -26,6 +26,9 @@ pub(crate) struct EraseArgs {
     /// Erase in the shards of this keyspace that may have the keys
     #[arg(long, env = "CONCUR_KEYSPACE", conflicts_with = "namespace", value_name = "NAME")]
     keyspace: Option<String>,
+    /// Include the other shards of the keys' routes, whose logs may have a key as the bound of a range
+    #[arg(long, env = "CONCUR_ALL_SHARDS", requires = "keyspace")]
+    all_shards: bool,
     /// Operator who orders the scrubs, if the cluster does not accept --user for that [default: --user]
     #[arg(long, env = "CONCUR_CLUSTER_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     cluster_user: Option<String>,
@@ -40,7 +43,12 @@ impl EraseArgs {
             let mut cluster_args = request.connect_args.clone();
             cluster_args.user.clone_from(&self.cluster_user);
             let operator = self.cluster_user.as_ref().map(|_| cluster_args.admin()).transpose()?;
-            let options = EraseOptions { namespace: self.namespace_args.namespace.clone(), operator, dry_run: request.dry_run };
+            let options = EraseOptions {
+                namespace: self.namespace_args.namespace.clone(),
+                operator,
+                dry_run: request.dry_run,
+                all_shards: self.all_shards,
+            };
             let (key, range_end) = self.keys.to_etcd_range();
             if let Some(name) = &self.keyspace {
                 let results = request.admin()?.keyspace_admin(name).await?.erase(&key, &range_end, &options).await?;

@@ -10,6 +10,7 @@ use crate::keyspace_copy::CopyArgs;
 use crate::keyspace_tables::{keyspace_json, prefix_text, print_keyspace_status, require_keyspace, routes_table};
 use bytes::Bytes;
 use clap::{Arg, Args, Subcommand};
+use concur::shard_names::fold_shard_messages;
 use concur_client::admin::{Admin, Goal};
 use concur_client::directory::{
     ClusterView, DirectoryRequest, KeyspaceChange, KeyspaceView, NamespaceUpdate, NewRoute, Placement, RouteView,
@@ -39,6 +40,8 @@ pub(crate) enum KeyspaceCommand {
     /// Change the placement or the settings of each shard
     Set(SetArgs),
     Copy(CopyArgs),
+    /// Bring back each shard that has permanently lost its quorum, from a survivor's copy
+    Recover(ConfirmedArgs),
     /// Erase the copies that the shards had before they were recovered or restored
     Release(ConfirmedArgs),
     /// Remove a route, and erase its keys
@@ -101,7 +104,7 @@ pub(crate) struct SetArgs {
 pub(crate) struct ConfirmedArgs {
     /// Name of the keyspace
     name: String,
-    /// Confirm that the data is permanently lost
+    /// Confirm the permanent loss of data
     #[arg(long, env = "CONCUR_YES")]
     yes: bool,
     #[command(flatten)]
@@ -145,6 +148,7 @@ impl KeyspaceCommand {
             }
             Self::Set(args) => block_on(args.run()),
             Self::Copy(args) => block_on(args.run()),
+            Self::Recover(args) => block_on(args.recover()),
             Self::Release(args) => block_on(args.release()),
             Self::RemoveRoute { args, route } => block_on(args.remove_route(route.into_encoded_bytes().into())),
             Self::Remove(args) => block_on(args.remove_keyspace()),
@@ -243,6 +247,42 @@ impl ConfirmedArgs {
     fn confirm(&self, shard_count: usize, subject: &str) -> CliResult {
         let reason = format!("this erases the {subject} of {} of {}. To do that, add --yes", pluralise(shard_count, "shard"), self.name);
         require_confirmation(self.yes || shard_count == 0 || self.progress.request.dry_run, &reason)
+    }
+
+    async fn recover(self) -> CliResult {
+        let (Self { name, yes, progress }, mut recoveries, mut warnings, mut errors) = (&self, Vec::new(), Vec::new(), Vec::new());
+        let admin = progress.request.admin()?;
+        let listing = admin.list().await?;
+        let shards =
+            require_keyspace(&listing, name)?.shards().filter(|shard| listing.namespace(shard).is_some_and(|it| it.outage.is_some()));
+        let mut view = listing.clone();
+        for shard in shards {
+            let request = DirectoryRequest::recover_namespace(shard, None);
+            match admin.send(if *yes { progress.request.prepare(request) } else { request.dry_run() }).await {
+                Ok(next_view) => {
+                    view = next_view;
+                    let succession = view.succession(shard);
+                    warnings.extend(succession.iter().flat_map(|it| &it.warnings).map(|warning| (shard, format!("{shard}: {warning}"))));
+                    recoveries.extend(succession.map(|it| it.id).or(view.namespace(shard).map(|it| it.id)).map(|id| (shard, id)));
+                }
+                Err(error) if error.is_transient() => return Err(error.into()),
+                Err(error) => errors.push((shard, format!("{shard} is not recovered: {error}"))),
+            }
+        }
+        fold_shard_messages(warnings).iter().for_each(|warning| print_message(MessageKind::Warning, warning));
+        let subject = pluralise(recoveries.len(), "shard");
+        let reason = format!("first try to start the lost members of {subject}. If that is impossible, add --yes");
+        require_confirmation(*yes || recoveries.is_empty() || progress.request.dry_run, &reason)?;
+        for &(name, id) in &recoveries {
+            view = progress.follow(&admin, view, Goal::NamespaceReplaced { name, id }).await?;
+        }
+        let value = json!({ "name": name, "recovered": Vec::from_iter(recoveries.iter().map(|(shard, _)| shard)) });
+        progress.request.print(
+            &view,
+            value,
+            &format!("{} {subject} without a quorum", if progress.waits() { "recovered" } else { "recovering" }),
+        )?;
+        if errors.is_empty() { Ok(()) } else { Err(Failure::new(ExitStatus::Failure, fold_shard_messages(errors).join("\n"))) }
     }
 
     async fn release(self) -> CliResult {

@@ -29,6 +29,8 @@ pub struct EraseOptions {
     pub operator: Option<Admin>,
     /// Whether to only count the keys and find the holders.
     pub dry_run: bool,
+    /// In a keyspace, whether to include every shard of the keys' routes. Their logs may have a key as the bound of a range.
+    pub all_shards: bool,
 }
 
 /// An erasure whose scrubs are ordered.

@@ -13,7 +13,7 @@ use super::handle::Admin;
 use super::shard_messages::{fold_shard_messages, unknown_keyspace, unrouted_shards};
 use crate::error::lacks_admin_service;
 use concur_core::internal::pluralise;
-use concur_kv::keyspace::{KeyspaceMap, Route};
+use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};
 use concur_proto::concur::admin::v1::LocateKeyspaceRequest;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use futures_util::{StreamExt, stream};
@@ -77,7 +77,19 @@ impl KeyspaceAdmin {
     ///
     /// Fails if no route has those keys.
     pub async fn erase(&self, key: &[u8], range_end: &[u8], options: &EraseOptions) -> Result<ShardResults<Erasure>> {
-        let calls = Vec::from_iter(self.map.split(key, range_end).into_iter().map(|range| {
+        let mut ranges = self.map.split(key, range_end);
+        for route in self.map.routes().iter().filter(|_| options.all_shards) {
+            // A shard rejects another's single key, but accepts the range that has only that key.
+            let end = if range_end.is_empty() { [key, &[0]].concat() } else { range_end.to_vec() };
+            let Some((key, range_end)) = route.clip(key, &end) else { continue };
+            ranges.retain(|range| !route.shards.contains(&range.shard));
+            ranges.extend(route.shards.iter().map(|shard| ShardRange {
+                shard: shard.clone(),
+                key: key.clone(),
+                range_end: range_end.clone(),
+            }));
+        }
+        let calls = Vec::from_iter(ranges.into_iter().map(|range| {
             let options = EraseOptions { namespace: Some(range.shard.clone()), ..options.clone() };
             (range.shard, async move { Box::pin(self.admin.erase(range.key, range.range_end, &options)).await })
         }));
