@@ -36,6 +36,7 @@ func (r *namespaceRouter) checkHistory(ctx context.Context, connection *grpc.Cli
 			}
 			return nil
 		case isHistoryMismatch(err):
+			r.isReplaced.Store(true)
 			return replacedError(r.name)
 		case !isTimeout && code != codes.Unavailable && code != codes.ResourceExhausted, !r.cluster.backOff(ctx, attempt, 0):
 			return err

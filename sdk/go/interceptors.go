@@ -93,12 +93,15 @@ func isIdempotent(method string) bool {
 func (r *namespaceRouter) handleFailure(ctx context.Context, err error) error {
 	failure, client := status.Convert(err), r.client.Load()
 	switch code := failure.Code(); {
+	case r.isShard && r.isReplaced.Load() && isWrongNode(err):
+		return replacedError(r.name)
 	case isWrongNode(err):
 		if client != nil {
 			pending := r.requestLookup()
 			select {
 			case <-pending.done:
 				if errors.Is(pending.err, ErrNamespaceReplaced) {
+					r.isReplaced.Store(true)
 					return pending.err
 				}
 			case <-ctx.Done():

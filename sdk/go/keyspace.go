@@ -13,17 +13,18 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // loginsMax limits the shards that one call opens at once. More logins would time out in the members' queues.
 const loginsMax = 8
 
-// ErrNoRoute matches the error for a key that no route of its keyspace has. The key was not sent.
+// ErrNoRoute matches the error for a key or a range outside all routes of its keyspace. It was not sent.
 var ErrNoRoute = rejectf(codes.InvalidArgument, "concur: no route of the keyspace has the key's prefix; see `concur keyspace show`")
 
 // A Keyspace spreads keys over namespaces, its shards. It is safe for concurrent use, and stays open until the Cluster is closed.
 //
-// It logs in to a shard at its first use. All shards share one connection per node.
+// It logs in to a shard at its first use, and again after [ErrNamespaceReplaced]. All shards share one connection per node.
 type Keyspace struct {
 	cluster *Cluster
 	name    string
@@ -114,7 +115,7 @@ func (k *Keyspace) DeletePerShard(ctx context.Context, key string, options ...cl
 	return count.Load(), err
 }
 
-// split returns the shards of each span. A single key must have a route.
+// split returns the shards of each span. It must meet a route, unless it is an empty range.
 func (k *Keyspace) split(ctx context.Context, spans ...span) (splits []map[string]span, err error) {
 	routes := *k.routes.Load()
 	if slices.ContainsFunc(spans, func(s span) bool { return !routes.covers(s) }) {
@@ -124,7 +125,7 @@ func (k *Keyspace) split(ctx context.Context, spans ...span) (splits []map[strin
 	}
 	for _, s := range spans {
 		shards := routes.split(s)
-		if s.end == "" && len(shards) == 0 {
+		if len(shards) == 0 && (s.end <= unbounded || s.key < s.end) {
 			return nil, ErrNoRoute
 		}
 		splits = append(splits, shards)
@@ -151,7 +152,7 @@ func (k *Keyspace) open(ctx context.Context, name string) (*clientv3.Client, err
 		entry, _ = k.shards.LoadOrStore(name, &shardSlot{opening: make(chan struct{}, 1)})
 	}
 	slot := entry.(*shardSlot)
-	if client := slot.client.Load(); client != nil {
+	if client := slot.client.Load(); isCurrent(client) {
 		return client, nil
 	}
 	select {
@@ -160,14 +161,37 @@ func (k *Keyspace) open(ctx context.Context, name string) (*clientv3.Client, err
 	case <-ctx.Done():
 		return nil, unsentError(ctx, ctx.Err())
 	}
-	if slot.client.Load() == nil {
-		client, err := k.cluster.awaitNamespace(ctx, name, true)
+	if former := slot.client.Load(); !isCurrent(former) {
+		if slot.client.Store(nil); former != nil {
+			former.Close()
+		}
+		client, err := k.awaitShard(ctx, name)
 		if err != nil {
 			return nil, unsentError(ctx, err)
 		}
 		slot.client.Store(client)
 	}
 	return slot.client.Load(), nil
+}
+
+func isCurrent(shard *clientv3.Client) bool {
+	return shard != nil && !routerOf(shard).isReplaced.Load()
+}
+
+// awaitShard also waits for a shard that its route lists before it has started.
+func (k *Keyspace) awaitShard(ctx context.Context, name string) (*clientv3.Client, error) {
+	for retry := (retryState{cluster: k.cluster}); ; {
+		client, err := k.cluster.awaitNamespace(ctx, name, true)
+		if status.Code(err) != codes.NotFound {
+			return client, err
+		}
+		if routes, err := k.refresh(ctx); err != nil || !routes.hasShard(name) {
+			return nil, cmp.Or(err, replacedError(name))
+		}
+		if err = rejectf(codes.Unavailable, "concur: shard %q has not started; see `concur keyspace show`", name); !retry.awaitRetry(ctx, err) {
+			return nil, err
+		}
+	}
 }
 
 // openAll returns the clients in the order of the names.

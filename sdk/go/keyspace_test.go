@@ -56,7 +56,7 @@ func TestKeyspaceOnARealCluster(t *testing.T) {
 			if result, err := get(ctx, "", options...); err != nil || !isExpected(result.Kvs) || result.Count != 30 || !result.More {
 				t.Error(result, err)
 			}
-			if result, err := get(ctx, "asia/", all); err != nil || result.Count != 0 {
+			if result, err := get(ctx, "asia/", all); !errors.Is(err, concur.ErrNoRoute) {
 				t.Error(result, err)
 			}
 		}

@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
+	"io"
 	"strings"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -15,6 +17,9 @@ import (
 
 // watchCheckInterval is how often a watch looks for new routes, and asks for progress, which keeps its cursor ahead of compactions.
 const watchCheckInterval = 5 * time.Second
+
+// newRouteRefusalsMax lets a watch wait for a new route's users, which it gets only after it has started.
+const newRouteRefusalsMax = 24
 
 // A ShardEvent is a change of a keyspace's key. Its revisions are those of the namespace Shard.
 type ShardEvent struct {
@@ -25,7 +30,7 @@ type ShardEvent struct {
 // A KeyspaceWatch delivers each change once, in order within each shard, to one goroutine. It waits through outages.
 type KeyspaceWatch struct {
 	keyspace *Keyspace
-	options  []clientv3.OpOption
+	op       clientv3.Op
 	// ctx ends with the watch, and has its error as the cause.
 	ctx  context.Context
 	stop context.CancelCauseFunc
@@ -106,7 +111,7 @@ func (k *Keyspace) watch(ctx context.Context, cursor watchCursor, defaultStart p
 	if err != nil {
 		return nil, err
 	}
-	w := &KeyspaceWatch{keyspace: k, options: slices.Clip(slices.Clone(options)), batches: make(chan eventBatch), cursor: watchCursor{}}
+	w := &KeyspaceWatch{keyspace: k, op: op, batches: make(chan eventBatch), cursor: watchCursor{}}
 	w.ctx, w.stop = context.WithCancelCause(ctx)
 	var shards []*shardWatch
 	for name, keys := range splits[0] {
@@ -121,7 +126,7 @@ func (k *Keyspace) watch(ctx context.Context, cursor watchCursor, defaultStart p
 		w.cursor[s.name] = s.next
 		go s.forward()
 	}
-	if len(shards) == 0 || !k.routes.Load().covers(spanOf(op)) {
+	if !k.routes.Load().covers(spanOf(op)) {
 		go w.followRoutes(spanOf(op), splits[0])
 	}
 	return w, nil
@@ -143,25 +148,30 @@ func (w *KeyspaceWatch) followRoutes(whole span, watched map[string]span) {
 }
 
 func (w *KeyspaceWatch) addShard(name string, keys span) {
-	// A route is listed before its shards are.
-	for w.keyspace.routes.Load().hasShard(name) {
-		if _, err := w.keyspace.open(w.ctx, name); status.Code(err) != codes.NotFound || !sleep(w.ctx, time.Second) {
-			break
+	s := &shardWatch{parent: w, name: name, keys: keys, next: position{revision: 1}}
+	for range newRouteRefusalsMax {
+		if s.open() == nil {
+			s.forward()
+			return
+		} else if !sleep(w.ctx, watchCheckInterval) {
+			return
 		}
 	}
-	if s := (&shardWatch{parent: w, name: name, keys: keys, next: position{revision: 1}}); s.openOrStop() == nil {
+	if s.openOrStop() == nil {
 		s.forward()
 	}
 }
 
-// A shardWatch has its own stream, because a progress notification speaks for all watches of a stream.
+// A shardWatch reads its own gRPC stream, because clientv3's watcher would buffer without limit for a slow reader.
 type shardWatch struct {
 	parent *KeyspaceWatch
 	name   string
 	keys   span
+	// client never changes, so the watch cannot continue in a shard's successor.
+	client *clientv3.Client
 	// next is the first event that has not been forwarded. The revision 0 means now.
 	next        position
-	responses   clientv3.WatchChan
+	stream      pb.Watch_WatchClient
 	closeStream context.CancelFunc
 }
 
@@ -172,23 +182,29 @@ func (s *shardWatch) openOrStop() error {
 		if err == nil {
 			return nil
 		}
-		if !isUnavailable(withStatus(err)) || !w.keyspace.cluster.backOff(w.ctx, attempt, 0) {
+		if !isInterruption(err) || !w.keyspace.cluster.backOff(w.ctx, attempt, 0) {
 			return s.fail(err)
 		}
 	}
 }
 
-func (s *shardWatch) open() error {
-	client, err := s.parent.keyspace.open(s.parent.ctx, s.name)
-	if err != nil {
-		return err
+func (s *shardWatch) open() (err error) {
+	if s.client == nil {
+		if s.client, err = s.parent.keyspace.open(s.parent.ctx, s.name); err != nil {
+			return err
+		}
 	}
 	// A member without a leader then ends the stream, instead of falling behind silently.
 	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(s.parent.ctx))
-	watcher := clientv3.NewWatcher(client)
-	context.AfterFunc(ctx, func() { watcher.Close() })
-	options := append(s.parent.options, clientv3.WithRange(s.keys.end), clientv3.WithRev(s.next.revision), clientv3.WithCreatedNotify())
-	s.responses, s.closeStream = watcher.Watch(ctx, s.keys.key, options...), cancel
+	_, options := recordRequest(Part{Store: s.client})
+	stream, err := pb.NewWatchClient(s.client.ActiveConnection()).Watch(ctx, options...)
+	if err != nil {
+		cancel()
+		return err
+	}
+	s.stream, s.closeStream = stream, cancel
+	// The cause of a failed Send comes from Recv.
+	stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: s.createRequest()}})
 	created, err := s.receive()
 	if err != nil {
 		return err
@@ -196,17 +212,31 @@ func (s *shardWatch) open() error {
 	s.next.revision = cmp.Or(s.next.revision, created.Header.GetRevision()+1)
 	go func() {
 		for sleep(ctx, watchCheckInterval) {
-			watcher.RequestProgress(ctx)
+			stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
 		}
 	}()
 	return nil
 }
 
-func (s *shardWatch) receive() (clientv3.WatchResponse, error) {
-	response, isOpen := <-s.responses
-	err := response.Err()
-	if !isOpen {
-		err = rejectf(codes.Unavailable, "the stream has ended")
+func (s *shardWatch) createRequest() *pb.WatchCreateRequest {
+	op := s.parent.op
+	request := &pb.WatchCreateRequest{Key: []byte(s.keys.key), RangeEnd: []byte(s.keys.end), StartRevision: s.next.revision, PrevKv: op.IsPrevKV()}
+	if op.IsFilterPut() {
+		request.Filters = append(request.Filters, pb.WatchCreateRequest_NOPUT)
+	}
+	if op.IsFilterDelete() {
+		request.Filters = append(request.Filters, pb.WatchCreateRequest_NODELETE)
+	}
+	return request
+}
+
+func (s *shardWatch) receive() (*pb.WatchResponse, error) {
+	response, err := s.stream.Recv()
+	if response.GetCompactRevision() != 0 {
+		err = rpctypes.ErrCompacted
+	} else if response.GetCanceled() {
+		_, text, _ := strings.Cut(response.CancelReason, " desc = ")
+		err = status.Error(codes.FailedPrecondition, cmp.Or(text, response.CancelReason))
 	}
 	if err != nil {
 		s.closeStream()
@@ -214,14 +244,19 @@ func (s *shardWatch) receive() (clientv3.WatchResponse, error) {
 	return response, err
 }
 
+func isInterruption(err error) bool {
+	code := status.Code(withStatus(err))
+	return err == io.EOF || code == codes.Unavailable || code == codes.Internal || rpctypes.Error(err) == rpctypes.ErrTooManyRequests
+}
+
 func (s *shardWatch) forward() {
 	for s.parent.ctx.Err() == nil {
 		response, err := s.receive()
-		if isUnavailable(withStatus(err)) {
+		if isInterruption(err) && s.parent.keyspace.cluster.backOff(s.parent.ctx, 2, 0) {
 			s.openOrStop()
 		} else if err != nil {
 			s.fail(err)
-		} else if batch := s.undelivered(response); !response.Created && batch.nextRevision > s.next.revision {
+		} else if batch := s.undelivered(response); batch.nextRevision > s.next.revision {
 			s.next = position{revision: batch.nextRevision}
 			select {
 			case s.parent.batches <- batch:
@@ -232,7 +267,7 @@ func (s *shardWatch) forward() {
 }
 
 // undelivered drops the events before the position. A response has whole revisions, and one without events reports progress.
-func (s *shardWatch) undelivered(response clientv3.WatchResponse) eventBatch {
+func (s *shardWatch) undelivered(response *pb.WatchResponse) eventBatch {
 	batch := eventBatch{shard: s.name, nextRevision: response.Header.GetRevision() + 1}
 	for index, event := range response.Events {
 		revision := event.Kv.ModRevision
@@ -245,6 +280,6 @@ func (s *shardWatch) undelivered(response clientv3.WatchResponse) eventBatch {
 
 // fail ends the whole watch, and returns its first error.
 func (s *shardWatch) fail(err error) error {
-	s.parent.stop(fmt.Errorf("concur: shard %q: %w", s.name, err))
+	s.parent.stop(fmt.Errorf("concur: shard %q: %w", s.name, rpctypes.Error(err)))
 	return context.Cause(s.parent.ctx)
 }

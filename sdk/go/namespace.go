@@ -48,6 +48,8 @@ type namespaceRouter struct {
 	preferred atomic.Pointer[grpc.ClientConn]
 	// preferredFailedAt starts a period in which the voters serve them.
 	preferredFailedAt atomic.Pointer[time.Time]
+	// isReplaced is set once a call has failed with ErrNamespaceReplaced.
+	isReplaced atomic.Bool
 	// firstToken is a read token from before the first watch.
 	firstToken atomic.Pointer[string]
 	// ticket is for the transactions that have this home.

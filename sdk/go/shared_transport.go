@@ -52,7 +52,9 @@ func (t *sharedTransport) interceptStream(ctx context.Context, desc *grpc.Stream
 func (t *sharedTransport) divert(ctx context.Context, connection *grpc.ClientConn) (_ context.Context, _ *grpc.ClientConn, err error) {
 	client, voters := t.router.client.Load(), slices.Clone(t.firstVoters)
 	if client != nil {
-		if client.Ctx().Err() != nil {
+		if t.router.isReplaced.Load() {
+			return nil, nil, replacedError(t.router.name)
+		} else if client.Ctx().Err() != nil {
 			return nil, nil, rejectf(codes.Canceled, "concur: the client is closed")
 		}
 		voters = client.Endpoints()

@@ -64,7 +64,6 @@ class Bank(contextlib.ExitStack):
         self._pool = self.enter_context(ThreadPoolExecutor(1024))
         self.callback(self._clients_stopped.set)
         self.callback(self._watch_stopped.set)
-        self._clients, self._watcher = [], self._pool.submit(self._watch, self._keyspace.range(prefix="").cursor)
 
     def add_route(self, route, flags):
         self._deployment.run(f"keyspace add-route bank {route}/ --shards {self._shard_count} {flags}")
@@ -72,6 +71,9 @@ class Bank(contextlib.ExitStack):
         self._routes.append(route)
 
     def start_clients(self, count):
+        accounts = self._keyspace.range(prefix="")
+        self._versions = {account.key: account.version for account in accounts}
+        self._watcher = self._pool.submit(self._watch, accounts.cursor)
         self._clients = [self._pool.submit(self._run_client) for _ in range(count)]
 
     def wait_for_progress(self):
@@ -94,7 +96,7 @@ class Bank(contextlib.ExitStack):
         versions = check_ledger(self._keyspace, self.outcomes)
         wait_for("the watch to deliver every change", lambda: self._raise_failures() or self._versions == versions)
         print(f"transfers: {dict(collections.Counter(self.outcomes.values()))}")
-        print(f"ok: {self._audit_count} audits have the right total, and the watch has delivered each of {sum(versions.values())} changes once")
+        print(f"ok: {self._audit_count} audits have the right total, and the watch has followed {sum(versions.values())} versions without a gap or a repeat")
 
     def _raise_failures(self):
         for job in (self._watcher, *self._clients):
@@ -154,10 +156,10 @@ def check_ledger(keyspace, outcomes):
 
 
 def read_routes(deployment):
-    """Each route's shards and allowed regions, once they are ready."""
+    """Each route's shards and jurisdiction, once they are ready."""
     listed = [route for keyspace in deployment.client.admin("cluster")["keyspaces"] for route in keyspace["routes"]]
     ready = [route for route in listed if route["ready_count"] == len(route["shards"])]
-    return {base64.b64decode(route["prefix"]).decode().rstrip("/"): (route["shards"], route["regions"]) for route in ready}
+    return {base64.b64decode(route["prefix"]).decode().rstrip("/"): (route["shards"], route.get("jurisdiction")) for route in ready}
 
 
 def wait_until_balanced(deployment, bank):

@@ -1,10 +1,12 @@
-"""The scenario for keyspaces. Each route has its own node, so a proxy shows where a key or a bound went."""
+"""The scenarios for keyspaces."""
 
 from cluster import Cluster, Json, encode
 from fixture import Driver, Fixture
+from testkit import wait_for
 
 
 def keyspace_routes_merges_and_resumes(fixture: Fixture) -> None:
+    """Each route has its own node, so a proxy shows where a key or a bound went."""
     cluster = fixture.start_cluster(3, regions=["tokyo", "ireland", "virginia"])
     cluster.protect("root-password")
     cluster.call("concur/admin/keyspace/create", {"name": "players"})
@@ -43,6 +45,38 @@ def keyspace_routes_merges_and_resumes(fixture: Fixture) -> None:
         for text in (f"{route}/bound", f"{route}/{{ada}}/1"):
             assert [name for name, proxy in cluster.proxies.items() if proxy.has_seen(text)] == [node], text
     assert not cluster.proxies["n1"].has_seen("root-password")
+
+
+def keyspace_follows_new_and_replaced_routes(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster(1, regions=["ireland"])
+    cluster.protect("root-password")
+    cluster.call("concur/admin/keyspace/create", {"name": "players"})
+
+    def admit_alice() -> None:
+        for shard in cluster.call("concur/keyspace/locate", {"keyspace": "players"})["routes"][-1]["shards"]:
+            cluster.add_user(shard["namespace"], "alice", "alice-password")
+
+    add_route(cluster, "a/", "ireland")
+    admit_alice()
+    drivers = fixture.connect_all("", "n1", keyspace="players", user="alice", password="alice-password")
+    for driver in drivers:
+        driver.call("keyspace_watch", prefix="")
+        driver.send("keyspace_next")
+    # The watches meet the new route before it has their user.
+    login_count = cluster.proxies["n1"].count("alice-password")
+    add_route(cluster, "b/", "ireland")
+    wait_for("refused logins", lambda: cluster.proxies["n1"].count("alice-password") > login_count + 3 * len(drivers))
+    admit_alice()
+    fixture.connect(driver.language, "", "n1", keyspace="players", user="root", password="root-password").call("keyspace_put", key="b/1", value="")
+    for driver in drivers:
+        assert (event := driver.receive()).get("key") == "b/1", (driver.language, event)
+
+    cluster.change("keyspace/remove-route", name="players", prefix=encode("b/"))
+    add_route(cluster, "b/", "ireland")
+    admit_alice()
+    for driver in drivers:
+        driver.expect({"error": "failed"}, "keyspace_next")
+        assert [driver.attempt("keyspace_get", key="b/1") for _ in range(3)][-1].get("value", "error") is None, driver.language
 
 
 def add_route(cluster: Cluster, prefix: str, region: str) -> None:

@@ -7,7 +7,7 @@ import threading
 
 from cluster import encode
 from fixture import Driver, Fixture, in_background
-from keyspaces import keyspace_routes_merges_and_resumes
+from keyspaces import keyspace_follows_new_and_replaced_routes, keyspace_routes_merges_and_resumes
 from lock_rounds import locks_exclude_each_other
 from testkit import initial_cluster, wait_for
 
@@ -296,6 +296,7 @@ SCENARIOS = [
     forked_python_child_owns_no_lock,
     go_administers_through_a_non_member,
     keyspace_routes_merges_and_resumes,
+    keyspace_follows_new_and_replaced_routes,
     locks_exclude_each_other,
 ]
 REQUIRED_LANGUAGES = {forked_python_child_owns_no_lock: "python", go_administers_through_a_non_member: "go"}

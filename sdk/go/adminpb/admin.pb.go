@@ -8344,8 +8344,10 @@ type AddRouteRequest struct {
 	Settings       *Settings           `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
 	DryRun         bool                `protobuf:"varint,10,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	IncludeCluster bool                `protobuf:"varint,11,opt,name=include_cluster,json=includeCluster,proto3" json:"include_cluster,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Lists the saved route of this restored shard, and creates no shards. Only custom state machines need it: a store lists its own.
+	RestoredShard *string `protobuf:"bytes,12,opt,name=restored_shard,json=restoredShard,proto3,oneof" json:"restored_shard,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AddRouteRequest) Reset() {
@@ -8453,6 +8455,13 @@ func (x *AddRouteRequest) GetIncludeCluster() bool {
 		return x.IncludeCluster
 	}
 	return false
+}
+
+func (x *AddRouteRequest) GetRestoredShard() string {
+	if x != nil && x.RestoredShard != nil {
+		return *x.RestoredShard
+	}
+	return ""
 }
 
 type UpdateKeyspaceRequest struct {
@@ -9459,7 +9468,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x15CreateKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\"\xbc\x03\n" +
+	"\x0finclude_cluster\x18\x03 \x01(\bR\x0eincludeCluster\"\xfb\x03\n" +
 	"\x0fAddRouteRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x16\n" +
@@ -9472,11 +9481,13 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\bsettings\x18\t \x01(\v2\x19.concur.admin.v1.SettingsR\bsettings\x12\x17\n" +
 	"\adry_run\x18\n" +
 	" \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\v \x01(\bR\x0eincludeClusterB\v\n" +
+	"\x0finclude_cluster\x18\v \x01(\bR\x0eincludeCluster\x12*\n" +
+	"\x0erestored_shard\x18\f \x01(\tH\x03R\rrestoredShard\x88\x01\x01B\v\n" +
 	"\t_replicasB\n" +
 	"\n" +
 	"\b_surviveB\x0f\n" +
-	"\r_jurisdiction\"\xd6\x01\n" +
+	"\r_jurisdictionB\x11\n" +
+	"\x0f_restored_shard\"\xd6\x01\n" +
 	"\x15UpdateKeyspaceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\x06prefix\x18\x02 \x01(\fH\x00R\x06prefix\x88\x01\x01\x12?\n" +

@@ -51,7 +51,9 @@ def test_ranges_are_ordered_and_limited(players):
     for atomic in (False, True):
         result = players.range(prefix="eu/", count_only=True, limit=1, atomic=atomic)
         assert (result.items, result.count, result.more) == ([], 15, False)
-        assert not players.range(prefix="asia/", atomic=atomic)
+        assert not players.range("eu/9", "eu/1", atomic=atomic)
+        with pytest.raises(concurdb.Rejected, match="no route"):
+            players.range(prefix="asia/", atomic=atomic)
     assert players.delete("eu/9").count == 1 and players.delete_range("eu/8", "us/1") == 2
     assert players.delete_range("eu/7", "us/10", per_shard=True) == 2
 

@@ -112,7 +112,10 @@ class Cluster:
     async def add_route(
         self, keyspace: str, prefix: Data, *, shards: int, strategy: str = "raft", wait: float = _WAIT_SECONDS, **options: Unpack[NamespaceOptions]
     ) -> None:
-        """Adds the shards for a prefix. Repeating the call resumes it. The options apply to each shard, and exclude `members`, `observers` and `etcd_port`."""
+        """Adds the shards for a prefix. Repeating the call resumes it. Unlike `concur keyspace add-route`, it copies no users to them.
+
+        The options apply to each shard, and exclude `members`, `observers` and `etcd_port`.
+        """
         if excluded := options.keys() & {"members", "observers", "etcd_port"}:
             raise TypeError(f"{min(excluded)!r} is not an option of a new route")
         message = {"name": keyspace, "prefix": encode_data(prefix), "shards": shards, "strategy": strategy, **_encode_options(options)}

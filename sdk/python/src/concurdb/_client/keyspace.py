@@ -37,7 +37,7 @@ class KeyspaceTxnResult:
 
 
 class Keyspace:
-    """A keyspace, for any number of threads or tasks. Arguments are as in `Store`. A key without a route is `Rejected`, and is not sent."""
+    """A keyspace, for any number of threads or tasks. Arguments are as in `Store`. A key or range without a route is `Rejected`, and is not sent."""
 
     def __init__(self, shards: Shards) -> None:
         self.name, self._shards = shards.keyspace, shards

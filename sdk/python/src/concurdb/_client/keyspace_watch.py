@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Self
 
-from .errors import NamespaceReplaced, NotFound, Unavailable
+from .errors import NamespaceReplaced, PermissionDenied, Unauthenticated, Unavailable
 from .messages import Span, encode_range
 from .parallel import in_parallel
 from .routes import Position, format_cursor
@@ -19,6 +19,8 @@ from .streams import Event, Stream, Watch
 
 # How often a watch that reaches beyond one route looks for new routes.
 _ROUTE_CHECK_SECONDS = 5.0
+# A new route gets its users only after it has started.
+_NEW_ROUTE_REFUSALS_MAX = 24
 _CLOSE_CHECK_SECONDS = 1.0
 
 
@@ -75,7 +77,7 @@ class KeyspaceWatch(Stream[ShardEvent]):
         except BaseException:
             self._disconnect()
             raise
-        if not spans or not self._shards.routes.covers(self._span):
+        if not self._shards.routes.covers(self._span):
             self._context.runtime.spawn(self._repeat(self._check_routes))
         return self
 
@@ -102,12 +104,14 @@ class KeyspaceWatch(Stream[ShardEvent]):
             self._disconnect()
 
     async def _check_routes(self) -> None:
-        if not await self._stopped.wait(_ROUTE_CHECK_SECONDS):
-            with contextlib.suppress(Unavailable):
-                spans = (await self._shards.refresh()).split(self._span)
-                # A route is listed before its shards are.
-                with contextlib.suppress(NotFound):
-                    await self._add_shards(spans, 1)
+        refusal_count = 0
+        while not await self._stopped.wait(_ROUTE_CHECK_SECONDS):
+            try:
+                with contextlib.suppress(Unavailable):
+                    return await self._add_shards((await self._shards.refresh()).split(self._span), 1)
+            except (Unauthenticated, PermissionDenied):
+                if (refusal_count := refusal_count + 1) == _NEW_ROUTE_REFUSALS_MAX:
+                    raise
 
     async def _forward(self, name: str) -> None:
         source = self._sources[name]

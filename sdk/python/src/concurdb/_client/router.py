@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from .._error import ConcurError
-from .errors import Closed, OutcomeUnknown, Overloaded, Unavailable
+from .errors import Closed, NamespaceReplaced, OutcomeUnknown, Overloaded, Unavailable
 from .http import Address, Connection, ConnectionPool, Response
 from .messages import encode_data
 from .runtime import PerProcess, Runtime, Signal, now
@@ -100,7 +100,7 @@ class Node:
 class Router:
     def __init__(self, context: Context, nodes: list[Node], namespace: str = "") -> None:
         self.context, self.nodes, self.namespace = context, nodes, namespace
-        self._headers = ""
+        self._headers, self.is_replaced = "", False
         self._round_trips: dict[Address, float] = {}
         self._auth_header, self._login_count = "", 0
         self._login_mutex = PerProcess(lambda: context.runtime.semaphore(1))
@@ -150,6 +150,7 @@ class Router:
             kind = Overloaded if failures and failure.pushback_seconds else Unavailable
             raise kind("; ".join(f"{node.address}: {failure}" for node, failure in failures.items()) or "the request timed out before it was sent")
         except ConcurError as error:
+            self.is_replaced |= isinstance(error, NamespaceReplaced)
             if may_be_applied:
                 raise OutcomeUnknown(f"the write may have been applied: {error}") from None
             raise

@@ -1,23 +1,28 @@
-"""`Shards` keeps a keyspace's routes, and opens each shard at its first use."""
+"""`Shards` keeps a keyspace's routes, and opens each shard at its first use, and again after it was replaced."""
 
+import contextlib
+import threading
 from binascii import a2b_base64
 from collections.abc import Collection, Sequence
 
-from .errors import Rejected
+from .errors import NamespaceReplaced, NotFound, Rejected, Unavailable
 from .location import ClusterRouter, MemberRouter
-from .messages import Span
+from .messages import UNBOUNDED, Span
 from .parallel import in_parallel
 from .router import LOGINS_MAX, Request
 from .routes import RouteMap
-from .runtime import now
+from .runtime import PerProcess, now
 from .status import Code
 from .store import Store
+
+_START_CHECK_SECONDS = 0.25
 
 
 class Shards:
     def __init__(self, cluster: ClusterRouter, keyspace: str) -> None:
         self._cluster, self.context, self.keyspace, self.routes = cluster, cluster.context, keyspace, RouteMap({})
         self._stores: dict[str, Store] = {}
+        self._mutex = PerProcess(threading.Lock)
 
     async def refresh(self) -> RouteMap:
         reply = await self._cluster.call(Request("concur/keyspace/locate", {"keyspace": self.keyspace}, is_anonymous=True, referral_code=Code.NOT_FOUND))
@@ -26,19 +31,39 @@ class Shards:
         return routes
 
     async def split(self, spans: Sequence[Span]) -> list[dict[str, Span]]:
-        """Returns the shards of each span. A single key must have a route."""
+        """Returns the shards of each span. It must meet a route, unless it is an empty range."""
         if not all(map((routes := self.routes).covers, spans)):
             routes = await self.refresh()
-            if not all(span.end or routes.covers(span) for span in spans):
+            if not all(routes.split(span) or UNBOUNDED < span.end <= span.key for span in spans):
                 raise Rejected(f"no route of the keyspace {self.keyspace!r} has the key's prefix; see `concur keyspace show`", Code.INVALID_ARGUMENT)
         return list(map(routes.split, spans))
 
     async def open(self, names: Collection[str]) -> dict[str, Store]:
-        if unopened := [name for name in names if name not in self._stores or self._stores[name]._router.needs_login()]:
-            await in_parallel(self.context, self._open_shard, unopened, LOGINS_MAX)
-        return {name: self._stores[name] for name in names}
+        stores = {name: store for name in names if (store := self._current_store(name)) and not store._router.needs_login()}
+        if len(stores) < len(names):
+            stores |= await in_parallel(self.context, self._open_shard, [name for name in names if name not in stores], LOGINS_MAX)
+        return stores
 
-    async def _open_shard(self, name: str) -> None:
-        store = self._stores.get(name) or self._stores.setdefault(name, Store(await MemberRouter.open(self._cluster, name)))
+    def _current_store(self, name: str) -> Store | None:
+        return store if (store := self._stores.get(name)) and not store._router.is_replaced else None
+
+    async def _open_shard(self, name: str) -> Store:
+        deadline = now() + self.context.timeout
+        if not (store := self._current_store(name)):
+            router = await self._locate(name, deadline)
+            with self._mutex.get():
+                store = self._stores[name] = self._current_store(name) or Store(router)
         if store._router.needs_login():
-            await store._router.log_in(0, now() + self.context.timeout)
+            await store._router.log_in(0, deadline)
+        return store
+
+    async def _locate(self, name: str, deadline: float) -> MemberRouter:
+        """Waits for a shard that its route lists before it has started."""
+        while True:
+            with contextlib.suppress(NotFound):
+                return await MemberRouter.open(self._cluster, name)
+            if name not in (await self.refresh()).shards:
+                raise NamespaceReplaced(f"the route of the shard {name!r} was removed", Code.NOT_FOUND, "NAMESPACE_REPLACED")
+            if now() >= deadline:
+                raise Unavailable(f"the shard {name!r} has not started; see `concur keyspace show`")
+            await self.context.sleep(_START_CHECK_SECONDS)
