@@ -18,6 +18,7 @@ pub use concur_directory::{
     DirectoryRequest, ErasureReceipt, ErasureView, History, HolderCause, HoldingPeriod, KeyspaceChange, KeyspaceView, NamespaceHistory,
     NamespaceSettings, NamespaceSpec, NamespaceState, NamespaceUpdate, NamespaceView, NewNamespace, NewNode, NewRoute, NodeState, NodeView,
     Origin, Outage, Placement, PlannedMove, RegionChange, RegionRule, RegionView, RouteView, SuccessionView, Survival, VerifiedLog,
+    check_txn_scope_name,
 };
 
 #[doc(hidden)]

@@ -107,7 +107,7 @@ pub use state::{Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeStat
 pub use succession::{
     CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep, SuccessionView, Successions, clock_epoch,
 };
-pub use txn_scope::StoreFate;
+pub use txn_scope::{StoreFate, check_txn_scope_name};
 pub use view::{ClusterView, ErasureView, KeyspaceView, NamespaceState, NamespaceView, NodeView, RegionView, RouteView};
 
 /// The name of the directory's group. No namespace can have it.

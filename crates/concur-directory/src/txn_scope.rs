@@ -6,6 +6,7 @@
 
 use crate::DirectoryError::{self, Conflict, Impossible, Invalid, NotReady};
 use crate::admin::{NAME_CHARS_MAX, check_name};
+use crate::route::SCOPE_PREFIX;
 use crate::{Command, Directory, Environment, NodeState, ScopeOrder};
 use concur_core::{Epoch, GroupId};
 use concur_peers::TRANSACTION_LEVEL;
@@ -19,6 +20,18 @@ pub enum StoreFate {
     Drained,
     /// It is gone, possibly with outcomes that others need.
     Lost,
+}
+
+/// Checks that a namespace may join a transaction scope with this name.
+///
+/// # Errors
+///
+/// [`DirectoryError::Invalid`] if the name is malformed, or reserved for a keyspace.
+pub fn check_txn_scope_name(scope: &str) -> Result<(), DirectoryError> {
+    if scope.starts_with(SCOPE_PREFIX) {
+        return Err(Invalid(format!("scopes that begin with `{SCOPE_PREFIX}` are reserved for shards; choose another name")));
+    }
+    check_name("scope", scope, NAME_CHARS_MAX)
 }
 
 impl Directory {
@@ -72,7 +85,7 @@ impl Directory {
             return Err(NotReady(format!("the namespace `{name}` is being removed")));
         }
         let Some(new_scope) = &scope else { return Ok(Some(Command::SetTxnScope { id, scope })) };
-        check_name("scope", new_scope, NAME_CHARS_MAX)?;
+        check_txn_scope_name(new_scope)?;
         if !namespace.configuration.kind.is_empty() {
             return Err(Invalid(format!("the namespace `{name}` is not a key-value store, so it cannot join a transaction scope")));
         }

@@ -76,6 +76,8 @@ fn every_frontend_refuses_a_foreign_key() {
         let response = call(&fleet, &shard, path, request);
         assert!(response.to_string().contains(REFUSAL), "{path}: {response}");
     }
+    fleet.command("namespace create other --txn-scope keyspace.players").assert_fails_with(3, &["reserved for shards"]);
+    assert!(!fleet.run("namespace list").contains("other"));
     for command in ["put us/bob 1", "get us/bob", "del us/bob", "watch us/bob", "erase us/bob"] {
         let output = fleet.command(&format!("{command} -n {shard}")).output().unwrap();
         assert!(!output.status.success() && concur_testkit::text(&output.stderr).contains(REFUSAL), "{command}: {output:?}");

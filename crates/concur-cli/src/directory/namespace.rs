@@ -250,6 +250,9 @@ impl CreateArgs {
     async fn run(self) -> CliResult {
         let Self { name, kind, strategy, order, password_args, spec, progress } = self;
         let scope = spec.scope_change().flatten();
+        if let Some(Err(error)) = scope.as_deref().map(concur_client::directory::check_txn_scope_name) {
+            return Err(Failure::new(ExitStatus::InvalidInput, error.to_string()));
+        }
         if kind == KindArg::Tree && scope.is_some() {
             return Err(Failure::new(ExitStatus::InvalidInput, "a tree is not a key-value store, so it cannot join a transaction scope"));
         }

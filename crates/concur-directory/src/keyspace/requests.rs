@@ -3,7 +3,7 @@
 use crate::DirectoryError::{self, AlreadyExists, Conflict, Impossible, Invalid, NotFound, NotReady};
 use crate::admin::check_name;
 use crate::planner::choose_shard_voters;
-use crate::route::{KEYSPACES_MAX, PREFIX_BYTES_MAX, ROUTES_MAX, SCOPE_PREFIX, SHARDS_PER_ROUTE_MAX, ShardName};
+use crate::route::{KEYSPACES_MAX, PREFIX_BYTES_MAX, ROUTES_MAX, SHARDS_PER_ROUTE_MAX, ShardName};
 use crate::{
     AdminRequest, Command, Directory, Environment, GroupReport, KeyspaceChange, KeyspaceStep, NAMESPACES_MAX, NamespaceSettings,
     NamespaceSpec, NamespaceUpdate, NewRoute, Placement, RegionRule, Route,
@@ -60,9 +60,6 @@ impl Directory {
         let (name, advice) = match request {
             AdminRequest::CreateNamespace { name, .. } => (name, "choose another name"),
             AdminRequest::RemoveNamespace { name, .. } if live(name).is_some() => (name, "remove its route or its keyspace instead"),
-            AdminRequest::SetTxnScope { scope: Some(scope), .. } if scope.starts_with(SCOPE_PREFIX) => {
-                return Err(Invalid(format!("scopes that begin with `{SCOPE_PREFIX}` are reserved for shards; choose another name")));
-            }
             AdminRequest::SetTxnScope { name, .. } => (name, "its transaction scope cannot change"),
             AdminRequest::UpdateNamespace { name, update } if update.regions.as_ref().is_some_and(|rule| changes_rule(name, rule)) => {
                 (name, rule_advice)
