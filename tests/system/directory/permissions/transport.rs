@@ -150,7 +150,7 @@ impl Route {
                 return Ok(message.to_vec());
             }
         }
-        if self.protocol == Protocol::Grpc {
+        if self.protocol == Protocol::Grpc || (self.protocol == Protocol::Pipeline && buffer.is_empty()) {
             let trailers = body.trailers().await.ok().flatten().unwrap_or(head.headers);
             return Err(Status::from_header_map(&trailers).ok_or("the response has no status")?.message().into());
         }
