@@ -405,6 +405,7 @@ impl Client {
 }
 
 /// The outcome of sending a command.
+#[expect(clippy::large_enum_variant, reason = "nearly every outcome is a reply, and a box would cost an allocation per call")]
 enum SendOutcome {
     Replied(pb::CallResult),
     NoSession,

@@ -27,7 +27,9 @@ fn hash_byte(hash: u64, byte: &u8) -> u64 {
 pub fn shrink_if_sparse<T>(queue: &mut VecDeque<T>) {
     if queue.capacity() > 3 * queue.len() + 256 {
         // An allocator may shrink in place without reclaiming the difference.
-        *queue = queue.drain(..).collect();
+        let mut smaller = VecDeque::with_capacity(queue.len());
+        smaller.append(queue);
+        *queue = smaller;
     }
 }
 
