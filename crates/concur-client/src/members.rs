@@ -93,12 +93,12 @@ impl NodeChannel {
     }
 
     /// Sends a command or a read. A retry is unary, so that a load balancer can choose another member for it.
-    pub(crate) async fn call(&self, request: impl Fn() -> Request<Call>, is_retry: bool) -> Result<pb::CallResult, Status> {
+    pub(crate) async fn call(self: &Arc<Self>, request: impl Fn() -> Request<Call>, is_retry: bool) -> Result<pb::CallResult, Status> {
         if !self.is_within_scope() {
             self.confirm_scope().await?;
         }
         // Boxed, so that the future of every request stays small.
-        let unary = || Box::pin(self.call_unary(request()));
+        let unary = || Box::pin(self.clone().call_unary(request()));
         if is_retry {
             return unary().await;
         }
@@ -107,7 +107,7 @@ impl NodeChannel {
         self.connection.pipeline.call(metadata, call, self.response_bytes_max, unary).await
     }
 
-    async fn call_unary(&self, request: Request<Call>) -> Result<pb::CallResult, Status> {
+    async fn call_unary(self: Arc<Self>, request: Request<Call>) -> Result<pb::CallResult, Status> {
         let (mut member, (metadata, extensions, call)) = (self.member_client().await?, request.into_parts());
         let response = match call {
             Call::Execute(call) => {

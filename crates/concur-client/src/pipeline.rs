@@ -7,6 +7,7 @@
 //!
 //! A member must receive commands in the order in which they were started. If a command takes another *path* (a stream, or unary calls)
 //! than unanswered earlier ones, it therefore waits for a *barrier*: an empty call on their path, which the member answers at once.
+//! Tasks do this waiting, so a caller that stops polling its future delays no other.
 
 use crate::scope::Scope;
 use bytes::Bytes;
@@ -16,10 +17,13 @@ use concur_proto::concur::v1::pipeline_reply::Event;
 use concur_proto::concur::v1::pipeline_request::Action;
 use std::collections::BTreeMap;
 use std::error::Error as _;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
+use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::unconstrained;
 use tokio::time::timeout;
@@ -33,7 +37,7 @@ const CALLS_BEFORE_OPENING: u32 = 64;
 const CALLS_AFTER_REFUSAL: u32 = 4096;
 /// The commands that stay unary after one had to leave a stream. A mix of large and small commands then needs few barriers.
 const COMMANDS_BEFORE_RETURNING: u32 = 1024;
-/// The timeout for opening a stream, and for its barrier.
+/// The timeout for opening a stream, and for a barrier.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A stream is retired after a period of this length without a new call.
 const IDLE_PERIOD: Duration = Duration::from_secs(2);
@@ -64,8 +68,7 @@ pub(crate) struct Pipeline {
     /// The runtime of the channel. A caller's own may stop running while other callers use the stream.
     runtime: Handle,
     state: Mutex<PipelineState>,
-    /// A fair lock, which is held across a wait only for the barrier before a unary command.
-    order: tokio::sync::Mutex<CommandOrder>,
+    order: Mutex<CommandOrder>,
     /// Each call on a stream has a clone.
     open_calls: Arc<()>,
 }
@@ -74,6 +77,14 @@ pub(crate) struct Pipeline {
 struct CommandOrder {
     last_path: Weak<Path>,
     unary_commands_left: u32,
+    /// The turn of the next unary command, while a barrier or earlier commands are still waiting.
+    next_turn: Option<oneshot::Receiver<()>>,
+}
+
+/// A unary command's place in the queue behind a barrier. Dropping a sender starts the next turn.
+struct Turn {
+    start: oneshot::Receiver<()>,
+    end: oneshot::Sender<()>,
 }
 
 /// A stream, or `None` for unary calls. Successive commands on one path share this value until they are answered.
@@ -132,7 +143,7 @@ impl Pipeline {
     }
 
     /// Sends a call on a stream if it can, and otherwise runs `unary`.
-    pub(crate) async fn call<F: Future<Output = Result<pb::CallResult, Status>>>(
+    pub(crate) async fn call<F: Future<Output = Result<pb::CallResult, Status>> + Send + 'static>(
         self: &Arc<Self>,
         metadata: MetadataMap,
         call: Call,
@@ -144,17 +155,18 @@ impl Pipeline {
             Call::Read(request) => (request.namespace.len() + request.token.len() + request.query.len(), Action::Read(request)),
         };
         let bytes = message_bytes + metadata_bytes(&metadata);
-        // Yielding to the runtime before it has a place in the queue would let other commands overtake.
-        let mut order = if matches!(action, Action::Execute(_)) { Some(unconstrained(self.order.lock()).await) } else { None };
-        let (stream, _path) = match &mut order {
-            Some(order) => {
-                let path = self.choose_path(order, bytes).await;
-                (Path::clone(&path), Some(path))
-            }
-            None => (self.reserve(bytes), None),
+        let (pending_call, _path, turn) = {
+            let mut order = matches!(action, Action::Execute(_)).then(|| lock(&self.order));
+            let path = order.as_mut().map(|order| self.choose_path(order, bytes));
+            let stream = path.as_deref().map_or_else(|| self.reserve(bytes), Path::clone);
+            let pending_call = stream.and_then(|stream| stream.start(metadata, Some(action), response_bytes_max));
+            (pending_call, path, order.and_then(|mut order| order.take_turn()))
         };
-        let pending_call = stream.and_then(|stream| stream.start(metadata, Some(action), response_bytes_max));
-        drop(order);
+        if let Some(turn) = turn {
+            let (sender, result) = oneshot::channel();
+            self.runtime.spawn(turn.run(unary(), sender));
+            return result.await.unwrap_or_else(|_| Err(Status::unavailable("the connection's runtime has stopped")));
+        }
         if let Some(mut call) = pending_call {
             let _open_call = self.open_calls.clone();
             if let Some(result) = call.outcome().await {
@@ -165,17 +177,18 @@ impl Pipeline {
     }
 
     /// Chooses a command's path, on which it cannot overtake an earlier command.
-    async fn choose_path(self: &Arc<Self>, order: &mut CommandOrder, bytes: usize) -> Arc<Path> {
+    fn choose_path(self: &Arc<Self>, order: &mut CommandOrder, bytes: usize) -> Arc<Path> {
         order.unary_commands_left = order.unary_commands_left.saturating_sub(1);
-        let stream = if order.unary_commands_left == 0 { self.reserve(bytes) } else { None };
+        order.next_turn.take_if(|turn| turn.try_recv() != Err(TryRecvError::Empty));
+        let stream = if order.unary_commands_left == 0 && order.next_turn.is_none() { self.reserve(bytes) } else { None };
         let (previous, path) = match order.last_path.upgrade() {
             Some(previous) if Option::as_ref(&previous).map(Arc::as_ptr) == stream.as_ref().map(Arc::as_ptr) => return previous,
             previous => (previous, Arc::new(stream)),
         };
         if let Some(previous) = previous {
-            let barrier = Box::pin(pass_barrier(previous, self.channel.clone()));
+            let barrier = pass_barrier(previous, self.channel.clone());
             if let Some(stream) = &*path {
-                // The stream holds the calls back. If their tasks queued for the lock instead, each would send a frame of its own.
+                // The stream holds the calls back. If they took turns instead, each would send a frame of its own.
                 lock(&stream.state).barrier_count += 1;
                 let path = path.clone();
                 self.runtime.spawn(async move {
@@ -183,7 +196,12 @@ impl Pipeline {
                     path.iter().for_each(|stream| stream.release_requests());
                 });
             } else {
-                barrier.await;
+                let (end, next_turn) = oneshot::channel();
+                self.runtime.spawn(async move {
+                    let _ = timeout(OPEN_TIMEOUT, barrier).await;
+                    drop(end);
+                });
+                order.next_turn = Some(next_turn);
                 order.unary_commands_left = COMMANDS_BEFORE_RETURNING;
             }
         }
@@ -225,6 +243,32 @@ impl Pipeline {
             self.runtime.spawn(run_stream(Arc::downgrade(self), self.channel.clone()));
         }
         state.calls_until_opening = state.calls_until_opening.and_then(|count| count.checked_sub(1));
+    }
+}
+
+impl CommandOrder {
+    /// Returns `None` if the command need not wait.
+    fn take_turn(&mut self) -> Option<Turn> {
+        let (start, (end, next_turn)) = (self.next_turn.take()?, oneshot::channel());
+        self.next_turn = Some(next_turn);
+        Some(Turn { start, end })
+    }
+}
+
+impl Turn {
+    /// Starts a call in this turn, and runs it for as long as its caller waits for the result.
+    async fn run<T>(self, call: impl Future<Output = T>, mut result: oneshot::Sender<T>) {
+        let _ = self.start.await;
+        // The first poll queues the request on the connection, unless the runtime makes it yield.
+        let (mut call, mut end) = (pin!(unconstrained(call)), Some(self.end));
+        let output = poll_fn(|context| {
+            let poll = if result.poll_closed(context).is_ready() { Poll::Ready(None) } else { call.as_mut().poll(context).map(Some) };
+            drop(end.take());
+            poll
+        });
+        if let Some(output) = output.await {
+            let _ = result.send(output);
+        }
     }
 }
 
