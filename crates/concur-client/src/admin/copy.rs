@@ -12,7 +12,7 @@ mod shard;
 
 use super::error::{Error, Result};
 use super::handle::Admin;
-use super::shard_messages::join_namespaces;
+use super::shard_messages::{join_namespaces, unrouted_shards};
 use crate::directory::{ClusterView, RegionRule, RouteView};
 use crate::retry::random_nonzero;
 use crate::{ClientError, Keyspace};
@@ -76,16 +76,22 @@ impl Admin {
     /// Fails if the target lacks a route of the source, allows more regions, has keys of its own, or is in another copy. Also fails
     /// if a shard is unavailable for a minute, the pause would be too long, or another call takes over.
     pub async fn copy_keyspace(&self, from: &str, to: &str, options: &CopyOptions) -> Result<CopyReport> {
-        let (mut restart_count, mut write_count) = (0, 0);
+        let (mut restart_count, mut write_count, mut own_tokens) = (0, 0, None);
         loop {
             let view = self.list().await?;
             let mut run = Run::open(self, &view, from, to, options.route.as_ref()).await?;
+            if own_tokens.is_some_and(|tokens: Vec<u64>| run.target_tokens() != tokens) {
+                return Err(Error::failed(
+                    "another `concur keyspace copy` has cancelled this one or taken over, or the target was restored",
+                ));
+            }
             let result = Box::pin(self.run_copy(&mut run, &view, from, to, options)).await;
             write_count += run.targets.iter().map(|shard| shard.write_count).sum::<u64>();
             match result {
                 Err(error) if restart_count < RESTARTS_MAX && matches!(error.downcast_ref(), Some(ClientError::Compacted { .. })) => {
                     self.connector.note("a compaction has overtaken the copy, which compares all keys again");
                     restart_count += 1;
+                    own_tokens = Some(run.target_tokens());
                 }
                 result => return Ok(CopyReport { write_count, ..result? }),
             }
@@ -97,9 +103,13 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// Fails if a shard is unavailable, or if the copy has finished and its target's routes still exist.
+    /// Fails if a shard is unavailable, if the source is being restored, or if the copy has finished and its target's routes still exist.
     pub async fn cancel_keyspace_copy(&self, from: &str, to: &str, route: Option<Bytes>) -> Result {
         let view = self.list().await?;
+        // A restored source has no route until its shards have reported it, and must not count as gone.
+        if let Some(reason) = unrouted_shards(&view, Some(from)) {
+            return Err(Error::failed(format!("the copy cannot be cancelled yet: {reason}")));
+        }
         if self.open_orphaned_routes(&view, from, to, route.as_ref()).await? {
             self.connector
                 .warn(&format!("the source is gone, so {to} now accepts writes, although its keys may be incomplete or outdated"));
@@ -230,6 +240,11 @@ impl Run {
             }
         }
         Ok(Self { id, routes, source, target, sources, targets })
+    }
+
+    /// Every other run changes these first, even if it only cancels.
+    fn target_tokens(&self) -> Vec<u64> {
+        self.targets.iter().map(|shard| shard.fence.token).collect()
     }
 
     fn is_committed(&self) -> bool {

@@ -11,6 +11,8 @@ use tokio::task::JoinSet;
 
 /// How often a watch that extends beyond one route looks for new routes.
 const ROUTE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// A new route gets its users and permissions only after its shards have started, so a watch tolerates this many refusals.
+const NEW_ROUTE_REFUSALS_MAX: u32 = 24;
 
 /// An open watch of a [`Keyspace`](super::Keyspace). It delivers every change once, in order within each shard.
 #[derive(Debug)]
@@ -21,6 +23,8 @@ pub struct KeyspaceWatcher {
     shards: BTreeSet<String>,
     tasks: JoinSet<Update>,
     batch: Option<Batch>,
+    /// The refusals by new routes since a shard was last added.
+    refusal_count: u32,
 }
 
 /// A change of a keyspace.
@@ -51,7 +55,8 @@ impl KeyspaceWatcher {
     ///
     /// # Errors
     ///
-    /// As for [`Watcher::next`], in any shard. The other shards' changes continue to arrive.
+    /// As for [`Watcher::next`], in any shard. The other shards' changes continue to arrive. A new route's refusal is
+    /// [`ClientError::NotDone`] for about two minutes.
     pub async fn next(&mut self) -> Result<ShardChange, ClientError> {
         loop {
             if let Some(change) = self.next_or_progress().await? {
@@ -94,8 +99,15 @@ impl KeyspaceWatcher {
         if watchers.is_empty() {
             return Err(no_route());
         }
-        let mut merged =
-            Self { router, watch, cursor: cursor.unwrap_or_default(), shards: BTreeSet::new(), tasks: JoinSet::new(), batch: None };
+        let mut merged = Self {
+            router,
+            watch,
+            cursor: cursor.unwrap_or_default(),
+            shards: BTreeSet::new(),
+            tasks: JoinSet::new(),
+            batch: None,
+            refusal_count: 0,
+        };
         merged.add_shards(watchers);
         if !map.covers(&merged.watch.key, &merged.watch.range_end) {
             merged.poll_routes();
@@ -133,11 +145,7 @@ impl KeyspaceWatcher {
             Update::NewShards(result) => {
                 let result = result.map(|watchers| self.add_shards(watchers));
                 self.poll_routes();
-                // A new route gets its users and permissions only after its shards have started.
-                result.map_err(|error| match error {
-                    ClientError::Compacted { .. } => error,
-                    error => ClientError::NotDone(format!("a new route cannot be watched yet: {}", error.reason())),
-                })
+                result.map_err(|error| new_route_error(error, &mut self.refusal_count))
             }
         }
     }
@@ -145,6 +153,7 @@ impl KeyspaceWatcher {
     fn add_shards(&mut self, watchers: Vec<(String, Watcher)>) {
         for (shard, watcher) in watchers {
             self.cursor.advance(&shard, watcher.delivered_revision());
+            self.refusal_count = 0;
             self.shards.insert(shard.clone());
             self.read_ahead(shard, watcher.into(), false);
         }
@@ -172,6 +181,15 @@ impl KeyspaceWatcher {
     }
 }
 
+/// Counts a new route's refusals, and makes the first ones transient.
+fn new_route_error(error: ClientError, refusal_count: &mut u32) -> ClientError {
+    *refusal_count = refusal_count.saturating_add(u32::from(!error.is_transient()));
+    if *refusal_count > NEW_ROUTE_REFUSALS_MAX || matches!(error, ClientError::Compacted { .. }) {
+        return error;
+    }
+    ClientError::NotDone(format!("a new route cannot be watched yet: {}", error.reason()))
+}
+
 /// Opens the watches of the shards that are not `known`. A shard that the cursor lacks is newer than it, and starts at its beginning.
 async fn open_shards(
     router: &Router,
@@ -191,4 +209,19 @@ async fn open_shards(
         }
     });
     try_join_all(calls.collect()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lasting_refusals_by_a_new_route_are_permanent() {
+        let (denied, mut count) = (ClientError::from(concur_kv::KvError::PermissionDenied), 0);
+        for _ in 0..NEW_ROUTE_REFUSALS_MAX {
+            assert!(new_route_error(ClientError::NotDone("no leader".into()), &mut count).is_transient());
+            assert!(new_route_error(denied.clone(), &mut count).is_transient());
+        }
+        assert_eq!(new_route_error(denied.clone(), &mut count), denied);
+    }
 }

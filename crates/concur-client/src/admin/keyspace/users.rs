@@ -116,7 +116,7 @@ impl KeyspaceAdmin {
 
     /// Gives a new route the users, the roles and the permissions for all keys on which the other routes' shards agree, and enables
     /// authentication if any of them has. It removes nothing, keeps passwords that were set, and skips a route whose shards agree on
-    /// users of their own. The listener gets the remaining differences.
+    /// users of their own, unless it lacks that authentication. The listener gets the remaining differences.
     ///
     /// # Errors
     ///
@@ -126,9 +126,12 @@ impl KeyspaceAdmin {
         let mut users = self.users().await?;
         users.shards.check()?;
         let (targets, sources): (Vec<_>, Vec<_>) = users.shards.succeeded.iter().partition(|(shard, _)| route.shards.contains(shard));
-        // A route that has users of its own may have revoked what the others still have. An interrupted copy leaves unequal shards.
+        // A route that has users of its own may have revoked what the others still have.
+        // An interrupted copy may look the same, but has not enabled authentication, which is its last step.
+        let is_enabled = |(_, entries): &(_, &BTreeSet<AuthEntry>)| entries.contains(&AuthEntry::Enabled);
+        let is_unprotected = sources.iter().any(is_enabled) && !targets.iter().all(is_enabled);
         let has_own_entry = |entry: &AuthEntry| matches!(entry, AuthEntry::Role(name) | AuthEntry::User { name, .. } if name != "root");
-        if targets.iter().all(|(_, entries)| *entries == targets[0].1 && entries.iter().any(has_own_entry)) {
+        if !is_unprotected && targets.iter().all(|(_, entries)| *entries == targets[0].1 && entries.iter().any(has_own_entry)) {
             users.differences().iter().for_each(|difference| self.admin.connector.warn(difference));
             return Ok(());
         }
