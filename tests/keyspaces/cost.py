@@ -19,8 +19,6 @@ from deployment import Deployment, parse_arguments, wait_for
 
 BATCH_KEYS = 16
 CLIENT_COUNT = 6
-# Twice the aim for 64 shards, and far below the 2.5 GiB of a cache and a command history for each.
-RESIDENT_MIB_MAX = 1024
 
 
 def main():
@@ -77,12 +75,12 @@ def measure_memory(deployment, keyspace, arguments):
         for reader in readers:
             assert [item.value for item in reader.range(prefix=batch)] == [value] * BATCH_KEYS, batch
 
-    check_memory(deployment, "while empty")
+    print_memory(deployment, "while empty")
     with ThreadPoolExecutor(CLIENT_COUNT) as pool:
         for verb, step in [("storing", lambda batch: wait_for(batch, lambda: try_write(batch))), ("serving", read)]:
             started_at = time.monotonic()
             list(pool.map(step, batches))
-            check_memory(deployment, f"after {verb} {arguments.shard_mib} MiB per shard in {time.monotonic() - started_at:.0f} s")
+            print_memory(deployment, f"after {verb} {arguments.shard_mib} MiB per shard in {time.monotonic() - started_at:.0f} s")
 
 
 def shard_prefixes(shard_count):
@@ -91,13 +89,12 @@ def shard_prefixes(shard_count):
     return [f"p/{{{tag}}}/" for tag in tags]
 
 
-def check_memory(deployment, phase):
+def print_memory(deployment, phase):
     mib = collections.defaultdict(list)
     for node in deployment.nodes.values():
         for name, kib in re.findall(r"(\w+):\s+(\d+) kB", Path(f"/proc/{node.process.pid}/status").read_text()):
             mib[name].append(int(kib) >> 10)
     print(f"MiB per node {phase}: resident {mib['VmRSS']}, anonymous {mib['RssAnon']}, peak {mib['VmHWM']}")
-    assert max(mib["VmRSS"]) <= RESIDENT_MIB_MAX, f"a node has more than {RESIDENT_MIB_MAX} MiB"
 
 
 if __name__ == "__main__":

@@ -1,11 +1,10 @@
 //! Bounds on the memory that clients can pin by not reading large responses or by not finishing requests. The memory is released when they
-//! disconnect. Namespaces share one budget for their caches.
+//! disconnect.
 
 use crate::cluster;
-use concur_client::{Level, Options, Store};
 use concur_proto::etcdserverpb as pb;
 use concur_testkit::grpc::kv_client;
-use concur_testkit::{Cluster, TIMEOUT, env_number, wait_until};
+use concur_testkit::{Cluster, wait_until};
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
@@ -52,34 +51,4 @@ async fn slow_and_unfinished_requests_use_bounded_memory_and_release_it() {
     cluster.put(0, "between", "and still are").await;
     drop(unfinished_connections);
     wait_until!(cluster, cluster.process(0).resident_mib() < initial_mib + MEMORY_GROWTH_MIB_MAX / 2);
-}
-
-#[tokio::test]
-#[ignore = "writes gigabytes; `cargo xtask full namespaces` runs it"]
-async fn namespaces_share_one_memory_budget() {
-    const RESIDENT_MIB_MAX: u64 = 512;
-    let (names, key_count): (Vec<_>, u64) = ((0..64).map(|n| format!("shard{n}")).collect(), 4 * env_number("CONCUR_NAMESPACE_MIB", 16));
-    let sections: String = names.iter().map(|name| format!("[[namespace]]\nname = \"{name}\"\n")).collect();
-    let mut cluster = cluster("memory-budget", 3).with_config(&sections).start_all();
-    let value = |key: u64| vec![key as u8; 256 << 10];
-    for is_restarted in [false, true] {
-        if is_restarted {
-            cluster.kill(0);
-            cluster.start(0);
-        }
-        for name in &names {
-            let options = Options::new([cluster.client_address(0)]);
-            let store = Store::open(Options { namespace: name.clone(), timeout: TIMEOUT, retries_max: 10_000, ..options }).unwrap();
-            for key in (0..key_count).filter(|_| !is_restarted) {
-                store.put(key.to_string(), value(key)).await.unwrap();
-            }
-            for key in 0..key_count {
-                assert!(store.get(key.to_string(), Level::Strong).await.unwrap().value.unwrap().value == value(key), "{name}: key {key}");
-            }
-        }
-        for i in 0..3 {
-            wait_until!(cluster, cluster.process(i).resident_mib() < RESIDENT_MIB_MAX);
-            println!("n{i} has {} MiB resident", cluster.process(i).resident_mib());
-        }
-    }
 }

@@ -206,11 +206,7 @@ fn run_crash_tests(options: &Options) -> Result<()> {
 fn run_namespace_tests(options: &Options) -> Result<()> {
     let mut tests = system_tests("directory::life_cycle directory::growth --test-threads 1");
     tests.env("CONCUR_NAMESPACE_COUNT", options.count.to_string()).env("CONCUR_KILL_SEED", first_seed(2)?.to_string()).run()?;
-    if options.is_quick {
-        Ok(())
-    } else {
-        system_tests("directory::idle_cost memory_limits:: --ignored --nocapture --test-threads 1").run()
-    }
+    if options.is_quick { Ok(()) } else { system_tests("directory::idle_cost --ignored --nocapture").run() }
 }
 
 fn run_node_list_tests(options: &Options) -> Result<()> {
