@@ -96,6 +96,18 @@ func TestKeyspaceOnARealCluster(t *testing.T) {
 		}
 	})
 
+	t.Run("a cursor ahead of its shard is rejected", func(t *testing.T) {
+		watch, err := players.Watch(ctx, "eu/", all)
+		check(t, err)
+		watch.Close()
+		if _, err := players.ResumeWatch(ctx, watch.Cursor()+"0", "eu/", all); !errors.Is(err, concur.ErrNamespaceReplaced) {
+			t.Error(err)
+		}
+		if _, err := players.Watch(ctx, "asia/", all); !errors.Is(err, concur.ErrNoRoute) {
+			t.Error(err)
+		}
+	})
+
 	t.Run("an idle cursor advances and a compacted one fails", func(t *testing.T) {
 		watch, err := players.Watch(ctx, "eu/idle", all)
 		check(t, err)

@@ -209,6 +209,12 @@ func (s *shardWatch) open() (err error) {
 	if err != nil {
 		return err
 	}
+	if created.Header.GetRevision() < s.next.revision-1 {
+		if err := s.checkHistory(ctx); err != nil {
+			cancel()
+			return err
+		}
+	}
 	s.next.revision = cmp.Or(s.next.revision, created.Header.GetRevision()+1)
 	go func() {
 		for sleep(ctx, watchCheckInterval) {
@@ -216,6 +222,20 @@ func (s *shardWatch) open() (err error) {
 		}
 	}()
 	return nil
+}
+
+// checkHistory tells a member that lags behind the position from a shard that a restore has taken back before it.
+func (s *shardWatch) checkHistory(ctx context.Context) error {
+	// The read has one key, and stays a range if the watch is one, because that key may belong to another shard.
+	end := s.keys.end
+	if end != "" {
+		end = s.keys.key + "\x00"
+	}
+	response, err := s.client.Get(ctx, s.keys.key, clientv3.WithRange(end), clientv3.WithCountOnly())
+	if err != nil || response.Header.Revision >= s.next.revision-1 {
+		return err
+	}
+	return fmt.Errorf("the cursor is from another history; read the keys again: %w", replacedError(s.name))
 }
 
 func (s *shardWatch) createRequest() *pb.WatchCreateRequest {

@@ -103,6 +103,15 @@ def test_invalid_calls_send_no_key(players, node, connect):
     assert len(node.requests) == len(node.times(b"keyspace/locate"))
 
 
+def test_cursor_ahead_of_its_shard_is_rejected(players):
+    shard, revision = players.shard("eu/1").name, players.put("eu/1", "").revision
+    players.watch("eu/1", cursor=f"{shard}={revision + 1}").close()
+    with pytest.raises(concurdb.NamespaceReplaced, match="another history"):
+        players.watch("eu/1", cursor=f"{shard}={revision + 2}")
+    with pytest.raises(concurdb.Rejected, match="no route"):
+        players.watch(prefix="asia/")
+
+
 def test_idle_cursor_advances_and_a_compacted_one_fails(players, writer):
     with players.watch(prefix="eu/idle") as events:
         first, shard, revision = events.cursor, writer.shard("eu/1"), [writer.put("eu/1", "").revision for _ in range(3)][-1]

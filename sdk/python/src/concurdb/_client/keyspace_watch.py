@@ -86,7 +86,10 @@ class KeyspaceWatch(Stream[ShardEvent]):
 
         async def add(name: str) -> None:
             revision, count = self._positions.get(name, Position(default_revision))
-            selection = {**encode_range(*spans[name], None), "prev_kv": self._previous}
+            key, end = spans[name]
+            if revision > 1 and (await stores[name].range(key, key + b"\0" if end else None, count_only=True)).revision < revision - 1:
+                raise NamespaceReplaced(f"the cursor is from another history of the shard {name!r}; read the keys again", Code.NOT_FOUND, "NAMESPACE_REPLACED")
+            selection = {**encode_range(key, end, None), "prev_kv": self._previous}
             watch = await Watch(stores[name]._router, stores[name]._tokens, selection, revision)._connect()
             self._positions[name], self._sources[name] = Position(watch._next_revision, count), _Source(watch, None, Signal(self._context.runtime))
             self._context.runtime.spawn(self._repeat(partial(self._forward, name)))
