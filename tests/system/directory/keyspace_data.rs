@@ -2,12 +2,13 @@
 
 use super::Fleet;
 use super::protection::{ROOT, enable_auth};
-use concur_client::admin::{Admin, CopyOptions};
+use concur_client::admin::{Admin, CopyOptions, Notice};
 use concur_client::kv::{Op, Put, RangeQuery, SortOrder, Txn};
 use concur_client::{Keyspace, Level, Options, Watch};
 use concur_testkit::{CommandExt, TIMEOUT};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 
 fn create(fleet: &Fleet, name: &str, routes: &[&str]) -> Keyspace {
     fleet.retry(&format!("keyspace create {name}"));
@@ -203,4 +204,37 @@ async fn matrix_copy_survives_a_rival_an_interrupted_pause_and_a_lost_source() {
     fleet.run("keyspace remove new --yes");
     fleet.run("keyspace copy new last --cancel");
     assert_eq!(last.delete_prefix("").await.unwrap().deleted, key_count + 1);
+}
+
+#[tokio::test]
+#[ignore = "run by `cargo xtask full matrix`"]
+async fn matrix_copy_restarts_after_a_compaction_unless_it_was_cancelled() {
+    for is_cancelled in [false, true] {
+        let fleet = Fleet::start("keyspace-copy-compaction", 3, [0, 1, 2]);
+        let [old, _] = ["old", "new"].map(|name| create(&fleet, name, &["a --shards 1"]));
+        fleet.run("put a1 1 --keyspace old");
+        let admin = Admin::open(Options { timeout: TIMEOUT, ..Options::new(fleet.endpoints()) }).unwrap();
+        let state = Mutex::new((fleet, false));
+        // The listener blocks the runtime, so the copy's watch reconnects only after the compaction.
+        let admin = admin.with_listener(move |notice| {
+            let (fleet, has_compacted) = &mut *state.lock().unwrap();
+            if matches!(notice, Notice::Note("copied 1 keys")) && !std::mem::replace(has_compacted, true) {
+                (0..3).for_each(|i| fleet.cluster.kill(i));
+                (0..3).for_each(|i| fleet.start_node(i));
+                for command in ["put a1 2", "put a1 3", "put a1 4", "compact"] {
+                    fleet.retry(&format!("{command} --keyspace old"));
+                }
+                if is_cancelled {
+                    fleet.retry("keyspace copy old new --cancel");
+                }
+            }
+        });
+        let result = admin.copy_keyspace("old", "new", &CopyOptions { finish: true, pause_max: TIMEOUT, ..CopyOptions::default() }).await;
+        assert_eq!(
+            result.as_ref().err().map(|error| error.to_string().contains("has cancelled")),
+            is_cancelled.then_some(true),
+            "{result:?}"
+        );
+        assert_eq!(old.put("a2", "").await.is_ok(), is_cancelled);
+    }
 }

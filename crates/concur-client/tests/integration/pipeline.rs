@@ -16,6 +16,7 @@ use concur_testkit::TIMEOUT;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::task::{Context, Waker};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -188,6 +189,24 @@ async fn commands_keep_their_order_between_streams_and_unary_calls() {
         }
     }
     assert!(proxy.pipelines.load(SeqCst) >= 2);
+    cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn unpolled_and_dropped_commands_behind_a_barrier_delay_no_other() {
+    let cluster = start_member().await;
+    let (proxy, store) = Proxy::default().start(&cluster, Options { retries_max: 0, ..Options::default() }).await;
+    let revision = store.put("a", "").await.unwrap().value.revision;
+    proxy.wait_for_pipeline(&store).await;
+    let mut puts = Vec::from([1, 17_000, 1, 1].map(|size| Box::pin(store.put("a", vec![0; size]))));
+    for put in &mut puts {
+        assert!(put.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    }
+    drop(puts.remove(2));
+    assert_eq!(store.put("a", "").await.unwrap().value.revision.0, revision.0 + 4);
+    for (offset, put) in (1..).zip(puts) {
+        assert_eq!(put.await.unwrap().value.revision.0, revision.0 + offset);
+    }
     cluster.stop().await.unwrap();
 }
 
