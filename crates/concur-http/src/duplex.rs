@@ -2,8 +2,8 @@
 //!
 //! Its calls count against the limits of that connection, so further streams give a client no more memory.
 
+use crate::duplex_limits::DuplexLimits;
 use crate::http2_stream::{RequestBody, Responder};
-use crate::limits::ServeLimits;
 use crate::response_budget::ResponseBudget;
 use crate::scheduling::ClientConnection;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -14,9 +14,9 @@ use hyper::body::Body;
 use prost::Message;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
 /// The largest request. It is too small to count against the request memory budget.
@@ -25,62 +25,6 @@ const MESSAGE_BYTES_MAX: usize = 32 << 10;
 const PREFIX_BYTES: usize = 5;
 /// The output that may wait for the socket. A new reply waits behind it.
 const UNSENT_BYTES_MAX: usize = 128 << 10;
-/// The duplex streams of one connection.
-const STREAMS_MAX: usize = 16;
-/// A client does not know the limit of calls, and keeps below this one. A connection with a lower limit accepts no duplex streams.
-const CALL_LIMIT_MIN: usize = 4096;
-/// Reading such a stream takes almost no time, so its slices are limited by size. A backlog then stays in the socket, where it is measured.
-const SLICE_BYTES_MAX: usize = 32 << 10;
-/// Bounds the time of a slice, because one frame may have thousands of requests.
-const SLICE_REQUESTS_MAX: usize = 128;
-
-/// What the duplex streams of one connection share.
-#[derive(Debug)]
-pub(crate) struct DuplexLimits {
-    streams_max: usize,
-    streams: Arc<Semaphore>,
-    calls: Arc<Semaphore>,
-    is_stopping: watch::Sender<bool>,
-    slice_request_count: AtomicUsize,
-    /// Whether a request that was read waits for the next slice.
-    has_backlog: AtomicBool,
-}
-
-impl DuplexLimits {
-    /// Lets the current connection accept duplex streams.
-    pub(crate) fn install(limits: &ServeLimits) -> Arc<Self> {
-        let calls_max = (limits.streams_max as usize).min(Semaphore::MAX_PERMITS);
-        let streams_max = if calls_max < CALL_LIMIT_MIN { 0 } else { STREAMS_MAX };
-        let [streams, calls] = [streams_max, calls_max].map(|count| Arc::new(Semaphore::new(count)));
-        let limits = Arc::new(Self {
-            streams_max,
-            streams,
-            calls,
-            is_stopping: watch::Sender::new(false),
-            slice_request_count: 0.into(),
-            has_backlog: false.into(),
-        });
-        if let Some(connection) = ClientConnection::current() {
-            connection.duplex_limits.get_or_init(|| limits.clone());
-        }
-        limits
-    }
-
-    /// Returns how many bytes the connection may read in this slice.
-    pub(crate) fn start_slice(&self, cx: &Context<'_>) -> usize {
-        self.slice_request_count.store(0, Relaxed);
-        if self.has_backlog.swap(false, Relaxed) {
-            // The socket is not polled, and so will not wake the task.
-            cx.waker().wake_by_ref();
-            return 0;
-        }
-        if self.streams.available_permits() < self.streams_max { SLICE_BYTES_MAX } else { usize::MAX }
-    }
-
-    pub(crate) fn signal_stop(&self) {
-        self.is_stopping.send_replace(true);
-    }
-}
 
 /// Both directions of an accepted stream.
 pub struct DuplexStream {
@@ -112,7 +56,7 @@ impl DuplexStream {
         async move { drop(is_stopping.wait_for(|is_stopping| *is_stopping).await) }
     }
 
-    /// Counts a call, unless the connection has [`ServeLimits::streams_max`] of them.
+    /// Counts a call, unless the connection has [`streams_max`](crate::ServeLimits::streams_max) of them.
     pub fn reserve_call(&self) -> Option<OwnedSemaphorePermit> {
         self.limits.calls.clone().try_acquire_owned().ok()
     }
@@ -138,8 +82,7 @@ impl DuplexStream {
                     return Poll::Ready(Err(Status::invalid_argument(reason)));
                 }
                 if length <= rest.len() {
-                    if self.limits.slice_request_count.fetch_add(1, Relaxed) >= SLICE_REQUESTS_MAX {
-                        self.limits.has_backlog.store(true, Relaxed);
+                    if !self.limits.admit_request() {
                         cx.waker().wake_by_ref();
                         return Poll::Pending;
                     }

@@ -10,6 +10,7 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::Mutex;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -25,7 +26,7 @@ use super::http2_stream::{RequestBody, Responder};
 use super::metered_stream::MeteredStream;
 use super::write_coalescer::WriteCoalescer;
 use crate::call_set::{CallFuture, CallSet};
-use crate::duplex::DuplexLimits;
+use crate::duplex_limits::DuplexLimits;
 use crate::limits::ServeLimits;
 use crate::message::{ClientInfo, ConnectionResult, is_grpc};
 use crate::pinger::Pinger;
@@ -74,7 +75,10 @@ pub(super) async fn serve(
     let mut driver =
         ConnectionDriver { connection, transport: &transport, service, client, budget: ResponseBudget::default(), calls: CallSet::new() };
     let (mut stop, mut is_stopping) = (pin!(stop), false);
-    let duplex_limits = DuplexLimits::install(limits);
+    let duplex_limits = Arc::new(DuplexLimits::new(limits));
+    if let Some(connection) = ClientConnection::current() {
+        connection.duplex_limits.get_or_init(|| duplex_limits.clone());
+    }
     let mut is_overloaded = false;
     let result = poll_fn(|cx| {
         if !is_stopping && stop.as_mut().poll(cx).is_ready() {

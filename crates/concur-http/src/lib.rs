@@ -11,6 +11,7 @@ mod backlog_age;
 mod call_set;
 pub mod chunked_response;
 mod duplex;
+mod duplex_limits;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzzing;

@@ -41,7 +41,7 @@ pub(crate) struct ClientConnection {
     /// Set after the TLS handshake, before the first request.
     pub(crate) origin: std::sync::OnceLock<super::ClientOrigin>,
     /// Set once the connection uses HTTP/2.
-    pub(crate) duplex_limits: std::sync::OnceLock<Arc<crate::duplex::DuplexLimits>>,
+    pub(crate) duplex_limits: std::sync::OnceLock<Arc<crate::duplex_limits::DuplexLimits>>,
     scheduler: Arc<Scheduler>,
     account: Mutex<Account>,
     counters: Mutex<ConnectionCounters>,
