@@ -54,11 +54,20 @@ where
         Some("Put") => start_unary::<pb::PutRequest>(frontend, request, responder),
         Some("DeleteRange") => start_unary::<pb::DeleteRangeRequest>(frontend, request, responder),
         Some("Txn") => start_unary::<pb::TxnRequest>(frontend, request, responder),
-        _ => {
-            responder.spawn(frontend.route(request.map(Body::new)));
-            None
-        }
+        _ => start_routed(&frontend, request, responder),
     }
+}
+
+/// Starts a call outside the fast path. A write must still not be overtaken by a later one.
+fn start_routed(frontend: &EtcdFrontend, request: http::Request<RequestBody>, responder: Responder) -> Option<CallFuture<'static>> {
+    let method = request.uri().path().strip_prefix("/etcdserverpb.");
+    let is_write = matches!(method, Some("KV/Put" | "KV/DeleteRange" | "KV/Txn" | "Lease/LeaseGrant" | "Lease/LeaseRevoke"));
+    let response = frontend.route(request.map(Body::new));
+    if is_write {
+        return Some(Box::pin(responder.respond_in_order(response)));
+    }
+    responder.spawn(response);
+    None
 }
 
 /// The message usually arrives with its headers. The call's future then need not hold the request.
@@ -85,10 +94,7 @@ fn serve_message<'f, Q: Unary>(
     message: Option<Bytes>,
     mut responder: Responder,
 ) -> Option<CallFuture<'f>> {
-    let Some(message) = message else {
-        responder.spawn(frontend.route(request.map(Body::new)));
-        return None;
-    };
+    let Some(message) = message else { return start_routed(&frontend, request, responder) };
     let head = Request::from_http(request.map(drop));
     Some(Box::pin(async move {
         let message = match Q::decode(message) {

@@ -3,8 +3,7 @@
 //! Unlike `FuturesUnordered`, it polls a call as soon as it is added, reuses its wakers, and does not wake the task for work that the
 //! current poll completes, such as sending a response. It keeps about 100 bytes for each call of the connection's largest burst.
 //!
-//! Together with the small futures of unary calls, it saves 6% of a connection's instructions for a lone get, and 3% under load (in a
-//! debug build).
+//! It also polls calls in the order of their requests, which keeps a connection's writes in order.
 
 use std::collections::VecDeque;
 use std::pin::{Pin, pin};
@@ -19,11 +18,18 @@ pub type CallFuture<'s> = Pin<Box<dyn Future<Output = ()> + Send + 's>>;
 
 /// The calls in flight. Each poll of the task starts with [`resume`](Self::resume), and ends with [`suspend`](Self::suspend).
 pub(super) struct CallSet<'c> {
-    calls: Vec<(Option<CallFuture<'c>>, TrackedWaker)>,
+    calls: Vec<Slot<'c>>,
+    started_count: u64,
     vacant_indexes: Vec<usize>,
     connection_waker: TrackedWaker,
     wakeups: Arc<Mutex<Wakeups>>,
     index_buffer: VecDeque<usize>,
+}
+
+struct Slot<'c> {
+    call: Option<CallFuture<'c>>,
+    sequence: u64,
+    waker: TrackedWaker,
 }
 
 #[derive(Default)]
@@ -37,7 +43,7 @@ impl<'c> CallSet<'c> {
     pub(super) fn new() -> Self {
         let wakeups = Arc::default();
         let connection_waker = TrackedWaker::new(None, &wakeups);
-        Self { calls: Vec::new(), vacant_indexes: Vec::new(), connection_waker, wakeups, index_buffer: VecDeque::new() }
+        Self { calls: Vec::new(), started_count: 0, vacant_indexes: Vec::new(), connection_waker, wakeups, index_buffer: VecDeque::new() }
     }
 
     /// Polls the woken calls. The connection must be polled next, which answers its wakeups so far.
@@ -48,9 +54,10 @@ impl<'c> CallSet<'c> {
         self.connection_waker.reset();
     }
 
-    /// Polls each woken call once, in the order of the wakeups.
+    /// Polls each woken call once, oldest first. One read may wake a call for its message before an older call for the end of its stream.
     pub(super) fn poll_woken(&mut self) {
         std::mem::swap(&mut lock(&self.wakeups).call_indexes, &mut self.index_buffer);
+        self.index_buffer.make_contiguous().sort_unstable_by_key(|&index| self.calls[index].sequence);
         while let Some(index) = self.index_buffer.pop_front() {
             self.poll_call(index);
         }
@@ -59,10 +66,11 @@ impl<'c> CallSet<'c> {
     /// Adds a call and polls it.
     pub(super) fn start(&mut self, call: CallFuture<'c>) {
         let index = self.vacant_indexes.pop().unwrap_or_else(|| {
-            self.calls.push((None, TrackedWaker::new(Some(self.calls.len()), &self.wakeups)));
+            self.calls.push(Slot { call: None, sequence: 0, waker: TrackedWaker::new(Some(self.calls.len()), &self.wakeups) });
             self.calls.len() - 1
         });
-        self.calls[index].0 = Some(call);
+        self.started_count += 1;
+        (self.calls[index].call, self.calls[index].sequence) = (Some(call), self.started_count);
         self.poll_call(index);
     }
 
@@ -74,7 +82,7 @@ impl<'c> CallSet<'c> {
     /// Wakes `task` as soon as a call or the connection has an unanswered wakeup.
     pub(super) fn suspend(&self, task: &Waker) {
         let mut wakeups = lock(&self.wakeups);
-        wakeups.call_indexes.retain(|&index| matches!(&self.calls[index], (Some(_), waker) if waker.is_woken()));
+        wakeups.call_indexes.retain(|&index| matches!(&self.calls[index], Slot { call: Some(_), waker, .. } if waker.is_woken()));
         if wakeups.call_indexes.is_empty() && !self.connection_waker.is_woken() {
             wakeups.task = Some(task.clone());
         } else {
@@ -84,12 +92,12 @@ impl<'c> CallSet<'c> {
     }
 
     fn poll_call(&mut self, index: usize) {
-        let (Some(call), waker) = &mut self.calls[index] else { return };
+        let Slot { call: Some(call), waker, .. } = &mut self.calls[index] else { return };
         // Bypass Tokio's cooperative budget. Otherwise many responses would exhaust it before the write.
         if pin!(unconstrained(call)).poll(&mut waker.reset()).is_ready() {
             // `h2` may still hold the waker. The flag silences it until the next call.
             waker.state.is_woken.store(true, Ordering::Relaxed);
-            self.calls[index].0 = None;
+            self.calls[index].call = None;
             self.vacant_indexes.push(index);
         }
     }
@@ -158,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_finish_in_the_order_of_their_replies_and_reuse_their_slots() {
+    fn woken_calls_run_oldest_first_and_reuse_their_slots() {
         let finished = &Mutex::new(Vec::new());
         let mut calls = CallSet::new();
         for _ in 0..2 {
@@ -176,7 +184,7 @@ mod tests {
             assert!(task.is_woken());
             calls.resume();
         }
-        assert_eq!((&finished.lock().unwrap()[..], calls.calls.len()), (&[2, 1, 0, 2, 1, 0][..], 3));
+        assert_eq!((&finished.lock().unwrap()[..], calls.calls.len()), (&[0, 1, 2, 0, 1, 2][..], 3));
     }
 
     #[test]

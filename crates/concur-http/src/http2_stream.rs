@@ -169,6 +169,13 @@ impl Responder {
         Some((self.respond.send_response(grpc_response(HeaderMap::new(), ()), false).ok()?, self.budget))
     }
 
+    /// Awaits a response within the connection's task, which runs its calls in arrival order. Spawned tasks can overtake each other.
+    pub async fn respond_in_order(mut self, response_future: crate::message::ResponseFuture) {
+        if let Some(response) = self.unless_cancelled(pin!(response_future)).await {
+            self.spawn(Box::pin(std::future::ready(response)));
+        }
+    }
+
     /// Spawns a task that awaits a response and sends it. The task ends with the stream.
     pub fn spawn(mut self, response_future: crate::message::ResponseFuture) {
         tokio::spawn(request_task(async move {

@@ -62,6 +62,11 @@ impl NativeService {
             .any(|prefix| request.uri().path().starts_with(prefix))
     }
 
+    /// Whether a request is a unary command, which no later one may overtake.
+    pub fn is_command<B>(request: &Request<B>) -> bool {
+        request.uri().path().strip_prefix(PATH_PREFIX) == Some("Execute")
+    }
+
     /// Whether a request opens a pipeline.
     pub fn is_pipeline<B>(request: &Request<B>) -> bool {
         request.uri().path() == PIPELINE_PATH && concur_http::is_grpc(request)

@@ -178,6 +178,9 @@ impl Http2Service for ClientRouter {
         if !NativeService::accepts(&request) && !is_admin_api_path(request.uri().path()) {
             return self.etcd.start_call(request, responder);
         }
+        if NativeService::is_command(&request) {
+            return Some(Box::pin(responder.respond_in_order(self.route(request.map(Body::new)))));
+        }
         responder.spawn(self.route(request.map(Body::new)));
         None
     }
