@@ -423,8 +423,9 @@ fn run_seeded_defects(options: &Options) -> Result<()> {
 
 fn count_instructions(_: &Options) -> Result<()> {
     tools::require(&["python3", "valgrind"])?;
-    command_line("cargo build --locked -q --release").run()?;
-    script("tools/instructions/count.py").arg(target_path("release/concur")).arg("--profiles").arg(target_path("instructions")).run()
+    // With several codegen units, unrelated edits would change what is inlined.
+    command_line("cargo build --locked -q --profile dist --bin concur").run()?;
+    script("tools/instructions/count.py").arg(target_path("dist/concur")).arg("--profiles").arg(target_path("instructions")).run()
 }
 
 /// Compares speed and size with etcd. No result is asserted.
