@@ -218,7 +218,7 @@ async fn matrix_copy_restarts_after_a_compaction_unless_it_was_cancelled() {
         // The listener blocks the runtime, so the copy's watch reconnects only after the compaction.
         let admin = admin.with_listener(move |notice| {
             let (fleet, has_compacted) = &mut *state.lock().unwrap();
-            if matches!(notice, Notice::Note("copied 1 keys")) && !std::mem::replace(has_compacted, true) {
+            if matches!(notice, Notice::Note("route `a`: copied 1 keys")) && !std::mem::replace(has_compacted, true) {
                 (0..3).for_each(|i| fleet.cluster.kill(i));
                 (0..3).for_each(|i| fleet.start_node(i));
                 for command in ["put a1 2", "put a1 3", "put a1 4", "compact"] {

@@ -138,7 +138,7 @@ fn matrix_keyspace_keeps_its_routes_in_every_restore() {
     (0..3).for_each(|i| old.cluster.start(i));
     old.retry("keyspace create k");
     old.run("keyspace add-route k eu/ --shards 2 --replicas 1 --jurisdiction eu");
-    let saved = old.json("keyspace add-route k us/ --shards 2 --replicas 1 --regions virginia,ohio")["routes"].clone();
+    let saved = old.json("keyspace add-route k us/ --shards 2 --replicas 1 --regions ohio,virginia")["routes"].clone();
     let keys = [in_shard(&route_shards(&saved[0]), "eu/a"), in_shard(&route_shards(&saved[1]), "us/a")];
     let put_all = |value: &str| keys.iter().for_each(|key| drop(old.run(&format!("put {key} {value}"))));
     let [series, eu, us] = ["series", "eu", "us"].map(|name| old.cluster.dir().file(name));
