@@ -343,6 +343,8 @@ fn run_upgrade_tests(options: &Options) -> Result<()> {
     script("tests/released/jurisdiction.py").arg(released::build_binary("0458f46")?).arg(&current_binary).run()?;
     // Release 87b69355 verifies the operator only in the primary namespace, and copies its password to each tenant.
     script("tests/released/operators.py").arg(released::build_binary("87b69355")?).arg(&current_binary).run()?;
+    // Release 87b69355 has a directory, and holds its namespaces at feature level 4.
+    script("tests/released/added_member.py").arg(released::build_binary("87b69355")?).arg(&current_binary).run()?;
     // Release 87b69355 expands all ACLs of a multi at once.
     script("tests/released/large_multi.py").arg(released::build_binary("87b69355")?).arg(&current_binary).run()?;
     // Release 0458f46 builds every response in memory, without a size limit.

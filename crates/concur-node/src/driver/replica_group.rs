@@ -557,6 +557,10 @@ impl<M: StateMachine> ReplicaGroup<M> {
     fn report_configuration(&mut self, io: &mut GroupIo<'_>) {
         let Some(configuration) = self.output.configuration.take() else { return };
         self.local.member_ids.add_members(&configuration);
+        // A new member's node may have connected earlier, and reports its level only once. An absent one may return with another release.
+        for &(node, level) in self.peer_levels.values().filter(|(node, _)| io.connected_nodes.node_ids.contains(node)) {
+            self.local.offer_event_from(node, |id| Event::PeerFeatureLevel(id, level));
+        }
         if configuration.epoch.0 > 0 {
             let members: Vec<String> =
                 configuration.members.iter().map(|member| format!("{} ({})", member.name, member.role.name())).collect();
