@@ -32,12 +32,18 @@ def level():
     return max(replica["feature_level"] for replica in replicas if replica["namespace"] == "orders")
 
 
-for member, program in zip(members, (new, new, old), strict=True):
-    member.start([program, "serve"], members)
+for member in members:
+    member.start([old, "serve"], members)
+for member in members:
+    member.wait_until_serving()
+for member in members[:2]:
+    member.stop()
+    member.start([new, "serve"], members)
+    member.wait_until_serving()
 run("namespace create orders --members n1,n3")
 # An observer cannot propose the new level itself.
 run("namespace set orders --observers n2")
 old_level = level()
-run("namespace set orders --members n1 --yes")
+run("namespace set orders --members n1")
 testkit.wait_for("a higher feature level", lambda: level() > old_level)
 print(f"ok: the feature level rose from {old_level} to {level()}")
