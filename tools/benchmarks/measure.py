@@ -45,7 +45,7 @@ PUTS_AND_GETS = "--workloads put,get --keys {10000|100}"
 ZOOKEEPER = "python3 tests/compat/zookeeper/compare.py CONCUR ZOOKEEPER --only"
 STRATEGIES = "raft,{multipaxos,zab,fastpaxos,mencius,paxos,|}epaxos"
 SECTIONS = {
-    "etcd": Section(310, f"concur bench compare --against OLD_ETCD,ETCD,PREVIOUS {PUTS_AND_GETS} -c 64,256,1 {CLOSED_LOOP}"),
+    "etcd": Section(235, f"concur bench compare --against OLD_ETCD,ETCD,PREVIOUS {PUTS_AND_GETS} -c 256,1 {CLOSED_LOOP}"),
     "native": Section(50, f"concur bench compare --native --against PREVIOUS {PUTS_AND_GETS} -c 256 {CLOSED_LOOP}"),
     "values": Section(60, f"concur bench compare --against OLD_ETCD,ETCD,PREVIOUS --value-bytes 100000 --keys 100 -c 16 {CLOSED_LOOP}"),
     # The window must include one of the checkpoints that Concur writes once a minute.
