@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The figure is from docs/benchmarks.md.
-const GRPC_NOTE: &str = "`protocol = \"grpc\"` selects gRPC between members; earlier releases used framed TCP for it. gRPC costs about 10% more \
-                         CPU per operation and 5 to 10% of peak throughput, so remove the key unless a proxy needs HTTP/2";
+const GRPC_NOTE: &str = "`protocol = \"grpc\"` selects gRPC between members; earlier releases used framed TCP for it. gRPC costs up to 10% more \
+                         CPU per operation, so remove the key unless a proxy needs HTTP/2";
 
 /// The predicted fault tolerance and latencies of a system.
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
