@@ -82,18 +82,26 @@ impl ChunkedBody {
         }
     }
 
-    /// Loads the next key's value, if it is on disk.
-    fn load_value(&mut self) -> Result<(), Status> {
-        if let (None, Some((index, value)), Some(kv)) = (self.value_offset, self.stored_values.front(), self.kvs.front_mut())
-            && *index == self.started_key_count
-        {
-            let read_result = value.read().map_err(|error| {
-                tracing::error!("cannot read a value: {error}. Check the disk, then restart this node");
-                Status::data_loss(format!("concur: {error}"))
-            });
-            kv.value = read_result?
-                .ok_or_else(|| Status::unavailable("concur: the range was compacted while it was being sent; retry the request"))?;
-            self.stored_values.pop_front();
+    /// Loads the next key's value if it is on disk, together with the following ones that fit into a chunk.
+    fn load_values(&mut self) -> Result<(), Status> {
+        if self.value_offset.is_some() || self.stored_values.front().is_none_or(|(index, _)| *index != self.started_key_count) {
+            return Ok(());
+        }
+        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+        for (index, value) in &self.stored_values {
+            batch_bytes += size_of::<KeyValue>() + value.bytes();
+            if batch_bytes > CHUNK_BYTES && *index != self.started_key_count {
+                break;
+            }
+            batch.push(value);
+        }
+        let values = StoredValue::read_batch(&batch).map_err(|error| {
+            tracing::error!("cannot read a value: {error}. Check the disk, then restart this node");
+            Status::data_loss(format!("concur: {error}"))
+        })?;
+        for ((index, _), value) in self.stored_values.drain(..values.len()).zip(values) {
+            self.kvs[index - self.started_key_count].value =
+                value.ok_or_else(|| Status::unavailable("concur: the range was compacted while it was being sent; retry the request"))?;
         }
         Ok(())
     }
@@ -135,7 +143,7 @@ impl Body for ChunkedBody {
             return Poll::Pending;
         }
         while this.buffer.len() < CHUNK_BYTES && this.suffix.is_some() {
-            if let Err(status) = this.load_value() {
+            if let Err(status) = this.load_values() {
                 (this.buffer, this.suffix) = (Vec::new(), None);
                 let Some(mut trailers) = this.trailers.take() else { return Poll::Ready(Some(Err(status))) };
                 return Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))));

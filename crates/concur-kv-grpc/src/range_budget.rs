@@ -18,7 +18,7 @@ static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
 pub(crate) struct RangeCharge(usize);
 
 impl RangeCharge {
-    /// Counts a range's keys. Its values are shared with the store, or are loaded from disk one at a time.
+    /// Counts a range's keys. Its values are shared with the store, or are loaded from disk for one chunk at a time.
     pub(crate) fn add(&mut self, range: &LazyRange) {
         let key_bytes: usize = range.answer.kvs.iter().map(|kv| size_of_val(kv) + kv.key.len()).sum();
         let value_bytes = range.stored.iter().map(|(_, value)| value.bytes()).max().unwrap_or(0);

@@ -8,6 +8,7 @@ use crate::kv::KEY_OVERHEAD_BYTES;
 use crate::reply::RangeAnswer;
 use crate::store::{KeyVersion, Store};
 use crate::validation::check_range;
+use crate::values::load_values;
 use crate::{KeyValue, Kv, KvError, LeaseId, Ordering, Revision, StoredValue};
 use bytes::Bytes;
 
@@ -166,7 +167,7 @@ impl Kv {
         count: u64,
         eager_bytes: usize,
     ) -> LazyRange {
-        let (mut deferred_values, mut response_bytes) = (Vec::new(), 0);
+        let (mut eager_values, mut deferred_values, mut response_bytes) = (Vec::new(), Vec::new(), 0);
         let to_key_value = |(index, (key, version)): (usize, KeyVersion<'_>)| {
             let without_value = |lease| KeyValue {
                 key: Bytes::copy_from_slice(key),
@@ -181,15 +182,15 @@ impl Kv {
                 return without_value(if query.sort_target == SortTarget::Value { version.lease } else { LeaseId::NONE });
             }
             response_bytes += version.record_bytes();
-            if response_bytes > eager_bytes
-                && let Some(value) = self.store.values.defer_read(key, version)
-            {
-                deferred_values.push((index, value));
-                return without_value(version.lease);
-            }
-            self.store.record((key, version)).key_value()
+            let Some(value) = self.store.values.defer_read(key, version) else { return self.store.record((key, version)).key_value() };
+            let values = if response_bytes > eager_bytes { &mut deferred_values } else { &mut eager_values };
+            values.push((index, value));
+            without_value(version.lease)
         };
-        let kvs = key_versions.into_iter().enumerate().map(to_key_value).collect();
+        let mut kvs: Vec<_> = key_versions.into_iter().enumerate().map(to_key_value).collect();
+        if !eager_values.is_empty() {
+            load_values(&mut kvs, &eager_values);
+        }
         LazyRange { answer: RangeAnswer { revision: self.store.visible_revision(), kvs, more: has_more, count }, stored: deferred_values }
     }
 }

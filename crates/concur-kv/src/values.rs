@@ -11,8 +11,8 @@
 use crate::hash::hash;
 use crate::index::Version;
 use crate::record::RecordView;
-use crate::state_key::state_key;
-use crate::{Ordering, Record, Revision};
+use crate::state_key::{parse_version_id, state_key};
+use crate::{KeyValue, Ordering, Record, Revision};
 use bytes::Bytes;
 use concur_core::internal::shrink_if_sparse;
 use concur_core::{Corrupt, StateLost, StoredState};
@@ -24,6 +24,11 @@ const EVICTION_BYTES: usize = 128 << 10;
 /// A probe reads a whole record, so it evicts this many large ones, up to an eighth of the cache. Probing every other record takes
 /// about 5% of a 100 kB put's CPU time.
 const EVICTION_RECORDS: usize = 32;
+
+/// A scan continues to the next value of a batch if that is at most this many revisions ahead. Otherwise a new scan seeks it.
+const SCAN_GAP_REVISIONS_MAX: i64 = 32;
+/// How many bytes of other records the scans of a batch may skip, for each of its values.
+const SCAN_SKIP_BYTES: usize = 2 << 10;
 
 /// The records of all versions.
 #[derive(Debug)]
@@ -107,11 +112,10 @@ impl Values {
         if let Some(record) = self.cache_position(version).and_then(|index| self.cache[index].1.as_ref()) {
             return record.clone();
         }
-        let read_result = self.stored_state().get(&state_key(self.ordering, key, version.id())).and_then(|stored_record| {
-            let stored_record =
-                stored_record.ok_or_else(|| Corrupt::new(format!("a value of revision {} is missing", version.revision)))?;
-            decode_verified(&stored_record, version.hash)
-        });
+        let read_result = self
+            .stored_state()
+            .get(&state_key(self.ordering, key, version.id()))
+            .and_then(|stored_record| decode_verified(&stored_record.ok_or_else(|| missing_value_error(version.revision))?, version.hash));
         read_result.unwrap_or_else(|error| StateLost(error).stop())
     }
 
@@ -173,6 +177,63 @@ impl StoredValue {
         verify_hash(&stored_record, self.hash)?;
         Ok(Some(stored_record.slice(stored_record.len() - self.bytes..)))
     }
+
+    /// Like [`read`](Self::read) for each value. Values that were written at about the same time share one scan of the stored state.
+    ///
+    /// # Errors
+    ///
+    /// If the engine fails, or a value does not match its hash.
+    pub fn read_batch(values: &[&Self]) -> Result<Vec<Option<Bytes>>, Corrupt> {
+        let mut order: Vec<_> = values.iter().copied().enumerate().collect();
+        order.sort_by_key(|(_, value)| value.version_id);
+        let (mut pending, mut skip_budget) = (&order[..], values.len() * SCAN_SKIP_BYTES);
+        let (mut buffer, mut spans) = (Vec::with_capacity(values.iter().map(|value| value.bytes).sum()), vec![None; values.len()]);
+        while let [(_, first), after_first @ ..] = pending {
+            let mut verification = Ok(());
+            first.stored_state.scan(&state_key(Ordering::Total, &[], first.version_id), &mut |key, record| {
+                let (Some(version_id), [(index, value), rest @ ..]) = (parse_version_id(key), pending) else { return false };
+                if version_id == value.version_id {
+                    verification = verify_hash(record, value.hash);
+                    if verification.is_err() {
+                        return false;
+                    }
+                    spans[*index] = Some(buffer.len()..buffer.len() + value.bytes);
+                    buffer.extend_from_slice(&record[record.len() - value.bytes..]);
+                    pending = rest;
+                } else {
+                    skip_budget = skip_budget.saturating_sub(key.len() + record.len());
+                }
+                // A snapshot may have replaced the stored state between two pages of a range.
+                let next = pending.first().filter(|(_, next)| Arc::ptr_eq(&next.stored_state, &first.stored_state));
+                skip_budget > 0 && next.is_some_and(|(_, next)| next.closely_follows(version_id))
+            })?;
+            verification?;
+            if pending.len() > after_first.len() {
+                // The first value is no longer stored.
+                pending = after_first;
+            }
+        }
+        let buffer = Bytes::from(buffer);
+        Ok(spans.into_iter().map(|span| span.map(|span| buffer.slice(span))).collect())
+    }
+
+    fn closely_follows(&self, (revision, sub_revision): (Revision, u64)) -> bool {
+        let (own_revision, _) = self.version_id;
+        self.version_id > (revision, sub_revision) && own_revision.0.saturating_sub(revision.0) <= SCAN_GAP_REVISIONS_MAX
+    }
+}
+
+/// Reads the values of indexed versions into the pairs at their indexes.
+pub(crate) fn load_values(kvs: &mut [KeyValue], stored_values: &[(usize, StoredValue)]) {
+    let batch: Vec<_> = stored_values.iter().map(|(_, value)| value).collect();
+    let values = StoredValue::read_batch(&batch).unwrap_or_else(|error| StateLost(error).stop());
+    for (&(index, _), value) in stored_values.iter().zip(values) {
+        kvs[index].value = value.unwrap_or_else(|| StateLost(missing_value_error(kvs[index].mod_revision)).stop());
+    }
+}
+
+fn missing_value_error(revision: Revision) -> Corrupt {
+    Corrupt::new(format!("a value of revision {revision} is missing"))
 }
 
 fn decode_verified(bytes: &[u8], expected_hash: u64) -> Result<Record, Corrupt> {

@@ -126,8 +126,43 @@ fn large_range_defers_reading_values() {
 }
 
 #[test]
+fn batch_read_equals_single_reads() {
+    let mut kv = filled_store(0, "");
+    for number in 0..900 {
+        kv.execute(&Command::Put(put(&format!("k{:05}", number * 7 % 600), &number.to_string().repeat(number % 300))), 0);
+    }
+    let mut handles = Vec::new();
+    for removal_interval in [5, 7] {
+        let (store, engine) = install_copy(&kv, 0);
+        assert_eq!(store.range(&range("k", "l")), kv.range(&range("k", "l")));
+        handles.extend(store.lazy_range_as(&Account::Nobody, &range("k", "l"), None).unwrap().stored);
+        engine.write(kv.state_entries().step_by(removal_interval).map(|(key, _)| Change { key, value: None }).collect());
+    }
+    for (count, step) in [(300, 1), (usize::MAX, 1), (usize::MAX, 3), (usize::MAX, 17)] {
+        let batch: Vec<_> = handles.iter().chain(&handles[..9]).take(count).step_by(step).map(|(_, value)| value).collect();
+        let expected: Vec<_> = batch.iter().map(|value| value.read().unwrap()).collect();
+        assert!(expected.contains(&None) && expected.iter().any(Option::is_some));
+        assert_eq!(StoredValue::read_batch(&batch).unwrap(), expected);
+    }
+}
+
+#[test]
+fn range_seeks_past_the_large_values_of_other_keys() {
+    let mut kv = filled_store(0, "");
+    for number in 0..20 {
+        kv.execute(&Command::Put(put(&format!("k{number}"), "v")), 0);
+        kv.execute(&Command::Put(put("other", &"v".repeat(100_000))), 0);
+    }
+    let (store, engine) = install_copy(&kv, 0);
+    *engine.scanned_bytes.lock().unwrap() = 0;
+    assert_eq!(store.range(&range("k", "l")), kv.range(&range("k", "l")));
+    assert!(*engine.scanned_bytes.lock().unwrap() < 200_000);
+}
+
+#[test]
 fn missing_or_corrupt_value_stops_the_store() {
-    let reads: [fn(&mut Kv); 4] = [
+    let reads: [fn(&mut Kv); 5] = [
+        |kv| drop(kv.range(&range("k", "l"))),
         |kv| drop(kv.get(b"k00003")),
         |kv| drop(kv.execute(&Command::Put(Put { prev_kv: true, ..put("k00003", "w") }), 0)),
         |kv| kv.changes_between(Revision(2), Revision(9)).unwrap().for_each(drop),
