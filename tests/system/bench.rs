@@ -37,7 +37,7 @@ fn leases_suite_measures_each_system() {
 
 #[test]
 fn list_suite_counts_every_key_with_a_partial_last_page() {
-    let report = run_bench("list --keys 25 --page-keys 10");
+    let report = run_bench("paging --keys 25 --page-keys 10");
     assert_eq!([0, 1].map(|index| report["listings"][index]["keys"].clone()), [25, 25]);
 }
 

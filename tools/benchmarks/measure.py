@@ -50,8 +50,8 @@ SECTIONS = {
     "values": Section(60, f"concur bench compare --against OLD_ETCD,ETCD,PREVIOUS --value-bytes 100000 --keys 100 -c 16 {CLOSED_LOOP}"),
     # The window must include one of the checkpoints that Concur writes once a minute.
     "leases": Section(215, "concur bench leases --against ETCD,PREVIOUS --leases {50000|100} --warm-up {3s|0s} -d {60s|1s}"),
-    "list": Section(30, "concur bench list --against ETCD,PREVIOUS --keys {100000|1000}"),
-    "long-list": Section(25, "concur bench list --alone --keys {1000000|10000}"),
+    "list": Section(30, "concur bench paging --against ETCD,PREVIOUS --keys {100000|1000}"),
+    "long-list": Section(25, "concur bench paging --alone --keys {1000000|10000}"),
     "open-loop": Section(95, f"concur bench compare --against OLD_ETCD,ETCD -c 256 {PAIRED}"),
     "large": Section(110, "concur bench large --alone --keys {10000000|2000} --reads {50000|200}"),
     "zookeeper": Section(100, ZOOKEEPER + " throughput memory --rounds {2|1} --seconds 1 --warm-up {30|1} --nodes {200000|500}"),

@@ -45,7 +45,7 @@ use std::path::{Path, PathBuf};
 use load_client::ClientProtocol;
 
 pub use args::{
-    BenchArgs, BenchCommand, BinaryArgs, CompareArgs, FloodArgs, LargeArgs, LeasesArgs, ListArgs, LoadArgs, OutputFormat, PausesArgs,
+    BenchArgs, BenchCommand, BinaryArgs, CompareArgs, FloodArgs, LargeArgs, LeasesArgs, LoadArgs, OutputFormat, PagingArgs, PausesArgs,
     RegionsArgs, ScaleArgs, parse_region,
 };
 pub use comparison::{Case, CaseResult, Comparison, ErrorCount, MachineInfo, Placement, SyncComparison, SystemInfo};
@@ -86,7 +86,7 @@ pub fn run_with_chart(args: BenchArgs, chart: Option<FloodChart>) -> i32 {
         Some(BenchCommand::Large(large)) => run_large(large),
         Some(BenchCommand::Flood(flood)) => run_flood(flood, chart),
         Some(BenchCommand::Leases(leases)) => run_leases(leases),
-        Some(BenchCommand::List(list)) => run_list(list),
+        Some(BenchCommand::Paging(paging)) => run_paging(paging),
         None => run_load(&args.load),
     });
     match result {
@@ -108,7 +108,7 @@ fn check_output_files(args: &BenchArgs) -> Result<(), BenchError> {
         Some(BenchCommand::Large(large)) => vec![&large.json_file],
         Some(BenchCommand::Flood(flood)) => vec![&flood.json_file, &flood.svg_file],
         Some(BenchCommand::Leases(leases)) => vec![&leases.json_file],
-        Some(BenchCommand::List(list)) => vec![&list.json_file],
+        Some(BenchCommand::Paging(paging)) => vec![&paging.json_file],
         None => Vec::new(),
     };
     let has_no_directory = |file: &&PathBuf| file.parent().is_some_and(|parent| !parent.as_os_str().is_empty() && !parent.is_dir());
@@ -158,7 +158,7 @@ fn run_leases(args: &LeasesArgs) -> Result<(), BenchError> {
     write_report(&idle_leases::run(args, print_progress)?, report_format::format_idle_leases, args.json_file.as_deref(), args.output)
 }
 
-fn run_list(args: &ListArgs) -> Result<(), BenchError> {
+fn run_paging(args: &PagingArgs) -> Result<(), BenchError> {
     write_report(&paged_list::run(args, print_progress)?, report_format::format_listings, args.json_file.as_deref(), args.output)
 }
 
@@ -350,7 +350,7 @@ mod tests {
             "--native --zookeeper",
             "--native --connections 2",
             "leases -d 0s",
-            "list --page-keys 0",
+            "paging --page-keys 0",
             "flood --limit memory",
             "flood --phase 0s",
             "flood --timeout 0s",

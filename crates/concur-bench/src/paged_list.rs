@@ -1,4 +1,4 @@
-//! `concur bench list`: the time to read all keys in pages.
+//! `concur bench paging`: the time to read all keys in pages.
 //!
 //! As in Kubernetes, each page starts after the previous page's last key, and is read at the first page's revision.
 
@@ -15,7 +15,7 @@ use crate::grpc_client::{CallError, RpcMethod, SharedConnection, UnaryClient};
 use crate::paced_puts::CALL_TIMEOUT;
 use crate::resource_usage::CpuSample;
 use crate::workload::{Workload, WorkloadSpec};
-use crate::{BenchError, Endpoint, ListArgs, MachineInfo, SystemInfo, bulk_load, load, ratios};
+use crate::{BenchError, Endpoint, MachineInfo, PagingArgs, SystemInfo, bulk_load, load, ratios};
 
 /// The key prefix and its exclusive range end.
 const KEY_RANGE: (&str, &str) = ("list/", "list0");
@@ -40,7 +40,7 @@ pub(crate) struct Listing {
 }
 
 /// Benchmarks each system, reporting progress through `log_progress`.
-pub(crate) fn run(args: &ListArgs, log_progress: fn(&str)) -> Result<ListReport, BenchError> {
+pub(crate) fn run(args: &PagingArgs, log_progress: fn(&str)) -> Result<ListReport, BenchError> {
     with_scratch_dir(args.dir.as_ref(), false, |dir| {
         let machine = MachineInfo::detect(durable_filesystem(dir)?);
         let (systems, mut listings) = (all_systems(&args.binaries, args.alone)?, Vec::new());
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &ListArgs, log_progress: fn(&str)) -> Result<ListReport,
     })
 }
 
-fn measure_listing(args: &ListArgs, system: &SystemUnderTest, dir: &Path, keys: u64) -> Result<Listing, BenchError> {
+fn measure_listing(args: &PagingArgs, system: &SystemUnderTest, dir: &Path, keys: u64) -> Result<Listing, BenchError> {
     let mut cluster = Cluster::start(ClusterOptions { system, dir, trace_syncs: false, keep_data: false, node_args: &[Vec::new()] })?;
     let (endpoints, pids, runtime) = (cluster.endpoints(), cluster.pids(), load::build_runtime()?);
     bulk_load::load_keys(&endpoints, &WorkloadSpec::new(Workload::Put, 0.0, KEY_RANGE.0, keys, args.value_bytes, 1), keys)?;

@@ -62,7 +62,7 @@ fn top_level_help_fits_in_80_columns() {
 #[test]
 fn every_noun_has_list() {
     // `auth` is one switch, and the others are verbs.
-    let exceptions = ["auth", "demo", "export", "import"];
+    let exceptions = ["auth", "bench", "demo", "export", "import"];
     assert_eq!(paths_where(|command| command.has_subcommands() && command.find_subcommand("list").is_none()), exceptions);
 }
 
