@@ -37,8 +37,10 @@ const CALLS_BEFORE_OPENING: u32 = 64;
 const CALLS_AFTER_REFUSAL: u32 = 4096;
 /// The commands that stay unary after one had to leave a stream. A mix of large and small commands then needs few barriers.
 const COMMANDS_BEFORE_RETURNING: u32 = 1024;
-/// The timeout for opening a stream, and for a barrier.
+/// The timeout for opening a stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// A barrier is abandoned this long after the deadlines of all earlier commands. Their attempts have timed out by then.
+const BARRIER_GRACE: Duration = Duration::from_secs(1);
 /// A stream is retired after a period of this length without a new call.
 const IDLE_PERIOD: Duration = Duration::from_secs(2);
 /// A failed call retires no younger stream, so one failing namespace cannot keep the others unary.
@@ -76,6 +78,8 @@ pub(crate) struct Pipeline {
 #[derive(Debug, Default)]
 struct CommandOrder {
     last_path: Weak<Path>,
+    /// The longest timeout of a command so far.
+    timeout_ms_max: u32,
     unary_commands_left: u32,
     /// The turn of the next unary command, while a barrier or earlier commands are still waiting.
     next_turn: Option<oneshot::Receiver<()>>,
@@ -156,7 +160,11 @@ impl Pipeline {
         };
         let bytes = message_bytes + metadata_bytes(&metadata);
         let (pending_call, _path, turn) = {
-            let mut order = matches!(action, Action::Execute(_)).then(|| lock(&self.order));
+            let mut order = None;
+            if let Action::Execute(request) = &action {
+                let order = order.insert(lock(&self.order));
+                order.timeout_ms_max = order.timeout_ms_max.max(request.deadline_ms);
+            }
             let path = order.as_mut().map(|order| self.choose_path(order, bytes));
             let stream = path.as_deref().map_or_else(|| self.reserve(bytes), Path::clone);
             let pending_call = stream.and_then(|stream| stream.start(metadata, Some(action), response_bytes_max));
@@ -187,18 +195,19 @@ impl Pipeline {
         };
         if let Some(previous) = previous {
             let barrier = pass_barrier(previous, self.channel.clone());
+            let barrier_timeout = Duration::from_millis(order.timeout_ms_max.into()) + BARRIER_GRACE;
             if let Some(stream) = &*path {
                 // The stream holds the calls back. If they took turns instead, each would send a frame of its own.
                 lock(&stream.state).barrier_count += 1;
                 let path = path.clone();
                 self.runtime.spawn(async move {
-                    let _ = timeout(OPEN_TIMEOUT, barrier).await;
+                    let _ = timeout(barrier_timeout, barrier).await;
                     path.iter().for_each(|stream| stream.release_requests());
                 });
             } else {
                 let (end, next_turn) = oneshot::channel();
                 self.runtime.spawn(async move {
-                    let _ = timeout(OPEN_TIMEOUT, barrier).await;
+                    let _ = timeout(barrier_timeout, barrier).await;
                     drop(end);
                 });
                 order.next_turn = Some(next_turn);
@@ -458,4 +467,40 @@ impl Drop for StreamReader {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Installs a stream that is never answered, and returns its requests.
+    fn install_stalled_stream(pipeline: &Pipeline) -> mpsc::UnboundedReceiver<pb::PipelineRequest> {
+        let (requests, queue) = mpsc::unbounded_channel();
+        lock(&pipeline.state).current = Some(Arc::new(CallStream { opened_at: Instant::now(), requests, state: Mutex::default() }));
+        queue
+    }
+
+    async fn execute(pipeline: Arc<Pipeline>, bytes: usize, deadline_ms: u32) {
+        let call = Call::Execute(pb::ExecuteRequest { command: vec![0; bytes].into(), deadline_ms, ..Default::default() });
+        pipeline.call(MetadataMap::new(), call, 0, || async { Ok(pb::CallResult::default()) }).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_barrier_lasts_until_earlier_commands_have_timed_out() {
+        for is_unary in [false, true] {
+            let (channel, _endpoints) = Channel::balance_channel::<()>(1);
+            let (pipeline, start) = (Pipeline::new(channel), tokio::time::Instant::now());
+            let mut first_stream = install_stalled_stream(&pipeline);
+            tokio::spawn(execute(pipeline.clone(), 1, 60_000));
+            first_stream.recv().await.unwrap();
+            if is_unary {
+                execute(pipeline, CALL_BYTES_MAX + 1, 30_000).await;
+            } else {
+                let mut second_stream = install_stalled_stream(&pipeline);
+                tokio::spawn(execute(pipeline, 1, 30_000));
+                second_stream.recv().await.unwrap();
+            }
+            assert_eq!(start.elapsed().as_secs(), 60 + BARRIER_GRACE.as_secs(), "unary: {is_unary}");
+        }
+    }
 }
