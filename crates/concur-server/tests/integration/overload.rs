@@ -103,6 +103,25 @@ async fn pipelined_writes_keep_their_order() {
 }
 
 #[tokio::test]
+async fn writes_outside_the_fast_path_are_not_overtaken() {
+    let mut node = MockNode::start().await;
+    let mut stream = TcpStream::connect(node.address).await.unwrap();
+    let mut frames = CLIENT_PREFACE.to_vec();
+    for index in 0..100 {
+        let (mut request, id) = (put_frames(index, "30S"), 2 * index + 1);
+        let ((_, headers), (_, body)) = (take_frame(&mut request).unwrap(), take_frame(&mut request).unwrap());
+        // A message in two frames takes the path through the generated service.
+        let data =
+            if index % 2 == 0 { [frame(0, 0, id, &body[..3]), frame(0, 1, id, &body[3..])].concat() } else { frame(0, 1, id, &body) };
+        frames.extend([frame(1, 4, id, &headers), data].concat());
+    }
+    stream.write_all(&frames).await.unwrap();
+    for index in 0..100 {
+        assert_eq!(node.next_put().await.0, index.to_string());
+    }
+}
+
+#[tokio::test]
 async fn cancelled_request_does_not_reach_the_store() {
     let mut node = MockNode::start().await;
     let mut stream = TcpStream::connect(node.address).await.unwrap();
