@@ -24,6 +24,7 @@ mod online_recovery;
 mod online_restore;
 mod pending_orders;
 mod permissions;
+mod pipelines;
 mod protection;
 mod recovery;
 mod root_reference;
