@@ -11,9 +11,9 @@ use std::io;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::RETAINED_BUFFER_BYTES_MAX;
 use super::disk::{AlignedBuffer, Disk};
 use super::error::LogError;
+use super::{IDLE_BUFFER_BYTES_MAX, RETAINED_BUFFER_BYTES_MAX};
 
 /// A [`Disk`] that can queue its operations. See the [module documentation](self).
 #[derive(Debug)]
@@ -72,6 +72,16 @@ impl<D: Disk> DeferredDisk<D> {
     /// Returns the disk after its batch has run.
     pub fn return_batch(&mut self, batch: DiskBatch<D>) {
         self.batch = Some(batch);
+    }
+
+    /// Frees a large write buffer, unless a queued write needs it. Call this when idle.
+    pub fn free_idle_buffer(&mut self) {
+        if let Some(batch) = &mut self.batch
+            && batch.bytes.is_empty()
+            && batch.bytes.capacity() > IDLE_BUFFER_BYTES_MAX
+        {
+            batch.bytes = AlignedBuffer::default();
+        }
     }
 
     fn batch(&self) -> io::Result<&DiskBatch<D>> {
@@ -200,15 +210,6 @@ impl<D: Disk> Disk for DeferredDisk<D> {
         let buffer = &mut self.batch_mut()?.bytes;
         let content = buffer.len()..buffer.len() + bytes.len();
         buffer.extend_from_slice(bytes);
-        self.submit(Operation::Write { id, offset, content })
-    }
-
-    fn write_buffer(&mut self, id: u64, offset: u64, buffer: &mut AlignedBuffer) -> io::Result<()> {
-        if !self.is_deferring || !self.batch()?.bytes.is_empty() {
-            return self.write(id, offset, buffer.as_slice());
-        }
-        let content = 0..buffer.len();
-        std::mem::swap(&mut self.batch_mut()?.bytes, buffer);
         self.submit(Operation::Write { id, offset, content })
     }
 

@@ -124,6 +124,7 @@ impl Host {
         if self.resources.log_writer.is_busy() {
             return Ok(());
         }
+        self.resources.log_writer.log.disk_mut().free_idle_buffer();
         match self.resources.log_writer.log.attest() {
             Ok(true) => drop(self.resources.log_writer.log.sync()?),
             Ok(false) => {}

@@ -22,20 +22,19 @@ pub(super) fn limit_unsent_bytes(stream: &Stream) {
 /// The incomplete envelopes of one stream: one of data, and one of a snapshot.
 #[derive(Debug, Default)]
 pub(super) struct Reassembler {
-    /// The fragments of each, and their size in memory. They are joined at the end, so that no buffer is copied as it grows.
-    partial_envelopes: [(Vec<Bytes>, usize); 2],
+    partial_envelopes: [Vec<u8>; 2],
 }
 
 impl Reassembler {
     /// Adds a fragment, and returns its envelope if that is complete.
-    pub(super) fn add(&mut self, is_snapshot: bool, is_last: bool, fragment: Bytes) -> io::Result<Option<Bytes>> {
-        let (fragments, held_bytes) = &mut self.partial_envelopes[usize::from(is_snapshot)];
-        *held_bytes += fragment.len().max(size_of::<Bytes>());
-        if *held_bytes > MESSAGE_BYTES_MAX {
+    pub(super) fn add(&mut self, is_snapshot: bool, is_last: bool, fragment: &[u8]) -> io::Result<Option<Bytes>> {
+        let envelope = &mut self.partial_envelopes[usize::from(is_snapshot)];
+        if envelope.len() + fragment.len() > MESSAGE_BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the peer sent an envelope above {MESSAGE_BYTES_MAX} bytes")));
         }
-        fragments.push(fragment);
-        Ok(is_last.then(|| std::mem::take(&mut self.partial_envelopes[usize::from(is_snapshot)]).0.concat().into()))
+        envelope.extend_from_slice(fragment);
+        // A replica retains slices of envelopes, which would pin any spare capacity.
+        Ok(is_last.then(|| std::mem::take(envelope).into_boxed_slice().into()))
     }
 }
 
@@ -47,14 +46,14 @@ mod tests {
     fn data_and_snapshots_are_reassembled_separately() {
         let mut reassembler = Reassembler::default();
         let fragments = [(false, false, "da"), (true, false, "snap"), (false, true, "ta"), (true, true, "shot"), (false, true, "next")];
-        let envelopes = fragments.map(|(is_snapshot, is_last, text)| reassembler.add(is_snapshot, is_last, text.into()).unwrap());
+        let envelopes = fragments.map(|(is_snapshot, is_last, text)| reassembler.add(is_snapshot, is_last, text.as_bytes()).unwrap());
         assert_eq!(envelopes, [None, None, Some("data".into()), Some("snapshot".into()), Some("next".into())]);
     }
 
     #[test]
     fn endless_envelope_is_rejected() {
         let mut reassembler = Reassembler::default();
-        assert!(reassembler.add(false, false, vec![0].into()).is_ok());
-        assert!(reassembler.add(false, false, vec![0; MESSAGE_BYTES_MAX].into()).is_err());
+        assert!(reassembler.add(false, false, &[0]).is_ok());
+        assert!(reassembler.add(false, false, &vec![0; MESSAGE_BYTES_MAX]).is_err());
     }
 }
