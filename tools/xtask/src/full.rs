@@ -189,7 +189,8 @@ fn check_replays_in_browser() -> Result<()> {
         let page = dir.join(format!("groups-{groups}.html"));
         command(tools::build_concur()?).args(["check", "--seed", "91", "--groups", groups, "--replay"]).arg(page).run()?;
     }
-    command_line("cargo run --quiet --package concur-replay --example failing_run --").arg(dir.join("failing.html")).run()?;
+    command_line("cargo build --locked -q --workspace --example failing_run").run()?;
+    command(target_path("debug/examples/failing_run")).arg(dir.join("failing.html")).run()?;
     let mut pages = std::fs::read_dir(&dir)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     pages.retain(|page| page.extension().is_some_and(|extension| extension == "html"));
     pages.sort();
@@ -251,7 +252,7 @@ fn measure_backups(options: &Options) -> Result<()> {
 fn run_lock_tests(options: &Options) -> Result<()> {
     tools::require(&["etcdctl", "mvn", "python3"])?;
     let python_dir = sdk::install_from_source()?.with_file_name("");
-    command_line("cargo test --locked -q --package concur-sim --test integration -- locks:: --nocapture")
+    command_line("cargo test --locked -q --workspace --test integration -- locks:: --nocapture")
         .env("CONCUR_LOCK_SIMULATED_ROUNDS", options.count.saturating_mul(10).to_string())
         .run()?;
     system_tests("locks:: --include-ignored")
