@@ -154,8 +154,7 @@ fn check_api(_: &Options) -> Result<()> {
 }
 
 fn check_lab(_: &Options) -> Result<()> {
-    command_line("cargo build --locked -q --release").run()?;
-    system_tests("lab:: --ignored --nocapture --test-threads 1").env("CONCUR_LAB_BINARY", target_path("release/concur")).run()
+    system_tests("lab:: --ignored --nocapture --test-threads 1").env("CONCUR_LAB_BINARY", tools::build_optimised_concur()?).run()
 }
 
 fn check_in_browser(options: &Options) -> Result<()> {
@@ -231,8 +230,7 @@ fn run_auditor_search(options: &Options) -> Result<()> {
 fn measure_scrub(options: &Options) -> Result<()> {
     let mut test = system_tests("scrub_cost:: --ignored --nocapture");
     if !options.is_quick {
-        command_line("cargo build --locked -q --release").run()?;
-        test.env("CONCUR_SCRUB_BINARY", target_path("release/concur"));
+        test.env("CONCUR_SCRUB_BINARY", tools::build_optimised_concur()?);
     }
     test.env("CONCUR_SCRUB_KEYS", options.count.to_string()).run()
 }
@@ -240,12 +238,7 @@ fn measure_scrub(options: &Options) -> Result<()> {
 /// `--quick` measures the debug build.
 fn measure_backups(options: &Options) -> Result<()> {
     tools::require(&["etcdctl", "python3"])?;
-    let binary = if options.is_quick {
-        tools::build_concur()?
-    } else {
-        command_line("cargo build --locked -q --release").run()?;
-        target_path("release/concur")
-    };
+    let binary = if options.is_quick { tools::build_concur()? } else { tools::build_optimised_concur()? };
     script("tests/compat/backup_cost.py").arg(binary).arg(options.count.to_string()).arg(tools::current_etcd()?).run()
 }
 
@@ -303,8 +296,7 @@ fn run_transaction_tests(options: &Options) -> Result<()> {
 
 fn run_keyspace_tests(options: &Options) -> Result<()> {
     tools::require(&["etcdctl"])?;
-    command_line("cargo build --locked -q --release").run()?;
-    let (python, binary) = (sdk::install_from_source()?, target_path("release/concur"));
+    let (python, binary) = (sdk::install_from_source()?, tools::build_optimised_concur()?);
     command(&python).arg("tests/keyspaces/growth.py").arg(&binary).run()?;
     command(&python).arg("tests/keyspaces/cost.py").arg(&binary).args(["--shard-mib", &options.count.to_string()]).run()
 }
@@ -434,17 +426,10 @@ fn count_instructions(_: &Options) -> Result<()> {
 /// Compares speed and size with etcd. No result is asserted.
 fn run_benchmarks(options: &Options) -> Result<()> {
     let etcd = tools::current_etcd()?.join("etcd");
-    command_line("cargo build --locked -q --release").run()?;
+    let concur = tools::build_optimised_concur()?;
     let compare = format!("compare --rounds {} -c 1,64 -d 1s --warm-up 300ms --no-syncs", options.count);
     for arguments in [&compare, "large --keys 50000 --reads 5000"] {
-        command(target_path("release/concur"))
-            .arg("bench")
-            .args(arguments.split(' '))
-            .arg("--dir")
-            .arg(target_path(""))
-            .arg("--etcd")
-            .arg(&etcd)
-            .run()?;
+        command(&concur).arg("bench").args(arguments.split(' ')).arg("--dir").arg(target_path("")).arg("--etcd").arg(&etcd).run()?;
     }
     Ok(())
 }

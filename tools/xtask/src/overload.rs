@@ -3,7 +3,7 @@
 //! A flood fails if it costs a renewed lease or a leader, or if the cluster does not recover. Rates and latencies are only printed.
 
 use crate::gate::system_tests;
-use crate::shell::{CommandExt, command, command_line, read_file, target_path};
+use crate::shell::{CommandExt, command, read_file, target_path};
 use crate::tools;
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -29,7 +29,6 @@ pub(crate) fn run(filter: Option<&str>, phase_s: u64, is_quick: bool) -> Result<
         failures.push(format!("{TESTS_FILTER}: see above"));
     }
     if !floods.is_empty() {
-        command_line("cargo build --locked -q --release").run()?;
         std::fs::create_dir_all(target_path("overload"))?;
     }
     let mut summary = String::new();
@@ -63,7 +62,7 @@ fn select_floods<'a>(strategies: &'a [String], filter: Option<&str>, is_quick: b
 fn run_flood(strategy: &str, limit: &str, phase_s: u64) -> Result<Value> {
     let [json_file, svg_file] = ["json", "svg"].map(|extension| target_path(&format!("overload/{strategy}-{limit}.{extension}")));
     let arguments = format!("bench flood --alone --strategy {strategy} --limit {limit} --phase {phase_s}s --recovery-max 30s");
-    let mut flood = command(target_path("release/concur"));
+    let mut flood = command(tools::build_optimised_concur()?);
     flood.args(arguments.split(' ')).arg("--dir").arg(target_path("")).arg("--json-file").arg(&json_file).arg("--svg-file").arg(svg_file);
     flood.run()?;
     Ok(serde_json::from_str::<Value>(&read_file(&json_file)?)?["ours"].take())

@@ -151,6 +151,14 @@ pub(crate) fn build_concur() -> Result<PathBuf> {
     Ok(target_path("debug/concur"))
 }
 
+/// Builds the program for measurements, with the profile in `CONCUR_PROFILE` or else `release`.
+pub(crate) fn build_optimised_concur() -> Result<PathBuf> {
+    let profile = std::env::var("CONCUR_PROFILE").unwrap_or_else(|_| "release".into());
+    ensure!(["release", "dist"].contains(&&*profile), "CONCUR_PROFILE={profile} must be `release` or `dist`");
+    command_line("cargo build --locked -q --bin concur --profile").arg(&profile).run()?;
+    Ok(target_path(&profile).join("concur"))
+}
+
 /// The names of the registered strategies.
 pub(crate) fn strategies() -> Result<Vec<String>> {
     let strategy_list: Vec<serde_json::Value> =
