@@ -25,8 +25,8 @@ const EVICTION_BYTES: usize = 128 << 10;
 /// about 5% of a 100 kB put's CPU time.
 const EVICTION_RECORDS: usize = 32;
 
-/// A scan continues to the next value of a batch if that is at most this many revisions ahead. Otherwise a new scan seeks it.
-const SCAN_GAP_REVISIONS_MAX: i64 = 32;
+/// A scan continues to the next value of a batch if that is at most this many records ahead. Otherwise a new scan seeks it.
+const SCAN_GAP_RECORDS_MAX: u64 = 32;
 /// How many bytes of other records the scans of a batch may skip, for each of its values.
 const SCAN_SKIP_BYTES: usize = 2 << 10;
 
@@ -205,7 +205,7 @@ impl StoredValue {
                 }
                 // A snapshot may have replaced the stored state between two pages of a range.
                 let next = pending.first().filter(|(_, next)| Arc::ptr_eq(&next.stored_state, &first.stored_state));
-                skip_budget > 0 && next.is_some_and(|(_, next)| next.closely_follows(version_id))
+                next.is_some_and(|(_, next)| should_scan_to(version_id, next.version_id, skip_budget > 0))
             })?;
             verification?;
             if pending.len() > after_first.len() {
@@ -216,11 +216,18 @@ impl StoredValue {
         let buffer = Bytes::from(buffer);
         Ok(spans.into_iter().map(|span| span.map(|span| buffer.slice(span))).collect())
     }
+}
 
-    fn closely_follows(&self, (revision, sub_revision): (Revision, u64)) -> bool {
-        let (own_revision, _) = self.version_id;
-        self.version_id > (revision, sub_revision) && own_revision.0.saturating_sub(revision.0) <= SCAN_GAP_REVISIONS_MAX
+/// Whether a scan at the first version probably reaches the second sooner than a seek does.
+fn should_scan_to((revision, sub_revision): (Revision, u64), target: (Revision, u64), may_skip: bool) -> bool {
+    let (Revision(target_revision), target_sub_revision) = target;
+    let records_per_revision = sub_revision.saturating_add(1);
+    if !may_skip || target <= (revision, sub_revision) {
+        return target == (revision, records_per_revision);
     }
+    // The revisions in between are assumed to have as many records as this one has had so far.
+    let target_position = target_revision.abs_diff(revision.0).saturating_mul(records_per_revision).saturating_add(target_sub_revision);
+    target_position - sub_revision <= SCAN_GAP_RECORDS_MAX
 }
 
 /// Reads the values of indexed versions into the pairs at their indexes.

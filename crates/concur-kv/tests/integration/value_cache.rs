@@ -160,6 +160,19 @@ fn range_seeks_past_the_large_values_of_other_keys() {
 }
 
 #[test]
+fn range_seeks_past_the_transactions_of_other_keys() {
+    let mut kv = filled_store(0, "");
+    for prefix in ["k1", "x", "y", "k0", "z", "k2"] {
+        let success = (0..100).map(|number| Op::Put(put(&format!("{prefix}{number:02}"), &"v".repeat(200)))).collect();
+        kv.execute(&Command::Txn(Txn { success, ..Txn::default() }), 0);
+    }
+    let (store, engine) = install_copy(&kv, 0);
+    *engine.scanned_bytes.lock().unwrap() = 0;
+    assert_eq!(store.range(&range("k", "l")), kv.range(&range("k", "l")));
+    assert!((300 * 200..300 * 220).contains(&*engine.scanned_bytes.lock().unwrap()));
+}
+
+#[test]
 fn missing_or_corrupt_value_stops_the_store() {
     let reads: [fn(&mut Kv); 5] = [
         |kv| drop(kv.range(&range("k", "l"))),
