@@ -126,7 +126,7 @@ impl StoreHandle {
         T: Send + 'static,
         F: FnOnce(&Kv) -> T + Send + 'static,
     {
-        let response = self.group.read_until(level.into(), footprint, deadline, read_fn);
+        let response = self.group.start_read(level.into(), footprint, deadline, read_fn);
         async { response.await.map(|(value, _)| value).map_err(|rejection| self.to_store_error(rejection)) }
     }
 
@@ -136,7 +136,7 @@ impl StoreHandle {
         T: Send + 'static,
         F: FnOnce(&Kv) -> T + Send + 'static,
     {
-        let result = self.group.read_until(Level::Strong.into(), footprint, deadline, read_fn).await;
+        let result = self.group.start_read(Level::Strong.into(), footprint, deadline, read_fn).await;
         result.map(|(value, stamp)| (value, stamp.epoch)).map_err(|rejection| self.to_store_error(rejection))
     }
 

@@ -304,9 +304,24 @@ impl<M: StateMachine> Handle<M> {
         Ok((value.ok_or(Refused::Unknown)?, stamp))
     }
 
+    #[doc(hidden)]
+    pub async fn read_until<T, F>(
+        &self,
+        consistency: Consistency,
+        footprint: Footprint,
+        deadline: Instant,
+        read_state: F,
+    ) -> Result<(T, Stamp), Refused>
+    where
+        T: Send + 'static,
+        F: FnOnce(&M) -> T + Send + 'static,
+    {
+        self.start_read(consistency, footprint, deadline, read_state).await
+    }
+
     /// Enqueues the read immediately, so that the returned future holds only the reply channel.
     #[doc(hidden)]
-    pub fn read_until<T, F>(
+    pub fn start_read<T, F>(
         &self,
         consistency: Consistency,
         footprint: Footprint,
