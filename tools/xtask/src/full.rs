@@ -418,7 +418,7 @@ fn run_seeded_defects(options: &Options) -> Result<()> {
 
 fn count_instructions(_: &Options) -> Result<()> {
     tools::require(&["python3", "valgrind"])?;
-    // With several codegen units, unrelated edits would change what is inlined.
+    // The baseline holds the counts of the shipped build.
     command_line("cargo build --locked -q --profile dist --bin concur").run()?;
     script("tools/instructions/count.py").arg(target_path("dist/concur")).arg("--profiles").arg(target_path("instructions")).run()
 }
