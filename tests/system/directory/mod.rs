@@ -24,7 +24,7 @@ mod online_recovery;
 mod online_restore;
 mod pending_orders;
 mod permissions;
-mod pipelines;
+mod pipelined_writes;
 mod protection;
 mod recovery;
 mod root_reference;
