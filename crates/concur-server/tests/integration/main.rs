@@ -8,6 +8,7 @@ mod errors;
 mod etcd;
 mod gateway;
 mod groups;
+mod handle;
 mod http2;
 mod limits;
 mod lock;

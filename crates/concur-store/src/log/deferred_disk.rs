@@ -276,6 +276,21 @@ mod tests {
         assert!(log.write().unwrap_err().to_string().contains("still running"));
     }
 
+    #[test]
+    fn large_buffer_is_freed_only_after_its_write() {
+        let (mut disk, content) = (DeferredDisk::new(MemDisk::default()), vec![7; 2 * IDLE_BUFFER_BYTES_MAX]);
+        disk.create(1, content.len() as u64).unwrap();
+        disk.start_deferring();
+        disk.write(1, 0, &content).unwrap();
+        disk.free_idle_buffer();
+        disk.batch_mut().unwrap().run(|_| {}).unwrap();
+        let mut stored = vec![0; content.len()];
+        disk.read(1, 0, &mut stored).unwrap();
+        assert!(stored == content);
+        disk.free_idle_buffer();
+        assert_eq!(disk.batch().unwrap().bytes.capacity(), 0);
+    }
+
     /// A disk whose segments are created only when somebody waits for them.
     #[derive(Default)]
     struct LazyDisk {

@@ -1,0 +1,18 @@
+//! Tests when a group's handle enqueues a request.
+
+use crate::test_server::TIMEOUT;
+use concur_core::Footprint;
+use concur_kv::Kv;
+use concur_node::handle::{Handle, Level};
+use std::pin::pin;
+use std::task::{Context, Waker};
+use std::time::Instant;
+
+#[tokio::test]
+async fn read_until_enqueues_on_its_first_poll() {
+    let (handle, requests) = Handle::<Kv>::new(16);
+    let read = pin!(handle.read_until(Level::Strong.into(), Footprint::Everything, Instant::now() + TIMEOUT, |_| ()));
+    assert!(requests.is_empty());
+    assert!(read.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    assert_eq!(requests.len(), 1);
+}
