@@ -260,7 +260,8 @@ async fn autopilot_moves_a_misplaced_leader_once_and_then_changes_nothing() {
         (serde_json::from_slice::<Value>(&output.stdout).ok()?["namespaces"][0]["present"]["leader"] == "n2").then_some(())
     });
     let clients = Clients::start(&cluster, &[0, 0, 0, 0, 0, 1], false);
-    let watch = command(&cluster, "advise --watch --apply --window 5s --leader-interval 30s");
+    // The move founds the directory, whose election and first commits take about 5 s at these round trips.
+    let watch = command(&cluster, "advise --watch --apply --window 5s --leader-interval 30s --timeout 30s");
     let watch = Process::start(&mut watch.with_shell_setup("exec 1>&2"), &cluster.dir().join("watch.log"));
     cluster.wait_for("steady windows", || (watch.log().matches("nothing to gain").count() >= 8).then_some(()));
     let log = watch.log();
