@@ -57,7 +57,9 @@ def run_script(concur: str, tools: str) -> list[str]:
     command = ["java", "-cp", f"{tools}/server/*", "org.apache.zookeeper.ZooKeeperMain", "-waitforconnection", "-server", ensemble[0].address]
     output = subprocess.run(command, input=SCRIPT.lstrip(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=180).stdout
     ensemble.terminate()
-    return [line for line in output.splitlines() if not VARIABLE_LINE.search(line)]
+    lines = [line for line in output.splitlines() if not VARIABLE_LINE.search(line)]
+    # zkCli prints events from another thread, so they are ordered only among themselves.
+    return sorted(lines, key=lambda line: line.startswith("WatchedEvent"))
 
 
 def main(concur: str, tools: str) -> None:
