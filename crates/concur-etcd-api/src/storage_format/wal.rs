@@ -197,7 +197,7 @@ impl<'a> Segment<'a> {
             }
             *crc = stored_crc;
         } else {
-            let computed_crc = crc32c(*crc, &record.data);
+            let computed_crc = crc32c::crc32c_append(*crc, &record.data);
             if computed_crc != stored_crc {
                 return self.end_if_torn(is_torn, "checksum mismatch");
             }
@@ -376,22 +376,3 @@ fn varint_field(bytes: &[u8], field_number: u32) -> Option<u64> {
     })?;
     result
 }
-
-/// Extends the running CRC-32C `previous_crc` over `bytes`.
-fn crc32c(previous_crc: u32, bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!previous_crc, |crc, &byte| CRC_TABLE[usize::from(crc as u8 ^ byte)] ^ (crc >> 8))
-}
-
-const CRC_TABLE: [u32; 256] = {
-    let (mut table, mut at) = ([0; 256], 0);
-    while at < 256 {
-        let (mut crc, mut bit) = (at as u32, 0);
-        while bit < 8 {
-            crc = if crc & 1 == 1 { (crc >> 1) ^ 0x82F6_3B78 } else { crc >> 1 };
-            bit += 1;
-        }
-        table[at] = crc;
-        at += 1;
-    }
-    table
-};
