@@ -18,7 +18,7 @@ struct Programs {
 }
 
 const EXAMPLE_CRATES: [&str; 3] = ["concur", "concur-client", "concur-viz"];
-const PROGRAMS: [Programs; 2] = [
+const PROGRAMS: [Programs; 3] = [
     Programs {
         commit: "0458f46",
         protocol_dir: "concur-example-viewstamped",
@@ -38,6 +38,19 @@ const PROGRAMS: [Programs; 2] = [
         commit: "87b69355",
         protocol_dir: "../examples/viewstamped",
         test_files: &["concur-lab/tests/integration/main.rs", "../examples/viewstamped/tests/examination.rs"],
+    },
+    Programs {
+        commit: "769740c5",
+        protocol_dir: "../examples/viewstamped",
+        test_files: &[
+            "concur-client/tests/integration/admin.rs",
+            "concur-client/tests/integration/auth.rs",
+            "concur-client/tests/integration/cache.rs",
+            "concur-client/tests/integration/cluster.rs",
+            "concur-client/tests/integration/outcomes.rs",
+            "concur-client/tests/integration/read_levels.rs",
+            "../examples/viewstamped/tests/examination.rs",
+        ],
     },
 ];
 
@@ -155,7 +168,8 @@ fn programs_manifest(programs: &Programs, old_crates: &Path) -> Result<String> {
     }
     writeln!(manifest, "[dependencies]")?;
     for name in PUBLIC_CRATES {
-        writeln!(manifest, "{name} = {{ path = {} }}", toml_path(repository_root().join("crates").join(name)))?;
+        let features = if name == "concur-client" { r#"["admin"]"# } else { "[]" };
+        writeln!(manifest, "{name} = {{ path = {}, features = {features} }}", toml_path(repository_root().join("crates").join(name)))?;
     }
     Ok(manifest
         + r#"bytes = "1"

@@ -2,7 +2,9 @@
 
 use super::*;
 use clap::{Arg, FromArgMatches};
+use concur_testkit::golden;
 use std::collections::BTreeSet;
+use std::path::Path;
 
 /// Every visible command below the root, with its path.
 fn all_commands() -> Vec<(String, Command)> {
@@ -22,12 +24,15 @@ fn paths_where(predicate: impl Fn(&Command) -> bool) -> Vec<String> {
     Vec::from_iter(BTreeSet::from_iter(paths))
 }
 
+/// Every spelling of a flag.
+fn flag_names(argument: &Arg) -> Vec<String> {
+    let shorts = argument.get_all_short_aliases().into_iter().flatten().chain(argument.get_short()).map(|short| format!("-{short}"));
+    let longs = argument.get_all_aliases().into_iter().flatten().chain(argument.get_long()).map(|long| format!("--{long}"));
+    shorts.chain(longs).collect()
+}
+
 fn find_flag<'c>(command: &'c Command, flag: &str) -> Option<&'c Arg> {
-    command.get_arguments().find(|argument| {
-        let longs = argument.get_all_aliases().into_iter().flatten().chain(argument.get_long()).map(|long| format!("--{long}"));
-        let shorts = argument.get_all_short_aliases().into_iter().flatten().chain(argument.get_short()).map(|short| format!("-{short}"));
-        longs.chain(shorts).any(|name| name == flag)
-    })
+    command.get_arguments().find(|argument| flag_names(argument).iter().any(|name| name == flag))
 }
 
 fn parse_line(line: &str) -> Result<ArgMatches, clap::Error> {
@@ -133,28 +138,68 @@ fn locks_and_elections_may_have_the_names_of_verbs() {
     }
 }
 
+/// A line of `tests/released/commands`, whose README describes the format.
+fn describe_command(path: &str, command: &Command) -> String {
+    let mut line = format!("{path}{}:", String::from_iter(command.get_all_aliases().map(|alias| format!("|{alias}"))));
+    for argument in command.get_arguments() {
+        if argument.is_positional() {
+            line += " ARGUMENT";
+        }
+        let value_mark = if argument.get_action().takes_values() { "=" } else { "" };
+        for name in flag_names(argument) {
+            let variable = argument.get_env().unwrap_or_default().to_str().unwrap();
+            let is_usual = name.strip_prefix("--").is_none_or(|long| usual_variable(long) == variable);
+            line += &format!(" {name}{value_mark}{}", if is_usual { String::new() } else { format!("${variable}") });
+        }
+    }
+    line + "\n"
+}
+
+fn usual_variable(long_flag: &str) -> String {
+    format!("CONCUR_{}", long_flag.to_uppercase().replace('-', "_"))
+}
+
+#[test]
+fn golden_listing_for_the_next_release_is_current() {
+    let mut commands = all_commands();
+    commands.push(("lab-api".into(), definition().find_subcommand("lab-api").unwrap().clone()));
+    let listing = String::from_iter(commands.iter().map(|(path, command)| describe_command(path, command)));
+    golden::assert_all([golden::check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands.txt"), &listing)]);
+}
+
 #[test]
 fn released_commands_flags_and_variables_remain() {
     let root = definition();
-    for line in include_str!("../../../../tests/released/commands/87b69355.txt").lines() {
-        let (path, items) = line.split_once(": ").unwrap();
-        assert_eq!(parse_line(&format!("{path} -V")).unwrap_err().kind(), clap::error::ErrorKind::DisplayVersion, "{path}");
-        let mut words = format!("concur {path}").split(' ').map(OsString::from).collect();
-        respell(&root, &mut words);
-        let command = words[1..].iter().fold(&root, |command, word| command.find_subcommand(word).unwrap());
-        let (positionals, flags): (Vec<_>, Vec<_>) = items.split(' ').partition(|item| *item == "ARGUMENT");
-        assert!(command.get_positionals().count() >= positionals.len(), "{path}");
-        for item in &flags {
-            let (spelling, variable) = item.split_once('$').unwrap_or((item, ""));
-            let name = spelling.trim_end_matches('=');
-            let flag = find_flag(command, name).unwrap_or_else(|| panic!("`{path}` lacks {name}"));
-            assert_eq!(flag.get_action().takes_values(), spelling.ends_with('='), "{path} {name}");
-            if let Some(long) = name.strip_prefix("--") {
-                let usual_variable = format!("CONCUR_{}", long.to_uppercase().replace('-', "_"));
-                assert_eq!(flag.get_env().unwrap(), if variable.is_empty() { &*usual_variable } else { variable }, "{path} {name}");
-            }
-        }
-        let reads_output = command.get_arguments().any(|flag| flag.get_env().is_some_and(|name| name == "CONCUR_OUTPUT"));
-        assert_eq!(reads_output, flags.contains(&"--output="), "CONCUR_OUTPUT would change the released output of `{path}`");
+    for listing in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/commands")).unwrap() {
+        std::fs::read_to_string(listing.unwrap().path()).unwrap().lines().for_each(|line| check_released_command(&root, line));
     }
+}
+
+fn check_released_command(root: &Command, line: &str) {
+    let (names, items) = line.split_once(':').unwrap();
+    let mut names = names.split('|');
+    let path = names.next().unwrap();
+    assert_eq!(parse_line(&format!("{path} -V")).unwrap_err().kind(), clap::error::ErrorKind::DisplayVersion, "{path}");
+
+    let mut words = format!("concur {path}").split(' ').map(OsString::from).collect();
+    respell(root, &mut words);
+    let command = words[1..].iter().fold(root, |command, word| command.find_subcommand(word).unwrap());
+    for alias in names {
+        assert!(command.get_all_aliases().chain([command.get_name()]).any(|name| name == alias), "`{path}` lacks the alias {alias}");
+    }
+
+    let (positionals, flags): (Vec<_>, Vec<_>) = items.split_whitespace().partition(|item| *item == "ARGUMENT");
+    assert!(command.get_positionals().count() >= positionals.len(), "{path}");
+    for item in &flags {
+        let (spelling, variable) = item.split_once('$').map_or((*item, None), |(spelling, variable)| (spelling, Some(variable)));
+        let name = spelling.trim_end_matches('=');
+        let flag = find_flag(command, name).unwrap_or_else(|| panic!("`{path}` lacks {name}"));
+        assert_eq!(flag.get_action().takes_values(), spelling.ends_with('='), "{path} {name}");
+        if let Some(long) = name.strip_prefix("--").filter(|_| variable != Some("")) {
+            assert_eq!(flag.get_env().unwrap(), variable.unwrap_or(&usual_variable(long)), "{path} {name}");
+        }
+    }
+
+    let reads_output = command.get_arguments().any(|flag| flag.get_env().is_some_and(|name| name == "CONCUR_OUTPUT"));
+    assert_eq!(reads_output, flags.contains(&"--output="), "CONCUR_OUTPUT would change the released output of `{path}`");
 }
