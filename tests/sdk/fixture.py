@@ -2,15 +2,16 @@
 
 import contextlib
 import json
+import random
 import select
 import subprocess
-import threading
-from collections.abc import Callable, Sequence
-from concurrent.futures import Future
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
-from cluster import Cluster, Json
-from testkit import TIMEOUT_SECONDS
+from cluster import Json
+from proxy import ProxiedCluster
+from testkit import TIMEOUT_SECONDS, encode, wait_for
 
 
 def read_line(process: subprocess.Popen[str]) -> str:
@@ -19,19 +20,29 @@ def read_line(process: subprocess.Popen[str]) -> str:
     return process.stdout.readline()
 
 
-def in_background(function: Callable[..., None], *arguments: object) -> Future[None]:
-    """Unlike an executor's, this thread does not keep a failed run alive."""
-    future: Future[None] = Future()
+class ScenarioCluster(ProxiedCluster):
+    """Its own requests bypass the proxies and the libraries under test."""
 
-    def run() -> None:
-        try:
-            function(*arguments)
-            future.set_result(None)
-        except BaseException as error:
-            future.set_exception(error)
+    def url(self, node: str) -> str:
+        return f"{self.scheme}://{self.proxies[node].address}"
 
-    threading.Thread(target=run, daemon=True).start()
-    return future
+    def change(self, path: str, **body: object) -> None:
+        """Makes an administrative change, and waits for its operation."""
+        poll = {"name": self.call(f"concur/admin/{path}", body)["operation"]["name"], "wait_ms": 1000}
+        wait_for(poll["name"], lambda: self.call("concur/admin/operation", poll)["state"] == "DONE")
+
+    def create(self, name: str, *members: str) -> None:
+        namespace_id = str(random.getrandbits(60))
+        self.change("namespace/create", name=name, id=namespace_id, members=members)
+        wait_for(name, lambda: all(self.call("concur/admin/locate", {"namespace": name}, node=node)["namespace_id"] == namespace_id for node in self.nodes))
+        self.version(name, "ready")
+
+    def put(self, namespace: str, key: str, value: str = "") -> int:
+        return int(self.call("kv/put", {"key": encode(key), "value": encode(value)}, namespace)["header"]["revision"])
+
+    def version(self, namespace: str, key: str) -> int:
+        """How often a key has been written."""
+        return sum(int(entry["version"]) for entry in self.call("kv/range", {"key": encode(key)}, namespace).get("kvs", []))
 
 
 class Driver:
@@ -64,21 +75,20 @@ class Driver:
 
 
 class Fixture(contextlib.ExitStack):
-    cluster: Cluster
+    cluster: ScenarioCluster
 
-    def __init__(self, program: Path, directory: Path, commands: dict[str, list[str]], rounds: int) -> None:
+    def __init__(self, program: Path, commands: dict[str, list[str]], rounds: int) -> None:
         super().__init__()
-        self.program, self.directory, self.commands, self.rounds = program, directory, commands, rounds
+        self.program, self.commands, self.rounds = program, commands, rounds
         self.languages = list(commands)
 
-    def start_cluster(self, size: int, *flags: str, ca_file: Path | None = None, regions: Sequence[str] = ()) -> Cluster:
-        self.cluster = Cluster(self.program, self.directory, size, flags, ca_file, regions)
-        self.callback(self.cluster.kill, *self.cluster.nodes)
-        self.cluster.start(*self.cluster.nodes)
+    def start_cluster(self, nodes: int | Mapping[str, str], **options: Any) -> ScenarioCluster:
+        self.cluster = self.enter_context(ScenarioCluster(self.program, nodes, **options))
+        self.cluster.start()
         return self.cluster
 
     def spawn(self, name: str, command: Sequence[str]) -> subprocess.Popen[str]:
-        with open(self.directory / f"{name}.log", "a") as log:
+        with open(self.cluster.directory / f"{name}.log", "a") as log:
             process = self.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True))
         self.callback(process.kill)
         return process

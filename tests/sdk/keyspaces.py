@@ -1,14 +1,13 @@
 """The scenarios for keyspaces."""
 
-from cluster import Cluster, Json, encode
-from fixture import Driver, Fixture
-from testkit import wait_for
+from cluster import Json
+from fixture import Driver, Fixture, ScenarioCluster
+from testkit import encode, wait_for
 
 
 def keyspace_routes_merges_and_resumes(fixture: Fixture) -> None:
     """Each route has its own node, so a proxy shows where a key or a bound went."""
-    cluster = fixture.start_cluster(3, regions=["tokyo", "ireland", "virginia"])
-    cluster.protect("root-password")
+    cluster = fixture.start_cluster({"n1": "tokyo", "n2": "ireland", "n3": "virginia"}, root_password="root-password")
     cluster.call("concur/admin/keyspace/create", {"name": "players"})
     add_route(cluster, "eu/", "ireland")
     drivers = fixture.connect_all("", "n1", keyspace="players", user="root", password="root-password")
@@ -48,8 +47,7 @@ def keyspace_routes_merges_and_resumes(fixture: Fixture) -> None:
 
 
 def keyspace_follows_new_and_replaced_routes(fixture: Fixture) -> None:
-    cluster = fixture.start_cluster(1, regions=["ireland"])
-    cluster.protect("root-password")
+    cluster = fixture.start_cluster({"n1": "ireland"}, root_password="root-password")
     cluster.call("concur/admin/keyspace/create", {"name": "players"})
 
     def admit_alice() -> None:
@@ -79,7 +77,7 @@ def keyspace_follows_new_and_replaced_routes(fixture: Fixture) -> None:
         assert [driver.attempt("keyspace_get", key="b/1") for _ in range(3)][-1].get("value", "error") is None, driver.language
 
 
-def add_route(cluster: Cluster, prefix: str, region: str) -> None:
+def add_route(cluster: ScenarioCluster, prefix: str, region: str) -> None:
     cluster.change("keyspace/add-route", name="players", prefix=encode(prefix), shards=3, replicas=1, regions=[region])
 
 

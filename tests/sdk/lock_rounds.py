@@ -2,15 +2,13 @@
 
 import itertools
 import random
-import signal
 import threading
 from collections.abc import Callable
 from concurrent.futures import as_completed
 from functools import partial
 
-from cluster import Cluster, encode
-from fixture import Driver, Fixture, in_background, read_line
-from testkit import TIMEOUT_SECONDS, wait_for
+from fixture import Driver, Fixture, ScenarioCluster, read_line
+from testkit import TIMEOUT_SECONDS, encode, in_background, wait_for
 
 # Longer than any fault, so that no holder loses its lock.
 TTL_SECONDS = 30
@@ -25,7 +23,7 @@ def locks_exclude_each_other(fixture: Fixture) -> None:
     contenders |= {"cli": partial(hold_with_cli, fixture), "etcdctl": partial(hold_with_etcdctl, fixture)}
     if "go" in fixture.languages:
         contenders["go-mutex"] = partial(hold_with_driver, fixture.connect("go", "default", *cluster.nodes), "mutex")
-    faults = itertools.cycle([kill_leader, Cluster.cut_connections, compact, switch_strategy, pause_leader])
+    faults = itertools.cycle([kill_leader, ScenarioCluster.cut_connections, compact, switch_strategy, pause_leader])
     holders: list[str] = []
     tokens: list[list[int]] = []
     retries: list[str] = []
@@ -91,28 +89,28 @@ def hold_with_etcdctl(fixture: Fixture, section: Section) -> bool:
     return bool(line)
 
 
-def lock_arguments(cluster: Cluster) -> list[str]:
+def lock_arguments(cluster: ScenarioCluster) -> list[str]:
     return ["lock", "report", "--ttl", str(TTL_SECONDS), "--endpoints", ",".join(map(cluster.url, cluster.nodes))]
 
 
-def kill_leader(cluster: Cluster) -> None:
+def kill_leader(cluster: ScenarioCluster) -> None:
     leader = cluster.leader("default")
     cluster.kill(leader)
     cluster.start(leader)
 
 
-def pause_leader(cluster: Cluster) -> None:
+def pause_leader(cluster: ScenarioCluster) -> None:
     """Pauses the leader until the others commit without it."""
     leader = cluster.leader("default")
-    cluster.send_signal(leader, signal.SIGSTOP)
+    cluster.freeze(leader)
     cluster.call("kv/put", {"key": encode("progress")}, node=min(cluster.nodes.keys() - {leader}))
-    cluster.send_signal(leader, signal.SIGCONT)
+    cluster.thaw(leader)
 
 
-def compact(cluster: Cluster) -> None:
+def compact(cluster: ScenarioCluster) -> None:
     cluster.call("kv/compaction", {"revision": cluster.put("default", "progress")})
 
 
-def switch_strategy(cluster: Cluster) -> None:
+def switch_strategy(cluster: ScenarioCluster) -> None:
     successors = {"raft": "epaxos", "epaxos": "multipaxos", "multipaxos": "raft"}
     cluster.call("concur/admin/strategy/switch", {"strategy": successors[cluster.call("concur/admin/member/list", {})["strategy"]]})

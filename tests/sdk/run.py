@@ -8,6 +8,7 @@ import sys
 import tempfile
 import time
 import traceback
+from collections.abc import Callable
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
@@ -24,37 +25,35 @@ def main() -> None:
     parser.add_argument("filters", nargs="*", help="parts of the names of the scenarios to run")
     parser.add_argument("--languages", default="rust,python,asyncio,go")
     parser.add_argument("--rounds", type=int, default=100, help="the number of lock rounds")
-    parser.add_argument("--smoke", action="store_true", help="run only the first scenario")
+    parser.add_argument("--quick", dest="rounds", action="store_const", const=5, help="one lock round for each kind of fault")
     arguments = parser.parse_intermixed_args()
     build, languages = arguments.build.resolve(), arguments.languages.split(",")
     scenarios = [
         scenario
-        for scenario in SCENARIOS[: 1 if arguments.smoke else None]
+        for scenario in SCENARIOS
         if any(part in scenario.__name__ for part in arguments.filters or [""]) and REQUIRED_LANGUAGES.get(scenario) in [None, *languages]
     ]
     if not scenarios:
         parser.error("no scenario matches")
     os.environ["PYTHONPATH"] = os.pathsep.join([str(REPOSITORY / "sdk/python/src"), *filter(None, [os.environ.get("PYTHONPATH")])])
-    work = Path(tempfile.mkdtemp(prefix="concur-sdk-"))
-    commands = {language: prepare_driver(language, build, work) for language in languages}
 
-    failures = []
-    for scenario in scenarios:
-        name, started_at = scenario.__name__, time.monotonic()
-        (work / name).mkdir()
-        with Fixture(build / "concur", work / name, commands, arguments.rounds) as fixture:
-            try:
-                scenario(fixture)
-                print(f"ok {name} ({time.monotonic() - started_at:.0f} s)", flush=True)
-            except AssertionError:
-                failures.append(name)
-                print(f"FAILED {name}\n{traceback.format_exc()}", flush=True)
-            except SystemExit:
-                print(f"{name} is incomplete; logs are in {work}; the last refused call was {fixture.cluster.last_error}")
-                raise
+    with tempfile.TemporaryDirectory(prefix="concur-sdk-") as work:
+        commands = {language: prepare_driver(language, build, Path(work)) for language in languages}
+        failures = [scenario.__name__ for scenario in scenarios if not passes(scenario, Fixture(build / "concur", commands, arguments.rounds))]
     if failures:
-        sys.exit(f"logs are in {work}; repeat with: python3 {sys.argv[0]} {build} --languages {arguments.languages} {' '.join(failures)}")
-    shutil.rmtree(work)
+        sys.exit(f"repeat with: python3 {sys.argv[0]} {build} --languages {arguments.languages} {' '.join(failures)}")
+
+
+def passes(scenario: Callable[[Fixture], None], fixture: Fixture) -> bool:
+    started_at = time.monotonic()
+    try:
+        with fixture:
+            scenario(fixture)
+    except AssertionError:
+        print(f"FAILED {scenario.__name__}\n{traceback.format_exc()}", flush=True)
+        return False
+    print(f"ok {scenario.__name__} ({time.monotonic() - started_at:.0f} s)", flush=True)
+    return True
 
 
 def prepare_driver(language: str, build: Path, work: Path) -> list[str]:

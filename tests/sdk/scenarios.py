@@ -1,15 +1,13 @@
 """The behaviour that the clients of all languages share. Each scenario starts its own cluster."""
 
-import shutil
 import signal
-import subprocess
 import threading
 
-from cluster import encode
-from fixture import Driver, Fixture, in_background
+from cluster import StartMode
+from fixture import Driver, Fixture, ScenarioCluster
 from keyspaces import keyspace_follows_new_and_replaced_routes, keyspace_routes_merges_and_resumes
 from lock_rounds import locks_exclude_each_other
-from testkit import initial_cluster, wait_for
+from testkit import encode, in_background, issue_certificate, wait_for
 
 LEVELS = ["strong", "bounded=2s", "causal", "monotonic", "read-your-writes", "eventual"]
 FAILED = {"error": "failed"}
@@ -43,10 +41,11 @@ def endpoints_are_members_without_a_directory(fixture: Fixture) -> None:
 
 
 def logins_reach_only_members_and_outlast_tokens(fixture: Fixture) -> None:
-    secret = fixture.directory / "secret"
+    cluster = fixture.cluster = fixture.enter_context(ScenarioCluster(fixture.program, 2, root_password="root-password"))
+    secret = cluster.directory / "secret"
     secret.write_text("s" * 64)
-    cluster = fixture.start_cluster(2, "--auth-token", f"jwt,sign-method=HS256,priv-key={secret},ttl=4s")
-    cluster.protect("root-password")
+    cluster.flags += ["--auth-token", f"jwt,sign-method=HS256,priv-key={secret},ttl=4s"]
+    cluster.start()
     cluster.create("orders", "n2")
     cluster.add_user("orders", "alice", "alice-password")
     drivers = fixture.connect_all("orders", "n1", user="alice", password="alice-password")
@@ -72,16 +71,24 @@ def logins_reach_only_members_and_outlast_tokens(fixture: Fixture) -> None:
         assert cluster.proxies["n2"].has_seen(text) and not cluster.proxies["n1"].has_seen(text), text
 
 
-def members_are_verified_with_tls(fixture: Fixture) -> None:
-    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {0}.key -out {0}.pem -subj /CN={0} -addext {1}"
-    authority, node = "keyUsage=keyCertSign", "subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE -CA ca.pem -CAkey ca.key"
-    for name, extensions in [("ca", authority), ("other", authority), ("node", node)]:
-        subprocess.run(request.format(name, extensions).split(), cwd=fixture.directory, check=True, capture_output=True)
-    files = fixture.directory
-    fixture.start_cluster(2, f"--cert-file={files}/node.pem", f"--key-file={files}/node.key", ca_file=files / "ca.pem").create("orders", "n2")
-    for driver in fixture.connect_all("orders", "n1", ca_file=f"{files}/ca.pem"):
+def recommended_cluster_is_verified_and_rebuilds_a_disk(fixture: Fixture) -> None:
+    """The cluster is that of "Start a protected cluster" in docs/operations.md."""
+    cluster = fixture.start_cluster(3, mode=StartMode.NODES, has_tls=True, root_password="root-password")
+    cluster.create("orders", "n2", "n3")
+    files, login = cluster.directory, {"user": "root", "password": "root-password"}
+    issue_certificate(files, "other")
+    fixture.expect_refusal("orders", "n1", ca_file=f"{files}/other.pem", **login)
+    fixture.expect_refusal("orders", "n1", ca_file=f"{files}/ca.pem")
+    for driver in fixture.connect_all("orders", "n1", ca_file=f"{files}/ca.pem", **login):
         driver.call("put", key="k", value="")
-    fixture.expect_refusal("orders", "n1", ca_file=f"{files}/other.pem")
+
+    drivers = fixture.connect_all("default", "n1", ca_file=f"{files}/ca.pem", **login)
+    for driver in drivers:
+        driver.call("put", key="k", value="")
+    cluster.lose_disk("n1")
+    cluster.start("n1")
+    for driver in drivers:
+        driver.expect({"version": len(drivers)}, "get", key="k", level="strong")
 
 
 def counter_and_watch_survive_a_move_and_a_killed_leader(fixture: Fixture) -> None:
@@ -193,8 +200,7 @@ def watch_fails_after_compaction_or_replacement(fixture: Fixture) -> None:
 
 def watch_survives_a_restart_but_not_an_offline_restore(fixture: Fixture) -> None:
     cluster = fixture.start_cluster(1)
-    node, snapshot = cluster.nodes["n1"], fixture.directory / "snapshot"
-    subprocess.run([fixture.program, "snapshot", "save", snapshot, "--endpoints", node.client], check=True, capture_output=True)
+    cluster.run("snapshot save snapshot")
     drivers = fixture.connect_all("default", "n1")
     for driver in drivers:
         driver.call("watch", prefix="k", revision=0)
@@ -203,11 +209,7 @@ def watch_survives_a_restart_but_not_an_offline_restore(fixture: Fixture) -> Non
     revision = cluster.put("default", "k", "lost")
     for driver in drivers:
         driver.expect({"revision": revision}, "next")
-    cluster.kill("n1")
-    shutil.rmtree(node.data_dir)
-    flags = ["--name", "n1", "--data-dir", node.data_dir, "--initial-cluster", initial_cluster([node])]
-    subprocess.run([fixture.program, "snapshot", "restore", snapshot, *flags], check=True, capture_output=True)
-    cluster.start("n1")
+    cluster.restore_offline("snapshot restore snapshot")
     for _ in range(3):
         cluster.put("default", "k", "new")
     for driver in drivers:
@@ -223,7 +225,7 @@ def read_tokens_pass_between_languages(fixture: Fixture) -> None:
         tokens.append(driver.call("token")["token"])
     # Alone, n3 lacks the writes: it may serve `eventual` reads, but not those that depend on a token.
     cluster.kill("n1", "n2")
-    restart = in_background(cluster.start, "n3")
+    cluster.launch("n3")
     wait_for("n3", lambda: "code" not in cluster.post("n3", "kv/range", {"key": encode("k"), "serializable": True}))
     readers = fixture.connect_all("default", "n3", timeout_ms=8000)
     for reader, token in zip(readers, tokens[1:] + tokens[:1], strict=True):
@@ -233,7 +235,7 @@ def read_tokens_pass_between_languages(fixture: Fixture) -> None:
     for reader in readers:
         assert "error" in (reply := reader.receive()), (reader.language, reply)
     cluster.start("n1")
-    restart.result()
+    cluster.wait_until_serving("n3")
     for reader in readers:
         reader.expect({"value": "new"}, "get", key="k", level="causal")
 
@@ -271,8 +273,7 @@ def forked_python_child_owns_no_lock(fixture: Fixture) -> None:
 
 
 def go_administers_through_a_non_member(fixture: Fixture) -> None:
-    cluster = fixture.start_cluster(2)
-    cluster.protect("root-password")
+    cluster = fixture.start_cluster(2, root_password="root-password")
     driver = fixture.connect("go", "default", "n1", user="root", password="root-password")
     for name in ("first", "second"):
         driver.expect({"strategy": "epaxos"}, "administer", name=name, members=["n2"], key="secret")
@@ -281,12 +282,11 @@ def go_administers_through_a_non_member(fixture: Fixture) -> None:
     assert cluster.proxies["n2"].has_seen("secret") and not cluster.proxies["n1"].has_seen("secret")
 
 
-# The first is the smoke test.
 SCENARIOS = [
     basic_calls_reach_only_members,
     endpoints_are_members_without_a_directory,
     logins_reach_only_members_and_outlast_tokens,
-    members_are_verified_with_tls,
+    recommended_cluster_is_verified_and_rebuilds_a_disk,
     counter_and_watch_survive_a_move_and_a_killed_leader,
     dropped_reply_has_an_unknown_outcome,
     watch_fails_after_compaction_or_replacement,

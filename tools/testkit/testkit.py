@@ -1,17 +1,21 @@
-"""The testkit for Python scripts: ports, server processes, waiting and counted checks.
+"""The testkit for Python scripts: ports, server processes, waiting and counted checks. `cluster.py` builds clusters on it.
 
 Run as a program, it prints COUNT reserved ports and holds them until its standard output is closed. `testkit.sh` uses that.
 """
 
 import atexit
+import base64
 import os
 import select
 import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
+from pathlib import Path
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -46,7 +50,7 @@ def _reserve_ports() -> Iterator[int]:
     sys.exit(f"no port in {PORTS} is free")
 
 
-_ports = _reserve_ports()
+_ports, _ports_lock = _reserve_ports(), threading.Lock()
 
 # By default these signals end a script without running its exit handlers, which stop its servers.
 for _signal in (signal.SIGTERM, signal.SIGHUP):
@@ -55,35 +59,76 @@ for _signal in (signal.SIGTERM, signal.SIGHUP):
 
 def free_port() -> int:
     """Returns a loopback port that stays reserved until this process exits."""
-    return next(_ports)
+    with _ports_lock:
+        return next(_ports)
 
 
-def wait_for(description: str, attempt: Callable[[], T | None]) -> T:
+def wait_for(description: str, attempt: Callable[[], T | None], interval_seconds: float = 0.02) -> T:
     """Calls `attempt` until it returns a true value. Exits after the timeout."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not (value := attempt()):
         if time.monotonic() > deadline:
             sys.exit(f"FAILED: timed out waiting for {description}")
-        time.sleep(0.02)
+        time.sleep(interval_seconds)
     return value
+
+
+def in_background(function: Callable[..., T], *arguments: object, **options: object) -> Future[T]:
+    """Unlike an executor's, this thread does not keep a failed run alive."""
+    future: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(function(*arguments, **options))
+        except BaseException as error:
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future
+
+
+def encode(text: str) -> str:
+    """A key or a value in the JSON API."""
+    return base64.b64encode(text.encode()).decode()
+
+
+def issue_certificate(directory: Path, name: str, issuer: str = "") -> None:
+    """Writes NAME.pem and NAME.key: for 127.0.0.1, or for a CA if there is no issuer."""
+    request = f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key -out {name}.pem -subj /CN={name}"
+    leaf = f"-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE -CA {issuer}.pem -CAkey {issuer}.key"
+    subprocess.run(f"{request} {leaf if issuer else '-addext keyUsage=keyCertSign'}".split(), cwd=directory, check=True, capture_output=True)
 
 
 class Member:
     """A member of Concur or etcd, with its own ports. It is killed when the script exits."""
 
-    def __init__(self, name: str, data_dir: str, log: str | None = None) -> None:
-        self.name, self.data_dir, self.log = name, data_dir, log or f"{data_dir}.log"
-        self.client, self.peer_url = f"127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}"
+    def __init__(self, name: str, data_dir: str, log: str | None = None, scheme: str = "http") -> None:
+        self.name, self.data_dir, self.log, self.scheme = name, data_dir, log or f"{data_dir}.log", scheme
+        self.client, self.peer = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"
+        # These differ from the listeners behind a proxy.
+        self.advertised_client, self.advertised_peer = self.client, self.peer
+        # None once the member has been stopped, but not if it has exited by itself.
         self.process: subprocess.Popen[bytes] | None = None
         atexit.register(self.stop, signal.SIGKILL)
 
+    def url(self, address: str) -> str:
+        return f"{self.scheme}://{address}"
+
+    @property
+    def peer_url(self) -> str:
+        return self.url(self.advertised_peer)
+
+    def listener_flags(self) -> list[str]:
+        client_flags = ["--listen-client-urls", self.url(self.client), "--advertise-client-urls", self.url(self.advertised_client)]
+        return [*client_flags, "--listen-peer-urls", self.url(self.peer)]
+
+    def etcd_flags(self, cluster: Sequence["Member"]) -> list[str]:
+        flags = ["--name", self.name, "--data-dir", self.data_dir, "--initial-cluster", initial_cluster(cluster)]
+        return [*flags, *self.listener_flags(), "--initial-advertise-peer-urls", self.peer_url]
+
     def start(self, command: Sequence[str], cluster: Sequence["Member"] = ()) -> None:
         """Runs `command` with etcd's flags for this member. Without `cluster`, it is the only member."""
-        client = f"http://{self.client}"
-        flags = ["--name", self.name, "--data-dir", self.data_dir, "--initial-cluster", initial_cluster(cluster or [self])]
-        flags += ["--listen-client-urls", client, "--advertise-client-urls", client]
-        flags += ["--listen-peer-urls", self.peer_url, "--initial-advertise-peer-urls", self.peer_url]
-        self.spawn([*command, *flags])
+        self.spawn([*command, *self.etcd_flags(cluster or [self])])
 
     def spawn(self, command: Sequence[str]) -> None:
         """Runs `command` as this member, without adding flags."""
@@ -91,12 +136,14 @@ class Member:
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def is_running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
+        process = self.process
+        return process is not None and process.poll() is None
 
     def stop(self, signum: signal.Signals = signal.SIGTERM) -> None:
         if self.process is not None and self.is_running():
             self.process.send_signal(signum)
             self.process.wait(TIMEOUT_SECONDS)
+        self.process = None
 
     def wait_until_serving(self) -> None:
         """Waits until the member answers a linearizable read from etcdctl."""
@@ -109,8 +156,8 @@ class Member:
         wait_for(f"{self.name} to serve", is_serving)
 
     def log_tail(self) -> str:
-        with open(self.log, errors="replace") as log:
-            return "".join(log.readlines()[-12:])
+        log = Path(self.log)
+        return "".join(log.read_text(errors="replace").splitlines(keepends=True)[-12:]) if log.exists() else ""
 
 
 def initial_cluster(members: Sequence[Member]) -> str:

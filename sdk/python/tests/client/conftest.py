@@ -3,13 +3,28 @@ import contextlib
 
 import concurdb
 import pytest
-from client_support import OnLoop, in_background, running_nodes
+from client_support import OnLoop, in_background, running_cluster
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """A fixture's cluster does not see the failure of a test, so the report gets its logs here."""
+    report = yield
+    if report.failed:
+        report.sections += [(name, value.log_tails()) for name, value in item.funcargs.items() if hasattr(type(value), "log_tails")]
+    return report
 
 
 @pytest.fixture(scope="module")
-def shared_node(tmp_path_factory):
-    with running_nodes(tmp_path_factory.mktemp("node"), 1) as [node]:
-        yield node
+def shared_cluster():
+    with running_cluster(1) as servers:
+        yield servers
+
+
+@pytest.fixture(scope="module")
+def shared_node(shared_cluster):
+    """The proxy of the only node."""
+    return shared_cluster.proxies["n1"]
 
 
 @pytest.fixture
@@ -39,7 +54,7 @@ def connect(request):
 @pytest.fixture
 def direct(node):
     """The empty default store, without the proxy."""
-    with concurdb.connect(node.client, timeout=60, endpoints_only=True) as cluster:
+    with concurdb.connect(node.target, timeout=60, endpoints_only=True) as cluster:
         store = cluster.namespace()
         store.delete(prefix="")
         yield store

@@ -1,23 +1,20 @@
 """Locating, the choice of a member, logins, TLS and administration."""
 
 import base64
-import signal
 import ssl
 import time
 
 import concurdb
 import pytest
-from client_support import BINARY, error_response, in_background, run, running_nodes
+from client_support import BINARY, error_response, in_background, running_cluster
 
-from testkit import Member, wait_for
+from cluster import Cluster, StartMode
+from testkit import wait_for
 
 
-def test_tenant_reaches_only_members_through_its_lifecycle(connect, tmp_path):
-    with running_nodes(tmp_path, 3) as [outsider, first, second]:
-        default = connect(first.address).namespace()
-        default.call("auth/user/add", name="root", password="root-password")
-        default.call("auth/user/grant", user="root", role="root")
-        default.call("auth/enable")
+def test_tenant_reaches_only_members_through_its_lifecycle(connect):
+    with running_cluster(3, root_password="root-password") as servers:
+        outsider, first, second = servers.proxies.values()
         admin = connect(outsider.address, user="root", password="root-password")
         orders = admin.create_namespace("orders", members=["n2"], quota_bytes=1 << 30, lead=["n2"])
         assert admin.create_namespace("orders", exist_ok=True).id == orders.id
@@ -36,7 +33,7 @@ def test_tenant_reaches_only_members_through_its_lifecycle(connect, tmp_path):
             (concurdb.PermissionDenied, lambda: store.put("other", "")),
             (concurdb.PermissionDenied, lambda: store.watch("other")),
             (concurdb.PermissionDenied, lambda: store.lock("other")),
-            (concurdb.Unauthenticated, lambda: default.put("k", "")),
+            (concurdb.Unauthenticated, lambda: connect(first.address).namespace().put("k", "")),
             (concurdb.Unauthenticated, lambda: connect(outsider.address).create_namespace("other")),
             (concurdb.Unauthenticated, lambda: connect(outsider.address, user="alice", password="wrong").namespace("orders").put("secret", "")),
             (concurdb.Rejected, lambda: admin.create_namespace("orders")),
@@ -62,8 +59,9 @@ def test_tenant_reaches_only_members_through_its_lifecycle(connect, tmp_path):
             assert first.times(text) and second.times(text) and not outsider.times(text)
 
 
-def test_client_prefers_the_nearest_member_until_it_hangs(connect, tmp_path):
-    with running_nodes(tmp_path, 3) as [*distant, near]:
+def test_client_prefers_the_nearest_member_until_it_hangs(connect):
+    with running_cluster(3) as servers:
+        *distant, near = servers.proxies.values()
         cluster = connect(distant[0].address)
         store = cluster.create_namespace("carts", strategy="epaxos", per_key=True)
         for node in distant:
@@ -73,13 +71,14 @@ def test_client_prefers_the_nearest_member_until_it_hangs(connect, tmp_path):
             next(store.watch("k"))
         store.put("k", "v")
         with store.lock("lock", ttl=20) as lock:
-            near.process.send_signal(signal.SIGSTOP)
+            servers.freeze("n3")
             wait_for("a renewal elsewhere", lambda: any(node.times(b"keepalive") for node in distant))
             assert store.get("k", level="read-your-writes").value == b"v" and store.check(lock.sequencer)
 
 
-def test_login_skips_a_member_of_an_earlier_release(connect, tmp_path):
-    with running_nodes(tmp_path, 2) as nodes:
+def test_login_skips_a_member_of_an_earlier_release(connect):
+    with running_cluster(2) as servers:
+        nodes = list(servers.proxies.values())
         replies = iter([error_response(404, 5, "Not Found")])
         for node in nodes:
             node.on_request = lambda request: next(replies, None) if b"admin/login" in request else None
@@ -87,34 +86,40 @@ def test_login_skips_a_member_of_an_earlier_release(connect, tmp_path):
         assert all(node.times(b"admin/login") for node in nodes)
 
 
-def test_writes_back_off_at_the_connection_limit(connect, tmp_path):
-    node = Member("n1", str(tmp_path / "n1"))
-    flags = ["--listen-client-urls", f"http://{node.client}", "--listen-peer-urls", node.peer_url, "--max-connections", "4"]
-    node.spawn([BINARY, "serve", "--name", "n1", "--data-dir", node.data_dir, *flags])
-    store = connect(node.client).namespace()
-    store.get("ready")
-    for join in [in_background(store.put, "k", "") for _ in range(16)]:
-        join()
-    assert store.get("k").version == 16
-    node.stop()
+def test_writes_back_off_at_the_connection_limit(connect):
+    with running_cluster(1, flags=["--max-connections", "4"]) as servers:
+        store = connect(servers.nodes["n1"].client, endpoints_only=True).namespace()
+        for join in [in_background(store.put, "k", "") for _ in range(16)]:
+            join()
+        assert store.get("k").version == 16
 
 
-def test_both_certificates_are_verified(connect, tmp_path):
-    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {0}.key -out {0}.pem -subj /CN={0} -addext {1}"
-    run(*request.format("ca", "keyUsage=keyCertSign").split(), cwd=tmp_path)
-    run(*request.format("leaf", "subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE -CA ca.pem -CAkey ca.key").split(), cwd=tmp_path)
-    node, (ca, certificate, key) = Member("n1", str(tmp_path / "n1")), (tmp_path / name for name in ("ca.pem", "leaf.pem", "leaf.key"))
-    flags = ["--cert-file", certificate, "--key-file", key, "--trusted-ca-file", ca, "--client-cert-auth", "--listen-peer-urls", node.peer_url]
-    node.spawn([BINARY, "serve", "--name", "n1", "--data-dir", node.data_dir, "--listen-client-urls", f"https://{node.client}", *flags])
-    anonymous, tls = (ssl.create_default_context(cafile=ca) for _ in range(2))
-    tls.load_cert_chain(certificate, key)
-    store = connect(node.client, tls=tls).namespace()
-    events = store.watch("k")
-    store.put("k", bytes(1 << 20))
-    assert next(events).value == bytes(1 << 20)
-    for cluster in (connect(f"https://{node.client}"), connect(node.client.replace("127.0.0.1", "localhost"), tls=tls)):
-        with pytest.raises(concurdb.Unavailable, match="check the CA"):
-            cluster.namespace()
-    with pytest.raises(concurdb.Unavailable):
-        connect(node.client, tls=anonymous, timeout=1).namespace()
-    node.stop()
+def test_both_certificates_are_verified(connect):
+    with Cluster(BINARY, 1, has_tls=True) as servers:
+        ca, [address] = servers.directory / "ca.pem", servers.endpoints
+        servers.flags += [f"--trusted-ca-file={ca}", "--client-cert-auth"]
+        servers.start()
+        store = connect(address, tls=servers.tls).namespace()
+        events = store.watch("k")
+        store.put("k", bytes(1 << 20))
+        assert next(events).value == bytes(1 << 20)
+        for cluster in (connect(f"https://{address}"), connect(address.replace("127.0.0.1", "localhost"), tls=servers.tls)):
+            with pytest.raises(concurdb.Unavailable, match="check the CA"):
+                cluster.namespace()
+        with pytest.raises(concurdb.Unavailable):
+            connect(address, tls=ssl.create_default_context(cafile=ca), timeout=1).namespace()
+
+
+@pytest.mark.parametrize("mode", StartMode)
+def test_write_survives_its_leader_however_the_cluster_was_started(mode):
+    is_protected = mode != StartMode.ZOO_CFG
+    login = {"user": "root", "password": "secret"} if is_protected else {}
+    with Cluster(BINARY, 3, mode, strategy="multipaxos", has_tls=is_protected, root_password=login.get("password", "")) as servers:
+        servers.start()
+        assert servers.call("concur/admin/member/list", {})["strategy"] == "multipaxos"
+        with concurdb.connect(servers.endpoints, tls=servers.tls, timeout=60, **login) as cluster:
+            store = cluster.namespace()
+            store.put("k", "v")
+            servers.kill(servers.leader("default"))
+            assert store.get("k").value == b"v"
+        assert servers.retry("get k --value-only") == "v"

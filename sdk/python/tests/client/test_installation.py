@@ -28,6 +28,7 @@ assert concurdb.connect(sys.argv[1]).namespace().delete("k").count == 1
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "packages", "other_client"), [("wheel", ["aetcd==1.0.0"], AETCD), ("git", ["etcd3==0.12.0", "protobuf==3.20.3"], ETCD3)], ids=["wheel", "git"]
 )
@@ -40,5 +41,5 @@ def test_installed_client_works_beside_another(source, packages, other_client, n
     else:
         requirement = f"git+{ROOT.as_uri()}#subdirectory=sdk/python"
     run(python, "-m", "pip", "install", "--no-compile", requirement, *packages, **options)
-    run(python, "-c", PROGRAM % other_client, node.client, **options)
-    assert run(python, shutil.copy(ROOT / "examples/locks/lock.py", tmp_path), node.client, **options).startswith("held with token 0.")
+    run(python, "-c", PROGRAM % other_client, node.target, **options)
+    assert run(python, shutil.copy(ROOT / "examples/locks/lock.py", tmp_path), node.target, **options).startswith("held with token 0.")

@@ -4,7 +4,7 @@ import os
 
 import concurdb
 import pytest
-from client_support import BINARY, ROOT, error_response, in_background, run
+from client_support import ROOT, error_response, in_background, run
 from concurdb import Compare, Delete, Put, Range, Txn
 from concurdb._client.messages import Span
 from concurdb._client.routes import RouteMap
@@ -16,7 +16,7 @@ KEYS = sorted(f"{route}/{number}".encode() for route in ("eu", "us") for number 
 
 @pytest.fixture(scope="module")
 def writer(shared_node):
-    with concurdb.connect(shared_node.client, timeout=60, endpoints_only=True) as cluster:
+    with concurdb.connect(shared_node.target, timeout=60, endpoints_only=True) as cluster:
         keyspace = cluster.create_keyspace("players")
         for prefix, shards in (("eu/", 3), ("us/", 2)):
             cluster.add_route("players", prefix, shards=shards, replicas=1)
@@ -124,12 +124,12 @@ def test_idle_cursor_advances_and_a_compacted_one_fails(players, writer):
 
 
 @pytest.fixture(scope="module")
-def copied(shared_node):
-    with concurdb.connect(shared_node.client, timeout=60) as cluster:
+def copied(shared_cluster, shared_node):
+    with concurdb.connect(shared_node.target, timeout=60) as cluster:
         for name in ("copied", "copy"):
             cluster.create_keyspace(name)
             cluster.add_route(name, "", shards=2, replicas=1)
-        run(BINARY, "keyspace", "copy", "copied", "copy", "--finish", "--endpoints", shared_node.client, "--timeout", "60")
+        shared_cluster.run("keyspace copy copied copy --finish")
         yield cluster.keyspace("copied")
 
 

@@ -8,7 +8,7 @@ import sys
 import textwrap
 
 import pytest
-from client_support import BINARY, ROOT, run, running_nodes
+from client_support import BINARY, ROOT, run, running_cluster
 
 from testkit import TIMEOUT_SECONDS
 
@@ -34,9 +34,9 @@ def check_output(program, *command):
 
 
 @pytest.fixture
-def endpoints(tmp_path):
-    with running_nodes(tmp_path, 3) as nodes:
-        yield [node.address for node in nodes]
+def endpoints():
+    with running_cluster(3) as servers:
+        yield servers.endpoints
 
 
 def test_rust_examples_print_their_results():

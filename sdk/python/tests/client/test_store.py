@@ -13,7 +13,6 @@ from testkit import free_port, wait_for
 NOT_APPLIED = "grpc-metadata-concur-not-applied: true"
 
 
-@pytest.mark.smoke
 def test_fenced_write_reaches_a_watch(store):
     with store.watch(prefix="order/") as events, store.lock("report") as lock:
         result = store.txn(lock.guard, [Put("order/1", "é")])
@@ -57,7 +56,7 @@ def test_transaction_returns_the_results_of_its_branch(store):
 
 
 def test_large_values_pass_or_are_rejected(connect, node):
-    store, value = connect(node.client, endpoints_only=True).namespace(), bytes(range(256)) * 4096
+    store, value = connect(node.target, endpoints_only=True).namespace(), bytes(range(256)) * 4096
     with store.watch("large") as events:
         store.put("large", value)
         assert store.get("large").value == next(events).value == value

@@ -3,7 +3,7 @@ import os
 
 import concurdb
 import pytest
-from client_support import ROOT, OnLoop, error_response, in_background, run, running_nodes
+from client_support import ROOT, OnLoop, error_response, in_background, run, running_cluster
 from concurdb import Compare, Delete, Put, Range, Txn
 
 NAMES = ["eu", "us", "asia"]
@@ -13,7 +13,7 @@ DENIED = error_response(403, 7, "etcdserver: permission denied")
 
 @pytest.fixture(scope="module")
 def bank(shared_node):
-    with concurdb.connect(shared_node.client, timeout=60, endpoints_only=True) as cluster:
+    with concurdb.connect(shared_node.target, timeout=60, endpoints_only=True) as cluster:
         stores = [cluster.create_namespace(name, replicas=1, strategy="epaxos" if name == "asia" else "raft", per_key=name == "asia") for name in NAMES]
         for name in NAMES:
             cluster.set_txn_scope(name, "bank")
@@ -126,14 +126,11 @@ def test_invalid_transaction_leaves_no_lock(node, stores, connect):
 
 
 @pytest.fixture(scope="module")
-def protected_bank(tmp_path_factory):
+def protected_bank():
     """A node, and `root`'s stores. Each has a user of its own name, who may use only the key `k`."""
-    with running_nodes(tmp_path_factory.mktemp("protected"), 1) as [node]:
-        with concurdb.connect(node.client, user="root", password="root", timeout=60, endpoints_only=True) as cluster:
-            primary = cluster.namespace()
-            primary.call("auth/user/add", name="root", password="root")
-            primary.call("auth/user/grant", user="root", role="root")
-            primary.call("auth/enable")
+    with running_cluster(1, root_password="root") as servers:
+        node = servers.proxies["n1"]
+        with concurdb.connect(node.target, user="root", password="root", timeout=60, endpoints_only=True) as cluster:
             stores = [cluster.create_namespace(name, replicas=1) for name in NAMES[:2]]
             for store in stores:
                 cluster.set_txn_scope(store.name, "bank")

@@ -1,14 +1,13 @@
 """A watch delivers each event once and in order, or fails."""
 
 import asyncio
-import shutil
 import threading
 
 import concurdb
 import pytest
-from client_support import BINARY, in_background, run, running_nodes
+from client_support import in_background, running_cluster
 
-from testkit import initial_cluster, wait_for
+from testkit import wait_for
 
 
 def test_watch_resumes_inside_a_transaction_and_inside_a_message(store, node, direct):
@@ -75,18 +74,14 @@ def test_cancelled_read_loses_nothing(node, direct):
     asyncio.run(main())
 
 
-def test_offline_restore_ends_watches_and_tokens(connect, tmp_path):
-    with running_nodes(tmp_path, 1) as [node]:
-        cluster = connect(node.address)
+def test_offline_restore_ends_watches_and_tokens(connect):
+    with running_cluster(1) as servers:
+        cluster = connect(servers.endpoints)
         store = cluster.namespace()
-        run(BINARY, "snapshot", "save", tmp_path / "snapshot", "--endpoints", node.client)
+        servers.run("snapshot save snapshot")
         store.put("k", "lost")
         events, token = store.watch("k"), store.read_token()
-        node.stop()
-        shutil.rmtree(node.data_dir)
-        flags = ["--name", node.name, "--data-dir", node.data_dir, "--initial-cluster", initial_cluster([node])]
-        run(BINARY, "snapshot", "restore", tmp_path / "snapshot", *flags)
-        node.serve([node])
+        servers.restore_offline("snapshot restore snapshot")
         restored = cluster.namespace()
         with pytest.raises(concurdb.Rejected, match="before a restore"):
             restored.merge_token(token)
@@ -100,7 +95,7 @@ def test_offline_restore_ends_watches_and_tokens(connect, tmp_path):
 
 def test_reading_a_backlog_lets_other_tasks_run(node, direct):
     async def main():
-        async with concurdb.aio.connect(node.client, timeout=60, endpoints_only=True) as cluster:
+        async with concurdb.aio.connect(node.target, timeout=60, endpoints_only=True) as cluster:
             events = await (await cluster.namespace()).watch("k")
             for _ in range(5):
                 direct.put("k", "")

@@ -22,7 +22,6 @@ def search():
     return lab.Search(replicas=3, strategies=["raft", "epaxos"], baseline=today, scoring="p99", n_seeds=2, random_state=7).fit(SMALL)
 
 
-@pytest.mark.smoke
 def test_simulation_matches_the_prediction():
     system, scenario = System("raft", ["a", "b", "c"]), Scenario("c", round_trips=PINGS, n_clients=1)
     assert system.predict(scenario).write_ms.item() == pytest.approx(50 + 10, abs=1)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[4]
 # The results on which each notebook's prose relies.
 CLAIMS = {
