@@ -9,6 +9,7 @@ import tempfile
 import time
 import traceback
 from collections.abc import Callable
+from multiprocessing.pool import ThreadPool
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
@@ -17,6 +18,8 @@ from scenarios import REQUIRED_LANGUAGES, SCENARIOS
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 DRIVERS = REPOSITORY / "tests/sdk/drivers"
+# A scenario mostly waits for leases and timeouts.
+CONCURRENT_SCENARIOS = 4
 
 
 def main() -> None:
@@ -37,9 +40,10 @@ def main() -> None:
         parser.error("no scenario matches")
     os.environ["PYTHONPATH"] = os.pathsep.join([str(REPOSITORY / "sdk/python/src"), *filter(None, [os.environ.get("PYTHONPATH")])])
 
-    with tempfile.TemporaryDirectory(prefix="concur-sdk-") as work:
+    with tempfile.TemporaryDirectory(prefix="concur-sdk-") as work, ThreadPool(CONCURRENT_SCENARIOS) as pool:
         commands = {language: prepare_driver(language, build, Path(work)) for language in languages}
-        failures = [scenario.__name__ for scenario in scenarios if not passes(scenario, Fixture(build / "concur", commands, arguments.rounds))]
+        results = {scenario.__name__: pool.apply_async(passes, [scenario, Fixture(build / "concur", commands, arguments.rounds)]) for scenario in scenarios}
+        failures = [name for name, result in results.items() if not result.get()]
     if failures:
         sys.exit(f"repeat with: python3 {sys.argv[0]} {build} --languages {arguments.languages} {' '.join(failures)}")
 
@@ -49,7 +53,7 @@ def passes(scenario: Callable[[Fixture], None], fixture: Fixture) -> bool:
     try:
         with fixture:
             scenario(fixture)
-    except AssertionError:
+    except (AssertionError, SystemExit):
         print(f"FAILED {scenario.__name__}\n{traceback.format_exc()}", flush=True)
         return False
     print(f"ok {scenario.__name__} ({time.monotonic() - started_at:.0f} s)", flush=True)

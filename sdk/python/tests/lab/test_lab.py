@@ -28,6 +28,7 @@ def test_simulation_matches_the_prediction():
     assert system.simulate(scenario).samples.latency_ms.median() == pytest.approx(50 + 10, rel=0.1)
 
 
+@pytest.mark.slow
 def test_search_equals_the_command_for_the_same_seed(search, tmp_path):
     file = tmp_path / "scenario.toml"
     file.write_text(f"""
@@ -45,12 +46,14 @@ def test_search_equals_the_command_for_the_same_seed(search, tmp_path):
     assert search.best_system_.predict(Scenario.from_file(file)).equals(search.best_system_.predict(SMALL))
 
 
+@pytest.mark.slow
 def test_best_system_reproduces_its_row(search):
     means = [search.best_system_.simulate(SMALL, seed).mean_ms for seed in (7, 8)]
     assert np.mean(means) == pytest.approx(search.results_.mean_ms[0])
     assert search.best_score_ < search.baseline_score_
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("visualizer", viz.Visualizer.__subclasses__())
 def test_visualizer_has_a_figure_and_data(search, visualizer, tmp_path):
     figure = visualizer(pickle.loads(pickle.dumps(search)))
@@ -61,6 +64,7 @@ def test_visualizer_has_a_figure_and_data(search, visualizer, tmp_path):
         visualizer(lab.Search())
 
 
+@pytest.mark.slow
 def test_scikit_learn_clones_and_varies_parameters(search):
     from sklearn.base import clone
     from sklearn.model_selection import ParameterGrid
@@ -76,6 +80,7 @@ def test_scikit_learn_clones_and_varies_parameters(search):
         system.set_params(leeder="tokyo")
 
 
+@pytest.mark.slow
 def test_search_follows_scikit_learn_conventions():
     from sklearn.utils.validation import check_is_fitted
 

@@ -17,6 +17,7 @@ def run_client(endpoint, *arguments):
     return subprocess.check_output([find_program(), *arguments, "--endpoints", endpoint, "--timeout", "60s"], text=True)
 
 
+@pytest.mark.slow
 def test_source_install_uses_the_path_and_explains_a_missing_program(tmp_path):
     subprocess.check_call([sys.executable, "-m", "pip", "install", "-q", "--target", tmp_path, Path(__file__).parents[2]])
     # -S hides this environment's packages, including pandas.
@@ -49,6 +50,7 @@ def test_cluster_survives_a_kill_and_leaves_nothing(tmp_path, monkeypatch):
     assert not os.listdir(tmp_path)
 
 
+@pytest.mark.slow
 def test_recommendation_runs_with_its_namespaces_and_distances():
     pings = {("a", "b"): 200, ("a", "c"): 200, ("b", "c"): 200}
     scenario = Scenario("a", round_trips=pings, n_clients=1, settings={"namespace": [{"name": "orders"}]})
