@@ -13,7 +13,6 @@ import base64
 import http.server
 import json
 import pathlib
-import signal
 import subprocess
 import sys
 import tempfile
@@ -23,10 +22,11 @@ import time
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/testkit"))
 from check_page import LAYOUT_SCRIPT, Browser, browser_problems
 
-from testkit import Checks, Member, free_port, wait_for
+from cluster import Cluster, StartMode
+from testkit import Checks, free_port, wait_for
 
 VIEWS = ["cluster", "namespaces", "latency", "load", "residency", "advice"]
-REGIONS = ["virginia", "ireland", "frankfurt"]
+REGIONS = {"n1": "virginia", "n2": "ireland", "n3": "frankfurt"}
 
 
 class Tab:
@@ -96,17 +96,15 @@ def check_layouts(tab, checks, shots, write):
             tab.save(shots / f"small-{view}-{width}-{scheme}.png", width)
 
 
-def check_hung_node(tab, member):
+def check_hung_node(tab, cluster):
     """While the node that answers for the cluster hangs, the page says that its figures are old."""
-    member.process.send_signal(signal.SIGSTOP)
-    try:
-        tab.wait_for_text("Waiting for the cluster")
-    finally:
-        member.process.send_signal(signal.SIGCONT)
+    cluster.freeze("n1")
+    tab.wait_for_text("Waiting for the cluster")
+    cluster.thaw("n1")
     wait_for("the notice to end", lambda: tab.evaluate("document.getElementById('notice').hidden"))
 
 
-def check_killed_node(tab, checks, member):
+def check_killed_node(tab, checks, cluster):
     tab.resize(1200, height=400)
     tab.show("cluster")
     tab.wait_for_text("3 of 3 nodes up")
@@ -115,8 +113,8 @@ def check_killed_node(tab, checks, member):
     tab.evaluate("document.querySelector('main button').focus(); getSelection().selectAllChildren(document.querySelector('figcaption'))")
     state = "[document.activeElement.className, String(getSelection()), document.getElementById('filter').value, scrollY > 0]"
     before, killed_at = tab.evaluate(state), time.monotonic()
-    member.stop(signal.SIGKILL)
-    tab.wait_for_text(f"Node {member.name}: unreachable")
+    cluster.kill("n1")
+    tab.wait_for_text("Node n1: unreachable")
     seconds = time.monotonic() - killed_at
     print(f"the page showed the killed node after {seconds:.1f} s")
     checks.expect("a killed node shows within five seconds", seconds < 5)
@@ -125,54 +123,35 @@ def check_killed_node(tab, checks, member):
     tab.resize(1200)
 
 
-def run(concur, shots, directory, tab, checks):
-    members = [Member(f"n{number}", f"{directory}/n{number}") for number in (1, 2, 3)]
-    section = '[[members]]\nname = "{}"\npeer = "{}"\nclient = "{}"\nregion = "{}"\n'
-    config = pathlib.Path(directory, "system.toml")
-    placed = zip(members, REGIONS, strict=True)
-    config.write_text("".join(section.format(it.name, it.peer_url.removeprefix("http://"), it.client, region) for it, region in placed))
-    endpoints = ["--endpoints", ",".join(member.client for member in members)]
-
-    def start(member):
-        member.spawn([concur, "serve", "--config", config, "--name", member.name, "--data-dir", member.data_dir, "--log-segment-bytes", "1MiB"])
-
-    def command(line):
-        wait_for(line, lambda: subprocess.run([concur, *line.split(), *endpoints], capture_output=True).returncode == 0)
-
-    for member in members:
-        start(member)
-    command("namespace create orders --jurisdiction eu --replicas 2")
-    console = subprocess.Popen([concur, "console", *endpoints], stdout=subprocess.PIPE, text=True)
+def run(cluster, shots, tab, checks):
+    cluster.start()
+    cluster.retry("namespace create orders --jurisdiction eu --replicas 2")
+    console = subprocess.Popen([cluster.program, "console", "--endpoints", ",".join(cluster.endpoints)], stdout=subprocess.PIPE, text=True)
     atexit.register(console.kill)
     url = console.stdout.readline().strip()
     check_other_origin(tab, checks, url)
     tab.open(url)
-    check_layouts(tab, checks, shots, lambda: [command(line) for line in ("put a b", "get a", "put a b --namespace orders")])
-    command("namespace set orders --quota 1KiB")
+    check_layouts(tab, checks, shots, lambda: [cluster.retry(line) for line in ("put a b", "get a", "put a b --namespace orders")])
+    cluster.retry("namespace set orders --quota 1KiB")
     tab.show("cluster")
-    overfill = [concur, "put", "large", "x" * 10_000, "--namespace", "orders", *endpoints]
-    wait_for("the quota to fill", lambda: b"space exceeded" in subprocess.run(overfill, capture_output=True).stderr)
+    wait_for("the quota to fill", lambda: "space exceeded" in cluster.attempt(f"put large {'x' * 10_000} --namespace orders").stderr)
     tab.wait_for_text("Namespace orders: has exceeded its quota")
-    check_hung_node(tab, members[0])
-    check_killed_node(tab, checks, members[0])
+    check_hung_node(tab, cluster)
+    check_killed_node(tab, checks, cluster)
     problems = browser_problems(tab.browser.events, url)
     checks.expect_eq("errors in the browser", [], problems["error"])
     checks.expect_eq("requests to other origins", [], [request for request in problems["request"] if not request.startswith(url.split("#")[0])])
-    for member in members:
-        member.stop(signal.SIGKILL)
+    cluster.kill()
     tab.wait_for_text("has lost the cluster")
     checks.expect_contains("the notice has the age", " s old", tab.evaluate("document.getElementById('notice').innerText"))
     checks.expect_contains("old figures are grey", "grayscale", tab.evaluate("getComputedStyle(document.querySelector('main')).filter"))
     tab.evaluate("scrollTo(0, 0)")
     tab.save(shots / "small-lost-1200-light.png", 1200)
-    for member in members:
-        start(member)
+    cluster.launch()
     tab.wait_for_text("3 of 3 nodes up")
     checks.expect("the notice ends by itself", tab.evaluate("document.getElementById('notice').hidden"))
     console.kill()
     tab.wait_for_text("has lost its server")
-    for member in members:
-        member.stop(signal.SIGKILL)
 
 
 def main():
@@ -184,7 +163,8 @@ def main():
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
         browser = Browser(f"{directory}/profile")
         try:
-            run(args.concur, args.shots, directory, Tab(browser), checks)
+            with Cluster(args.concur, REGIONS, StartMode.FILE, flags=["--log-segment-bytes", "1MiB"]) as cluster:
+                run(cluster, args.shots, Tab(browser), checks)
         finally:
             browser.process.terminate()
             browser.process.wait()

@@ -15,6 +15,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
 import testkit
+from cluster import Cluster
 
 if len(sys.argv) != 4:
     sys.exit(__doc__)
@@ -297,21 +298,14 @@ def check_concur_to_etcd(source):
 
 def check_restore_of_three_members(file):
     """Three members that are restored from one file have the same hash."""
-    members = [testkit.Member(name, path(name)) for name in ("n1", "n2", "n3")]
-    cluster = testkit.initial_cluster(members)
-    for member in members:
-        run(concur, "snapshot", "restore", file, "--name", member.name, "--data-dir", member.data_dir, "--initial-cluster", cluster)
-    for member in members:
-        member.start([concur, "serve"], members)
-    endpoints = ",".join(member.client for member in members)
-    testkit.wait_for("a write to the restored members", lambda: testkit.etcdctl(endpoints, "put", "x", "1"))
-    for member in members:
-        member.wait_until_serving()
-    hashes = json.loads(run("etcdctl", "--endpoints", endpoints, "endpoint", "hashkv", "-w", "json"))
+    with Cluster(concur) as cluster:
+        cluster.restore_offline(f"snapshot restore {file}")
+        endpoints = ",".join(cluster.endpoints)
+        testkit.wait_for("a write to the restored members", lambda: testkit.etcdctl(endpoints, "put", "x", "1"))
+        cluster.wait_until_serving()
+        hashes = json.loads(run("etcdctl", "--endpoints", endpoints, "endpoint", "hashkv", "-w", "json"))
     expect_eq("three members: one hash", 1, len({response["HashKV"]["hash"] for response in hashes}))
     expect_eq("three members: all respond", 3, len(hashes))
-    for member in members:
-        member.stop()
 
 
 check_import("etcd-3.7")

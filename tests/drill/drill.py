@@ -1,43 +1,31 @@
 #!/usr/bin/env python3
 """Runs the commands of docs/failures.md, as written, on nine nodes in three regions with TLS, authentication and two jurisdictions.
 
-usage: drill.py CONCUR [DISASTER...]     (disk, namespace, directory, region, everything; by default all, in that order)
-
 Clients write to every namespace throughout. After each disaster, and again once the lost nodes have returned, the drill checks that no
 acknowledged write is lost beyond what the manual allows, that values are only in their jurisdiction, and that fencing tokens increase.
 A failed drill keeps its files.
 """
 
+import argparse
 import itertools
-import json
 import os
 import re
 import shlex
-import shutil
-import signal
 import subprocess
 import sys
-import tempfile
 import threading
 import time
-from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(REPOSITORY / "tools/testkit"))
 import testkit  # noqa: E402
+from cluster import Cluster, StartMode  # noqa: E402
 
 REGIONS = {"virginia": ["n1", "n2", "n3"], "frankfurt": ["n4", "n5", "n6"], "paris": ["n7", "n8", "n9"]}
 NODES = [node for nodes in REGIONS.values() for node in nodes]
 ALLOWED_NODES = {"default": NODES, "billing": REGIONS["virginia"], "orders": REGIONS["frankfurt"] + REGIONS["paris"]}
 WRITE_INTERVAL_SECONDS = 0.5
-CERTIFICATES = """
-key='-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes'
-openssl req -x509 $key -keyout ca.key -out ca.pem -subj /CN=ca
-openssl req $key -keyout node.key -subj /CN=node |
-  openssl x509 -req -CA ca.pem -CAkey ca.key -CAcreateserial -out node.pem -extfile <(echo subjectAltName=IP:127.0.0.1)
-"""
 
 
 def require(condition: object, failure: str) -> None:
@@ -45,47 +33,21 @@ def require(condition: object, failure: str) -> None:
         sys.exit(f"FAILED: {failure}")
 
 
-class Cluster:
-    """The nodes, and the shell of their operator, in the current directory."""
+class DrillCluster(Cluster):
+    """The nodes, and the shell of their operator."""
 
-    def __init__(self) -> None:
-        self.members = {name: testkit.Member(name, f"{name}.concur") for name in NODES}
-        # Clients stay away from these until they follow the cluster again, as the manual says.
-        self.lost: set[str] = set()
-        self.environment = {"PATH": os.environ["PATH"], "CONCUR_CACERT": "ca.pem"}
-        subprocess.run(["bash", "-ec", CERTIFICATES], check=True, capture_output=True)
-        files = 'cert_file = "node.pem"\nkey_file = "node.key"\n'
-        config = f'[security.client]\n{files}[security.peer]\n{files}trusted_ca_file = "ca.pem"\nclient_cert_auth = true\n'
-        for region, names in REGIONS.items():
-            for member in (self.members[name] for name in names):
-                config += f'[[members]]\nname = "{member.name}"\nregion = "{region}"\n'
-                config += f'peer = "{member.peer_url.replace("http", "https")}"\nclient = "https://{member.client}"\n'
-        Path("cluster.toml").write_text(config)
-
-    def start(self, names: Iterable[str]) -> None:
-        for name in names:
-            self.members[name].spawn(["concur", "serve", "--config", "cluster.toml", "--name", name])
+    def __init__(self, program: Path, mode: StartMode) -> None:
+        super().__init__(program, {name: region for region, names in REGIONS.items() for name in names}, mode, has_tls=True)
+        self.environment["CONCUR_WAIT_TIME"] = str(testkit.TIMEOUT_SECONDS)
 
     def lose(self, names: list[str]) -> None:
+        """Clients stay away from these nodes until they follow the cluster again, as the manual says."""
         print(f"losing {', '.join(names)}")
-        self.lost.update(names)
-        for name in names:
-            self.members[name].stop(signal.SIGKILL)
+        self.environment["CONCUR_ENDPOINTS"] = ",".join(node.client for node in self.nodes.values() if node.name not in names and node.is_running())
+        self.kill(*names)
 
-    def attempt(self, command: str) -> subprocess.CompletedProcess[str]:
-        endpoints = ",".join(self.members[name].client for name in [name for name in NODES if name not in self.lost] or NODES)
-        environment = {**self.environment, "CONCUR_ENDPOINTS": endpoints, "CONCUR_WAIT_TIME": str(testkit.TIMEOUT_SECONDS)}
-        return subprocess.run(["bash", "-c", command], env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
-
-    def retry(self, arguments: str) -> str:
-        deadline = time.monotonic() + testkit.TIMEOUT_SECONDS
-        while (result := self.attempt(f"concur {arguments}")).returncode != 0:
-            require(time.monotonic() < deadline, f"concur {arguments}\n{result.stdout}{result.stderr}")
-            time.sleep(WRITE_INTERVAL_SECONDS)
-        return result.stdout
-
-    def query(self, arguments: str) -> Any:
-        return json.loads(self.retry(f"{arguments} -o json"))
+    def use_all_nodes(self) -> None:
+        self.environment.pop("CONCUR_ENDPOINTS")
 
     def run_block(self, heading: str, index: int = 0) -> None:
         """Runs a block of the manual. Every command must succeed at its first attempt, except that a preview must ask for --yes."""
@@ -95,11 +57,13 @@ class Cluster:
             print(f"$ {command}")
             words = shlex.split(command)
             if words[-1] == "&":
-                self.members[words[words.index("--name") + 1]].spawn(words[:-1])
+                # The manual starts its nodes from a file. The flags after the name apply to every mode.
+                name, *flags = words[words.index("--name") + 1 : -1]
+                self.launch(name, flags=flags)
             elif words[0] == "export":
                 self.environment.update(word.partition("=")[::2] for word in words[1:])
             else:
-                result = self.attempt(command)
+                result = self.attempt(shlex.join(words[1:]), program=None if words[0] == "concur" else words[0], CONCUR_TIMEOUT="60")
                 output = result.stdout + result.stderr
                 print(output, end="")
                 require("--yes" in output if f"{command} --yes" in commands else result.returncode == 0, f"exit code {result.returncode}")
@@ -108,7 +72,7 @@ class Cluster:
 class Workload:
     """Writes numbered keys with a marked value to one namespace."""
 
-    def __init__(self, cluster: Cluster, namespace: str) -> None:
+    def __init__(self, cluster: DrillCluster, namespace: str) -> None:
         self.cluster, self.namespace, self.marker = cluster, namespace, f"marked-value-of-{namespace}"
         self.acknowledged: list[str] = []
         self.expendable: set[str] = set()
@@ -120,7 +84,7 @@ class Workload:
     def write(self) -> None:
         for key in (f"key-{number}" for number in itertools.count()):
             with self.lock:
-                if self.cluster.attempt(f"concur put {key} {self.marker} -n {self.namespace}").returncode == 0:
+                if self.cluster.attempt(f"put {key} {self.marker} -n {self.namespace}").returncode == 0:
                     self.acknowledged.append(key)
             time.sleep(WRITE_INTERVAL_SECONDS)
 
@@ -133,7 +97,7 @@ class Workload:
 
     def lose_quorum(self, victims: list[str], survivor: str) -> None:
         """Loses nodes. Only the writes that the survivor is not known to have may be lost with them."""
-        kept = self.read(f"--endpoints {self.cluster.members[survivor].client}")
+        kept = self.read(f"--endpoints {self.cluster.nodes[survivor].client}")
         require(kept, f"{survivor} has nothing of {self.namespace}")
         self.cluster.lose(victims)
         with self.lock:
@@ -147,7 +111,7 @@ class Workload:
         token = tuple(map(int, self.cluster.retry(f"lock drill -n {self.namespace} -- printenv CONCUR_LOCK_TOKEN").split(".")))
         require(token > self.token, f"the fencing token of {self.namespace} went from {self.token} to {token}")
         self.token = token
-        search = subprocess.run(["grep", "-rlF", self.marker, *map(str, Path().glob("n[1-9].*"))], capture_output=True, text=True)
+        search = subprocess.run(f"grep -rlF {self.marker} n[1-9].*", shell=True, cwd=self.cluster.directory, capture_output=True, text=True)
         holders = {path.split(".")[0] for path in search.stdout.splitlines()}
         require(holders and holders <= set(ALLOWED_NODES[self.namespace]), f"the values of {self.namespace} are on {sorted(holders)}")
         print(f"ok: {self.namespace} has {len(expected)} writes, token {token}, and values on {', '.join(sorted(holders))}")
@@ -156,12 +120,14 @@ class Workload:
 class Drill:
     """The disasters. Each starts from a healthy cluster."""
 
-    def __init__(self) -> None:
-        self.cluster = cluster = Cluster()
-        cluster.start(NODES)
+    def __init__(self, cluster: DrillCluster) -> None:
+        self.cluster = cluster
+        cluster.start()
         cluster.retry("status")
         cluster.run_block("Everything is lost", 1)
-        cluster.retry("namespace set default --members n2,n4,n7")
+        # Under `--nodes`, every node holds `default`.
+        if cluster.mode != StartMode.NODES:
+            cluster.retry("namespace set default --members n2,n4,n7")
         cluster.retry("namespace create billing --jurisdiction us")
         cluster.retry("namespace create orders --jurisdiction eu")
         self.workloads = {namespace: Workload(cluster, namespace) for namespace in ALLOWED_NODES}
@@ -178,16 +144,16 @@ class Drill:
 
     def bring_back(self, names: list[str]) -> None:
         self.check()
-        self.cluster.start(names)
+        self.cluster.launch(*names)
         testkit.wait_for("the lost nodes to return", lambda: all(node["reachable"] for node in self.cluster.query("node list")))
         self.cluster.run_block("Lost nodes return")
         self.cluster.retry("status")
-        self.cluster.lost.difference_update(names)
+        self.cluster.use_all_nodes()
 
     def disk(self) -> None:
         self.cluster.lose(["n2"])
         self.cluster.run_block("A disk is lost or damaged")
-        self.cluster.lost.clear()
+        self.cluster.use_all_nodes()
 
     def namespace(self) -> None:
         self.cluster.retry("namespace set default --members n1,n2,n3")
@@ -219,8 +185,8 @@ class Drill:
         self.workloads["orders"].lose_quorum(victims, "n7")
         self.cluster.run_block("A region is lost")
         self.check()
-        self.cluster.start(victims)
-        testkit.wait_for("the removed nodes to exit", lambda: not any(self.cluster.members[name].is_running() for name in victims))
+        self.cluster.launch(*victims)
+        self.cluster.wait_for_exit(*victims)
 
     def everything(self) -> None:
         cluster = self.cluster
@@ -232,10 +198,10 @@ class Drill:
             workload.lock.acquire()
             workload.expendable.update(workload.acknowledged[count:])
         for name in NODES:
-            os.rename(f"{name}.concur", f"{name}.lost")
-        cluster.lost.clear()
+            os.rename(cluster.nodes[name].data_dir, cluster.directory / f"{name}.lost")
+        cluster.use_all_nodes()
         del cluster.environment["CONCUR_USER"]
-        cluster.start(NODES)
+        cluster.start()
         cluster.retry("status")
         cluster.run_block("Everything is lost", 1)
         cluster.run_block("Everything is lost", 2)
@@ -244,30 +210,36 @@ class Drill:
         self.settle()
         # A machine boots from its old disk.
         cluster.lose(["n1"])
-        cluster.members["n1"].spawn(["concur", "serve", "--config", "cluster.toml", "--name", "n1", "--data-dir", "n1.lost"])
-        testkit.wait_for("the old disk to be refused", lambda: "different histories" in cluster.attempt("concur status").stdout)
+        node = cluster.nodes["n1"]
+        new_disk, node.data_dir = node.data_dir, f"{cluster.directory}/n1.lost"
+        cluster.launch("n1")
+        testkit.wait_for("the old disk to be refused", lambda: "different histories" in cluster.attempt("status").stdout)
         self.check()
         cluster.lose(["n1"])
-        cluster.start(["n1"])
+        node.data_dir = new_disk
+        cluster.launch("n1")
 
 
 def main() -> None:
     disasters = {run.__name__: run for run in [Drill.disk, Drill.namespace, Drill.directory, Drill.region, Drill.everything]}
-    if len(sys.argv) < 2 or not set(sys.argv[2:]) <= set(disasters):
-        sys.exit(__doc__)
-    os.environ.update(PATH=f"{Path(sys.argv[1]).absolute().parent}:{os.environ['PATH']}", CONCUR_BCRYPT_COST="4")
-    scratch = tempfile.mkdtemp(prefix="concur-drill-")
-    os.chdir(scratch)
-    print(f"the nodes' files are in {scratch}")
-    drill = Drill()
-    for name, run in disasters.items():
-        if name in (sys.argv[2:] or disasters):
-            print(f"\n== {name}")
-            run(drill)
-            drill.settle()
-    for member in drill.cluster.members.values():
-        member.stop(signal.SIGKILL)
-    shutil.rmtree(scratch)
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("concur", type=Path)
+    parser.add_argument("disasters", nargs="*", help=f"by default all, in this order: {', '.join(disasters)}")
+    parser.add_argument("--start", type=StartMode, choices=[StartMode.FILE, StartMode.NODES, StartMode.ETCD_FLAGS], default=StartMode.FILE)
+    arguments = parser.parse_intermixed_args()
+    if unknown := set(arguments.disasters) - set(disasters):
+        parser.error(f"unknown disasters: {', '.join(unknown)}")
+
+    os.environ["CONCUR_BCRYPT_COST"] = "4"
+    with DrillCluster(arguments.concur, arguments.start) as cluster:
+        drill = Drill(cluster)
+        for name, run in disasters.items():
+            if name in (arguments.disasters or disasters):
+                print(f"\n== {name}")
+                run(drill)
+                drill.settle()
+        for workload in drill.workloads.values():
+            workload.lock.acquire()
     print("the drill has passed")
 
 

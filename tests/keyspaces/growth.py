@@ -5,7 +5,6 @@ import collections
 import contextlib
 import random
 import secrets
-import shutil
 import sys
 import threading
 import time
@@ -38,7 +37,9 @@ def main():
             for region in ("frankfurt", "virginia"):
                 deployment.run(f"region add {region}")
             for name, region in list(REGIONS.items())[3:]:
-                deployment.add_node(name, region)
+                node = deployment.add_node(name, region)
+                deployment.run(f"node add {name} {node.peer_url} --client-url http://{node.client} --region {region}", node="n1")
+                deployment.launch(name)
             deployment.run("node list --settled")
             bank.add_route("us", "--jurisdiction us")
             wait_until_balanced(deployment, bank)
@@ -193,12 +194,7 @@ def check_residency(deployment):
 
 
 def check_restore(deployment, routes, outcomes):
-    deployment.configure_added_nodes()
-    backups = " ".join(f"{deployment.directory}/{side}-backup" for side in ("eu", "us"))
-    for name, node in deployment.nodes.items():
-        shutil.rmtree(node.data_dir)
-        deployment.run(f"backup restore {backups} --config {deployment.config} --name {name} --data-dir {node.data_dir}")
-    deployment.start()
+    deployment.restore_offline("backup restore eu-backup us-backup")
 
     def has_routes():
         time.sleep(0.5)

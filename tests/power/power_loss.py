@@ -7,24 +7,22 @@ Each member's disk is a loop device backed by a file on a fourth file system, wh
 that file system drops all unflushed data. The test runs with fdatasync and then with O_DSYNC. A final control run, in which the disks ignore
 flushes, must lose data.
 """
-import base64
 import contextlib
 import fcntl
-import http.client
 import itertools
-import json
 import os
 import random
 import signal
 import struct
 import subprocess
 import sys
-import tempfile
 import threading
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
 import testkit
+from cluster import Cluster
+from testkit import encode
 
 program, rounds = os.path.realpath(sys.argv[1]), int(sys.argv[2]) if len(sys.argv) > 2 else 5
 names, rng = ["n1", "n2", "n3"], random.Random(1)
@@ -60,41 +58,31 @@ def cut_power(mount_point):
     os.close(descriptor)
 
 
-def encode(text):
-    return base64.b64encode(text.encode()).decode()
-
-
-def call(address, method, **fields):
-    """Returns the JSON gateway's response, or None if the call fails."""
-    with contextlib.suppress(OSError, http.client.HTTPException), contextlib.closing(http.client.HTTPConnection(address, timeout=10)) as connection:
-        connection.request("POST", f"/v3/kv/{method}", json.dumps(fields))
-        response = connection.getresponse()
-        return json.load(response) if response.status == 200 else None
-
-
-def write(address, prefix, acknowledged, stop):
+def write(cluster, name, prefix, acknowledged, stop):
     for number in itertools.takewhile(lambda _: not stop.is_set(), itertools.count()):
         key, value = encode(f"{prefix}/{number}"), encode(f"{prefix}/{number}" * (number * 37 % 700 + 1))
-        if call(address, "put", key=key, value=value):
+        if "code" not in cluster.post(name, "kv/put", {"key": key, "value": value}):
             acknowledged[key] = value
 
 
-def verify(members, address, acknowledged):
+def verify(cluster, name, acknowledged):
     def read_all():
+        members = cluster.nodes.values()
         if not all(member.is_running() for member in members):
             raise DataLoss("a member failed to start:\n" + "".join(member.log_tail() for member in members if not member.is_running()))
-        return call(address, "range", key=encode("\0"), range_end=encode("\0"))
+        reply = cluster.post(name, "kv/range", {"key": encode("\0"), "range_end": encode("\0")})
+        return "code" not in reply and reply
 
     stored = {kv["key"]: kv["value"] for kv in testkit.wait_for("a strong read", read_all).get("kvs", [])}
     if lost := sum(stored.get(key) != value for key, value in acknowledged.items()):
         raise DataLoss(f"{lost} of {len(acknowledged)} acknowledged writes are lost")
 
 
-def run_power_losses(scratch, flags, honours_flushes):
+def run_power_losses(cluster, honours_flushes):
     """Returns the number of acknowledged writes."""
-    caches, acknowledged = f"{scratch}/caches", {}
-    members = [testkit.Member(name, f"{caches}/{name}/data", log=f"{scratch}/{name}.log") for name in names]
-    addresses = [member.client for member in members]
+    caches, acknowledged, members = f"{cluster.directory}/caches", {}, cluster.nodes.values()
+    for member in members:
+        member.data_dir = f"{caches}/{member.name}/data"
     for number in range(rounds + 1):
         with contextlib.ExitStack() as cleanup:
             cleanup.enter_context(mounted(caches, "4G", "commit=600"))
@@ -102,17 +90,17 @@ def run_power_losses(scratch, flags, honours_flushes):
                 cleanup.enter_context(mounted(f"{caches}/{name}", "1G", "noinit_itable"))
             stop = threading.Event()
             for member in members:
-                member.start([program, "serve", *flags], members)
+                cluster.launch(member.name)
                 cleanup.callback(member.stop, signal.SIGKILL)
-            for address in addresses:
-                verify(members, address, acknowledged)
+            for name in names:
+                verify(cluster, name, acknowledged)
             if number == rounds:
                 return len(acknowledged)
             for name in [] if honours_flushes else names:
                 run("mount", "-o", "remount,barrier=0", f"{caches}/{name}")
             target = len(acknowledged) + rng.randrange(100, 2500)
-            for writer, address in enumerate(2 * addresses):
-                thread = threading.Thread(target=write, args=(address, f"{number}/{writer}", acknowledged, stop))
+            for writer, name in enumerate(2 * names):
+                thread = threading.Thread(target=write, args=(cluster, name, f"{number}/{writer}", acknowledged, stop))
                 thread.start()
                 cleanup.callback(thread.join)
             cleanup.callback(stop.set)
@@ -123,9 +111,9 @@ def run_power_losses(scratch, flags, honours_flushes):
 
 
 for mode, flags, honours_flushes in [("fdatasync", [], True), ("O_DSYNC", ["--log-dsync"], True), ("disks that ignore flushes", [], False)]:
-    with tempfile.TemporaryDirectory() as scratch:
+    with Cluster(program, flags=flags) as cluster:
         try:
-            survived, result = True, f"all {run_power_losses(scratch, flags, honours_flushes)} acknowledged writes survived {rounds} power losses"
+            survived, result = True, f"all {run_power_losses(cluster, honours_flushes)} acknowledged writes survived {rounds} power losses"
         except DataLoss as lost:
             survived, result = False, lost
     print(f"{mode}: {result}", flush=True)

@@ -4,46 +4,34 @@
 usage: jurisdiction.py OLD NEW     (two `concur` binaries)
 
 Checks that the namespace serves after every step of a rolling upgrade and of one rollback, that the two voters are reported and keep their data,
-that no further member can be added outside, that a lost disk outside is not filled again, and that both can be replaced. Needs etcdctl.
+that no further member can be added outside, that a lost disk outside is not filled again, and that both can be replaced.
 """
 import json
 import os
-import shutil
+import shlex
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
 import testkit
+from cluster import Cluster, StartMode
 
 if len(sys.argv) != 3:
     sys.exit(__doc__)
 MARK = "MARKED-VALUE"
 INSIDE, OUTSIDE = ("n1", "n2", "n3"), ("n4", "n5")
+CONFIG = '[regions.eu]\njurisdiction = "EU"\n[[namespace]]\nname = "patients"\nmembers = ["n1"]\njurisdiction = "EU"'
 
 old, new = (os.path.realpath(program) for program in sys.argv[1:])
-scratch = tempfile.TemporaryDirectory(ignore_cleanup_errors=True)
-members = {name: testkit.Member(name, os.path.join(scratch.name, name)) for name in INSIDE + OUTSIDE}
+cluster = Cluster(old, dict.fromkeys(INSIDE, "eu"), StartMode.FILE, config=CONFIG)
+# The members outside have no file and name no region, because the old release has no flag for it.
+members = cluster.nodes | {name: cluster.add_node(name) for name in OUTSIDE}
 checks, wait_for, written = testkit.Checks(), testkit.wait_for, []
-system_file = Path(scratch.name, "system.toml")
-
-
-def peer(name):
-    return members[name].peer_url.removeprefix("http://")
-
-
-def start(name, program):
-    """The members outside have no file and name no region, because the old release has no flag for it."""
-    member = members[name]
-    if name in INSIDE:
-        member.spawn([program, "serve", "--config", str(system_file), "--name", name, "--data-dir", member.data_dir])
-    else:
-        member.start([program, "serve", "--initial-cluster-state", "existing"], [members["n1"], members["n2"], member])
 
 
 def concur(*args, program=new, at="n1"):
-    return subprocess.run([program, *args, "--endpoints", members[at].client], capture_output=True, text=True)
+    return cluster.attempt(shlex.join(args), at, program)
 
 
 def patients(*args, **options):
@@ -67,9 +55,7 @@ def write_and_read(step, holders):
 
 
 def restart(name, program):
-    members[name].stop()
-    start(name, program)
-    members[name].wait_until_serving()
+    cluster.restart(name, program=program)
     write_and_read(f"after the restart of {name}", ("n1", *OUTSIDE))
 
 
@@ -87,19 +73,14 @@ def expect_refusal(step):
     checks.expect(f"a member outside is refused {step}", result.returncode != 0 and "jurisdiction" in result.stderr, result.stderr)
 
 
-try:
-    tables = [f'[[members]]\nname = "{name}"\nregion = "eu"\npeer = "{peer(name)}"\nclient = "{members[name].client}"\n' for name in INSIDE]
-    tables.append('[regions.eu]\njurisdiction = "EU"\n[[namespace]]\nname = "patients"\nmembers = ["n1"]\njurisdiction = "EU"\n')
-    system_file.write_text("".join(tables))
-    for name in INSIDE:
-        start(name, old)
+with cluster:
+    cluster.start(*INSIDE)
     write_and_read("of the old release", ["n1"])
     for name in OUTSIDE:
-        addition = ("member", "add", name, peer(name), "--client-url", members[name].client, "--region", "us", "--wait", "false")
+        addition = ("member", "add", name, members[name].peer, "--client-url", members[name].client, "--region", "us", "--wait", "false")
         succeed(*addition, program=old)
         wait_for(f"default to add {name}", lambda addition=addition: concur(*addition, "--namespace", "default", program=old).returncode == 0)
-        start(name, old)
-        members[name].wait_until_serving()
+        cluster.start(name)
         wait_for(f"{name} to vote", lambda name=name: name in voters())
     write_and_read("outside the jurisdiction", OUTSIDE)
 
@@ -118,24 +99,21 @@ try:
     for name in OUTSIDE:
         checks.expect_eq(f"{name} has every key", len(written), succeed("get", "key-", "--prefix", "--level", "eventual", program=old, at=name).count(MARK))
 
-    members["n5"].stop()
-    shutil.rmtree(members["n5"].data_dir)
-    start("n5", new)
+    cluster.lose_disk("n5")
+    cluster.launch("n5")
     rebuild = concur("member", "replace", "n5", "--wait-time", "60")
     checks.expect("rebuilding a member outside ends with the reason", rebuild.returncode != 0 and "n5 gets no data" in rebuild.stderr, rebuild.stderr)
     write_and_read("without n5", ["n4"])
 
     for leaver, successor in (("n5", "n2"), ("n4", "n3")):
-        result = patients("member", "replace", leaver, successor, peer(successor), "--region", "eu", "--wait-time", "60")
+        result = patients("member", "replace", leaver, successor, members[successor].peer, "--region", "eu", "--wait-time", "60")
         checks.expect(f"{successor} replaces {leaver}", result.returncode == 0, result.stderr)
     write_and_read("after the replacements", INSIDE)
     checks.expect_eq("all voters are inside", list(INSIDE), voters())
     checks.expect("no member is reported", "warning" not in succeed("members"))
     checks.expect_eq("no write is lost", len(written), succeed("get", "key-", "--prefix").count(MARK))
     checks.expect("the new disk of n5 never had the data", has_mark("n2") and not has_mark("n5"))
-finally:
-    if checks.failed or sys.exception():
-        for member in members.values():
-            if member.process:
-                print(f"-- {member.name}\n{member.log_tail()}")
-checks.finish()
+    # A replaced member may have exited.
+    for name in OUTSIDE:
+        members[name].stop()
+    checks.finish()

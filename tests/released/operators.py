@@ -9,38 +9,28 @@ Afterwards `concur status` must name the tenant's copy of the operator's passwor
 import json
 import os
 import shutil
-import subprocess
 import sys
-import tempfile
 import threading
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
 import testkit
+from cluster import Cluster
 
 if len(sys.argv) != 3:
     sys.exit(__doc__)
-REGIONS = {"n1": "virginia", "n2": "virginia", "n3": "virginia", "n4": "frankfurt", "n5": "frankfurt"}
-FOUNDERS = ("n1", "n2", "n3")
 FORMER, PRESENT = "root:former", "root:present"
 
 old, new = (os.path.realpath(program) for program in sys.argv[1:])
-scratch = tempfile.TemporaryDirectory(ignore_cleanup_errors=True)
-members = {name: testkit.Member(name, os.path.join(scratch.name, name)) for name in REGIONS}
+cluster = Cluster(old, {"n1": "virginia", "n2": "virginia", "n3": "virginia"}, flags=["--bcrypt-cost", "4"])
+members, joiners = cluster.nodes, [cluster.add_node(name, "frankfurt") for name in ("n4", "n5")]
 checks, is_finished = testkit.Checks(), threading.Event()
-backup, snapshot = os.path.join(scratch.name, "backup"), os.path.join(scratch.name, "snapshot")
+backup, snapshot = cluster.directory / "backup", cluster.directory / "snapshot"
 guarded_commands = ("namespace list", "region add paris", "get key --level eventual", "get key -n acme --level eventual", f"snapshot save {snapshot} -n acme")
 
 
-def start(name, program):
-    state, others = ("new", FOUNDERS) if name in FOUNDERS else ("existing", ("n1", "n2", name))
-    flags = ["--region", REGIONS[name], "--bcrypt-cost", "4", "--initial-cluster-state", state]
-    members[name].start([program, "serve", *flags], [members[other] for other in others])
-
-
 def concur(line, program=new, at="n1", user=FORMER):
-    login = ["--user", user] if user else []
-    return subprocess.run([program, *line.split(), *login, "--endpoints", members[at].client], capture_output=True, text=True)
+    return cluster.attempt(line, at, program, CONCUR_USER=user)
 
 
 def succeed(line, **options):
@@ -84,15 +74,15 @@ def check_access(step):
         testkit.wait_for(f"a backup by {program}", save_backup)
 
 
-try:
-    for name in FOUNDERS:
-        start(name, old)
+with cluster:
+    cluster.callback(is_finished.set)
+    cluster.start("n1", "n2", "n3")
     for line in ("put key value", f"user add {FORMER}", "user grant-role root root", "auth enable"):
         succeed(line, program=old, user=None)
     testkit.wait_for("the directory to be founded", lambda: concur("region add frankfurt", old).returncode == 0)
-    for name in ("n4", "n5"):
-        succeed(f"node add {name} {members[name].peer_url} --client-url {members[name].client} --region frankfurt", program=old)
-        start(name, old)
+    for node in joiners:
+        succeed(f"node add {node.name} {node.peer_url} --client-url {node.client} --region {node.region}", program=old)
+        cluster.launch(node.name)
     succeed("node list --settled", program=old)
     for line in ("namespace create acme --jurisdiction eu --replicas 2", "put key value -n acme"):
         succeed(line, program=old)
@@ -102,8 +92,8 @@ try:
     check_access("before the upgrade")
 
     for name, program in [("n4", new), ("n1", new), ("n1", old), ("n2", new), ("n5", new), ("n1", new), ("n3", new)]:
-        members[name].stop()
-        start(name, program)
+        cluster.stop(name)
+        cluster.launch(name, program=program)
         check_access(f"{name} runs the {'new' if program == new else 'old'} release")
 
     testkit.wait_for("the directory to hold operators", lambda: concur("operator add nightly:secret --role backup").returncode == 0)
@@ -119,10 +109,4 @@ try:
         succeed("get key -n acme", program=program, user=PRESENT)
         succeed("user list -n own", program=program, user="root:tenant")
     testkit.wait_for("the warning to end", lambda: "concur operator convert" not in succeed("status", user=PRESENT))
-finally:
-    is_finished.set()
-    if checks.failed or sys.exception():
-        for member in members.values():
-            if member.process:
-                print(f"-- {member.name}\n{member.log_tail()}")
-checks.finish()
+    checks.finish()

@@ -13,17 +13,15 @@ import base64
 import itertools
 import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 import threading
-import urllib.request
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
 import testkit
+from cluster import Cluster, StartMode
 
 if len(sys.argv) not in (3, 4, 5) or sys.argv[4:] not in ([], ["grpc"]):
     sys.exit(__doc__)
@@ -32,31 +30,21 @@ DIRECTORY_LEVEL = 4
 old, new = (os.path.realpath(program) for program in sys.argv[1:3])
 strategy = sys.argv[3] if len(sys.argv) > 3 else "raft"
 uses_grpc_file = len(sys.argv) > 4
-scratch = tempfile.TemporaryDirectory(ignore_cleanup_errors=True)
-members = {name: testkit.Member(name, os.path.join(scratch.name, name)) for name in ("n1", "n2", "n3")}
-endpoints = ",".join(member.client for member in members.values())
-checks, clients = testkit.Checks(), []
+mode = StartMode.FILE if uses_grpc_file else StartMode.ETCD_FLAGS
+cluster = Cluster(old, 3, mode, strategy=strategy, config='[network]\nprotocol = "grpc"')
+members, endpoints = cluster.nodes, ",".join(cluster.endpoints)
+checks, sampling_lock = testkit.Checks(), threading.Lock()
 expect, wait_for = checks.expect, testkit.wait_for
-programs, sampling_lock = {}, threading.Lock()
+
+
+def launch(name, program):
+    with sampling_lock:
+        cluster.launch(name, program=program)
 
 
 def start(name, program):
-    with sampling_lock:
-        programs[name] = program
-    if uses_grpc_file:
-        members[name].spawn([program, "serve", "--config", write_grpc_file(), "--name", name, "--data-dir", members[name].data_dir])
-    else:
-        members[name].start([program, "serve", "--strategy", strategy], list(members.values()))
-
-
-def write_grpc_file():
-    path = Path(scratch.name, "system.toml")
-    if not path.exists():
-        tables = [f'[system]\ndecision_making = "{strategy}"\n[network]\nprotocol = "grpc"\n']
-        for member in members.values():
-            tables.append(f'[[members]]\nname = "{member.name}"\npeer = "{member.peer_url.removeprefix("http://")}"\nclient = "{member.client}"\n')
-        path.write_text("".join(tables))
-    return str(path)
+    launch(name, program)
+    cluster.wait_until_serving(name)
 
 
 def ctl(*args):
@@ -70,7 +58,7 @@ class BackgroundClient:
         self.lines = []
         command = ["etcdctl", "--endpoints", endpoints, *args]
         self.process = subprocess.Popen(command, env={**os.environ, "ETCDCTL_API": "3"}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-        clients.append(self.process)
+        cluster.callback(self.process.kill)
         threading.Thread(target=lambda: [self.lines.append(line.strip()) for line in self.process.stdout], daemon=True).start()
 
 
@@ -141,13 +129,13 @@ class CounterSampler(threading.Thread):
         counters = {counter: sample.get(counter, 0) for counter in ("raftTerm", "raftIndex", "raftAppliedIndex")}
         for counter, value in {**counters, "revision": sample["header"]["revision"]}.items():
             highest = self.highest[name, counter] = max(value, self.highest.get((name, counter), 0))
-            if value < highest and programs[name] == new:
+            if value < highest and members[name].program == new:
                 self.decreases.append(f"{counter} of {name}: {value} after {highest}")
 
 
 def feature_levels():
     """The feature level that each member reports. The first release has none."""
-    status = subprocess.run([new, "status", "--endpoints", endpoints, "-o", "json"], capture_output=True, text=True).stdout
+    status = cluster.attempt("status -o json", program=new).stdout
     try:
         return [member.get("feature_level") or 0 for member in json.loads(status)]
     except ValueError:
@@ -156,12 +144,9 @@ def feature_levels():
 
 def newest_level(program):
     """The feature level of a cluster that `program` bootstraps."""
-    member = testkit.Member("alone", tempfile.mkdtemp(dir=scratch.name))
-    member.start([program, "serve"])
-    member.wait_until_serving()
-    status = subprocess.run([new, "status", "--endpoints", member.client, "-o", "json"], capture_output=True, text=True).stdout
-    member.stop()
-    return json.loads(status)[0].get("feature_level") or 0
+    with Cluster(program, 1) as alone:
+        alone.start()
+        return json.loads(alone.attempt("status -o json", program=new).stdout)[0].get("feature_level") or 0
 
 
 def hashes():
@@ -170,9 +155,8 @@ def hashes():
 
 
 def has_compared_digests(member, namespace):
-    with urllib.request.urlopen(f"http://{member.client}/metrics", timeout=60) as response:
-        series = f'concur_digest_comparisons_total{{namespace="{namespace}"'
-        return any(line.startswith(series) and not line.endswith(" 0") for line in response.read().decode().splitlines())
+    series = f'concur_digest_comparisons_total{{namespace="{namespace}"'
+    return any(line.startswith(series) and not line.endswith(" 0") for line in cluster.request(member.name, "GET", "/metrics")[1].splitlines())
 
 
 def check_no_divergence():
@@ -181,51 +165,33 @@ def check_no_divergence():
 
 
 def wait_for_upgrade_advice(name):
-    command = [new, "namespace", "create", "early", "--timeout", "1s", "--endpoints", members[name].client]
-    wait_for(
-        f"a directory command at {name} to name the old members",
-        lambda: "upgrade n2, n3 first" in subprocess.run(command, capture_output=True, text=True, check=False).stderr,
-    )
-
-
-def run_client(program, *args):
-    """Retries a client command until it succeeds, and returns its output."""
-    def attempt():
-        result = subprocess.run([program, *args, "--endpoints", endpoints], capture_output=True, text=True, check=False)
-        return result if result.returncode == 0 else None
-
-    return wait_for(" ".join(args), attempt).stdout.strip()
+    command = "namespace create early --timeout 1s"
+    wait_for(f"a directory command at {name} to name the old members", lambda: "upgrade n2, n3 first" in cluster.attempt(command, name, new).stderr)
 
 
 def create_namespaces(program, prefix):
-    run_client(program, "namespace", "create", f"{prefix}-store", "--strategy", strategy)
-    run_client(program, "put", "key", prefix, "-n", f"{prefix}-store")
-    run_client(program, "namespace", "create", f"{prefix}-tree", "--kind", "tree")
-    run_client(program, "tree", "set", "/", prefix, "-n", f"{prefix}-tree")
+    cluster.retry(f"namespace create {prefix}-store --strategy {strategy}", program=program)
+    cluster.retry(f"put key {prefix} -n {prefix}-store", program=program)
+    cluster.retry(f"namespace create {prefix}-tree --kind tree", program=program)
+    cluster.retry(f"tree set / {prefix} -n {prefix}-tree", program=program)
 
 
 def check_namespaces(program, prefix):
-    values = [run_client(program, "get", "key", "--value-only", "-n", f"{prefix}-store"), run_client(program, "tree", "get", "/", "-n", f"{prefix}-tree")]
+    values = [cluster.retry(command, program=program) for command in (f"get key --value-only -n {prefix}-store", f"tree get / -n {prefix}-tree")]
     checks.expect_eq(f"the {prefix} namespaces keep their data", [prefix] * 2, values)
-
-
-def describe_namespace(name):
-    return json.loads(run_client(new, "namespace", "describe", name, "-o", "json"))
 
 
 def order_move_to_old_node():
     """A namespace on upgraded nodes raises its level early. If it then moved to an old node, that node would lose its links."""
-    run_client(new, "namespace", "create", "ahead", "--members", "n1")
+    cluster.retry("namespace create ahead --members n1", program=new)
     wait_for("the namespace to raise its level", lambda: 'namespace="ahead" epoch=1' in Path(members["n1"].log).read_text())
     # After a restart, n1 does not know the release of a node that is down.
     members["n2"].stop()
     members["n1"].stop(signal.SIGKILL)
     start("n1", new)
-    members["n1"].wait_until_serving()
-    run_client(new, "namespace", "set", "ahead", "--members", "n1,n2,n3", "--wait", "false")
+    cluster.retry("namespace set ahead --members n1,n2,n3 --wait false", program=new)
     wait_for("the move to be deferred", lambda: "may not support" in Path(members["n1"].log).read_text())
     start("n2", old)
-    members["n2"].wait_until_serving()
 
 
 def watched_events(lines):
@@ -238,12 +204,9 @@ def grant_lease(seconds):
     return ctl("lease", "grant", str(seconds)).split()[1]
 
 
-try:
+with cluster:
     old_level, new_level = newest_level(old), newest_level(new)
-    for name in members:
-        start(name, old)
-    for member in members.values():
-        member.wait_until_serving()
+    cluster.start()
     ctl("put", "ready", "yes")
     if old_level >= DIRECTORY_LEVEL:
         create_namespaces(old, "old")
@@ -259,7 +222,6 @@ try:
     for program in (new, old):
         members["n1"].stop()
         start("n1", program)
-        members["n1"].wait_until_serving()
         if program == new and old_level < DIRECTORY_LEVEL:
             for name in ("n1", "n2"):
                 wait_for_upgrade_advice(name)
@@ -269,12 +231,11 @@ try:
         members[name].stop(signal.SIGKILL if name == "n2" else signal.SIGTERM)
         load.wait_for_progress(f"writes while {name} is down")
         start(name, new)
-        members[name].wait_until_serving()
         if name == "n1" and DIRECTORY_LEVEL <= old_level < new_level:
             order_move_to_old_node()
     wait_for("the feature level to be raised", lambda: feature_levels() == [new_level] * 3)
     if DIRECTORY_LEVEL <= old_level < new_level:
-        wait_for("the move to end after the upgrade", lambda: len(describe_namespace("ahead")["voters"]) == 3)
+        wait_for("the move to end after the upgrade", lambda: len(cluster.query("namespace describe ahead", program=new)["voters"]) == 3)
     load.wait_for_progress("writes after the level was raised")
     wait_for("the abandoned lease to expire", lambda: abandoned_lease not in (ctl("lease", "list") or abandoned_lease))
     expect("the renewed lease is alive", "kept" in (ctl("get", "lock") or "") and keep_alive.process.poll() is None, " ".join(keep_alive.lines[-2:]))
@@ -311,34 +272,24 @@ try:
     checks.expect_eq("the cluster and member ids are unchanged", initial_ids, ids())
 
     # n2 loses its directory, and restarts with its original flags.
-    members["n2"].stop(signal.SIGKILL)
-    shutil.rmtree(members["n2"].data_dir)
-    start("n2", new)
-    rebuild = [new, "member", "replace", "n2", "--endpoints", members["n1"].client, "--timeout", "60s"]
-    wait_for("n2 to be rebuilt", lambda: subprocess.run([*rebuild, "--wait-time", "60s"], capture_output=True).returncode == 0)
-    members["n2"].wait_until_serving()
+    cluster.lose_disk("n2")
+    launch("n2", new)
+    cluster.retry("member replace n2 --timeout 60s --wait-time 60s", node="n1", program=new)
+    cluster.wait_until_serving("n2")
     wait_for("equal hashes after the rebuild", lambda: len(hashes()) == 1)
     checks.expect_eq("the rebuilt member keeps its id", initial_ids, ids())
 
     # The old binary rejects an unknown feature level. If the level is unchanged, the downgrade works.
     n3 = members["n3"]
     n3.stop()
-    start("n3", old)
+    launch("n3", old)
     if old_level < new_level:
         wait_for("the old binary to be rejected", lambda: not n3.is_running() or testkit.etcdctl(n3.client, "get", "ready", timeout=1) is None)
     else:
-        n3.wait_until_serving()
+        cluster.wait_until_serving("n3")
     n3.stop(signal.SIGKILL)
     start("n3", new)
-    n3.wait_until_serving()
     wait_for("equal hashes after the downgrade attempt", lambda: len(hashes()) == 1)
     check_no_divergence()
     print(f"{strategy}: feature level {old_level} to {new_level}, {sum(map(len, expected.values()))} writes acknowledged")
-finally:
-    for process in clients:
-        process.kill()
-    if checks.failed or sys.exception():
-        for member in members.values():
-            if member.process:
-                print(f"-- {member.name}\n{member.log_tail()}")
-checks.finish()
+    checks.finish()

@@ -2,19 +2,17 @@
 
 import contextlib
 import random
-import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import concurdb
 from deployment import MIXED_NAMESPACES, Deployment, parse_arguments, wait_for
-from network import Network
 from transfers import Transfers, audit, check_balances, check_ledger
 
 
 def main():
     arguments = parse_arguments(__doc__, rounds=2)
-    with Deployment(arguments.concur, 4, Network()) as deployment, ThreadPoolExecutor() as pool:
+    with Deployment(arguments.concur, 4, relays_peers=True) as deployment, ThreadPoolExecutor() as pool:
         stores = deployment.start_mixed_scope()
         transfers, backups, audit_count = Transfers(deployment, stores), {}, 0
         transfers.wait_for_progress()
@@ -64,11 +62,7 @@ def audit_with_command_line(deployment):
 
 
 def check_backup(deployment, backup, earlier_outcomes):
-    deployment.kill()
-    for name, node in deployment.nodes.items():
-        shutil.rmtree(node.data_dir)
-        deployment.run(f"backup restore {backup} --config {deployment.config} --name {name} --data-dir {node.data_dir}")
-    deployment.start()
+    deployment.restore_offline(f"backup restore {backup}")
     stores = [deployment.client.namespace(name) for name in MIXED_NAMESPACES]
     check_ledger(stores, earlier_outcomes)
 

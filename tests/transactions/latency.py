@@ -5,16 +5,15 @@ import time
 
 from concurdb import Put, Range, Txn, transact
 from deployment import TWO_REGIONS, Deployment, parse_arguments
-from network import Network
 
 ROUND_TRIP_SECONDS = 0.068
 WARM_UP_ROUNDS = 3
 
 
 def main():
-    arguments, network = parse_arguments(__doc__, rounds=50), Network()
-    network.delay_seconds = lambda sender, node: 0 if TWO_REGIONS.get(sender, "virginia") == TWO_REGIONS[node] else ROUND_TRIP_SECONDS / 2
-    with Deployment(arguments.concur, TWO_REGIONS, network, relays_clients=True) as deployment:
+    arguments = parse_arguments(__doc__, rounds=50)
+    with Deployment(arguments.concur, TWO_REGIONS, relays_peers=True, relays_clients=True) as deployment:
+        deployment.network.delay_seconds = lambda sender, node: 0 if TWO_REGIONS.get(sender, "virginia") == TWO_REGIONS[node] else ROUND_TRIP_SECONDS / 2
         eu, us = deployment.start_regional_scope()
         write, read = Txn(success=[Put("key", bytes(256))]), Txn(success=[Range("key")])
         requests = {

@@ -8,7 +8,6 @@ import concurdb
 from concurdb import Compare, Put, Range, Txn
 from deployment import MIXED_NAMESPACES, Deployment, parse_arguments, wait_for
 from history import Operation, find_cycle
-from network import Network
 
 KEYS_PER_NAMESPACE, WRITER_COUNT, READER_COUNT = 4, 8, 3
 TRANSACTIONS_PER_PHASE = 25
@@ -19,9 +18,9 @@ CONTROL_RUNS_MAX = 10
 
 
 def main():
-    arguments, network = parse_arguments(__doc__, rounds=2), Network()
-    network.delay_seconds = lambda sender, node: 0 if sender else WRITER_DELAY_SECONDS
-    with Deployment(arguments.concur, 3, network, relays_clients=True) as deployment:
+    arguments = parse_arguments(__doc__, rounds=2)
+    with Deployment(arguments.concur, 3, relays_peers=True, relays_clients=True) as deployment:
+        deployment.network.delay_seconds = lambda sender, node: 0 if sender else WRITER_DELAY_SECONDS
         deployment.start_mixed_scope()
         faults = [lambda: deployment.crash(deployment.leader("paxos")), lambda: deployment.partition(deployment.leader("default"))]
         for number in range(arguments.rounds):

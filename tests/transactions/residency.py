@@ -5,14 +5,13 @@ import secrets
 
 from concurdb import Put, Txn
 from deployment import TWO_REGIONS, Deployment, parse_arguments
-from network import Network
 from transfers import Transfers, account_key, audit, marker
 
 
 def main():
-    arguments, network = parse_arguments(__doc__), Network()
-    network.patterns = [*patterns("eu"), *patterns("us")]
-    with Deployment(arguments.concur, TWO_REGIONS, network, relays_clients=True) as deployment:
+    arguments = parse_arguments(__doc__)
+    with Deployment(arguments.concur, TWO_REGIONS, relays_peers=True, relays_clients=True) as deployment:
+        deployment.network.patterns = [*patterns("eu"), *patterns("us")]
         eu, us = stores = deployment.start_regional_scope()
         for participant, home in (stores, stores[::-1]):
             abandon_part(participant, home)
@@ -28,12 +27,13 @@ def main():
         deployment.crash(deployment.leader("eu"))
         transfers.finish()
         deployment.kill()
+        sightings = deployment.network.sightings.copy()
 
         # Each search must also find the marker where it belongs, which shows that it works.
         for side in ("eu", "us"):
             members = {name for name in deployment.nodes if name.startswith(side)}
             for is_peer in (True, False):
-                receivers = {name for name, from_peer, pattern in network.sightings.copy() if from_peer == is_peer and pattern in patterns(side)}
+                receivers = {name for name, from_peer, pattern in sightings if from_peer == is_peer and pattern in patterns(side)}
                 assert receivers and receivers <= members, f"{receivers} have received data of {side} from {'peers' if is_peer else 'clients'}"
             holders = {path.stem for path in deployment.directory.iterdir() if contains(path, patterns(side))}
             assert holders == {*members, f"{side}-backup"}, f"{holders} store data of {side}"

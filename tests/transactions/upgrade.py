@@ -1,6 +1,5 @@
 """Upgrades three nodes in turn, under the released client's writes. Scopes are refused until the last one, and then work for the old stores."""
 
-import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -18,14 +17,11 @@ def main():
         deployment.run("namespace create per-key --strategy epaxos --order per-key")
         deployment.program = arguments.concur
 
-        def run_released(*words):
-            return subprocess.check_output([arguments.released_concur, *words, "--endpoints", ",".join(deployment.endpoints), "--timeout", "60"])
-
         def write():
             count = 0
             while not stopping.wait(0.1):
                 for name in MIXED_NAMESPACES:
-                    run_released("put", f"plain/{count}", "value", "--namespace", name)
+                    deployment.run(f"put plain/{count} value --namespace {name}", program=arguments.released_concur)
                 count += 1
             return count
 
@@ -33,13 +29,12 @@ def main():
             print("{} upgraded: {:,.0f} puts/s, at {:.0f} µs of server CPU".format(upgraded_count, *measure(deployment, "put")))
 
         writer = pool.submit(write)
-        for upgraded_count, node in enumerate(deployment.nodes.values()):
+        for upgraded_count, name in enumerate(deployment.nodes):
             report_throughput(upgraded_count)
             if upgraded_count:
                 refusal = deployment.attempt("namespace set paxos --txn-scope bank --timeout 5")
                 assert refusal.returncode != 0 and "upgrade" in refusal.stderr, refusal
-            node.stop()
-            deployment.start(node.name)
+            deployment.restart(name, program=arguments.concur)
         for name in reversed(MIXED_NAMESPACES):
             if name == "default":
                 report_throughput(len(deployment.nodes))
@@ -50,7 +45,7 @@ def main():
         transfers.wait_for_progress()
         audit(stores)
         for name in MIXED_NAMESPACES:
-            assert run_released("get", "account/", "--prefix", "--namespace", name).count(b"account/") == ACCOUNT_COUNT
+            assert deployment.run(f"get account/ --prefix --namespace {name}", program=arguments.released_concur).count("account/") == ACCOUNT_COUNT
         stopping.set()
         transfers.finish()
         for store in stores:

@@ -326,6 +326,7 @@ class Cluster(contextlib.ExitStack):
         return [*(f"--{flag}-file={self.directory}/{file}" for flag, file in files.items()), "--peer-client-cert-auth"] if self.tls else []
 
     def _clean_up(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        report = f"{self.log_tails()}\nthe last failed request was {self._last_error}\nthe cluster's files are in {self.directory}"
         exited = [name for name, node in self.nodes.items() if node.process and not node.is_running()]
         for node in self.nodes.values():
             node.stop(signal.SIGKILL)
@@ -333,7 +334,7 @@ class Cluster(contextlib.ExitStack):
 
         has_failed = error.code if isinstance(error, SystemExit) else error
         if has_failed or exited or panicked:
-            print(f"{self.log_tails()}\nthe last failed request was {self._last_error}\nthe cluster's files are in {self.directory}")
+            print(report)
         else:
             shutil.rmtree(self.directory)
         assert not exited and not panicked, f"exited: {exited}; panicked: {panicked}"

@@ -4,7 +4,6 @@ import atexit
 import shutil
 import signal
 import socket
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -13,7 +12,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[2] / "tools/testkit"))
 
-from testkit import TIMEOUT_SECONDS, free_port, wait_for  # noqa: E402
+from testkit import Member, free_port, wait_for  # noqa: E402
 
 
 def send_word(port: int, word: str) -> str:
@@ -26,21 +25,21 @@ def send_word(port: int, word: str) -> str:
         return ""
 
 
-class Server:
+class Server(Member):
     """One server, with the methods and names that kazoo's tests use."""
 
     def __init__(self, server_id: int, directory: Path) -> None:
+        super().__init__(f"server {server_id}", str(directory / "data"))
         self.server_id, self.directory = server_id, directory
-        self.client_port, self.secure_client_port = free_port(), free_port()
-        self.quorum_address = f"127.0.0.1:{free_port()}:{free_port()}"
-        self.address, self.secure_address = f"127.0.0.1:{self.client_port}", f"127.0.0.1:{self.secure_client_port}"
+        self.client_port, self.secure_client_port = int(self.client.rpartition(":")[2]), free_port()
+        self.quorum_address = f"{self.peer}:{free_port()}"
+        self.address, self.secure_address = self.client, f"127.0.0.1:{self.secure_client_port}"
         self.config_lines: list[str] = []
         self.arguments: list[str] = []
-        self.process: subprocess.Popen[bytes] | None = None
 
     @property
     def running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
+        return self.is_running()
 
     def run(self) -> None:
         if self.running:
@@ -50,13 +49,7 @@ class Server:
             data_dir.mkdir(parents=True, exist_ok=True)
             (data_dir / "myid").write_text(f"{self.server_id}\n")
             config.write_text("\n".join([f"dataDir={data_dir}", *self.config_lines, ""]))
-        with open(self.directory / "log", "a") as log:
-            self.process = subprocess.Popen([HERE / "server.sh", config, *self.arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-    def stop(self, signum: signal.Signals = signal.SIGTERM) -> None:
-        if self.process is not None and self.running:
-            self.process.send_signal(signum)
-            self.process.wait(TIMEOUT_SECONDS)
+        self.spawn([str(HERE / "server.sh"), str(config), *self.arguments])
 
     def send_word(self, word: str) -> str:
         return send_word(self.client_port, word)
@@ -68,10 +61,6 @@ class Server:
             return "Mode: " in self.send_word("srvr")
 
         wait_for(f"server {self.server_id} to serve", is_serving)
-
-    def log_tail(self) -> str:
-        log = self.directory / "log"
-        return "\n".join(log.read_text(errors="replace").splitlines()[-20:]) if log.exists() else ""
 
 
 class Ensemble:

@@ -7,17 +7,18 @@ The seed chooses the faults and the calls, but not their timing. It runs on Linu
 
 import argparse
 import random
-import signal
 import sys
 import threading
 import time
 from collections import Counter, deque
 from contextlib import closing
 
-from fault_cluster import MEMBER_COUNT, Cluster
+from ensemble import send_word
 from fault_history import KEYS, LOG, NODE_DATA_CHANGED, Checker, Response, Stream, Write, undetected_corruptions
 from wire import EPHEMERAL, OPEN_ACL, SEQUENTIAL, Call, Connection, Event, Long, Op, ProtocolError, Session
 
+from cluster import Cluster, StartMode
+from network import Network
 from testkit import TIMEOUT_SECONDS, wait_for
 
 STRATEGIES = ["raft", "zab", "multipaxos", "paxos", "mencius", "fastpaxos", "epaxos"]
@@ -29,6 +30,20 @@ SILENCE_SECONDS = 2
 SESSION_TIMEOUT_MS = 40_000
 # The number of acknowledged writes of each client that counts as progress.
 PROGRESS_WRITES = 20
+
+
+class TreeCluster(Cluster):
+    """Three members with a tree, whose links can be blocked."""
+
+    def __init__(self, concur: str, strategy: str) -> None:
+        super().__init__(concur, 3, StartMode.FILE, strategy=strategy, config='[[namespace]]\nname = "tree"\nkind = "tree"')
+        self.network, self.client_ports = Network(self), [node.zookeeper_port for node in self.nodes.values()]
+        for node in self.nodes.values():
+            node.flags += ["--listen-zookeeper", f"tree=127.0.0.1:{node.zookeeper_port}"]
+
+    def wait_for_tree(self) -> None:
+        self.wait_until_serving()
+        wait_for("all members to serve the tree", lambda: all("Mode: " in send_word(port, "srvr") for port in self.client_ports))
 
 
 class Client(threading.Thread):
@@ -104,31 +119,28 @@ def wait_for_progress(clients: list[Client]) -> None:
     wait_for("all clients to make progress", has_progressed)
 
 
-def inject_fault(cluster: Cluster, clients: list[Client], fault: str, rng: random.Random) -> None:
-    members = rng.sample(range(MEMBER_COUNT), MEMBER_COUNT)
+def inject_fault(cluster: TreeCluster, clients: list[Client], fault: str, rng: random.Random) -> None:
+    members = rng.sample(list(cluster.nodes), len(cluster.nodes))
     if rng.random() < 0.6:
-        members.sort(key=lambda index: "Mode: leader" not in cluster.status(index))
+        members.sort(key=lambda name: "Mode: leader" not in send_word(cluster.nodes[name].zookeeper_port, "srvr"))
     victim, *others = members
     if fault.startswith("kill"):
         killed = members[: {"kill one": 1, "kill two": 2, "kill all": 3}[fault]]
-        for index in killed:
-            cluster.send_signal(index, signal.SIGKILL)
-        for index in killed:
-            cluster.kill(index)
-        for index in killed[1:]:
-            cluster.start(index)
+        cluster.kill(*killed)
+        for name in killed[1:]:
+            cluster.launch(name)
         wait_for_progress(clients)
-        cluster.start(victim)
+        cluster.launch(victim)
     elif fault == "pause":
-        cluster.send_signal(victim, signal.SIGSTOP)
+        cluster.freeze(victim)
         wait_for_progress(clients)
-        cluster.send_signal(victim, signal.SIGCONT)
+        cluster.thaw(victim)
     else:
         outgoing = {(victim, other) for other in (others[:1] if fault == "cut one link" else others)}
-        cluster.block_links(outgoing if fault == "mute" else outgoing | {(other, victim) for _, other in outgoing})
+        cluster.network.blocked_links = outgoing if fault == "mute" else outgoing | {(other, victim) for _, other in outgoing}
         wait_for_progress(clients)
-        cluster.block_links(set())
-    cluster.wait_until_serving()
+        cluster.network.blocked_links = set()
+    cluster.wait_for_tree()
     wait_for_progress(clients)
 
 
@@ -142,11 +154,10 @@ def read_final_state(port: int) -> tuple[list[Write], list[int]]:
     return [Write.from_node(path, reply.body[0].czxid) for path, reply in zip(paths, replies, strict=True)], owners
 
 
-def run_strategy(concur: str, strategy: str, rounds: int, seed: int) -> Counter[str]:
-    cluster, rng = Cluster(concur, strategy), random.Random(f"{seed} {strategy}")
-    for index in range(MEMBER_COUNT):
-        cluster.start(index)
-    cluster.wait_until_serving()
+def run_strategy(cluster: TreeCluster, rounds: int, seed: int) -> Counter[str]:
+    strategy, rng = cluster.strategy, random.Random(f"{seed} {cluster.strategy}")
+    cluster.launch()
+    cluster.wait_for_tree()
     with closing(Connection(cluster.client_ports[0], TIMEOUT_SECONDS)) as connection:
         connection.handshake(Session(timeout_ms=SESSION_TIMEOUT_MS))
         connection.call_all([Call(Op.CREATE, (path, b"", OPEN_ACL, 0)) for path in (LOG, *KEYS)])
@@ -159,11 +170,7 @@ def run_strategy(concur: str, strategy: str, rounds: int, seed: int) -> Counter[
     for round_number in range(rounds):
         fault = faults[round_number % len(faults)]
         print(f"{strategy}, round {round_number + 1}: {fault}", flush=True)
-        try:
-            inject_fault(cluster, clients, fault, rng)
-        except SystemExit:
-            print(*(member.log_tail() for member in cluster.members), sep="\n")
-            raise
+        inject_fault(cluster, clients, fault, rng)
         counts[f"fault: {fault}"] += 1
     for client in clients:
         client.is_stopping = True
@@ -174,8 +181,7 @@ def run_strategy(concur: str, strategy: str, rounds: int, seed: int) -> Counter[
         with closing(Connection(cluster.client_ports[0], TIMEOUT_SECONDS)) as connection:
             connection.handshake(client.session, client.last_zxid)
     states = [read_final_state(port) for port in cluster.client_ports]
-    for index in range(MEMBER_COUNT):
-        cluster.kill(index)
+    cluster.kill()
 
     (writes, owners), streams = states[0], [client.stream for client in clients]
     checker = Checker(writes, streams)
@@ -200,7 +206,10 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=len(FAULTS) + 1, help="per strategy")
     parser.add_argument("--strategies", nargs="+", default=STRATEGIES)
     options = parser.parse_args()
-    counts = sum((run_strategy(options.concur, strategy, options.rounds, options.seed) for strategy in options.strategies), Counter[str]())
+    counts: Counter[str] = Counter()
+    for strategy in options.strategies:
+        with TreeCluster(options.concur, strategy) as cluster:
+            counts += run_strategy(cluster, options.rounds, options.seed)
     for name, count in sorted(counts.items()):
         print(f"{count:9} {name}")
     if not counts["checked: setWatches fires only for a missed change"] or counts["applied writes"] == counts["acknowledged writes"]:

@@ -2,11 +2,12 @@
 
 import importlib
 import os
-import subprocess
 import sys
 import types
 
 from ensemble import Ensemble
+
+from testkit import issue_certificate
 
 # The credentials that kazoo's tests present.
 SUPER_DIGEST = "super:D/InIHSb7yEEbrWz8b9l71RjZJU="
@@ -20,28 +21,24 @@ class KazooEnsemble(Ensemble):
         config_lines = ["reconfigEnabled=true", "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory"]
         super().__init__(config_lines, [f"-Dzookeeper.DigestAuthenticationProvider.superDigest={SUPER_DIGEST}"])
         self.uses_sasl = uses_sasl
-        self.issue_certificate("ca")
+        issue_certificate(self.directory, "ca")
         for name in ("server", "client"):
-            self.issue_certificate(name, "-CA", "ca.crt", "-CAkey", "ca.key", "-addext", "basicConstraints=CA:FALSE")
-        (self.directory / "server.pem").write_bytes(self.read("server.key") + self.read("server.crt"))
+            issue_certificate(self.directory, name, issuer="ca")
+        (self.directory / "keys.pem").write_bytes(self.read("server.key") + self.read("server.pem"))
         (self.directory / "jaas.conf").write_text(JAAS_FILE)
         for server in self.servers:
             server.config_lines += [f"secureClientPort={server.secure_client_port}", "secureClientPortAddress=127.0.0.1"]
-            server.config_lines += [f"ssl.keyStore.location={self.directory}/server.pem", "ssl.keyStore.type=PEM"]
-            server.config_lines += [f"ssl.trustStore.location={self.directory}/ca.crt", "ssl.trustStore.type=PEM"]
+            server.config_lines += [f"ssl.keyStore.location={self.directory}/keys.pem", "ssl.keyStore.type=PEM"]
+            server.config_lines += [f"ssl.trustStore.location={self.directory}/ca.pem", "ssl.trustStore.type=PEM"]
             if uses_sasl:
                 server.config_lines.append("authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider")
                 server.arguments.append(f"-Djava.security.auth.login.config={self.directory}/jaas.conf")
-
-    def issue_certificate(self, name: str, *options: str) -> None:
-        command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", f"/CN={name}", "-addext", "subjectAltName=IP:127.0.0.1"]
-        subprocess.run([*command, "-keyout", f"{name}.key", "-out", f"{name}.crt", *options], cwd=self.directory, check=True, capture_output=True)
 
     def read(self, name: str) -> bytes:
         return (self.directory / name).read_bytes()
 
     def get_ssl_client_configuration(self) -> dict[str, bytes]:
-        return {"client_key": self.read("client.key"), "client_cert": self.read("client.crt"), "ca_cert": self.read("ca.crt")}
+        return {"client_key": self.read("client.key"), "client_cert": self.read("client.pem"), "ca_cert": self.read("ca.pem")}
 
 
 current: list[KazooEnsemble] = []
