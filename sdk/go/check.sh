@@ -1,11 +1,7 @@
 #!/usr/bin/env bash
-# Lints and tests the module, and lints the scenarios' driver. It starts no cluster: tests/sdk does.
+# Tests the module, with any flags of `go test`. It starts no cluster: tests/sdk and sdk/python/tests do.
 set -euo pipefail
 cd "$(dirname "$0")"
-export CGO_ENABLED=0
-driver=../../tests/sdk/drivers/go
 
-gofmt -d . "$driver"
-go vet ./...
-go vet "$driver"/*.go
-go test ./...
+# Go's cache of results would miss a change to the shared vectors, which are outside the module.
+go test -count=1 "$@" ./...

@@ -1,8 +1,8 @@
 //! `cargo xtask ci`, the *gate*: the checks that every change must pass. All steps that run code share one build, that of `cargo test`.
 
-use crate::shell::{CommandExt, command, command_line, repository_files, repository_root, run_parallel, script, target_path};
+use crate::shell::{CommandExt, command, command_line, repository_files, run_parallel, script, target_path};
 use crate::summary::Summary;
-use crate::{UsageError, alerts, defects, parser_fuzz, sdk, shared_build, tools};
+use crate::{UsageError, alerts, defects, interfaces, lint, parser_fuzz, sdk, shared_build, tools};
 use anyhow::{Result, ensure};
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,10 +12,13 @@ const SWEEP_SEEDS: &str = "100";
 type Step = (&'static str, fn() -> Result<()>);
 
 /// Fast steps come first.
-const STEPS: [Step; 19] = [
+const STEPS: [Step; 23] = [
     ("tools", install_tools),
     ("format", check_format),
-    ("scripts", lint_scripts),
+    ("scripts", lint::check_scripts),
+    ("types", lint::check_types),
+    ("go", lint::check_go),
+    ("interfaces", interfaces::check_libraries),
     ("alerts", alerts::check),
     ("benchmarks", || script("tools/benchmarks/render.py").arg("--check").run()),
     ("defects", defects::check_snippets),
@@ -27,6 +30,7 @@ const STEPS: [Step; 19] = [
     ("test", || command_line("cargo test --workspace").run()),
     ("examples", run_examples),
     ("sdk", sdk::check_quickly),
+    ("chart", interfaces::check_chart),
     ("demo", run_demo),
     ("sweep", run_seed_sweep),
     ("released", || system_tests("released_data::").arg("--ignored").run()),
@@ -80,7 +84,10 @@ fn install_tools() -> Result<()> {
     tools::require(&["etcdctl", "python3", "shellcheck", "timeout"])?;
     tools::ruff()?;
     tools::mypy()?;
-    sdk::install_go()?;
+    tools::biome()?;
+    tools::helm()?;
+    sdk::install_from_source()?;
+    interfaces::install_apidiff()?;
     tools::promtool()?;
     tools::debian_etcd().map(drop)
 }
@@ -89,27 +96,6 @@ fn check_format() -> Result<()> {
     command_line("cargo fmt --all --check").run()?;
     parser_fuzz::check_format()?;
     command_line("cargo fmt --check --manifest-path tools/protogen/Cargo.toml").run()
-}
-
-fn lint_scripts() -> Result<()> {
-    let find_scripts = |names: &[&str], extension: &str| -> Result<Vec<PathBuf>> {
-        let is_script = |path: &PathBuf| {
-            let contents = std::fs::read(repository_root().join(path)).unwrap_or_default();
-            let first_line = String::from_utf8_lossy(contents.split(|&byte| byte == b'\n').next().unwrap_or_default()).into_owned();
-            let interpreter = first_line.strip_prefix("#!").and_then(|line| line.split([' ', '/', '\r']).find(|word| names.contains(word)));
-            interpreter.is_some() || path.extension() == Some(extension.as_ref())
-        };
-        Ok(repository_files()?.into_iter().filter(is_script).collect())
-    };
-    let (shell_scripts, python_scripts) = (find_scripts(&["sh", "bash"], "sh")?, find_scripts(&["python", "python3"], "py")?);
-    tools::require(&["shellcheck"])?;
-    command_line("shellcheck --external-sources").args(&shell_scripts).run()?;
-    command(tools::ruff()?).args(["check", "--quiet", "--no-cache"]).args(&python_scripts).arg("examples/notebooks").run()?;
-    let typed_scripts =
-        ["tools/testkit/testkit.py", "tests/drill/drill.py", "tests/compat/zookeeper", "tools/benchmarks", "tools/instructions"];
-    command(tools::mypy()?).args(["--strict", "--no-error-summary", "--cache-dir", "/dev/null"]).args(typed_scripts).run()?;
-    println!("{} shell and {} Python scripts", shell_scripts.len(), python_scripts.len());
-    Ok(())
 }
 
 fn run_clippy() -> Result<()> {

@@ -6,10 +6,12 @@ mod benchmarks;
 mod defects;
 mod full;
 mod gate;
+mod interfaces;
 #[cfg(test)]
 mod layers;
 #[cfg(test)]
 mod links;
+mod lint;
 mod overload;
 mod parser_fuzz;
 mod pass_log;

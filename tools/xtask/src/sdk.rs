@@ -1,29 +1,24 @@
 //! The checks of the libraries for Python and Go, in `sdk/`.
 
-use crate::shell::{CommandExt, command, command_line, files_below, run_parallel, script, target_path};
+use crate::shell::{CommandExt, command, command_line, files_below, script, target_path};
 use crate::tools;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const GO_MINOR_MIN: u32 = 26;
+const PYTHON_TESTS: &str = "sdk/python/tests";
 /// Pins the versions of all Python tools. The gate installs only some of them.
 const REQUIREMENTS: &str = "sdk/python/tests/requirements.txt";
-const TYPED_SOURCES: [&str; 5] = ["sdk/python/src", "packaging/wheel", "examples/locks/lock.py", "tests/sdk", "tools/testkit/testkit.py"];
+const GATE_PACKAGES: [&str; 6] = ["griffe-public-redundant-aliases", "griffelib", "pandas-stubs", "pytest", "pytest-xdist", "pyyaml"];
 
-/// The gate's step: types, Go's linters and the smoke tests. ruff is part of the step `scripts`.
+/// The gate's step: the tests of both libraries but the slow ones, and the quick scenarios for three languages.
 pub(crate) fn check_quickly() -> Result<()> {
     build_programs()?;
     let python = install_from_source()?;
-    let mut mypy = command(tools::mypy()?);
-    mypy.args(["--strict", "--no-error-summary", "--python-executable"]).arg(&python).args(TYPED_SOURCES);
-    mypy.arg("--cache-dir").arg(target_path("tools/mypy-cache"));
-    let mut smoke_test = pytest_command(&python)?;
-    smoke_test.args(["-m", "smoke"]);
-    let unformatted = with_programs(command_line("gofmt -l sdk/go tests/sdk"))?.read_stdout()?;
-    ensure!(unformatted.is_empty(), "run `gofmt -w` on these files:\n{unformatted}");
-    run_parallel(2, vec![with_programs(command_line("go vet -C sdk/go ./..."))?, mypy, smoke_test])?;
-    scenarios_command(&python)?.arg("--smoke").run()
+    with_programs(script("sdk/go/check.sh"))?.run()?;
+    pytest_command(&python, PYTHON_TESTS)?.args(["-m", "not slow"]).run()?;
+    scenarios_command(&python)?.arg("--quick").run()
 }
 
 /// The part `sdk`: all tests of both libraries, those for Python against its wheel, and the scenarios for three languages.
@@ -31,7 +26,8 @@ pub(crate) fn check_fully(lock_rounds: u64) -> Result<()> {
     tools::require(&["chromium", "curl", "etcdctl", "openssl", "protoc"])?;
     build_programs()?;
     check_wheel()?;
-    with_programs(script("sdk/go/check.sh"))?.run()?;
+    // The race detector compiles all dependencies again, which is too slow for the gate.
+    with_programs(script("sdk/go/check.sh"))?.arg("-race").env("CGO_ENABLED", "1").run()?;
     with_programs(script("sdk/go/generate.sh"))?.arg("--check").run()?;
     scenarios_command(&install_from_source()?)?.args(["--rounds", &lock_rounds.to_string()]).run()
 }
@@ -41,7 +37,7 @@ fn check_wheel() -> Result<()> {
     let (dir, rendered_dir) = (std::env::temp_dir().join(format!("concur-sdk-{}", std::process::id())), target_path("notebooks"));
     let wheel = script("packaging/wheel").arg(target_path("debug/concur")).arg(&dir).read_stdout()?;
     let result = install_python(&dir.join("venv"), &["-r", REQUIREMENTS, &format!("{}[lab]", wheel.trim())])
-        .and_then(|python| pytest_command(&python)?.env("CONCUR_NOTEBOOKS_DIR", &rendered_dir).run());
+        .and_then(|python| pytest_command(&python, PYTHON_TESTS)?.env("CONCUR_NOTEBOOKS_DIR", &rendered_dir).run());
     std::fs::remove_dir_all(&dir)?;
     result.inspect(|()| println!("the rendered notebooks are in {}", rendered_dir.display()))
 }
@@ -61,7 +57,7 @@ fn build_programs() -> Result<()> {
 
 /// Installs the package as the manual says, and returns its interpreter.
 pub(crate) fn install_from_source() -> Result<PathBuf> {
-    install_python(&target_path("tools/sdk"), &["-c", REQUIREMENTS, "./sdk/python[lab]", "pandas-stubs", "pytest"])
+    install_python(&target_path("tools/sdk"), &[&["-c", REQUIREMENTS, "./sdk/python[lab]"], &GATE_PACKAGES[..]].concat())
 }
 
 /// Installs packages into a virtual environment, and returns its interpreter.
@@ -75,9 +71,9 @@ fn install_python(venv: &Path, pip_arguments: &[&str]) -> Result<PathBuf> {
     Ok(python)
 }
 
-fn pytest_command(python: &Path) -> Result<Command> {
+pub(crate) fn pytest_command(python: &Path, tests: &str) -> Result<Command> {
     let mut pytest = command(python);
-    pytest.args(["-m", "pytest", "-q", "-p", "no:cacheprovider", "sdk/python/tests"]);
+    pytest.args(["-m", "pytest", "-q", "-p", "no:cacheprovider", tests]);
     with_programs(pytest)
 }
 
@@ -88,7 +84,7 @@ fn scenarios_command(python: &Path) -> Result<Command> {
 }
 
 /// Lets a command find `concur` and a recent Go.
-fn with_programs(mut command: Command) -> Result<Command> {
+pub(crate) fn with_programs(mut command: Command) -> Result<Command> {
     if let Some(go_dir) = install_go()? {
         let path = std::env::var_os("PATH").unwrap_or_default();
         command.env("PATH", std::env::join_paths([go_dir].into_iter().chain(std::env::split_paths(&path)))?).env_remove("GOROOT");
@@ -98,16 +94,12 @@ fn with_programs(mut command: Command) -> Result<Command> {
 }
 
 /// If the Go on `PATH` is missing or too old, installs conda-forge's and returns its directory.
-pub(crate) fn install_go() -> Result<Option<PathBuf>> {
+fn install_go() -> Result<Option<PathBuf>> {
     if command_line("go env GOVERSION").read_stdout().is_ok_and(|version| go_minor(&version) >= Some(GO_MINOR_MIN)) {
         return Ok(None);
     }
-    let dir = target_path(&format!("tools/go-1.{GO_MINOR_MIN}"));
-    if !dir.join("bin/go").exists() {
-        let result = command_line(&format!("micromamba create -y -q -c conda-forge go-nocgo=1.{GO_MINOR_MIN} -p")).arg(&dir).run();
-        result.with_context(|| format!("cannot install Go; put Go 1.{GO_MINOR_MIN} or later, or micromamba, on PATH"))?;
-    }
-    Ok(Some(dir.join("bin")))
+    let go = tools::conda_program(&format!("go-1.{GO_MINOR_MIN}"), &format!("go-nocgo=1.{GO_MINOR_MIN}"), "go");
+    Ok(Some(go.with_context(|| format!("Go 1.{GO_MINOR_MIN} or later is not on PATH"))?.with_file_name("")))
 }
 
 /// The 26 of `go1.26.8` or `go1.26rc1`.

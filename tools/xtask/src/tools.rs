@@ -7,6 +7,8 @@ use std::path::PathBuf;
 const CARGO_FUZZ_VERSION: &str = "0.13.2";
 const RUFF_VERSION: &str = "0.17.8";
 const MYPY_VERSION: &str = "2.5.0";
+const BIOME_VERSION: &str = "2.4.10";
+const HELM_VERSION: &str = "4.2";
 
 /// The Debian package of each program.
 const PACKAGES: [(&str, &str); 22] = [
@@ -136,13 +138,28 @@ pub(crate) fn current_etcd() -> Result<PathBuf> {
 
 /// Installs Kubernetes' servers, `kubectl`, Helm and Compose from conda-forge, unless they are there already, and returns their directory.
 pub(crate) fn kubernetes() -> Result<PathBuf> {
-    let dir = target_path("tools/kubernetes");
-    if !dir.join("bin/helm").exists() {
-        let packages = "kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4.2 docker-compose";
+    let packages = format!("kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm={HELM_VERSION} docker-compose");
+    Ok(conda_program("kubernetes", &packages, "helm")?.with_file_name(""))
+}
+
+pub(crate) fn helm() -> Result<PathBuf> {
+    conda_program(&format!("helm-{HELM_VERSION}"), &format!("kubernetes-helm={HELM_VERSION}"), "helm")
+}
+
+/// The JavaScript linter.
+pub(crate) fn biome() -> Result<PathBuf> {
+    conda_program(&format!("biome-{BIOME_VERSION}"), &format!("biome={BIOME_VERSION}"), "biome")
+}
+
+/// A program from conda-forge's packages, in an environment of its own.
+pub(crate) fn conda_program(environment: &str, packages: &str, name: &str) -> Result<PathBuf> {
+    let dir = target_path("tools").join(environment);
+    let program = dir.join("bin").join(name);
+    if !program.exists() {
         let install_result = command_line(&format!("micromamba create -y -q -c conda-forge {packages} -p")).arg(&dir).run();
         install_result.with_context(|| format!("cannot install {packages}; install micromamba, or put them in {}/bin", dir.display()))?;
     }
-    Ok(dir.join("bin"))
+    Ok(program)
 }
 
 /// Builds the workspace's binaries in the profile of the tests, and returns the path of `concur`.

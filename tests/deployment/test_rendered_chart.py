@@ -1,0 +1,232 @@
+"""Tests the chart without Kubernetes, and runs its Pods' commands on the loopback interface. `cargo xtask ci chart` sets the variables."""
+
+import contextlib
+import http.client
+import itertools
+import json
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+
+from sandbox import REPOSITORY
+from testkit import free_port, wait_for
+
+CHART, CERTIFICATES, CONCUR = "packaging/helm/concur", REPOSITORY / "tests/system/certificates", os.environ["CONCUR_BINARY"]
+RELEASED_TREES = [Path(tree) for tree in os.environ["RELEASED_TREES"].split(os.pathsep)]
+# Together, these change every value.
+VARIANTS = {
+    "plain": "tls.mode=none,backup.claim=backups",
+    "protected": """tls.mode=secrets,tls.peerSecret=peer,tls.serverSecret=server,tls.clientCertAuth=true,rootPasswordSecret=root,
+        backup.claim=backups,backup.userSecret=root,backup.certificateSecret=client,region=dublin,backup.region=dublin,
+        monitoring.serviceMonitor=true,monitoring.prometheusRule=true,monitoring.labels.team=a,extraPorts.kafka=2181,
+        size=5,retiring=1,bootstrap=false,restore.claim=backups,restore.path=old""",
+    "tuned": """tls.mode=certManager,tls.issuerRef.name=own,tls.dnsNames={db.test},fullnameOverride=store,regionLabel=rack,
+        compactionRetention=2h,config=timeouts.election = "2 s",extraArgs={--log-format=json},storage.size=1Gi,storage.className=fast,
+        resources.limits.memory=1Gi,spread.machines=false,spread.zones=false,networkPolicy=false,nodeSelector.disk=ssd,
+        tolerations[0].key=db,priorityClassName=high,podAnnotations.team=a,podSecurityContext.runAsUser=1,imagePullSecrets[0].name=pull,
+        backup.claim=backups,backup.schedule=@daily,backup.keep=2,backup.deadlineSeconds=60,backup.resources.limits.memory=1Gi""",
+}
+VARIANTS = {name: ["image=x", "enabled=true", "global.team=a", "force=true", *re.split(r",\s*", text)] for name, text in VARIANTS.items()}
+
+
+def helm(command, settings, *flags):
+    arguments = [*command.split(), CHART, "--namespace=apps", *flags, *(f"--set={setting}" for setting in settings)]
+    return subprocess.run([os.environ["HELM"], *arguments], cwd=REPOSITORY, capture_output=True, text=True)
+
+
+def render(settings, *flags):
+    """Returns the objects of each kind."""
+    result, objects = helm("template db", settings, *flags), {}
+    assert result.returncode == 0, result.stderr
+    for document in filter(None, yaml.safe_load_all(result.stdout)):
+        objects.setdefault(document["kind"], []).append(document)
+    return objects
+
+
+def value_paths(schema, prefix=""):
+    for name, child in schema["properties"].items():
+        yield from value_paths(child, f"{prefix}{name}.") if "properties" in child else [prefix + name]
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_lint_passes(variant):
+    result = helm("lint --strict --kube-version=1.34", VARIANTS[variant])
+    assert result.returncode == 0, result.stdout
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [
+        ("image=", "set image"),
+        ("tls.mode=", "set tls.mode"),
+        ("sise=5", "sise"),
+        ("extraPorts.kafka=2380", "extraPorts"),
+        ("fullnameOverride=1db", "DNS label"),
+        ("tls.mode=secrets", "tls.peerSecret"),
+        ("tls.clientCertAuth=true", "need TLS"),
+        ("tls.mode=certManager,tls.clientCertAuth=true", "backup.certificateSecret"),
+        ("rootPasswordSecret=root", "backup.userSecret"),
+        ("restore.path=old", "restore.claim"),
+        ("monitoring.prometheusRule=true", "monitoring.serviceMonitor"),
+        ("size=1,retiring=2", "at least three"),
+    ],
+)
+def test_unusable_values_are_refused(settings, reason):
+    result = helm("template db", [*VARIANTS["plain"], settings])
+    assert result.returncode != 0 and reason in result.stderr, result.stderr
+
+
+def test_released_and_current_values_are_accepted_and_read():
+    paths = set()
+    for tree in [*RELEASED_TREES, REPOSITORY]:
+        render(["image=x", "tls.mode=none"], f"--values={tree / CHART}/values.yaml")
+        paths.update(value_paths(json.loads((tree / CHART / "values.schema.json").read_text())))
+
+    # A parent chart reads the first two, and `force` needs a cluster.
+    unread = paths - {"enabled", "global", "force"}
+    for settings in VARIANTS.values():
+        manifest = helm("template db", settings).stdout
+        for path in sorted(unread):
+            others = [setting for setting in settings if not re.match(rf"{path}[.=\[]", setting)]
+            if others != settings and helm("template db", others).stdout != manifest:
+                unread.remove(path)
+    assert not unread, "these values have no effect, or VARIANTS does not set them"
+
+
+def test_objects_refer_to_each_other():
+    objects = render(VARIANTS["protected"])
+    nodes, policy, budget, monitor = (objects[kind][0]["spec"] for kind in ("StatefulSet", "NetworkPolicy", "PodDisruptionBudget", "ServiceMonitor"))
+    services = {service["metadata"]["name"]: service["spec"] for service in objects["Service"]}
+    node_labels = nodes["template"]["metadata"]["labels"].items()
+    backup_labels = objects["CronJob"][0]["spec"]["jobTemplate"]["spec"]["template"]["metadata"]["labels"].items()
+
+    selectors = [selector["matchLabels"] for selector in (nodes["selector"], budget["selector"], policy["podSelector"])]
+    for selector in selectors + [service["selector"] for service in services.values()]:
+        assert selector.items() <= node_labels and not selector.items() <= backup_labels
+
+    [container], headless = nodes["template"]["spec"]["containers"], services[nodes["serviceName"]]
+    ports = {port["name"]: port["containerPort"] for port in container["ports"]} | {"kafka": 2181}
+    assert {port["name"]: port["port"] for port in headless["ports"]} == ports and headless["publishNotReadyAddresses"]
+    assert [port["port"] for port in services["db"]["ports"]] == [ports["client"], ports["kafka"]]
+    assert {port["port"] for rule in policy["ingress"] for port in rule["ports"]} == set(ports.values())
+    assert nodes["replicas"] == 6 and "--nodes=" + ",".join(f"db-{i}.db-nodes.apps.svc" for i in range(5)) in container["args"]
+
+    scraped = [it["spec"] for it in objects["Service"] if monitor["selector"]["matchLabels"].items() <= it["metadata"]["labels"].items()]
+    assert scraped == [headless] and monitor["endpoints"][0]["port"] == "metrics"
+    rules = str(objects["PrometheusRule"])
+    assert 'job="apps/db"' in rules and 'job="concur"' not in rules
+
+
+class Release:
+    """A release of one node. Directories stand in for its volumes, and free loopback ports for its addresses."""
+
+    def __init__(self, settings, directory):
+        self.objects, self.directory = render([*settings, "size=1", "retiring=0"]), directory
+        [nodes] = self.objects["StatefulSet"]
+        self.pod, self.pod_name = nodes["spec"]["template"]["spec"], f"{nodes['metadata']['name']}-0"
+        self.host = f"{self.pod_name}.{nodes['spec']['serviceName']}.apps.svc"
+        # The client port is the one below the peer port.
+        client, peer = next(pair for pair in itertools.pairwise(iter(free_port, None)) if pair[0] + 1 == pair[1])
+        self.ports = {2379: client, 2380: peer, 2381: free_port()}
+
+    def secret(self, name):
+        def certificate(subject):
+            sources = {"tls.crt": f"{subject}.crt", "tls.key": f"{subject}.key", "ca.crt": "ca.pem"}
+            return {key: (CERTIFICATES / source).read_text() for key, source in sources.items()}
+
+        issued = [it["spec"]["secretName"] for it in self.objects.get("Certificate", [])]
+        secrets = {name: certificate("server") for name in ["peer", "server", *issued]}
+        return (secrets | {"client": certificate("client"), "root": {"password": "secret", "user": "root:secret"}})[name]
+
+    def volume(self, pod, name):
+        [source] = [volume for volume in pod["volumes"] if volume["name"] == name] or [{}]
+        directory, files = self.directory / name, {}
+        match source:
+            case {"persistentVolumeClaim": {"claimName": claim}}:
+                directory = self.directory.parent / claim
+            case {"secret": {"secretName": secret}}:
+                files = self.secret(secret)
+            case {"configMap": {"name": config}}:
+                [files] = (it["data"] for it in self.objects["ConfigMap"] if it["metadata"]["name"] == config)
+            case {"emptyDir": _}:
+                pass
+            case _:
+                assert name == self.objects["StatefulSet"][0]["spec"]["volumeClaimTemplates"][0]["metadata"]["name"]
+        directory.mkdir(parents=True, exist_ok=True)
+        for key, text in files.items():
+            (directory / key).write_text(text)
+        return directory
+
+    def variable(self, variable):
+        match variable.get("valueFrom"):
+            case {"secretKeyRef": {"name": name, "key": key}}:
+                return self.secret(name)[key]
+            case {"fieldRef": {"fieldPath": path}}:
+                return self.pod_name if path == "metadata.name" else "zone-a"
+        return variable["value"]
+
+    def command(self, pod, arguments=None):
+        """The arguments of `Popen` for the Pod's own command, or for another one in its container."""
+        [container] = pod["containers"]
+        mounts = {mount["mountPath"]: self.volume(pod, mount["name"]) for mount in container["volumeMounts"]}
+        variables = {variable["name"]: self.variable(variable) for variable in container.get("env", [])}
+
+        def mounted(match):
+            [path] = (f"{source}{match[0].removeprefix(target)}" for target, source in mounts.items() if Path(match[0]).is_relative_to(target))
+            return path
+
+        def localise(word):
+            word = re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], word)
+            word = word.replace(f"--nodes={self.host}", f"--nodes={self.pod_name}={self.host}:2380")
+            word = re.sub(rf"(?:{self.host}|0\.0\.0\.0):(\d+)", lambda match: f"127.0.0.1:{self.ports[int(match[1])]}", word)
+            assert ".svc" not in word
+            return re.sub(r"(?<![^=])/.*", mounted, word)
+
+        environment = {name: localise(value) for name, value in variables.items()}
+        return {"args": [CONCUR, *(arguments or map(localise, container["args"]))], "env": environment, "cwd": self.directory, "text": True}
+
+    def run(self, pod, *arguments):
+        return subprocess.check_output(**self.command(pod, arguments))
+
+    def passes(self, probe):
+        [container] = self.pod["containers"]
+        request = container[probe]["httpGet"]
+        [port] = (self.ports[port["containerPort"]] for port in container["ports"] if port["name"] == request["port"])
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port)) as connection, contextlib.suppress(ConnectionError):
+            connection.request("GET", request["path"])
+            status = connection.getresponse().status
+            assert status in (200, 503), probe
+            return status == 200
+
+    @contextlib.contextmanager
+    def running(self):
+        process = subprocess.Popen(**self.command(self.pod))
+        try:
+            wait_for("a ready Pod", lambda: process.poll() is not None or self.passes("readinessProbe"))
+            assert self.passes("livenessProbe")
+            yield
+        finally:
+            process.kill()
+            process.wait()
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_pods_serve_back_up_and_restore(variant, tmp_path):
+    settings = [*VARIANTS[variant], "bootstrap=true", "restore.claim=", "restore.path="]
+    login = ["--user=root:secret", f"--cert={CERTIFICATES}/client.crt", f"--key={CERTIFICATES}/client.key"] if variant == "protected" else []
+    first = Release(settings, tmp_path / "first")
+    # The program would not insist on this flag on the loopback interface.
+    assert ("--insecure" in first.pod["containers"][0]["args"]) == (variant == "plain")
+
+    with first.running():
+        first.run(first.pod, "put", "order", "book", *login)
+        first.run(first.objects["CronJob"][0]["spec"]["jobTemplate"]["spec"]["template"]["spec"])
+
+    backup = max((tmp_path / "backups").iterdir())
+    second = Release([*settings, "restore.claim=backups", f"restore.path={backup.name}"], tmp_path / "second")
+    with second.running():
+        assert "book" in second.run(second.pod, "get", "order", *login)
