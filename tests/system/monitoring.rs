@@ -1,4 +1,4 @@
-//! The metrics to which the alert rules, the dashboard and their documentation refer, and the status of a custom state machine.
+//! The released metrics, those to which the alerts, the dashboard and the manual refer, and the status of a custom state machine.
 
 use crate::{SHORT_TIMEOUTS, cluster, concur, repository_path};
 use concur_testkit::{CommandExt, free_address, http, wait_until};
@@ -13,21 +13,55 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
     words.filter(|word| PREFIXES.iter().any(|prefix| word.starts_with(prefix))).collect()
 }
 
+/// Describes each series of a page as `NAME TYPE LABEL...`.
+fn describe_series(page: &str) -> BTreeSet<String> {
+    let (mut descriptions, mut family) = (BTreeSet::new(), None);
+    for line in page.lines() {
+        if let Some(declaration) = line.strip_prefix("# TYPE ") {
+            family = declaration.split_once(' ');
+        } else if let Some((_, kind)) = family.filter(|(family_name, _)| line.starts_with(family_name)) {
+            let mut parts = line.split(['{', ',', ' ']);
+            let name = parts.next().unwrap();
+            let labels = parts.filter_map(|part| Some(part.split_once('=')?.0));
+            descriptions.insert(Vec::from_iter([name, kind].into_iter().chain(labels)).join(" "));
+        }
+    }
+    descriptions
+}
+
+/// A released series keeps its name, type and labels, and may gain labels.
+fn assert_released_series_remain(descriptions: &BTreeSet<String>) {
+    let listing: String = descriptions.iter().map(|line| format!("{line}\n")).collect();
+    std::fs::write(concat!(env!("CARGO_TARGET_TMPDIR"), "/metrics.txt"), listing).unwrap();
+
+    let remains = |old: &str| descriptions.iter().any(|new| old.split(' ').all(|word| new.split(' ').any(|it| it == word)));
+    for entry in std::fs::read_dir(repository_path("tests/released/metrics")).unwrap() {
+        let path = entry.unwrap().path();
+        let released = std::fs::read_to_string(&path).unwrap();
+        let missing: Vec<_> = released.lines().filter(|line| !remains(line)).collect();
+        assert!(missing.is_empty(), "these series of {} are no longer exported: {missing:#?}", path.display());
+    }
+}
+
 #[tokio::test]
-async fn monitoring_files_refer_only_to_exported_metrics() {
-    // Some metrics exist only for connected peers, for trees, for the directory, or in an outage.
+async fn released_and_documented_metrics_are_exported() {
+    // Some metrics exist only for connected peers, for trees, for the directory, after a call, or in an outage.
     let config = "[[namespace]]\nname = \"app\"\nkind = \"tree\"\n";
     let mut cluster = cluster("monitoring", 2).with_config(config).with_args(&SHORT_TIMEOUTS).start_all();
     let address = cluster.client_address(0).to_owned();
     cluster.process(0).wait_until_ready();
     wait_until!(cluster, concur().args(["region", "add", "paris", "--endpoints", &address]).output().unwrap().status.success());
+    cluster.put(0, "key", "value").await;
     let scrape = |names: &[&str]| Some(http::get(&address, "/metrics")).filter(|page| names.iter().all(|name| page.contains(name)));
-    let mut metrics = cluster.wait_for("a connection", || scrape(&["concur_peer_connected{", "concur_peer_link_delay_seconds{"]));
+    let peer_series = ["concur_peer_connected{", "concur_peer_link_delay_seconds{", "etcd_network_peer_received_bytes_total{"];
+    let mut metrics = cluster.wait_for("a connection", || scrape(&peer_series));
     cluster.kill(1);
     metrics += &cluster.wait_for("the outage", || scrape(&["concur_namespace_unreachable{"]));
-    let samples = metrics.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split(['{', ' ']).next());
-    let exported_names: BTreeSet<&str> = samples.collect();
 
+    let descriptions = describe_series(&metrics);
+    assert_released_series_remain(&descriptions);
+
+    let exported_names: BTreeSet<&str> = descriptions.iter().filter_map(|line| line.split(' ').next()).collect();
     for file in ["packaging/monitoring/alerts.yml", "packaging/monitoring/dashboard.json", "docs/monitoring.md"] {
         let text = std::fs::read_to_string(repository_path(file)).unwrap();
         let referenced_names = metric_names(&text);

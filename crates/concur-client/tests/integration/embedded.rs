@@ -132,6 +132,8 @@ async fn new_command_is_rejected_until_the_last_member_is_upgraded() {
     }
     let local_client = TypedClient::<Counter<2>>::open(in_process(&new_members[0])).unwrap();
     assert_eq!(local_client.execute(&Command::Reset(0)).await.unwrap().value, 3);
+    let metrics = concur_testkit::http::get(&system.members[0].client, "/metrics");
+    assert!(metrics.contains("\nconcur_machine_version{") && metrics.contains("\nconcur_machine_active_version{"), "{metrics}");
 
     new_members.remove(0).stop().await.unwrap();
     let error = system.node_typed::<Counter<1>>("n1").await.err().unwrap().to_string();
