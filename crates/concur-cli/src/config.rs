@@ -2,6 +2,7 @@
 
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{OutputArgs, Table};
+use crate::strategies;
 pub(crate) use crate::text_file::read;
 use clap::{Args, Subcommand};
 use concur::{Document, Finding, Location, Prediction, System};
@@ -100,10 +101,10 @@ fn prediction_text(prediction: &Prediction, subject: &str, text: &mut String) {
     }
 }
 
-/// Explain an error or warning code
+/// Explain an error or warning code, or a strategy
 #[derive(Debug, Args)]
 pub(crate) struct ExplainArgs {
-    /// Code to explain, such as C020 [default: list all codes]
+    /// Code to explain, such as C020, or a strategy [default: list all codes]
     code: Option<String>,
     #[command(flatten)]
     output: OutputArgs,
@@ -116,8 +117,12 @@ impl ExplainArgs {
             let all_explanations = Value::Array(concur::explanations().iter().map(value).collect());
             return self.output.print(&all_explanations, explanations_text);
         };
+        if let Some(strategy) = strategies::find(&code) {
+            return self.output.print(&strategies::strategy_json(&strategy), |_| strategies::guidance_text(&strategy, true));
+        }
         let Some(explanation) = concur::explain(&code) else {
-            return Err(Failure::new(ExitStatus::InvalidInput, format!("unknown code `{code}`: `concur explain` lists all codes")));
+            let lists = "`concur explain` lists the codes, `concur strategy list` the strategies, and `concur help` the commands";
+            return Err(Failure::new(ExitStatus::InvalidInput, format!("unknown code `{code}`: {lists}")));
         };
         self.output.print(&value(explanation), |_| explanation_text(explanation))
     }

@@ -93,7 +93,7 @@ pub(crate) const GROUPS: &[(&str, &[(&str, &str)])] = &[
     (
         "Get help",
         &[
-            ("explain", "Explain an error or warning code"),
+            ("explain", "Explain an error or warning code, or a strategy"),
             ("learn", "Write interactive lessons on the protocols"),
             ("man", "Print or write the manual pages"),
             ("completions", "Print a shell completion script"),

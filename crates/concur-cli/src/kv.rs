@@ -1,7 +1,7 @@
 //! `concur get`, `put` and `del`.
 
 use crate::connection::{ConnectArgs, block_on};
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, escape_bytes, write_stdout};
 use crate::store::{DataArgs, KeyRangeArgs, LevelParser, Stamp, format_lease_id, key_value_json, parse_lease_id};
 use clap::Args;
@@ -144,7 +144,7 @@ impl PutArgs {
     pub(crate) fn run(self) -> CliResult {
         let value = match &self.value {
             Some(value) => value.as_encoded_bytes().to_vec(),
-            None => read_stdin()?,
+            None => read_value(self.key.as_encoded_bytes())?,
         };
         block_on(async {
             let key = self.key.as_encoded_bytes().to_vec().into();
@@ -168,10 +168,19 @@ impl PutArgs {
     }
 }
 
-fn read_stdin() -> CliResult<Vec<u8>> {
+/// Reads the value from standard input. `put KEY=VALUE` is a likely mistake, but scripts may use such keys.
+fn read_value(key: &[u8]) -> CliResult<Vec<u8>> {
+    const USAGE: &str = "`concur put KEY VALUE` takes the value as a separate argument";
+    if std::io::stdin().is_terminal() {
+        print_message(MessageKind::Note, &format!("type the value of `{}`, then Ctrl-D; {USAGE}", escape_bytes(key)));
+    }
+
     let mut value = Vec::new();
     let read_result = std::io::stdin().read_to_end(&mut value);
     read_result.map_err(|error| Failure::new(ExitStatus::InvalidInput, format!("cannot read the value from standard input: {error}")))?;
+    if value.is_empty() && key.contains(&b'=') {
+        print_message(MessageKind::Warning, &format!("the key `{}` gets an empty value; {USAGE}", escape_bytes(key)));
+    }
     Ok(value)
 }
 

@@ -213,7 +213,7 @@ impl Command {
 /// Runs `concur` with the arguments of this process.
 pub fn concur() -> ExitCode {
     let matches = syntax::parse(std::env::args_os()).inspect(flag_sources::warn_of_risky_variables);
-    match matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {
+    let exit_code = match matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {
         Ok(cli) => cli.command.run().map_or_else(|failure| failure.print_and_exit_code(), |()| ExitStatus::Ok.to_exit_code()),
         Err(error) => {
             // clap reports --help and --version as errors too, but prints them to standard output.
@@ -221,7 +221,9 @@ pub fn concur() -> ExitCode {
             drop(error.print());
             status.to_exit_code()
         }
-    }
+    };
+    syntax::suggestions::print_tip(std::env::args_os().collect(), exit_code != ExitCode::SUCCESS);
+    exit_code
 }
 
 /// Runs `etcd` with the arguments of this process.

@@ -40,7 +40,7 @@ fn order_name(order: Ordering) -> &'static str {
     }
 }
 
-fn strategy_json(strategy: &Strategy) -> Value {
+pub(crate) fn strategy_json(strategy: &Strategy) -> Value {
     let traits = &strategy.traits;
     let sizes = VOTER_COUNTS.map(|voters| {
         let quorums = (strategy.quorums)(ReplicaSet::first(voters));
@@ -113,7 +113,7 @@ fn format_per_voter_count(value_for: impl Fn(usize) -> usize) -> String {
     VOTER_COUNTS.map(|voters| value_for(voters).to_string()).join(" ")
 }
 
-fn guidance_text(strategy: &Strategy, is_wide: bool) -> String {
+pub(crate) fn guidance_text(strategy: &Strategy, is_wide: bool) -> String {
     let traits = &strategy.traits;
     let mut text = format!("{}, {}\n", traits.name, traits.title);
     let mut write_line = |name: &str, value: &str| {

@@ -1,5 +1,6 @@
 //! Parses the command line. Each command has one documented spelling; the released ones and the usual guesses work too, but are hidden.
 
+pub(crate) mod suggestions;
 #[cfg(test)]
 mod tests;
 
@@ -60,6 +61,10 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) ->
             let tip = format!("{KEYSPACE_VARIABLE} is set, and counts as --keyspace");
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
         }
+        if !suggestions::suggest(arguments.clone()).is_empty() {
+            // Words that merely look alike would distract from those suggestions.
+            error.remove(ContextKind::SuggestedSubcommand);
+        }
         if may_want_listing {
             let tip = "`concur lock list [NAME]` lists the holders and waiters of locks and elections";
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
@@ -116,15 +121,19 @@ fn keyspace_refusal(root: &Command, arguments: &[OsString], reason: &str) -> cla
 fn respell(root: &Command, arguments: &mut Vec<OsString>) {
     let index = if arguments.get(1).is_some_and(|word| word == "help") { 2 } else { 1 };
     let Some(word) = arguments.get(index).and_then(|word| word.to_str()) else { return };
-    let singular = word.strip_suffix("ies").map(|stem| format!("{stem}y")).or_else(|| word.strip_suffix('s').map(String::from));
-    let noun = singular.and_then(|name| root.find_subcommand(name)).filter(|noun| noun.find_subcommand("list").is_some());
-    let words = match (OTHER_SPELLINGS.iter().find(|(other, _)| *other == word), noun) {
+    let words = match (OTHER_SPELLINGS.iter().find(|(other, _)| *other == word), find_plural(root, word)) {
         (Some((_, documented)), _) => documented.split(' ').collect(),
         (None, Some(noun)) if arguments.get(index + 1).is_some_and(|verb| noun.find_subcommand(verb).is_some()) => vec![noun.get_name()],
         (None, Some(noun)) => vec![noun.get_name(), "list"],
         (None, None) => return,
     };
     arguments.splice(index..=index, words.into_iter().map(OsString::from));
+}
+
+/// The noun of which `word` is the plural.
+fn find_plural<'c>(root: &'c Command, word: &str) -> Option<&'c Command> {
+    let singular = word.strip_suffix("ies").map(|stem| format!("{stem}y")).or_else(|| word.strip_suffix('s').map(String::from));
+    root.find_subcommand(singular?).filter(|noun| noun.find_subcommand("list").is_some())
 }
 
 fn add_synonyms(mut noun: Command) -> Command {

@@ -132,6 +132,33 @@ fn guesses_reach_their_commands() {
 }
 
 #[test]
+fn other_guesses_get_suggestions() {
+    let suggest = |line: &str| suggestions::suggest(format!("concur {line}").split(' ').map(OsString::from).collect()).join(", ");
+    for (line, commands) in [
+        ("endpoint health", "status"),
+        ("help raft", "explain raft, learn raft, demo --strategy raft, check --strategy raft"),
+        ("get nodes", "node list"),
+        ("delete namespace orders", "namespace remove"),
+        ("create a", "tree create, namespace create, keyspace create"),
+        ("where orders", "where --namespace orders"),
+        ("members orders", "member list --namespace orders"),
+        ("check raft", "check --strategy raft"),
+        ("serve cluster.toml", "serve --config cluster.toml"),
+        ("demo bank", "demo --bank"),
+        ("-n orders get key", "get [OPTIONS]"),
+        // These lines are right, and can fail for other reasons.
+        ("get key", ""),
+        ("set key value", ""),
+        ("learn raft", ""),
+    ] {
+        assert_eq!(suggest(line), commands, "{line}");
+    }
+    for command in suggestions::EQUIVALENTS.iter().flat_map(|(_, commands)| *commands) {
+        resolve(command);
+    }
+}
+
+#[test]
 fn locks_and_elections_may_have_the_names_of_verbs() {
     for line in ["lock list -- true", "lock ls --shared -- true", "lock -n a list -- true", "lock help -- true", "elect list --observe"] {
         assert_eq!(resolve(line), line.split(' ').next().unwrap());
