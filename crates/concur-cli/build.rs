@@ -1,4 +1,4 @@
-//! Records the commit that is being built, for `--version`.
+//! Records the commit that is being built, for `--version`, and the optimisation level.
 //!
 //! `CONCUR_BUILD_COMMIT` takes precedence, for a build from a source archive. Without it and without Git, the commit is `unknown`.
 
@@ -11,6 +11,7 @@ fn main() {
     println!("cargo::rerun-if-env-changed=CONCUR_BUILD_COMMIT");
     let commit = std::env::var("CONCUR_BUILD_COMMIT").ok().filter(|commit| !commit.is_empty()).or_else(describe_checkout);
     println!("cargo::rustc-env=CONCUR_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
+    println!("cargo::rustc-env=CONCUR_OPT_LEVEL={}", std::env::var("OPT_LEVEL").unwrap_or_default());
 }
 
 /// Returns the abbreviated hash of `HEAD`, followed by `.modified` if the binary's sources differ from it.

@@ -91,6 +91,7 @@ impl AdviseArgs {
         if let Some(file) = self.report.as_ref().filter(|_| self.apply) {
             check_writable(file).map_err(|error| write_failure(file, &error))?;
         }
+        crate::version::note_if_unoptimised();
         let advice = advise(&measurements, Scope::default());
         let (mut value, mut text, mut submitted, mut result) = (json!(advice), String::new(), Vec::new(), Ok(()));
         for namespace in advice.namespaces.iter().filter(|_| self.apply) {
@@ -158,6 +159,7 @@ impl AdviseArgs {
     }
 
     async fn run_watch(&self, admin: &Admin) -> CliResult {
+        crate::version::note_if_unoptimised();
         let (started_at, mut autopilot, mut measurements) =
             (Instant::now(), Autopilot::new(self.leader_interval), self.gather(admin).await?);
         loop {

@@ -149,6 +149,7 @@ impl CheckArgs {
     }
 
     fn run_sweep(&self, options: Options) -> Report {
+        crate::version::note_if_unoptimised();
         let mut sweep = SweepConfig::new(options, self.first, self.seeds);
         if let Some(threads) = self.threads {
             sweep.threads = threads.into();

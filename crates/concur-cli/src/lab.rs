@@ -231,6 +231,7 @@ impl SearchArgs {
     }
 
     fn run_search<'s>(&self, file: &'s ScenarioFile) -> CliResult<Comparison<'s>> {
+        crate::version::note_if_unoptimised();
         let progress_line = ProgressLine::default();
         let mut search = file.search().map_err(|error| search_failure(error.into()))?;
         search = search.seeds(self.seeds).first_seed(self.seed);

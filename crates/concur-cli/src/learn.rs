@@ -26,6 +26,7 @@ impl LearnArgs {
             None => concur::strategies().to_vec(),
         };
         std::fs::create_dir_all(&self.dir).map_err(|error| io_failure("create", &self.dir, &error))?;
+        crate::version::note_if_unoptimised();
         let lessons = concur_replay::course(&strategies).map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))?;
         let (mut table, mut pages) = (Table::new(&["PAGE", "LESSON"]), Vec::new());
         for lesson in &lessons {

@@ -39,6 +39,7 @@ fn lab_output_is_valid_and_deterministic() {
     let (code, text) = code_and_output(&concur(&dir, &["lab", "shop.toml", "--seeds", "1"]));
     assert_eq!(code, Some(0), "{text}");
     assert!(text.contains("Run ") && text.contains("(median) and") && text.contains("concur serve --config lab/system.toml"), "{text}");
+    assert_eq!(text.matches("cargo run --release").count(), usize::from(env!("CONCUR_OPT_LEVEL") == "0"), "{text}");
     let (code, text) = code_and_output(&concur(&dir, &["validate", "lab/system.toml"]));
     assert_eq!(code, Some(0), "{text}");
     let report = std::fs::read_to_string(dir.join("lab/report.html")).expect("the report exists");
