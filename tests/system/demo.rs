@@ -1,9 +1,9 @@
-//! `concur demo` cleans up after itself, even when it is killed.
+//! `concur demo` prints commands that work, and cleans up after itself, even when it is killed.
 
-use crate::concur;
-use concur_testkit::{text, wait_for};
-use std::io::Read;
-use std::process::Stdio;
+use crate::{BINARY, concur};
+use concur_testkit::{CommandExt, TempDir, clean_command, wait_for};
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Stdio};
 
 /// Counts the processes whose command line contains `text`.
 fn count_processes_matching(text: &str) -> usize {
@@ -12,32 +12,54 @@ fn count_processes_matching(text: &str) -> usize {
     entries.map(line).filter(|line| String::from_utf8_lossy(line).contains(text)).count()
 }
 
+/// A running demo, which is killed on drop.
+struct Demo(Child);
+
+impl Drop for Demo {
+    fn drop(&mut self) {
+        drop(self.0.kill().and_then(|()| self.0.wait()));
+    }
+}
+
+/// Runs a tour, and then types each `concur` command that it has printed into a shell. Returns the demo and its output.
+fn replay_tour(flags: &[&str], temp_dir: &TempDir, command_count_min: usize) -> (Demo, String) {
+    let mut demo = Demo(concur().arg("demo").args(flags).env("TMPDIR", &**temp_dir).stdout(Stdio::piped()).spawn().unwrap());
+    let (mut stdout, mut output) = (BufReader::new(demo.0.stdout.take().unwrap()), String::new());
+    while !output.contains("Ctrl-C") {
+        assert!(stdout.read_line(&mut output).unwrap() > 0, "{output}");
+    }
+
+    let columns = output.lines().flat_map(|line| line.trim_start_matches(['✓', '✗', '!']).split("   "));
+    let commands: Vec<&str> = columns.filter_map(|column| column.trim().strip_prefix("concur ")).collect();
+    assert!(commands.len() >= command_count_min, "{output}");
+    for arguments in commands {
+        clean_command("sh", "sh").args(["-c", &format!("\"$0\" {arguments}"), BINARY]).env("TMPDIR", &**temp_dir).assert_success();
+    }
+    (demo, output)
+}
+
 #[test]
 fn killed_demo_stops_its_nodes_and_the_next_demo_removes_its_data() {
-    let mut demo = concur().arg("demo").stdout(Stdio::piped()).stdin(Stdio::null()).spawn().unwrap();
-    let directory = std::env::temp_dir().join(format!("concur-demo-{}", demo.id()));
-    let mut output = String::new();
-    let mut stdout = demo.stdout.take().unwrap();
-    let mut buffer = [0; 256];
-    while !output.contains("try it now") {
-        let n = stdout.read(&mut buffer).unwrap();
-        assert!(n > 0, "{output}");
-        output.push_str(&text(&buffer[..n]));
-    }
-    assert!(!output.contains("missing"), "{output}");
-    assert!(count_processes_matching(&directory.to_string_lossy()) >= 3, "{output}");
-    demo.kill().unwrap();
-    demo.wait().unwrap();
+    let temp_dir = TempDir::new("demo");
+    let (demo, output) = replay_tour(&[], &temp_dir, 7);
+    let directory = temp_dir.join(format!("concur-demo-{}", demo.0.id()));
+    assert!(output.contains("✓ every acknowledged write is there"), "{output}");
+    assert!(count_processes_matching(&directory.to_string_lossy()) >= 2, "{output}");
+    drop(demo);
     wait_for(|| "the nodes to exit with their demo".into(), || (count_processes_matching(&directory.to_string_lossy()) == 0).then_some(()));
     assert!(directory.exists());
-    let second_run = concur().args(["demo", "--once"]).output().unwrap();
-    assert!(second_run.status.success(), "{}{}", text(&second_run.stdout), text(&second_run.stderr));
+    concur().args(["demo", "--once"]).env("TMPDIR", &*temp_dir).assert_success();
     assert!(!directory.exists(), "the next demo must remove the stale directory");
 }
 
 #[test]
 #[ignore = "run by `cargo xtask full matrix`"]
-fn matrix_bank_demo_keeps_its_total() {
-    let output = concur_testkit::CommandExt::assert_success(concur().args(["demo", "--bank", "--once"]));
-    assert!(output.matches("kill -9").count() == 2 && output.ends_with("= 2000\n"), "{output}");
+fn matrix_demos_print_commands_that_work() {
+    for (flag, command_count_min, last_check) in
+        [("--bank", 5, "✓ no key is locked"), ("--zookeeper", 4, "✓ the session closed"), ("--global", 9, "✓ every acknowledged write")]
+    {
+        let (_, output) = replay_tour(&[flag], &TempDir::new("demo"), command_count_min);
+        let has_failed_check = output.lines().any(|line| line.starts_with('✗') && !line.contains("SIGKILL"));
+        assert!(output.contains(last_check) && !has_failed_check, "{output}");
+    }
 }

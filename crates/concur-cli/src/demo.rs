@@ -13,6 +13,7 @@ mod tour;
 mod zookeeper_client;
 
 use crate::exit::{CliResult, ExitStatus, Failure, print_notice};
+use crate::output::write_stdout;
 use crate::serve::{TransportArg, parse_strategy};
 use clap::Args;
 use concur_client::{Options, admin::Admin};
@@ -88,6 +89,7 @@ impl DemoArgs {
     async fn run_tour(&self, nodes: &Rc<RefCell<DemoCluster>>, strategy: concur::Strategy) -> CliResult {
         let control_server = tokio::task::spawn_local(control::serve(nodes.clone())?);
         let all_checks_passed = if self.global {
+            crate::version::note_if_unoptimised();
             let admin = Admin::open(Options::new(nodes.borrow().endpoints().split(',')))?.with_listener(print_notice);
             tour::global::run(nodes, strategy, &crate::console::start(([127, 0, 0, 1], 0).into(), &admin).await?).await?
         } else if self.bank {
@@ -105,14 +107,22 @@ impl DemoArgs {
                 Err(Failure::new(ExitStatus::Failure, "a check failed; see the line marked ✗"))
             };
         }
-        let print_next_steps = match () {
-            () if self.zookeeper => tour::zookeeper::print_next_steps,
-            () if self.bank => tour::bank::print_next_steps,
-            () => tour::print_next_steps,
+        let commands = match () {
+            () if self.zookeeper => tour::zookeeper::next_steps(&nodes.borrow()),
+            () if self.bank => tour::bank::NEXT_STEPS.into(),
+            () => tour::next_steps(&nodes.borrow()),
         };
-        print_next_steps(&nodes.borrow());
+        let path_step = path_step().unwrap_or_default();
+        drop(write_stdout(format!("  try it now:   {path_step}{commands}      (Ctrl-C stops the demo)\n")));
         std::future::pending().await
     }
+}
+
+/// The command that lets a shell find `concur`, unless it does already. Under `cargo run`, the program may not be installed yet.
+fn path_step() -> Option<String> {
+    let is_installed = std::env::split_paths(&std::env::var_os("PATH")?).any(|directory| directory.join("concur").is_file());
+    let program = std::env::current_exe().ok().filter(|_| !is_installed)?;
+    Some(format!("export PATH=\"{}:$PATH\"\n                ", program.parent()?.display()))
 }
 
 /// Waits for SIGINT, SIGTERM or SIGHUP, and returns the signal's name.

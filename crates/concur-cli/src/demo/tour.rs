@@ -1,4 +1,6 @@
 //! The demo's scripted tour: write, kill a node, restart it, and verify that no acknowledged write is lost.
+//!
+//! A step that a user can repeat against the running cluster is printed as its command. The other steps are printed as prose.
 
 pub(super) mod bank;
 mod clients;
@@ -51,27 +53,23 @@ pub(super) async fn run(nodes: &Rc<RefCell<DemoCluster>>, strategy: Strategy) ->
     let survivors: Vec<usize> = (0..tour.clients.len()).filter(|&i| i != killed_node).collect();
     tour.put_after_failure(&survivors, strategy).await?;
     tour.wait_for_writes(&acknowledged_writes).await;
-    nodes.borrow_mut().spawn(killed_node)?;
-    tour.wait_for_leader(killed_node).await?;
+    tour.restart_node(killed_node).await?;
     tour.wait_for_writes(&acknowledged_writes).await;
     writers.iter().for_each(tokio::task::JoinHandle::abort);
     for writer in writers {
         // The writer was aborted, so the error is expected.
         drop(writer.await);
     }
-    tour.verify_no_write_is_lost(&tour.node_name(killed_node), &acknowledged_writes).await?;
+    tour.verify_no_write_is_lost(&acknowledged_writes).await?;
     Ok(tour.all_checks_passed)
 }
 
-/// Prints commands to try on the running cluster.
-pub(super) fn print_next_steps(nodes: &DemoCluster) {
+/// Commands to try on the running cluster.
+pub(super) fn next_steps(nodes: &DemoCluster) -> String {
     let port = nodes.nodes[0].client_port;
     let endpoint = if port == 2379 { String::new() } else { format!(" --endpoints 127.0.0.1:{port}") };
     let last_node_name = nodes.nodes.last().map_or("n3", |node| node.name.as_str());
-    let text = format!(
-        "  try it now:   etcdctl{endpoint} get hello   ·   concur get hello{endpoint}   ·   concur demo kill {last_node_name}      (Ctrl-C stops the demo)\n"
-    );
-    drop(write_stdout(text));
+    format!("etcdctl{endpoint} get hello   ·   concur get hello   ·   concur demo kill {last_node_name}")
 }
 
 impl<'n> Tour<'n> {
@@ -124,8 +122,8 @@ impl<'n> Tour<'n> {
         let put = self.clients[0].put("hello", "world").await;
         let elapsed = format_millis(started_at.elapsed());
         match put {
-            Ok(revision) => self.report_check(true, &format!("put hello=world        {elapsed}   revision {revision}"))?,
-            Err(status) => self.report_check(false, &format!("put hello=world: {}", status.message()))?,
+            Ok(revision) => self.report_check(true, &command_line("put hello world", &format!("{elapsed}   revision {revision}")))?,
+            Err(status) => self.report_check(false, &command_line("put hello world", status.message()))?,
         }
         let started_at = Instant::now();
         let result = self.clients[0].get("hello").await;
@@ -133,10 +131,10 @@ impl<'n> Tour<'n> {
         match result {
             Ok(Some(value)) if value == "world" => {
                 let name = self.node_name(0);
-                self.report_check(true, &format!("get hello → world      {elapsed}   strong, served by {name}"))
+                self.report_check(true, &command_line("get hello", &format!("{elapsed}   world (strong, served by {name})")))
             }
-            Ok(value) => self.report_check(false, &format!("get hello → {value:?} instead of world")),
-            Err(status) => self.report_check(false, &format!("get hello: {}", status.message())),
+            Ok(value) => self.report_check(false, &command_line("get hello", &format!("{value:?} instead of world"))),
+            Err(status) => self.report_check(false, &command_line("get hello", status.message())),
         }
     }
 
@@ -186,13 +184,21 @@ impl<'n> Tour<'n> {
             }
         }
         let killed_node = leader.unwrap_or(0);
-        let name = self.node_name(killed_node);
-        let Some(pid) = self.nodes.borrow_mut().kill(killed_node) else {
-            return Err(Failure::new(ExitStatus::Failure, format!("{name} could not be killed")));
-        };
-        let role = if leader.is_some() { "leader, " } else { "" };
-        print_marked("✗", "33", &format!("kill -9 {name} ({role}pid {pid})"))?;
+        self.kill_node(killed_node, if leader.is_some() { "the leader" } else { "a node" })?;
         Ok(killed_node)
+    }
+
+    fn kill_node(&self, i: usize, description: &str) -> CliResult {
+        let name = self.node_name(i);
+        let pid = self.nodes.borrow_mut().kill(i);
+        let pid = pid.ok_or_else(|| Failure::new(ExitStatus::Failure, format!("{name} could not be killed")))?;
+        print_marked("✗", "33", &command_line(&format!("demo kill {name}"), &format!("SIGKILL to {description} (pid {pid})")))
+    }
+
+    async fn restart_node(&mut self, i: usize) -> CliResult {
+        self.nodes.borrow_mut().spawn(i)?;
+        self.wait_for_leader(i).await?;
+        self.report_check(true, &command_line(&format!("demo start {}", self.node_name(i)), "it has rejoined"))
     }
 
     /// Retries a write on the surviving nodes until one acknowledges it.
@@ -201,13 +207,13 @@ impl<'n> Tour<'n> {
         for i in survivors.iter().cycle() {
             let Err(status) = self.clients[*i].put("hello", "again").await else { break };
             if started_at.elapsed() > STEP_TIMEOUT {
-                return self.report_check(false, &format!("put hello=again: {}", status.message()));
+                return self.report_check(false, &command_line("put hello again", status.message()));
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let downtime_ms = started_at.elapsed().as_millis().max(1);
         let leader_text = if strategy.traits.has_leader { self.describe_leader(survivors).await } else { "leaderless".into() };
-        self.report_check(true, &format!("put hello=again        writes were unavailable for {downtime_ms} ms · {leader_text}"))
+        self.report_check(true, &command_line("put hello again", &format!("writes were unavailable for {downtime_ms} ms · {leader_text}")))
     }
 
     async fn describe_leader(&mut self, nodes: &[usize]) -> String {
@@ -220,7 +226,7 @@ impl<'n> Tour<'n> {
     }
 
     /// Checks that every node has every acknowledged write.
-    async fn verify_no_write_is_lost(&mut self, restarted: &str, acknowledged_writes: &AcknowledgedWrites) -> CliResult {
+    async fn verify_no_write_is_lost(&mut self, acknowledged_writes: &AcknowledgedWrites) -> CliResult {
         let expected = acknowledged_writes.borrow().clone();
         let mut present_count_min = expected.len();
         let mut missing_note = String::new();
@@ -235,7 +241,7 @@ impl<'n> Tour<'n> {
         let count = self.clients.len();
         let counts = format!("{} of {}{missing_note}", format_thousands(present_count_min), format_thousands(expected.len()));
         let verdict = if has_passed { "every acknowledged write is there" } else { "acknowledged writes are missing" };
-        self.report_check(has_passed, &format!("{restarted} restarted, caught up; {verdict} on all {} ({counts})", number_word(count)))
+        self.report_check(has_passed, &format!("{verdict} on all {} ({counts})", number_word(count)))
     }
 
     /// Counts the acknowledged writes on a node, once it has caught up or the step has timed out.
@@ -250,6 +256,11 @@ impl<'n> Tour<'n> {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
+}
+
+/// Formats a command and its result as two columns.
+fn command_line(arguments: &str, result: &str) -> String {
+    format!("concur {arguments:<15}   {result}")
 }
 
 fn print_marked(symbol: &str, colour: &str, text: &str) -> CliResult {

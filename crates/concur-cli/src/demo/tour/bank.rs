@@ -1,11 +1,10 @@
 //! The tour of `concur demo --bank`: transfers between two jurisdictions keep their total while a client and a leader are killed.
 
 use super::global::ChildGuard;
-use super::{STEP_TIMEOUT, Tour, print_marked};
+use super::{STEP_TIMEOUT, Tour, command_line, print_marked};
 use crate::demo::geography::BANK_REGIONS;
 use crate::demo::nodes::{DemoCluster, own_command};
 use crate::exit::{CliResult, ExitStatus, Failure};
-use crate::output::write_stdout;
 use concur_client::admin::{self, Admin};
 use concur_client::kv::{Compare, KeyValue, Op, Put, RangeQuery, Relation, Target, Txn};
 use concur_client::{ClientError, Level, Options, Store, Transaction, TransactionOutcome};
@@ -18,6 +17,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+pub(in crate::demo) const NEXT_STEPS: &str = "concur txn --then 'eu: get account/0' --then 'us: get account/0'";
 /// Each namespace is named after its jurisdiction. The second is the home of all transactions.
 const NAMESPACES: [&str; 2] = ["eu", "us"];
 const ACCOUNTS_PER_NAMESPACE: u64 = 10;
@@ -40,18 +40,13 @@ pub(in crate::demo) async fn run(nodes: &Rc<RefCell<DemoCluster>>) -> CliResult<
     let tellers = start_tellers(&bank);
     tour.audit_transfers(&bank).await?;
     let leader = tour.find_home_leader(&bank).await?;
-    nodes.borrow_mut().kill(leader);
-    print_marked("✗", "33", &format!("kill -9 {} (the leader of us, which decides the transfers)", tour.node_name(leader)))?;
+    tour.kill_node(leader, "the leader of us, which decides the transfers")?;
     tour.audit_transfers(&bank).await?;
     drop(tellers);
-    nodes.borrow_mut().spawn(leader)?;
-    tour.wait_for_leader(leader).await?;
+    tour.restart_node(leader).await?;
     wait_until_unlocked(&admin).await?;
     let [eu, us] = bank.audit().await?;
-    tour.report_check(
-        eu + us == TOTAL,
-        &format!("{} restarted; no key is locked; {eu} in eu + {us} in us = {}", tour.node_name(leader), eu + us),
-    )?;
+    tour.report_check(eu + us == TOTAL, &format!("no key is locked; {eu} in eu + {us} in us = {}", eu + us))?;
     Ok(tour.all_checks_passed)
 }
 
@@ -61,10 +56,6 @@ pub(in crate::demo) async fn run_client(endpoints: &str) -> CliResult {
     loop {
         bank.transfer(&mut rng).await.map_err(admin::Error::from)?;
     }
-}
-
-pub(in crate::demo) fn print_next_steps(_: &DemoCluster) {
-    drop(write_stdout("  try it now:   concur txn --then 'eu: get account/0' --then 'us: get account/0'      (Ctrl-C stops the demo)\n"));
 }
 
 impl Tour<'_> {
@@ -80,7 +71,10 @@ impl Tour<'_> {
             self.run_concur(&command).await?;
             let success = (0..ACCOUNTS_PER_NAMESPACE).map(|account| put_balance(account, OPENING_BALANCE)).collect();
             store.txn(Txn { success, ..Txn::default() }).await.map_err(admin::Error::from)?;
-            self.report_check(true, &format!("concur {command}: {ACCOUNTS_PER_NAMESPACE} accounts of {OPENING_BALANCE} in {region}"))?;
+            self.report_check(
+                true,
+                &command_line(&command, &format!("{ACCOUNTS_PER_NAMESPACE} accounts of {OPENING_BALANCE} in {region}")),
+            )?;
         }
         Ok(())
     }
@@ -116,7 +110,7 @@ impl Tour<'_> {
         }
         let (pid, killed_at) = (client.0.id(), Instant::now());
         drop(client);
-        print_marked("✗", "33", &format!("kill -9 a client in the middle of a transfer, with an account locked (pid {pid})"))?;
+        print_marked("✗", "33", &format!("SIGKILL to a client in the middle of a transfer, with an account locked (pid {pid})"))?;
         wait_until_unlocked(admin).await?;
         let (seconds, total) = (killed_at.elapsed().as_secs_f64(), bank.audit().await?.iter().sum::<i64>());
         self.report_check(total == TOTAL, &format!("the cluster resolved that transfer in {seconds:.1} s; the total is {total}"))

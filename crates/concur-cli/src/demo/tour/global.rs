@@ -3,7 +3,7 @@
 //! Checks cover availability and durability. Latencies depend on the machine, so a surprise in them is a remark, marked `!`.
 
 use super::clients::Clients;
-use super::{STEP_TIMEOUT, Tour, print_marked};
+use super::{STEP_TIMEOUT, Tour, command_line, print_marked};
 use crate::demo::geography::{NODE_REGIONS, REGIONS, region_of};
 use crate::demo::nodes::{DemoCluster, own_command};
 use crate::exit::{CliResult, ExitStatus, Failure};
@@ -60,17 +60,15 @@ pub(in crate::demo) async fn run(nodes: &Rc<RefCell<DemoCluster>>, strategy: Str
     tokio::time::sleep(Duration::from_secs(3)).await;
     let (lost_nodes, survivors): (Vec<usize>, Vec<usize>) = all_nodes.partition(|&i| NODE_REGIONS[i] == 0);
     for &i in &lost_nodes {
-        nodes.borrow_mut().kill(i);
+        tour.kill_node(i, &format!("a node of {}, which is lost", REGIONS[0]))?;
     }
-    print_marked("✗", "33", &format!("kill -9 {}: all of {} is lost", tour.names_in(REGIONS[0]), REGIONS[0]))?;
     tour.put_after_failure(&survivors, strategy).await?;
     tokio::time::sleep(OUTAGE).await;
-    lost_nodes.iter().try_for_each(|&i| nodes.borrow_mut().spawn(i))?;
     for &i in &lost_nodes {
-        tour.wait_for_leader(i).await?;
+        tour.restart_node(i).await?;
     }
     clients.stop_recording();
-    tour.verify_no_write_is_lost(REGIONS[0], &clients.acknowledged_writes).await?;
+    tour.verify_no_write_is_lost(&clients.acknowledged_writes).await?;
     Ok(tour.all_checks_passed)
 }
 
@@ -87,20 +85,20 @@ impl Tour<'_> {
                 latest = self.run_concur(&format!("advise --window {seconds}s")).await?;
                 has_advice = latest["namespaces"][0]["verdict"] == "change";
                 if has_advice {
-                    self.report_check(true, &format!("concur advise          {}", summary_of(&latest)))?;
+                    self.report_check(true, &command_line("advise", summary_of(&latest)))?;
                 }
             }
             if has_advice {
                 latest = self.run_concur(&format!("advise --window {seconds}s --apply --verify-time {seconds}s")).await?;
                 if latest["applied"][0].is_object() {
                     let (is_faster, text) = describe_outcome(&latest["applied"][0]);
-                    return print_latency(is_faster, &format!("concur advise --apply  {text}")).map(|()| true);
+                    return print_latency(is_faster, &command_line("advise --apply", &text)).map(|()| true);
                 }
             }
             tokio::time::sleep(WINDOW / 2).await;
         }
-        let command = if has_advice { "concur advise --apply" } else { "concur advise" };
-        print_latency(false, &format!("{command:<23}{}", summary_of(&latest))).map(|()| false)
+        let command = if has_advice { "advise --apply" } else { "advise" };
+        print_latency(false, &command_line(command, summary_of(&latest))).map(|()| false)
     }
 
     /// Moves the leader to the region of most clients, and reports the effect as they measure it.
@@ -115,7 +113,7 @@ impl Tour<'_> {
             }
             _ => (false, "too few requests to measure the result".into()),
         };
-        print_latency(is_faster, &format!("concur {command} instead: {text}"))
+        print_latency(is_faster, &command_line(&command, &text))
     }
 
     /// Runs a command against the demo's cluster, as a user would, and returns its JSON output. It repeats a command that fails.

@@ -1,11 +1,10 @@
 //! The tour of `concur demo --zookeeper`. It speaks ZooKeeper's protocol: a session and its ephemeral node outlive their server.
 
 use super::{CALL_TIMEOUT, STEP_TIMEOUT, Tour, WRITE_TIMEOUT, WRITER_COUNT, WRITER_PAUSE, WRITES_PER_PHASE};
-use super::{format_millis, number_word, print_marked};
+use super::{format_millis, number_word};
 use crate::demo::nodes::DemoCluster;
 use crate::demo::zookeeper_client::{Session, is_leader};
 use crate::exit::{CliResult, ExitStatus, Failure};
-use crate::output::write_stdout;
 use concur::Strategy;
 use concur_core::internal::format_thousands;
 use concur_zookeeper::codec::{EventKind, Request, Response, create_mode};
@@ -34,39 +33,32 @@ pub(in crate::demo) async fn run(nodes: &Rc<RefCell<DemoCluster>>, strategy: Str
     retry(&mut holder, &Request::Ping).await?;
     let started_at = Instant::now();
     holder.create("/hello", "world", create_mode::PERSISTENT).await.map_err(request_failure)?;
-    tour.report_check(true, &format!("create /hello world    {}", format_millis(started_at.elapsed())))?;
+    tour.report_check(true, &format!("a client created /hello in {}", format_millis(started_at.elapsed())))?;
     holder.create(JOBS_PATH, "", create_mode::PERSISTENT).await.map_err(request_failure)?;
     holder.create(LOCK_PATH, "", create_mode::EPHEMERAL).await.map_err(request_failure)?;
     let killed_node = holder.server;
-    let killed_name = tour.node_name(killed_node);
-    tour.report_check(
-        true,
-        &format!("create -e {LOCK_PATH}        owned by session {:#x}, which is connected to {killed_name}", holder.id()),
-    )?;
+    let session = format!("session {:#x} at {}", holder.id(), tour.node_name(killed_node));
+    tour.report_check(true, &format!("its {session} owns the ephemeral node {LOCK_PATH}"))?;
 
     let acknowledged = AcknowledgedNodes::default();
     let writers: Vec<_> = (0..WRITER_COUNT).map(|index| spawn_writer(&ports, index % ports.len(), &acknowledged)).collect();
     wait_for_writes(&mut holder, &acknowledged).await?;
-    let role = if strategy.traits.has_leader && is_leader(ports[killed_node], CALL_TIMEOUT).await { "leader, " } else { "" };
-    let pid = nodes.borrow_mut().kill(killed_node);
-    let pid = pid.ok_or_else(|| Failure::new(ExitStatus::Failure, format!("{killed_name} could not be killed")))?;
-    print_marked("✗", "33", &format!("kill -9 {killed_name} ({role}pid {pid})"))?;
+    let is_leading = strategy.traits.has_leader && is_leader(ports[killed_node], CALL_TIMEOUT).await;
+    tour.kill_node(killed_node, if is_leading { "the leader" } else { "a server" })?;
     check_session_moves(&mut tour, &mut holder).await?;
     wait_for_writes(&mut holder, &acknowledged).await?;
-    nodes.borrow_mut().spawn(killed_node)?;
-    tour.wait_for_leader(killed_node).await?;
+    tour.restart_node(killed_node).await?;
     wait_for_writes(&mut holder, &acknowledged).await?;
     writers.iter().for_each(tokio::task::JoinHandle::abort);
-    check_no_node_is_lost(&mut tour, &ports, &acknowledged.take(), &killed_name).await?;
+    check_no_node_is_lost(&mut tour, &ports, &acknowledged.take()).await?;
     check_watch_fires(&mut tour, holder, Session::new(ports, killed_node, CALL_TIMEOUT)).await?;
     Ok(tour.all_checks_passed)
 }
 
-/// Prints commands to try on the running ensemble.
-pub(in crate::demo) fn print_next_steps(nodes: &DemoCluster) {
+/// Commands to try on the running ensemble.
+pub(in crate::demo) fn next_steps(nodes: &DemoCluster) -> String {
     let (port, last_name) = (nodes.zookeeper_ports()[0], nodes.nodes.last().map_or("", |node| node.name.as_str()));
-    let commands = format!("zkCli.sh -server 127.0.0.1:{port} get /hello   ·   concur tree list -l /   ·   concur demo kill {last_name}");
-    drop(write_stdout(format!("  try it now:   {commands}      (Ctrl-C stops the demo)\n")));
+    format!("zkCli.sh -server 127.0.0.1:{port} get /hello   ·   concur tree list -l /   ·   concur demo kill {last_name}")
 }
 
 async fn check_session_moves(tour: &mut Tour<'_>, holder: &mut Session) -> CliResult {
@@ -78,7 +70,7 @@ async fn check_session_moves(tour: &mut Tour<'_>, holder: &mut Session) -> CliRe
     tour.report_check(is_owned, &format!("the session moved to {name} in {elapsed_ms} ms, and {verdict} {LOCK_PATH}"))
 }
 
-async fn check_no_node_is_lost(tour: &mut Tour<'_>, ports: &[u16], acknowledged: &[String], restarted: &str) -> CliResult {
+async fn check_no_node_is_lost(tour: &mut Tour<'_>, ports: &[u16], acknowledged: &[String]) -> CliResult {
     // A sequence number that was handed out twice counts as a lost node.
     let (expected, mut present_count_min) = (BTreeSet::from_iter(acknowledged), acknowledged.len());
     for port in ports {
@@ -91,7 +83,7 @@ async fn check_no_node_is_lost(tour: &mut Tour<'_>, ports: &[u16], acknowledged:
     let has_passed = present_count_min == acknowledged.len();
     let verdict = if has_passed { "every acknowledged node is there" } else { "acknowledged nodes are missing" };
     let counts = format!("{} of {}", format_thousands(present_count_min), format_thousands(acknowledged.len()));
-    tour.report_check(has_passed, &format!("{restarted} restarted, caught up; {verdict} on all {} ({counts})", number_word(ports.len())))
+    tour.report_check(has_passed, &format!("{verdict} on all {} ({counts})", number_word(ports.len())))
 }
 
 async fn check_watch_fires(tour: &mut Tour<'_>, mut holder: Session, mut watcher: Session) -> CliResult {
