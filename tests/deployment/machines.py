@@ -26,13 +26,11 @@ def stop(processes):
 
 
 def check_first_cluster():
-    blocks = sandbox.manual_blocks("getting-started.md")
-    [start] = (block for block in blocks if "--nodes" in block)
-    shell = subprocess.Popen(["bash", "-c", f"exec > logs/first-cluster 2>&1; trap 'kill $(jobs -p); wait; exit 0' TERM\n{start}wait"])
-    wait_until_succeeds("concur status")
-    for command in re.findall(r"(?m)^concur .*", "".join(blocks[blocks.index(start) + 1 :])):
-        run(command)
-    stop([shell])
+    """Types the README and then Getting started in one directory. Each page must stop the servers that it starts."""
+    for page in (REPOSITORY / "README.md", REPOSITORY / "docs/getting-started.md"):
+        commands = "".join(re.findall(r"(?m)^\$ (?!cargo|concur demo --global)(.*\n)", page.read_text()))
+        script = re.sub(r"(.* &\n)+", r"\g<0>until concur status; do sleep 0.1; done\n", commands) + "wait"
+        run(f"timeout {testkit.TIMEOUT_SECONDS} bash -exc {shlex.quote(script)} > logs/{page.stem} 2>&1")
 
 
 def check_protected_cluster():

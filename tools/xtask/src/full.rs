@@ -450,7 +450,7 @@ fn check_packages(options: &Options) -> Result<()> {
 
 fn check_deployments(_: &Options) -> Result<()> {
     ensure!(tools::is_root()?, "this part needs root, to create network namespaces");
-    tools::require(&["ip", "nsenter", "openssl", "python3", "unshare"])?;
+    tools::require(&["curl", "etcdctl", "ip", "nsenter", "openssl", "python3", "unshare"])?;
     let arguments = [tools::build_concur()?, tools::kubernetes()?];
     script("tests/deployment/machines.py").args(&arguments).run()?;
     script("tests/deployment/chart.py").args(&arguments).run()
