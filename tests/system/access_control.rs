@@ -4,9 +4,7 @@ use crate::{cluster, concur};
 use concur_core::Wire;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{ExecuteRequest, SnapshotRequest};
-use concur_proto::etcdserverpb as pb;
-use concur_proto::etcdserverpb::auth_client::AuthClient;
-use concur_testkit::{Cluster, CommandExt, grpc, http, wait_until};
+use concur_testkit::{CommandExt, ROOT_PASSWORD, grpc, http, wait_until};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -41,21 +39,13 @@ async fn data_and_snapshots_are_private_and_exposed_data_is_reported() {
     wait_until!(cluster, cluster.log(0).contains("other users can read"));
 }
 
-async fn enable_auth(cluster: &Cluster) {
-    cluster.put(0, "ready", "").await;
-    let mut auth = AuthClient::new(grpc::channel(cluster.client_address(0)));
-    auth.user_add(pb::AuthUserAddRequest { name: "root".into(), password: "pw".into(), ..Default::default() }).await.unwrap();
-    auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() }).await.unwrap();
-    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
-}
-
 #[tokio::test]
 async fn administering_an_open_namespace_requires_root_of_the_protected_one() {
     let cluster = cluster("open", 1)
         .with_config("[etcd]\nnamespace = \"guarded\"\n[[namespace]]\nname = \"guarded\"\n")
         .with_args(&["--bcrypt-cost", "4"])
-        .start_all();
-    enable_auth(&cluster).await;
+        .start_all()
+        .with_auth_enabled();
     let mut native_client = ConcurClient::new(grpc::channel(cluster.client_address(0)));
     let change = concur::membership::Change::Move { id: concur_core::ReplicaId(0), peer: "127.0.0.1:1".into(), client: String::new() };
     let change = concur_proto::concur::v1::ChangeRequest { change: change.to_bytes(), ..Default::default() };
@@ -68,50 +58,37 @@ async fn administering_an_open_namespace_requires_root_of_the_protected_one() {
     assert!(rejections.iter().all(|status| status.message().contains("user name is empty")), "{rejections:?}");
     let put = concur_client::kv::Command::Put(concur_client::kv::Put { key: "a".into(), ..Default::default() });
     cluster.retry(async || native_client.execute(execute(put.clone())).await).await;
-    let file = cluster.dir().file("saved");
-    concur()
-        .args(["snapshot", "save", &file, "--namespace", "default", "--user", "root:pw", "--endpoints", cluster.client_address(0)])
-        .assert_success();
+    cluster.cli().run("snapshot save saved --namespace default");
 }
 
 #[tokio::test]
 async fn quota_can_be_raised_while_auth_is_on() {
-    let mut cluster = cluster("quota-auth", 1).with_args(&["--bcrypt-cost", "4"]).start_all();
-    enable_auth(&cluster).await;
+    let mut cluster = cluster("quota-auth", 1).with_args(&["--bcrypt-cost", "4"]).start_all().with_auth_enabled();
     cluster.kill(0);
-    cluster.clear_log(0);
     cluster.start_with(0, &["--quota-backend-bytes", "123456789"]);
     cluster.process(0).wait_until_ready();
     wait_until!(cluster, http::get(cluster.client_address(0), "/metrics").contains("etcd_server_quota_backend_bytes 123456789"));
 }
 
-#[tokio::test]
-async fn restore_under_another_primary_namespace_leaves_root_in_charge() {
+#[test]
+fn restore_under_another_primary_namespace_leaves_root_in_charge() {
     let config = "[etcd]\nnamespace = \"guarded\"\n[[namespace]]\nname = \"guarded\"\n";
-    let mut old = cluster("stand-in-old", 1).with_config(config).with_args(&["--bcrypt-cost", "4"]).start_all();
-    enable_auth(&old).await;
-    let command = |cluster: &Cluster, line: &str| {
-        let mut command = concur();
-        command.args(line.split(' ')).env("CONCUR_ENDPOINTS", cluster.client_address(0)).env("CONCUR_TIMEOUT", "60s");
-        command
-    };
+    let mut old = cluster("stand-in-old", 1).with_config(config).with_args(&["--bcrypt-cost", "4"]).start_all().with_auth_enabled();
     let backup = old.dir().file("backup");
-    command(&old, &format!("backup save {backup} --user root:pw")).assert_success();
+    old.cli().run(&format!("backup save {backup}"));
     old.kill(0);
 
     let mut new = cluster("stand-in-new", 1).with_args(&["--bcrypt-cost", "4"]);
-    let (members, data_dir) = (new.initial_cluster(), new.data_dir(0));
-    command(&new, &format!("backup restore {backup} --name n0 --initial-cluster {members} --data-dir {}", data_dir.display()))
-        .assert_success();
+    new.restore(0, &format!("backup restore {backup}"));
     new.start(0);
     new.process(0).wait_until_ready();
     for line in ["put k open", "user add root:operator", "user grant-role root root"] {
-        command(&new, line).assert_success();
+        new.cli().run(line);
     }
     for line in ["namespace remove guarded", "auth enable", "auth enable --user root:operator"] {
-        let output = command(&new, line).output().unwrap();
+        let output = new.cli().command(line).output().unwrap();
         assert!(!output.status.success() && concur_testkit::text(&output.stderr).contains("needs `root` of `guarded`"), "{output:?}");
     }
-    command(&new, "auth enable --user root:pw").assert_success();
-    command(&new, "auth disable --user root:operator").assert_fails_with(1, &["first disable auth in `guarded`"]);
+    new.cli().run(&format!("auth enable --user root:{ROOT_PASSWORD}"));
+    new.cli().command("auth disable --user root:operator").assert_fails_with(1, &["first disable auth in `guarded`"]);
 }

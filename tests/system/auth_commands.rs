@@ -1,49 +1,40 @@
 //! `concur user`, `concur role` and `concur auth`, in the primary namespace and in another one.
 
-use crate::{cluster, concur};
-use concur_testkit::{CommandExt, assert_fails_with, text};
+use crate::cluster;
+use concur_testkit::{CommandExt, assert_fails_with};
 
 #[tokio::test]
 async fn users_and_roles_are_managed_per_namespace() {
     let cluster =
         cluster("auth-commands", 1).with_config("[[namespace]]\nname = \"orders\"\n").with_args(&["--bcrypt-cost", "4"]).start_all();
     cluster.put(0, "ready", "").await;
-    let command = |line: &str| {
-        let mut command = concur();
-        command.args(line.split(' ')).args(["--timeout", "60s", "--endpoints", cluster.client_address(0)]);
-        command
-    };
-    let run = |line: &str| {
-        let output = command(line).output().unwrap();
-        assert!(output.status.success(), "{line}: {}", text(&output.stderr));
-        text(&output.stdout)
-    };
-    let assert_refused = |line: &str, code, message: &str| assert_fails_with(&command(line).output().unwrap(), code, &[message]);
+    let cli = cluster.cli();
+    let assert_refused = |line: &str, code, message: &str| assert_fails_with(&cli.command(line).output().unwrap(), code, &[message]);
 
     assert_refused("user add root", 3, "the password is missing");
     for line in ["user add root:operator", "user grant-role root root", "auth enable", "put k open -n orders"] {
-        run(line);
+        cli.run(line);
     }
-    assert_eq!(run("auth status -n orders"), "authentication is disabled\n");
+    assert_eq!(cli.run("auth status -n orders"), "authentication is disabled\n");
     assert_refused("user add root:intruder -n orders", 3, "user name is empty");
     for line in ["user add root:tenant", "user grant-role root root", "auth enable"] {
-        run(&format!("{line} -n orders --user root:operator"));
+        cli.run(&format!("{line} -n orders --user root:operator"));
     }
 
-    let as_tenant = |line: &str| run(&format!("{line} -n orders --user root:tenant"));
+    let as_tenant = |line: &str| cli.run(&format!("{line} -n orders --user root:tenant"));
     for line in ["role add app", "role grant-permission app readwrite /app/ --prefix", "user add alice:old", "user grant-role alice app"] {
         as_tenant(line);
     }
     as_tenant("user passwd alice:new");
     assert_eq!(as_tenant("user list") + &as_tenant("user get alice") + &as_tenant("role list"), "alice\nroot\napp\napp\n");
     assert_eq!(as_tenant("role get app"), "readwrite from /app/ to /app0 (exclusive)\n");
-    assert_eq!(run("user list --user root:operator"), "root\n");
-    run("put /app/k v -n orders --user alice:new");
+    assert_eq!(cli.run("user list --user root:operator"), "root\n");
+    cli.run("put /app/k v -n orders --user alice:new");
     assert_refused("get k -n orders --user alice:new", 1, "permission denied");
     assert_refused("get k -n orders --user root:operator", 3, "authentication failed");
     for format in ["concur", "etcd"] {
         let file = cluster.dir().file(format);
-        command(&format!("snapshot save --format {format} --namespace orders --user root:tenant")).arg(file).assert_success();
+        cli.command(&format!("snapshot save --format {format} --namespace orders --user root:tenant")).arg(file).assert_success();
     }
 
     for line in
@@ -51,5 +42,5 @@ async fn users_and_roles_are_managed_per_namespace() {
     {
         as_tenant(line);
     }
-    assert!(run("get k -n orders").contains("open"));
+    assert!(cli.run("get k -n orders").contains("open"));
 }

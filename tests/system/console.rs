@@ -1,7 +1,7 @@
 //! `concur console` over HTTP: who may read it, and what it shows of a real cluster. `tests/browser/check_console.py` tests the page.
 
 use crate::{SHORT_TIMEOUTS, cluster, concur};
-use concur_testkit::{CommandExt, http};
+use concur_testkit::{CommandExt, ROOT_PASSWORD, http};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -87,30 +87,21 @@ fn only_the_consoles_own_page_with_the_token_reads_the_cluster() {
 
 #[test]
 fn console_logs_in_again_and_recovers_from_a_lost_cluster() {
-    let mut cluster = cluster("console-recovery", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]).start_all();
-    cluster.process(0).wait_until_ready();
-    let endpoint = cluster.client_address(0).to_owned();
-    let command = |arguments: &str| {
-        let mut command = concur();
-        command.args(arguments.split(' ')).args(["--endpoints", &endpoint]);
-        command
-    };
-    for arguments in ["user add root:pw", "user grant-role root root", "auth enable"] {
-        command(arguments).assert_success();
-    }
-    command("console").assert_fails_with(1, &["--user"]);
-    let console = Console::start(&["--endpoints", &endpoint, "--user", "root:pw", "--timeout", "2s"]);
+    let cluster = cluster("console-recovery", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]);
+    let mut cluster = cluster.start_all().with_auth_enabled();
+    cluster.cli().anonymous().command("console").assert_fails_with(1, &["--user"]);
+    let console =
+        Console::start(&["--endpoints", cluster.client_address(0), "--user", &format!("root:{ROOT_PASSWORD}"), "--timeout", "2s"]);
     cluster.wait_for("the first view", || console.shows("cluster", "1 of 1 node up"));
 
     cluster.kill(0);
     let lost = cluster.wait_for("the loss", || Some(console.view("cluster")).filter(|view| view["error"].is_string()));
     assert!(lost["html"].as_str().unwrap().contains("n0") && lost["age_ms"].is_u64(), "{lost}");
-    cluster.clear_log(0);
     cluster.start(0);
     cluster.process(0).wait_until_ready();
     // Enabling auth again ends all earlier tokens.
-    for arguments in ["auth disable --user root:pw", "auth enable", "namespace create later --replicas 1 --user root:pw"] {
-        command(arguments).assert_success();
-    }
+    cluster.cli().run("auth disable");
+    cluster.cli().anonymous().run("auth enable");
+    cluster.cli().run("namespace create later --replicas 1");
     cluster.wait_for("the recovery", || console.shows("namespaces", "1 replica, in any region"));
 }

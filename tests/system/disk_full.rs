@@ -3,7 +3,7 @@
 //! A file size limit emulates the full disk: it needs no privileges and can be lifted at run time. The log's small segments stay below the
 //! limit, but the storage engine's file does not.
 
-use crate::{cluster, concur};
+use crate::cluster;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use concur_proto::etcdserverpb::{DefragmentRequest, DeleteRangeRequest, PutRequest};
 use concur_testkit::grpc::{channel, kv_client};
@@ -52,12 +52,8 @@ async fn full_disk_rejects_writes_and_recovers_automatically() {
         .unwrap()
         .revision;
     for format in ["concur", "etcd"] {
-        let file = cluster.dir().join(format);
-        concur()
-            .args(["snapshot", "save", "--format", format, "--timeout", "60s", "--endpoints", cluster.client_address(0)])
-            .arg(&file)
-            .assert_success();
-        assert_eq!(concur().args(["snapshot", "status"]).arg(&file).json_output()["revision"], revision, "{format}");
+        cluster.cli().run(&format!("snapshot save {format} --format {format}"));
+        assert_eq!(cluster.cli().json(&format!("snapshot status {format}"))["revision"], revision, "{format}");
     }
     let mut maintenance = MaintenanceClient::new(channel(cluster.client_address(0)));
     let status = maintenance.defragment(DefragmentRequest {}).await.unwrap_err();

@@ -1,6 +1,6 @@
 //! A member whose state differs is named, stops serving, and is rebuilt with one command.
 
-use crate::{SHORT_TIMEOUTS, cluster, concur};
+use crate::{SHORT_TIMEOUTS, cluster};
 use bytes::Bytes;
 use concur::{ApplyContext, Corrupt, Footprint, RunningMember, StateMachine, System};
 use concur_client::{Client, Options};
@@ -61,14 +61,11 @@ impl StateMachine for Counter {
 
 /// A command whose first endpoint is n2, the member that diverges.
 fn command(cluster: &Cluster, line: &str) -> Command {
-    let mut command = concur();
-    command.args(line.split(' ')).current_dir(cluster.dir().join("")).env("CONCUR_ENDPOINTS", cluster.endpoints(&[2, 0, 1]));
-    command.env("CONCUR_TIMEOUT", "60s").env("CONCUR_WAIT_TIME", "170s");
-    command
+    cluster.cli_at(&[2, 0, 1]).command(line)
 }
 
 fn wait_until_healthy(cluster: &Cluster) {
-    cluster.wait_for("a healthy cluster", || command(cluster, "status").output().unwrap().status.success().then_some(()));
+    cluster.cli_at(&[2, 0, 1]).retry("status");
 }
 
 /// Waits until n2 has the alarm, checks that `status` reports it, and returns the command that it advises.

@@ -1,40 +1,12 @@
 //! Compatibility with the etcd flags and responses that operators and their tools rely on.
 
 use crate::identity::member_list;
-use crate::{SHORT_TIMEOUTS, cluster, concur, etcd};
+use crate::{SHORT_TIMEOUTS, cluster, concur, etcd_cluster, etcd_server};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;
 use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use concur_testkit::{Cluster, CommandExt, Process, free_address, grpc, http, wait_until};
+use concur_testkit::{CERTIFICATES, Cluster, CommandExt, free_address, grpc, http, wait_until};
 use std::net::UdpSocket;
-use std::process::Command;
-
-const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/certificates");
-
-/// Returns an `etcd` command with a member's data directory and addresses.
-fn etcd_member_command(cluster: &Cluster, i: usize, name: &str, peer_url: &str) -> Command {
-    let (mut command, client) = (etcd(), format!("http://{}", cluster.client_address(i)));
-    command.args(["--name", name, "--data-dir"]).arg(cluster.data_dir(i));
-    command.args([
-        "--listen-client-urls",
-        &client,
-        "--advertise-client-urls",
-        &client,
-        "--listen-peer-urls",
-        peer_url,
-        "--initial-advertise-peer-urls",
-        peer_url,
-    ]);
-    command
-}
-
-fn start_process(cluster: &Cluster, i: usize, command: &mut Command) -> Process {
-    Process::start(command, &cluster.dir().join(format!("n{i}.log")))
-}
-
-fn peer_url(cluster: &Cluster, i: usize) -> String {
-    format!("http://{}", cluster.peer_address(i))
-}
 
 async fn member_status(cluster: &Cluster, i: usize) -> pb::StatusResponse {
     let mut client = MaintenanceClient::new(grpc::channel(cluster.client_address(i)));
@@ -43,12 +15,10 @@ async fn member_status(cluster: &Cluster, i: usize) -> pb::StatusResponse {
 
 #[tokio::test]
 async fn single_member_accepts_unusual_flags_and_responds_like_etcd() {
-    let cluster = cluster("flags", 1);
-    let urls = [format!("http://{}", cluster.client_address(0)), "http://etcd.test:2379".to_owned()];
-    let mut command = etcd_member_command(&cluster, 0, "core@host", &peer_url(&cluster, 0));
-    command.args(["--advertise-client-urls", &urls.join(","), "--max-request-bytes", "104857600"]);
-    command.args(["--auto-compaction-mode", "revision", "--auto-compaction-retention", "5m"]);
-    let _node = start_process(&cluster, 0, &mut command);
+    let mut cluster = etcd_cluster("flags", 1).with_args(&["--auto-compaction-mode", "revision", "--auto-compaction-retention", "5m"]);
+    let urls = [cluster.client_url(0), "http://etcd.test:2379".to_owned()];
+    cluster.set_initial_members([]);
+    cluster.start_with(0, &["--name", "core@host", "--advertise-client-urls", &urls.join(","), "--max-request-bytes", "104857600"]);
     let member = member_list(&cluster, 0).await.members.remove(0);
     assert_eq!((member.name.as_str(), &member.client_ur_ls[..]), ("core@host", &urls[..]));
     for (path, field) in [("status", "dbSizeInUse"), ("hash", "hash"), ("hashkv", "hash")] {
@@ -83,9 +53,7 @@ async fn term_and_index_never_decrease() {
             } else {
                 cluster.put(0, "a", "1").await;
                 // Titles such as `Multi-Paxos` are also valid strategy names.
-                concur()
-                    .args(["strategy", "switch", strategy.traits.title, "--timeout", "60s", "--endpoints", cluster.client_address(0)])
-                    .assert_success();
+                cluster.cli_at(&[0]).command("strategy switch").arg(strategy.traits.title).assert_success();
             }
             cluster.put(0, "a", "2").await;
             let term_and_index = async |i| {
@@ -110,10 +78,10 @@ async fn force_new_cluster_keeps_data_and_is_idempotent() {
     cluster.put(0, "kept", "yes").await;
     let status_before = member_status(&cluster, 0).await;
     (0..3).for_each(|i| cluster.kill(i));
+    cluster.set_server(0, etcd_server());
     let mut indexes = Vec::new();
     for _ in 0..2 {
-        let mut command = etcd_member_command(&cluster, 0, "n0", &peer_url(&cluster, 0));
-        let _node = start_process(&cluster, 0, command.args(["--initial-cluster", &cluster.initial_cluster(), "--force-new-cluster"]));
+        cluster.start_with(0, &["--force-new-cluster"]);
         assert_eq!(cluster.get(0, "kept").await.as_deref(), Some("yes"));
         assert_eq!(member_list(&cluster, 0).await.members.len(), 1);
         let status_after = member_status(&cluster, 0).await;
@@ -135,15 +103,14 @@ async fn members_with_data_start_under_other_names() {
     let renamed_members: Vec<_> =
         member_list(&cluster, 0).await.members.into_iter().map(|member| (member.id, format!("{}.example", member.name))).collect();
     (0..3).for_each(|i| cluster.kill(i));
-    let old_list = cluster.initial_cluster();
-    let mut on_wrong_directory = etcd_member_command(&cluster, 0, "n1", &peer_url(&cluster, 1));
-    on_wrong_directory.args(["--initial-cluster", &old_list]).assert_fails_with(1, &["belongs to node"]);
+    (0..3).for_each(|i| cluster.set_server(i, etcd_server()));
+    cluster.command_with(1, &["--data-dir", &cluster.dir().file("n0")]).assert_fails_with(1, &["belongs to node"]);
 
+    let old_list = cluster.initial_cluster();
     let new_list = old_list.replace('=', ".example=");
-    let _nodes = [(0, &new_list), (1, &new_list), (2, &old_list)].map(|(i, list)| {
-        let mut command = etcd_member_command(&cluster, i, &format!("n{i}.example"), &peer_url(&cluster, i));
-        start_process(&cluster, i, command.args(["--initial-cluster", list]))
-    });
+    for (i, list) in [(0, &new_list), (1, &new_list), (2, &old_list)] {
+        cluster.start_with(i, &["--name", &format!("n{i}.example"), "--initial-cluster", list]);
+    }
     for i in 0..3 {
         assert_eq!(cluster.get(i, "kept").await.as_deref(), Some("yes"));
         let members = async || member_list(&cluster, i).await.members.into_iter().map(|member| (member.id, member.name));
@@ -174,35 +141,35 @@ fn serve_srv_records(ports: Vec<u16>) -> String {
 
 #[tokio::test]
 async fn members_are_discovered_by_srv_records() {
-    let cluster = cluster("srv", 2);
+    let mut cluster = etcd_cluster("srv", 2).with_args(&["--discovery-srv", "cluster.test"]);
+    cluster.set_initial_members([]);
     let dns = serve_srv_records((0..2).map(|i| cluster.peer_address(i).rsplit(':').next().unwrap().parse().unwrap()).collect());
-    let start_member = |i: usize, dns: &str| {
-        let mut command = etcd_member_command(&cluster, i, &format!("infra{i}"), &peer_url(&cluster, i));
-        start_process(&cluster, i, command.args(["--discovery-srv", "cluster.test"]).env("CONCUR_DNS_SERVER", dns))
-    };
-    let member_names = async || {
+    // At their second start the members have data, and need no DNS.
+    for (dns, stored_value) in [(dns, None), (free_address(), Some("1"))] {
+        for i in 0..2 {
+            cluster.kill_if_running(i);
+            cluster.set_env(i, "CONCUR_DNS_SERVER", &dns);
+        }
+        (0..2).for_each(|i| cluster.start_with(i, &["--name", &format!("infra{i}")]));
+        assert_eq!(cluster.get(0, "a").await.as_deref(), stored_value);
+        cluster.put(1, "a", "1").await;
+
         let mut member_names: Vec<_> = member_list(&cluster, 0).await.members.into_iter().map(|member| member.name).collect();
         member_names.sort();
-        member_names
-    };
-    let nodes = [0, 1].map(|i| start_member(i, &dns));
-    cluster.put(1, "a", "1").await;
-    assert_eq!(member_names().await, ["infra0", "infra1"]);
-    drop(nodes);
-    let _nodes = [0, 1].map(|i| start_member(i, &free_address()));
-    assert_eq!(cluster.get(0, "a").await.as_deref(), Some("1"), "members with data need no DNS");
-    assert_eq!(member_names().await, ["infra0", "infra1"]);
+        assert_eq!(member_names, ["infra0", "infra1"]);
+    }
 }
 
 #[tokio::test]
 async fn peers_connect_and_join_over_unix_sockets() {
-    let cluster = cluster("unix", 2);
+    let mut cluster = etcd_cluster("unix", 2);
     let urls = [0, 1].map(|i| format!("unix://{}", cluster.dir().join(format!("{i}.sock")).display()));
-    let _first = start_process(&cluster, 0, &mut etcd_member_command(&cluster, 0, "n0", &urls[0]));
+    (0..2).for_each(|i| cluster.set_args(i, &["--listen-peer-urls", &urls[i], "--initial-advertise-peer-urls", &urls[i]]));
+    cluster.set_initial_members([]);
+    cluster.start(0);
     let mut client = ClusterClient::new(grpc::channel(cluster.client_address(0)));
     cluster.retry(async || client.member_add(pb::MemberAddRequest { peer_ur_ls: vec![urls[1].clone()], is_learner: false }).await).await;
-    let join_args = ["--initial-cluster-state", "existing", "--initial-cluster", &format!("n0={},n1={}", urls[0], urls[1])];
-    let _second = start_process(&cluster, 1, etcd_member_command(&cluster, 1, "n1", &urls[1]).args(join_args));
+    cluster.start_with(1, &["--initial-cluster-state", "existing", "--initial-cluster", &format!("n0={},n1={}", urls[0], urls[1])]);
     cluster.put(1, "a", "1").await;
     let listed_members: Vec<_> =
         member_list(&cluster, 0).await.members.into_iter().map(|member| (member.name, member.peer_ur_ls)).collect();
@@ -211,24 +178,15 @@ async fn peers_connect_and_join_over_unix_sockets() {
 
 #[tokio::test]
 async fn running_members_reconnect_to_a_peer_that_switches_to_tls() {
-    let cluster = cluster("to-tls", 2);
-    let start_member = |i: usize, url: &str| {
-        let mut command = etcd_member_command(&cluster, i, &format!("n{i}"), url);
-        command.current_dir(CERTIFICATES).args(["--initial-cluster", &cluster.initial_cluster(), "--peer-client-cert-auth"]);
-        start_process(
-            &cluster,
-            i,
-            command.args(["--peer-cert-file", "tls.crt", "--peer-key-file", "tls.key", "--peer-trusted-ca-file", "tls.crt"]),
-        )
-    };
-    let [_first, second] = [0, 1].map(|i| start_member(i, &peer_url(&cluster, i)));
+    let (certificate, key) = (format!("{CERTIFICATES}/tls.crt"), format!("{CERTIFICATES}/tls.key"));
+    let tls_args = ["--peer-cert-file", &certificate, "--peer-key-file", &key, "--peer-trusted-ca-file", &certificate];
+    let mut cluster = etcd_cluster("to-tls", 2).with_args(&tls_args).with_args(&["--peer-client-cert-auth"]).start_all();
     let tls_url = format!("https://{}", cluster.peer_address(1));
     let request =
         pb::MemberUpdateRequest { id: member_list(&cluster, 1).await.header.unwrap().member_id, peer_ur_ls: vec![tls_url.clone()] };
     let mut client = ClusterClient::new(grpc::channel(cluster.client_address(1)));
     cluster.retry(async || client.member_update(request.clone()).await).await;
-    drop(second);
-    let _second = start_member(1, &tls_url);
+    cluster.start_with(1, &["--listen-peer-urls", &tls_url, "--initial-advertise-peer-urls", &tls_url]);
     cluster.put(1, "a", "1").await;
     wait_until!(cluster, cluster.log(0).lines().any(|line| line.contains(&tls_url) && line.contains("\"tcp\"")));
 }
@@ -252,14 +210,11 @@ async fn native_snapshot_restores_in_place_with_a_bumped_revision() {
     let (old_revision, file) = (cluster.put(0, "kept", "old").await, cluster.dir().file("saved"));
     let revision = cluster.put(0, "kept", "yes").await;
     concur().args(["snapshot", "save", &file, "--endpoints", cluster.client_address(0)]).assert_success();
-    cluster.kill(0);
     // Emulate a mount point that contains an interrupted restore.
-    std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+    cluster.lose_disk(0);
     ["lost+found", ".restoring/log", "log"].iter().for_each(|path| std::fs::create_dir_all(cluster.data_dir(0).join(path)).unwrap());
     cluster.command(0).assert_fails_with(1, &["a restore into it was interrupted"]);
-    let mut restore = concur();
-    restore.args(["snapshot", "restore", &file, "--name", "n0", "--initial-cluster", &cluster.initial_cluster()]);
-    restore.args(["--bump-revision", "1000000", "--mark-compacted", "--data-dir"]).arg(cluster.data_dir(0)).assert_success();
+    cluster.restore(0, &format!("snapshot restore {file} --bump-revision 1000000 --mark-compacted"));
     assert!(cluster.data_dir(0).join("lost+found").exists());
     cluster.start(0);
     assert_eq!(cluster.get(0, "kept").await.as_deref(), Some("yes"));

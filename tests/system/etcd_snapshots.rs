@@ -16,17 +16,8 @@ fn etcd_snapshot_path() -> String {
 fn restored_cluster(label: &str, size: usize) -> Cluster {
     let cluster = cluster(label, size);
     for i in 0..size {
-        let mut restore = concur();
-        restore.args([
-            "snapshot",
-            "restore",
-            &etcd_snapshot_path(),
-            "--name",
-            &format!("n{i}"),
-            "--initial-cluster",
-            &cluster.initial_cluster(),
-        ]);
-        assert_eq!(restore.arg("--data-dir").arg(cluster.data_dir(i)).json_output()["namespaces"][0]["revision"], 14);
+        let report = cluster.restore_command(i, "snapshot restore").arg(etcd_snapshot_path()).json_output();
+        assert_eq!(report["namespaces"][0]["revision"], 14);
     }
     cluster.start_all()
 }
@@ -48,18 +39,6 @@ async fn request_hash(cluster: &Cluster, i: usize, revision: i64) -> Result<pb::
         .map(tonic::Response::into_inner)
 }
 
-/// Asserts that all members have the same hash at a revision, and returns it.
-async fn common_hash(cluster: &Cluster, revision: i64) -> u32 {
-    let mut hashes = Vec::new();
-    for i in 0..cluster.size() {
-        let response = cluster.retry(async || request_hash(cluster, i, revision).await).await;
-        assert_eq!(response.hash_revision, revision);
-        hashes.push((response.hash, response.compact_revision));
-    }
-    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "the hashes at revision {revision} differ: {hashes:?}");
-    hashes[0].0
-}
-
 #[tokio::test]
 async fn members_restored_from_an_etcd_snapshot_agree() {
     let mut cluster = restored_cluster("three", 3);
@@ -75,7 +54,7 @@ async fn members_restored_from_an_etcd_snapshot_agree() {
         assert_eq!(keys, [entry("b", 10), entry("e", 11), entry("large", 13), entry("leased", 12), entry("next", 15)]);
         assert_eq!(keys_from(&cluster, i, "a", 8).await, [(b"a".to_vec(), 3)]);
     }
-    let (hash_at_8, hash_at_14) = (common_hash(&cluster, 8).await, common_hash(&cluster, 14).await);
+    let (hash_at_8, hash_at_14) = (cluster.common_hash(8).await, cluster.common_hash(14).await);
     let compacted_error = request_hash(&cluster, 1, 7).await.unwrap_err();
     assert_eq!(
         (compacted_error.code(), compacted_error.message()),
@@ -101,8 +80,8 @@ async fn members_restored_from_an_etcd_snapshot_agree() {
     for i in 0..3 {
         keys_from(&cluster, i, "a", 0).await;
     }
-    assert_ne!(common_hash(&cluster, 14).await, hash_at_8);
-    common_hash(&cluster, 40).await;
+    assert_ne!(cluster.common_hash(14).await, hash_at_8);
+    cluster.common_hash(40).await;
     check_exported_snapshot(&cluster, latest_revision).await;
 }
 

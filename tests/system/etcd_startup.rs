@@ -1,7 +1,7 @@
 //! The `etcd` binary, started with the flags, files and environment that etcd deployments use.
 
-use crate::{concur, etcd};
-use concur_testkit::{Process, TempDir, free_address, http, text};
+use crate::{etcd, etcd_cluster};
+use concur_testkit::{free_address, http, text};
 use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
@@ -9,17 +9,12 @@ use std::process::{Output, Stdio};
 
 #[test]
 fn starts_with_etcd_flags() {
-    let dir = TempDir::new("etcd");
-    let (client, peer, metrics, log) = (free_address(), free_address(), free_address(), dir.join("log"));
-    let (client_url, peer_url) = (format!("http://{client}"), format!("http://{peer}"));
-    let mut command = etcd();
-    command.args(["-name", "m1", "--data-dir"]).arg(dir.join("m1.etcd"));
-    command.args(["--listen-client-urls", &client_url, "-advertise-client-urls", &client_url]);
-    command.args(["--listen-peer-urls", &peer_url, &format!("--initial-advertise-peer-urls={peer_url}")]);
-    command.args(["--initial-cluster", &format!("m1={peer_url}"), "--initial-cluster-state", "new"]);
-    command.args(["--initial-cluster-token", "tests", "--snapshot-count", "10000", "--pre-vote", "--logger=zap"]);
-    command.args(["--listen-metrics-urls", &format!("http://{metrics}")]).env("ETCD_QUOTA_BACKEND_BYTES", "1073741824");
-    let mut node = Process::start(&mut command, &log);
+    let (mut cluster, metrics) = (etcd_cluster("etcd", 1).with_env("ETCD_QUOTA_BACKEND_BYTES", "1073741824"), free_address());
+    let client = cluster.client_address(0).to_owned();
+    cluster.set_args(0, &["--initial-cluster", &format!("m1={}", cluster.peer_url(0)), "--initial-cluster-state", "new"]);
+    cluster.set_args(0, &["--initial-cluster-token", "tests", "--snapshot-count", "10000", "--pre-vote", "--logger=zap"]);
+    cluster.start_with(0, &["-name", "m1", "--listen-metrics-urls", &format!("http://{metrics}")]);
+    let node = cluster.process(0);
     node.wait_for_log("\"msg\":\"ready to serve client requests\"");
     for line in node.log().lines() {
         let line: serde_json::Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
@@ -28,13 +23,12 @@ fn starts_with_etcd_flags() {
     assert!(node.log().contains("ignored: --pre-vote, --snapshot-count"), "{}", node.log());
     let put = http::post(&client, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
     assert!(put.contains("\"revision\":\"2\""), "{put}");
-    let get_response = concur().args(["get", "foo", "--endpoints", &client]).output().unwrap();
-    assert!(text(&get_response.stdout).contains("bar"), "{}", text(&get_response.stdout));
+    assert!(cluster.cli().run("get foo").contains("bar"));
     assert!(http::get(&client, "/version").contains("\"etcdserver\":\"3.7."));
     assert!(http::get(&metrics, "/metrics").contains("etcd_server_quota_backend_bytes 1073741824"));
     assert!(http::get(&metrics, "/health").contains("\"health\":\"true\""));
     assert!(http::post(&metrics, "/v3/kv/range", r#"{"key":"Zm9v"}"#).contains("404"), "the metrics port does not serve the KV API");
-    node.terminate();
+    cluster.process(0).terminate();
 }
 
 #[test]
@@ -43,22 +37,20 @@ fn templated_config_file_overrides_flags_and_systemd_is_notified() {
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-    let dir = TempDir::new("etcd-file");
-    let (client, peer, log) = (free_address(), free_address(), dir.join("log"));
-    let file = dir.join("etcd.yaml");
+    let mut cluster = etcd_cluster("etcd-file", 1);
+    let (client, peer, file) = (cluster.client_address(0).to_owned(), cluster.peer_address(0), cluster.dir().file("etcd.yaml"));
     let yaml = format!(
         "name: y1\ndata-dir: {0}/y1\nlisten-client-urls: http://{client}\nadvertise-client-urls: http://{client}\n\
          listen-peer-urls: http://{peer}\ninitial-advertise-peer-urls: http://{peer}\ninitial-cluster: y1=http://{peer}\nlog-outputs: [stderr]\n\
          quota-backend-bytes: 4.294967296e+09\nclient-transport-security:\n  client-cert-auth: no\n  auto-tls: off\ninitial-cluster-token: 20240101\n",
-        dir.display()
+        cluster.dir().display()
     );
     std::fs::write(&file, yaml).unwrap();
     let name = format!("concur-notify-{}", std::process::id());
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     socket.set_read_timeout(Some(concur_testkit::TIMEOUT)).unwrap();
-    let mut command = etcd();
-    command.args(["--name", "ignored"]).arg("--config-file").arg(&file).env("NOTIFY_SOCKET", format!("@{name}"));
-    let _node = Process::start(&mut command, &log);
+    cluster.set_env(0, "NOTIFY_SOCKET", format!("@{name}"));
+    cluster.start_with(0, &["--name", "ignored", "--config-file", &file]);
     let mut notification = [0; 64];
     let length = socket.recv(&mut notification).unwrap();
     assert_eq!(&notification[..length], b"READY=1");
@@ -69,35 +61,29 @@ fn templated_config_file_overrides_flags_and_systemd_is_notified() {
 
 #[test]
 fn bootstrap_flags_may_change_and_non_utf8_variables_are_ignored() {
-    let dir = TempDir::new("etcd-again");
-    let (client, peer, other_peer, log) = (free_address(), free_address(), free_address(), dir.join("log"));
-    let socket = dir.join("socket");
-    let start = |extra_args: &[&str]| {
-        let mut command = etcd();
-        command.env("TEAM", std::ffi::OsStr::from_bytes(b"Z\xfcrich")).env("ETCD_VERSION", "3.7.0");
-        // Use a name as long as a host name.
-        command.args(["--name", &"n".repeat(100), "--data-dir"]).arg(dir.join("data"));
-        command.arg(format!("--listen-client-urls=http://{client},unix://{}", socket.display()));
-        command
-            .args(["--listen-peer-urls", &format!("http://{peer}"), "--initial-advertise-peer-urls", &format!("http://{peer}")])
-            .args(extra_args);
-        let _ = std::fs::remove_file(&log);
-        let mut node = Process::start(&mut command, &log);
-        node.wait_for_log("\"msg\":\"ready to serve client requests\"");
-        node
-    };
-    let node = start(&[]);
+    let mut cluster = etcd_cluster("etcd-again", 1).with_env("ETCD_VERSION", "3.7.0");
+    let (client, socket) = (cluster.client_address(0).to_owned(), cluster.dir().file("socket"));
+    // Use a name as long as a host name.
+    let name = "n".repeat(100);
+    cluster.set_initial_members([]);
+    cluster.set_env(0, "TEAM", std::ffi::OsStr::from_bytes(b"Z\xfcrich"));
+    cluster.set_args(0, &["--name", &name, "--listen-client-urls", &format!("http://{client},unix://{socket}")]);
+    cluster.start(0);
+    cluster.wait_until_ready([0]);
     let put = http::post(&client, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
     assert!(put.contains("\"revision\":\"2\""), "{put}");
-    drop(node);
-    let initial_cluster = format!("{}=http://{peer},n2=http://{other_peer}", "n".repeat(100));
+
+    let initial_cluster = format!("{name}={},n2=http://{}", cluster.peer_url(0), free_address());
     for extra_args in
         [["--initial-cluster", &initial_cluster], ["--initial-cluster-token", "another"], ["--initial-cluster", "n2=http://127.0.0.1:1"]]
     {
-        let node = start(&extra_args);
+        cluster.kill(0);
+        cluster.clear_log(0);
+        cluster.start_with(0, &extra_args);
+        cluster.wait_until_ready([0]);
         let get_response = http::post(&client, "/v3/kv/range", r#"{"key":"Zm9v"}"#);
         assert!(get_response.contains("\"value\":\"YmFy\""), "{extra_args:?}: {get_response}");
-        assert_eq!(node.log().matches("differs from the data directory").count(), 1, "{extra_args:?}: {}", node.log());
+        assert_eq!(cluster.log(0).matches("differs from the data directory").count(), 1, "{extra_args:?}: {}", cluster.log(0));
         let mut stream = UnixStream::connect(&socket).unwrap();
         stream.write_all(b"GET /health HTTP/1.0\r\n\r\n").unwrap();
         let mut health = String::new();

@@ -1,6 +1,6 @@
 //! Nodes that distribute five namespaces with different strategies across threads.
 
-use crate::{cluster, concur};
+use crate::cluster;
 use concur_client::kv::RangeQuery;
 use concur_client::{Level, Options, Store, Watch};
 use concur_proto::etcdserverpb::{DefragmentRequest, maintenance_client::MaintenanceClient};
@@ -182,16 +182,10 @@ async fn member_rejoins_with_an_empty_disk_and_is_removed_only_with_its_last_nam
     let mut writers = Writers::spawn(&cluster, &NAMESPACES, 3);
     writers.wait_for_progress(&cluster).await;
     writers.tasks.shutdown().await;
-    cluster.kill(2);
-    std::fs::remove_dir_all(cluster.data_dir(2)).unwrap();
+    cluster.lose_disk(2);
     cluster.set_env(2, "CONCUR_INITIAL_CLUSTER_STATE", "existing");
     cluster.start(2);
-    let run_member_command = |verb, namespace| {
-        let mut command = concur();
-        command.args(["member", verb, "n2", "--namespace", namespace, "--timeout", "60s", "--endpoints", cluster.client_address(0)]);
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{namespace}: {output:?}\n{}", cluster.log_tails());
-    };
+    let run_member_command = |verb, namespace| drop(cluster.cli_at(&[0]).run(&format!("member {verb} n2 --namespace {namespace}")));
     // The other members reject the new disk as long as any namespace still expects the old one.
     std::thread::scope(|scope| {
         NAMESPACES.into_iter().for_each(|namespace| drop(scope.spawn(move || run_member_command("replace", namespace))))

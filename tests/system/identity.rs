@@ -36,13 +36,9 @@ async fn remove_member(cluster: &Cluster, i: usize) {
 
 /// Starts a member with its own `--initial-cluster` list.
 pub(crate) fn start_with_member_list(cluster: &mut Cluster, i: usize, own_peer: &str, peers: [&str; 3]) {
-    let mut command = crate::concur();
-    command
-        .args(["serve", "--log-segment-bytes", "1MiB", "--name", &format!("n{i}"), "--data-dir"])
-        .arg(cluster.data_dir(i))
-        .args(SHORT_TIMEOUTS);
-    command.args(["--listen-client-urls", cluster.client_address(i), "--listen-peer-urls", own_peer, "--initial-cluster"]);
-    cluster.spawn(i, command.arg(format!("n0={},n1={},n2={}", peers[0], peers[1], peers[2])));
+    let list = format!("n0={},n1={},n2={}", peers[0], peers[1], peers[2]);
+    cluster.set_args(i, &SHORT_TIMEOUTS);
+    cluster.start_with(i, &["--listen-peer-urls", own_peer, "--initial-advertise-peer-urls", own_peer, "--initial-cluster", &list]);
 }
 
 fn peers(cluster: &Cluster) -> [String; 3] {

@@ -1,6 +1,6 @@
 //! With `-o json`, a command writes one JSON value to standard output, and nothing else.
 
-use crate::{SHORT_TIMEOUTS, cluster, concur};
+use crate::{SHORT_TIMEOUTS, cluster};
 use concur_testkit::{CommandExt, text};
 use serde_json::{Value, json};
 
@@ -18,12 +18,7 @@ const COMMANDS: &str = "put k v; get k; watch k --revision 1 --count 1; del k; c
 async fn commands_print_only_json() {
     let cluster = cluster("json", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]).start_all();
     cluster.put(0, "ready", "").await;
-    let cli = |line: &str| {
-        let mut command = concur();
-        command.env("CONCUR_ENDPOINTS", cluster.client_address(0)).env("CONCUR_TIMEOUT", "60");
-        command.current_dir(cluster.dir().file("")).args(line.split_whitespace());
-        command
-    };
+    let cli = |line: &str| cluster.cli().command(line);
     for line in COMMANDS.split([';', '\n']) {
         let stdout = cli(line).args(["-o", "json"]).assert_success();
         assert!(matches!(serde_json::from_str(&stdout), Ok(Value::Object(_) | Value::Array(_))), "{line}: {stdout}");

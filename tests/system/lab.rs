@@ -7,7 +7,7 @@ use concur_client::{Freshness, Options, Store};
 use concur_proto::etcdserverpb::PutRequest;
 use concur_sim::load::{self, Bench, Cost, Load};
 use concur_testkit::grpc::kv_client;
-use concur_testkit::{Cluster, CommandExt, Server, TempDir, clean_command};
+use concur_testkit::{Cluster, CommandExt, Server, StartMode, TempDir, clean_command};
 use serde_json::Value;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -36,15 +36,13 @@ fn start_recommended_system(cluster: &mut Cluster, mut system: System) {
     for (i, member) in system.members.iter_mut().enumerate() {
         (member.peer, member.client) = (cluster.peer_address(i).into(), cluster.client_address(i).into());
     }
-    let file = cluster.dir().join("system.toml");
-    std::fs::write(&file, system.to_toml()).unwrap();
+    (0..cluster.size()).for_each(|i| cluster.set_start_mode(i, StartMode::ConfigFile));
+    std::fs::write(cluster.config_path(), system.to_toml()).unwrap();
     for (i, member) in system.members.iter().enumerate() {
         let other_members = system.members.iter().filter(|other| other.name != member.name);
         let emulated_rtts =
             other_members.map(|other| format!("{}={}us", other.name, round_trip(&system, &member.region, &other.region).as_micros()));
-        let mut command = concur();
-        command.args(["serve", "--log-segment-bytes", "1MiB", "--name", &member.name, "--data-dir"]).arg(cluster.data_dir(i));
-        cluster.spawn(i, command.arg("--config").arg(&file).args(["--distance", &emulated_rtts.collect::<Vec<_>>().join(",")]));
+        cluster.start_with(i, &["--name", &member.name, "--distance", &emulated_rtts.collect::<Vec<_>>().join(",")]);
     }
 }
 
@@ -91,9 +89,7 @@ async fn check_recommendation(cluster: &Cluster, system: &System, recommendation
     let regions = recommendation["by_region"].as_array().unwrap();
     for region in regions {
         let address = cluster.client_address(member_in(&region["nearest_replica"]));
-        cluster.wait_for("a write", || {
-            concur().args(["put", "k", "v", "-n", &namespace, "--endpoints", address]).output().unwrap().status.success().then_some(())
-        });
+        cluster.cli().retry(&format!("put k v -n {namespace} --endpoints {address}"));
     }
     if !recommendation["leader"].is_null() {
         let leader = member_in(&recommendation["leader"]);

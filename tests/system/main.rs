@@ -72,7 +72,7 @@ use std::process::Command;
 const BINARY: &str = env!("CARGO_BIN_EXE_concur-under-test");
 
 /// Flags that make members detect a failure quickly.
-const SHORT_TIMEOUTS: [&str; 4] = ["--heartbeat-interval", "60ms", "--election-timeout", "500ms"];
+const SHORT_TIMEOUTS: [&str; 4] = ["--heartbeat-interval", "60", "--election-timeout", "500"];
 
 fn concur() -> Command {
     clean_command(BINARY, "concur")
@@ -88,12 +88,26 @@ fn cluster(label: &str, size: usize) -> Cluster {
     Cluster::new(Server::Concur(BINARY.into()), TempDir::new(label), size)
 }
 
+/// Like [`cluster`], with the binary invoked as `etcd`.
+fn etcd_cluster(label: &str, size: usize) -> Cluster {
+    Cluster::new(etcd_server(), TempDir::new(label), size)
+}
+
+fn etcd_server() -> Server {
+    Server::Etcd(BINARY.into())
+}
+
 /// Configuration for tests that inject faults under load. The log is truncated often, so members also catch up from snapshots.
 fn fault_config(strategy: &str) -> String {
     format!(
         "[system]\ndecision_making = \"{strategy}\"\n[timeouts]\nheartbeat = \"60 ms\"\nelection = \"500 ms\"\n\
          [limits]\nvalue_cache_bytes = \"1 KiB\"\ncheckpoint_bytes = \"128 KiB\"\nretained_bytes_max = \"64 KiB\"\n"
     )
+}
+
+/// Whether a file, or any file below a directory, contains a text.
+fn files_contain(path: &Path, text: &str) -> bool {
+    Command::new("grep").args(["-rqsF", text]).arg(path).status().unwrap().success()
 }
 
 /// Resolves a path relative to the repository root.

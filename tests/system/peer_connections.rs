@@ -66,15 +66,7 @@ async fn rejected_preface_falls_back_to_grpc() {
     let (mut cluster, backend) = (cluster("peers-fallback", 3), free_address());
     let proxy = TcpListener::bind(cluster.peer_address(1)).unwrap();
     cluster.start(0);
-    let mut command = crate::concur();
-    command.args(["serve", "--name", "n1", "--initial-cluster", &cluster.initial_cluster()]);
-    command.args([
-        "--listen-client-urls",
-        &format!("http://{}", cluster.client_address(1)),
-        "--listen-peer-urls",
-        &format!("http://{backend}"),
-    ]);
-    cluster.spawn(1, command.args(["--log-segment-bytes", "1MiB", "--data-dir"]).arg(cluster.data_dir(1)));
+    cluster.start_with(1, &["--listen-peer-urls", &backend]);
     std::thread::spawn(move || proxy.incoming().flatten().for_each(|inbound| drop(relay_only_http2(inbound, &backend))));
     put(&cluster, 0, 300).await;
     assert_value_stored(&cluster, 1, 300).await;

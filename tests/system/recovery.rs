@@ -61,17 +61,13 @@ async fn cluster_restores_from_a_snapshot_and_rejects_corrupt_files() {
     assert_eq!(std::fs::metadata(&file).unwrap().len(), status["bytes"].as_u64().unwrap());
 
     assert_corrupt_snapshots_rejected(&cluster, &file);
-    let (used_dir, initial_cluster) = (cluster.dir().file("n0"), cluster.initial_cluster());
-    let restore_into_used_dir =
-        ["snapshot", "restore", &file, "--name", "n0", "--data-dir", &used_dir, "--initial-cluster", &initial_cluster];
-    concur().args(restore_into_used_dir).assert_fails_with(3, &["already exists and is not empty"]);
+    let restore = format!("snapshot restore {file}");
+    cluster.restore_command(0, &restore).assert_fails_with(3, &["already exists and is not empty"]);
 
     cluster.set_initial_members(new_members);
     let mut epochs = Vec::new();
     for i in new_members {
-        let (name, data_dir, initial_cluster) = (format!("n{i}"), cluster.dir().file(&format!("n{i}")), cluster.initial_cluster());
-        let restore = ["snapshot", "restore", &file, "--name", &name, "--data-dir", &data_dir, "--initial-cluster", &initial_cluster];
-        epochs.push(concur().args(restore).json_output()["namespaces"][0]["epoch"].as_u64().unwrap());
+        epochs.push(cluster.restore_command(i, &restore).json_output()["namespaces"][0]["epoch"].as_u64().unwrap());
         cluster.start(i);
     }
     assert!(epochs[0] > save_output["epoch"].as_u64().unwrap() && epochs.iter().all(|epoch| *epoch == epochs[0]), "{epochs:?}");
@@ -98,19 +94,10 @@ async fn start_with_stale_member() -> (Cluster, i64) {
     (cluster, revision)
 }
 
-fn save_command(cluster: &Cluster, arguments: &str, endpoints: &[usize]) -> std::process::Command {
-    let mut command = concur();
-    command
-        .args(arguments.split(' '))
-        .args(["--timeout", "60s", "--endpoints", &cluster.endpoints(endpoints)])
-        .current_dir(&**cluster.dir());
-    command
-}
-
 #[tokio::test]
 async fn backup_skips_a_member_that_is_cut_off() {
     let (cluster, revision) = start_with_stale_member().await;
-    assert_eq!(save_command(&cluster, "backup save backup", &[0, 1, 2]).json_output()["namespaces"][0]["revision"], revision);
+    assert_eq!(cluster.cli_at(&[0, 1, 2]).command("backup save backup").json_output()["namespaces"][0]["revision"], revision);
 }
 
 #[tokio::test]
@@ -119,12 +106,12 @@ async fn stale_state_is_saved_only_if_no_member_has_a_quorum() {
     let (mut cluster, revision) = start_with_stale_member().await;
     let snapshot_commands = ["snapshot save file", "snapshot save file --format etcd"];
     for arguments in snapshot_commands {
-        assert_eq!(save_command(&cluster, arguments, &[0]).json_output()["revision"], revision, "{arguments}");
+        assert_eq!(cluster.cli_at(&[0]).command(arguments).json_output()["revision"], revision, "{arguments}");
     }
     [1, 2].into_iter().for_each(|i| cluster.kill(i));
-    save_command(&cluster, "backup save backup", &[0]).assert_fails_with(4, &["no backup was made", "--allow-stale"]);
+    cluster.cli_at(&[0]).command("backup save backup").assert_fails_with(4, &["no backup was made", "--allow-stale"]);
     for arguments in snapshot_commands.into_iter().chain(["backup save backup --allow-stale"]) {
-        let output = save_command(&cluster, arguments, &[0]).output().unwrap();
+        let output = cluster.cli_at(&[0]).command(arguments).output().unwrap();
         assert!(output.status.success() && text(&output.stderr).contains("could not reach a quorum"), "{arguments}: {output:?}");
     }
     let report = concur().args(["backup", "verify", &cluster.dir().file("backup")]).json_output();
@@ -226,8 +213,7 @@ async fn member_that_bootstraps_instead_of_joining_is_not_promoted() {
     assert!(cluster.log(2).contains("n0 (joining)"), "{add:?}");
     // With a member's answer, it would not bootstrap.
     cluster.kill(2);
-    cluster.clear_log(0);
-    cluster.start(0);
+    cluster.start_with_new_log(0);
     cluster.process(0).wait_for_log("opened the data directory");
     cluster.start(2);
     assert_exits_as_removed(&mut cluster, 0);
@@ -247,8 +233,7 @@ async fn check_empty_disks(strategy: &str) {
     write_keys(&cluster, 0, "k", 5).await;
     wait_until!(cluster, cluster.log(0).matches("connected to the peer").count() >= 2);
     for i in [1, 2] {
-        cluster.kill(i);
-        std::fs::remove_dir_all(cluster.data_dir(i)).unwrap();
+        cluster.lose_disk(i);
     }
     for i in [1, 2] {
         cluster.start(i);
@@ -258,8 +243,7 @@ async fn check_empty_disks(strategy: &str) {
     // They do bootstrap while the survivor is down.
     for i in [1, 2] {
         cluster.kill(0);
-        cluster.clear_log(i);
-        cluster.start(i);
+        cluster.start_with_new_log(i);
         cluster.process(i).wait_for_log("opened the data directory");
         cluster.start(0);
         wait_until!(cluster, cluster.log(i).contains("this node's disk was rejected"));
@@ -279,8 +263,7 @@ async fn disk_of_an_earlier_cluster_does_not_stop_its_successor() {
     copy_dir(&cluster.data_dir(0), &earlier_dir);
     for i in 0..3 {
         std::fs::remove_dir_all(cluster.data_dir(i)).unwrap();
-        cluster.clear_log(i);
-        cluster.start(i);
+        cluster.start_with_new_log(i);
     }
     wait_until!(cluster, is_connected(&cluster));
     for i in [1, 2] {
@@ -300,8 +283,7 @@ async fn disk_of_an_earlier_cluster_does_not_stop_its_successor() {
 async fn founder_with_an_empty_disk_is_rebuilt_without_the_join_flag() {
     let mut cluster = configure_cluster("blank-founder", "raft", 3).start_all();
     write_keys(&cluster, 2, "k", 5).await;
-    cluster.kill(2);
-    std::fs::remove_dir_all(cluster.data_dir(2)).unwrap();
+    cluster.lose_disk(2);
     cluster.start(2);
     cluster.process(2).wait_for_log("this node's disk was rejected");
     cluster.kill(2);
@@ -318,8 +300,7 @@ async fn check_member_rebuild(strategy: &str) {
     let mut cluster = configure_cluster("disk", strategy, 3).start_all();
     write_keys(&cluster, 0, "k", KEY_COUNT).await;
 
-    cluster.kill(1);
-    std::fs::remove_dir_all(cluster.data_dir(1)).unwrap();
+    cluster.lose_disk(1);
     cluster.start_with(1, &JOIN_ARGS);
     change_members(&cluster, &["member", "replace", "n1"], &[0, 2]);
     wait_for_keys(&cluster, 1, "k", KEY_COUNT).await;
@@ -374,18 +355,16 @@ fn restore_dir(backup_dir: &Path, data_dir: &Path) {
 /// Waits until `concur status` reports an alarm with this text, and asserts that the member did not become ready.
 #[track_caller]
 fn assert_alarm(cluster: &Cluster, i: usize, alarm: &str) {
-    cluster.wait_for(alarm, || {
-        let output = concur().args(["status", "--endpoints", &cluster.client_addresses().join(","), "-o", "json"]).output().unwrap();
-        (output.status.code() == Some(5) && text(&output.stdout).contains(alarm)).then_some(())
-    });
+    cluster
+        .cli()
+        .retry_until("status -o json --timeout 5s", |output| output.status.code() == Some(5) && text(&output.stdout).contains(alarm));
     assert!(!cluster.log(i).contains("ready to serve"), "{}", cluster.log(i));
 }
 
 /// Starts a member, asserts that it exits with an error, and returns its log.
 #[track_caller]
 fn fail_to_start(cluster: &mut Cluster, i: usize) -> String {
-    cluster.clear_log(i);
-    cluster.start(i);
+    cluster.start_with_new_log(i);
     assert!(!cluster.process(i).wait_for_exit().success());
     cluster.log(i)
 }
@@ -417,10 +396,9 @@ async fn stale_disk_copy_does_not_participate() {
 async fn stale_disk_copy_with_quorum_weight_rejects_clients() {
     let mut cluster = configure_cluster("heavy-copy", "raft", 3).start_all();
     write_keys(&cluster, 0, "k", 5).await;
-    cluster.wait_for("the third member to outweigh the others", || {
-        let output = concur().args(["member", "weigh", "n2", "3", "--endpoints", &cluster.client_addresses().join(",")]).output().unwrap();
-        (output.status.success() || String::from_utf8_lossy(&output.stderr).contains("nothing would change")).then_some(())
-    });
+    cluster
+        .cli()
+        .retry_until("member weigh n2 3", |output| output.status.success() || text(&output.stderr).contains("nothing would change"));
     write_keys(&cluster, 2, "k", 5).await;
     cluster.kill(2);
     let backup_dir = cluster.dir().join("copied");
@@ -432,12 +410,8 @@ async fn stale_disk_copy_with_quorum_weight_rejects_clients() {
     }
     cluster.kill(2);
     restore_dir(&backup_dir, &cluster.data_dir(2));
-    cluster.clear_log(2);
-    cluster.start(2);
-    cluster.wait_for("the member to detect its stale disk", || {
-        let status = concur().args(["status", "--endpoints", &cluster.endpoints(&[2]), "-o", "json"]).output().unwrap();
-        String::from_utf8_lossy(&status.stdout).contains("an old copy").then_some(())
-    });
+    cluster.start_with_new_log(2);
+    cluster.cli_at(&[2]).retry_until("status -o json --timeout 5s", |output| text(&output.stdout).contains("an old copy"));
     wait_for_keys(&cluster, 2, "k", 5).await;
 
     let mut kv = kv_client(cluster.client_address(2));
@@ -456,11 +430,9 @@ async fn wrong_data_directory_of_a_voter_raises_an_alarm_and_is_logged_once() {
     cluster.kill(2);
     let original_dir = cluster.dir().join("own");
     std::fs::rename(cluster.data_dir(2), &original_dir).unwrap();
-    cluster.clear_log(2);
-    cluster.start(2);
+    cluster.start_with_new_log(2);
     assert_alarm(&cluster, 2, "another disk");
-    cluster.kill(2);
-    std::fs::remove_dir_all(cluster.data_dir(2)).unwrap();
+    cluster.lose_disk(2);
     std::fs::rename(&original_dir, cluster.data_dir(2)).unwrap();
     cluster.start(2);
     write_keys(&cluster, 2, "back", 5).await;

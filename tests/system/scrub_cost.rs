@@ -2,7 +2,7 @@
 //!
 //! `CONCUR_SCRUB_KEYS` is the number of keys. `CONCUR_SCRUB_BINARY` replaces the server's debug build.
 
-use crate::{BINARY, concur};
+use crate::BINARY;
 use concur_client::kv::{Op, Put, RangeQuery, Txn};
 use concur_client::{Level, Options, Store};
 use concur_testkit::{Cluster, CommandExt, Server, TIMEOUT, TempDir, env_number};
@@ -78,11 +78,6 @@ async fn scrub_under_writes_is_measured() {
     let (key_count, binary) = (env_number("CONCUR_SCRUB_KEYS", 20_000), std::env::var("CONCUR_SCRUB_BINARY").unwrap_or(BINARY.into()));
     let cluster =
         Cluster::new(Server::Concur(binary.into()), TempDir::new("scrub-cost"), 1).with_args(&["--log-segment-bytes", "32MiB"]).start_all();
-    let command = |arguments: &str| {
-        let mut command = concur();
-        command.args(arguments.split(' ')).env("CONCUR_ENDPOINTS", cluster.client_address(0)).env("CONCUR_WAIT_TIME", "30m");
-        command
-    };
     let open = |namespace: &str| {
         Store::open(Options {
             namespace: namespace.into(),
@@ -94,7 +89,7 @@ async fn scrub_under_writes_is_measured() {
     };
     let store = open("default");
     load_keys(&store, key_count).await;
-    command("namespace create customers --replicas 1").assert_success();
+    cluster.cli().run("namespace create customers --replicas 1");
     open("customers").put("customer/1", "secret").await.unwrap();
     println!("{key_count} keys with values of {} bytes, {WRITER_COUNT} writers", VALUE.len());
     measure_writes("before", &store, key_count, tokio::time::sleep(BASELINE_TIME)).await;
@@ -102,8 +97,8 @@ async fn scrub_under_writes_is_measured() {
     let (data_dir, started_at) = (cluster.data_dir(0), Instant::now());
     let (initial_bytes, mut peak_bytes) = (disk_bytes(&data_dir), 0);
     let erase = async {
-        let mut erase = command("erase customer/1 --namespace customers");
-        let process = tokio::task::spawn_blocking(move || drop(erase.assert_success()));
+        let mut erase = cluster.cli().command("erase customer/1 --namespace customers");
+        let process = tokio::task::spawn_blocking(move || drop(erase.env("CONCUR_WAIT_TIME", "30m").assert_success()));
         while !process.is_finished() {
             peak_bytes = peak_bytes.max(disk_bytes(&data_dir));
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -3,18 +3,13 @@
 use crate::{cluster, concur};
 use concur_proto::etcdserverpb::auth_client::AuthClient;
 use concur_proto::etcdserverpb::cluster_client::ClusterClient;
-use concur_proto::etcdserverpb::{
-    AuthEnableRequest, AuthStatusRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, MemberAddRequest,
-    MemberRemoveRequest,
-};
-use concur_testkit::{Cluster, CommandExt, TempDir, assert_fails_with, free_address, http, text};
-use std::process::Output;
+use concur_proto::etcdserverpb::{AuthStatusRequest, AuthenticateRequest, MemberAddRequest, MemberRemoveRequest};
+use concur_testkit::{Cluster, CommandExt, ROOT_PASSWORD, TempDir, assert_fails_with, free_address, http};
 
 /// Starts the only member and waits until it serves.
 fn start_and_wait(cluster: &mut Cluster) {
-    cluster.clear_log(0);
     cluster.start(0);
-    cluster.process(0).wait_until_ready();
+    cluster.wait_until_ready([0]);
 }
 
 fn single_node(label: &str) -> Cluster {
@@ -23,39 +18,29 @@ fn single_node(label: &str) -> Cluster {
     cluster
 }
 
-/// Runs a client command against the member.
-fn run_client_command(cluster: &Cluster, arguments: &[&str]) -> Output {
-    concur().args(arguments).args(["--endpoints", cluster.client_address(0)]).output().unwrap()
-}
-
 #[test]
 fn acknowledged_writes_survive_kill_and_graceful_stop() {
     let mut cluster = single_node("again");
-    assert!(run_client_command(&cluster, &["put", "a", "1"]).status.success());
+    cluster.cli().run("put a 1");
     assert!(http::get(cluster.client_address(0), "/readyz").contains("ok"), "{}", http::get(cluster.client_address(0), "/readyz"));
     assert!(http::get(cluster.client_address(0), "/metrics").contains("concur_"));
     cluster.kill(0);
 
     start_and_wait(&mut cluster);
-    assert!(text(&run_client_command(&cluster, &["get", "a"]).stdout).contains("1"));
-    assert!(run_client_command(&cluster, &["put", "b", "2"]).status.success());
+    assert!(cluster.cli().run("get a").contains("1"));
+    cluster.cli().run("put b 2");
     cluster.process(0).terminate();
     assert!(cluster.log(0).contains("stopped"));
 
     start_and_wait(&mut cluster);
-    assert!(text(&run_client_command(&cluster, &["get", "b"]).stdout).contains("2"));
+    assert!(cluster.cli().run("get b").contains("2"));
 }
 
 #[test]
 fn data_directory_rejects_a_second_process_and_another_strategy() {
     let mut cluster = single_node("owner");
-    let mut second_process = concur();
-    second_process.args(["serve", "--name", "n0", "--data-dir"]).arg(cluster.data_dir(0));
-    for flag in ["--listen-client-urls", "--listen-peer-urls"] {
-        second_process.args([flag, &format!("http://{}", free_address())]);
-    }
-    let second_process = second_process.output().unwrap();
-    assert_fails_with(&second_process, 1, &["in use by another concur process"]);
+    let other_addresses = ["--listen-client-urls", &free_address(), "--listen-peer-urls", &free_address()];
+    cluster.command_with(0, &other_addresses).assert_fails_with(1, &["in use by another concur process"]);
     cluster.kill(0);
     for strategy in concur::strategies().iter().filter(|s| s.traits.name != concur::strategies()[0].traits.name) {
         cluster.command(0).args(["--strategy", strategy.traits.name]).assert_fails_with(3, &["C061", "strategy", "original configuration"]);
@@ -66,7 +51,7 @@ fn data_directory_rejects_a_second_process_and_another_strategy() {
 fn corrupt_log_is_rejected_with_recovery_advice() {
     let mut cluster = single_node("damage");
     for i in 0..20 {
-        assert!(run_client_command(&cluster, &["put", "k", &format!("{i}")]).status.success());
+        cluster.cli().run(&format!("put k {i}"));
     }
     cluster.kill(0);
     let segments = std::fs::read_dir(cluster.data_dir(0).join("log")).unwrap().map(|entry| entry.unwrap().path());
@@ -81,7 +66,7 @@ fn corrupt_log_is_rejected_with_recovery_advice() {
 #[test]
 fn corrupt_state_is_rejected_with_recovery_advice() {
     let mut cluster = single_node("changed");
-    assert!(run_client_command(&cluster, &["put", "k", "a value that is looked for"]).status.success());
+    cluster.cli().command("put k").arg("a value that is looked for").assert_success();
     cluster.process(0).terminate();
     let state_path = cluster.data_dir(0).join("state.redb");
     let mut bytes = std::fs::read(&state_path).unwrap();
@@ -122,24 +107,20 @@ async fn back_to_back_membership_changes_succeed() {
 
 #[tokio::test]
 async fn users_survive_kill_and_must_reauthenticate() {
-    let mut cluster = single_node("users");
-    let login_request = || AuthenticateRequest { name: "root".into(), password: "secret".into() };
+    let mut cluster = single_node("users").with_auth_enabled();
+    let login_request = || AuthenticateRequest { name: "root".into(), password: ROOT_PASSWORD.into() };
     let mut client = AuthClient::connect(format!("http://{}", cluster.client_address(0))).await.unwrap();
-    let add = AuthUserAddRequest { name: "root".into(), password: "secret".into(), ..Default::default() };
-    client.user_add(add).await.unwrap();
-    client.user_grant_role(AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() }).await.unwrap();
-    client.auth_enable(AuthEnableRequest {}).await.unwrap();
     client.authenticate(login_request()).await.unwrap();
     cluster.kill(0);
     start_and_wait(&mut cluster);
-    assert_fails_with(&run_client_command(&cluster, &["put", "a", "1"]), 3, &["user name is empty"]);
-    assert_fails_with(&run_client_command(&cluster, &["put", "a", "1", "--user", "root:wrong"]), 3, &["authentication failed"]);
-    assert!(run_client_command(&cluster, &["put", "a", "1", "--user", "root:secret"]).status.success());
-    assert!(run_client_command(&cluster, &["status", "--user", "root:secret"]).status.success());
+    let (root, anonymous) = (cluster.cli(), cluster.cli().anonymous());
+    anonymous.command("put a 1").assert_fails_with(3, &["user name is empty"]);
+    anonymous.command("put a 1 --user root:wrong").assert_fails_with(3, &["authentication failed"]);
+    root.run("put a 1");
+    root.run("status");
     // The native API also requires authentication.
-    assert!(!run_client_command(&cluster, &["put", "a", "2", "--namespace", "default"]).status.success());
-    let native_output = run_client_command(&cluster, &["put", "a", "2", "--namespace", "default", "--user", "root:secret"]);
-    assert!(native_output.status.success(), "{}", String::from_utf8_lossy(&native_output.stderr));
+    anonymous.command("put a 2 --namespace default").assert_fails_with(3, &["user name is empty"]);
+    root.run("put a 2 --namespace default");
     let mut client = AuthClient::connect(format!("http://{}", cluster.client_address(0))).await.unwrap();
     let status = client.auth_status(AuthStatusRequest {}).await.unwrap().into_inner();
     assert!(status.enabled && status.auth_revision == 3, "{status:?}");

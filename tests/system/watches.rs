@@ -1,6 +1,6 @@
 //! Watches of the command line and of the native client outlast the failures of members, and end when the history changes.
 
-use crate::{cluster, concur, fault_config};
+use crate::{cluster, fault_config};
 use concur_client::kv::Command;
 use concur_client::tree::{NewNode, Tree};
 use concur_client::{Options, Store};
@@ -15,13 +15,9 @@ fn options(cluster: &Cluster, member: usize, namespace: &str) -> Options {
 
 /// Runs `concur watch` over etcd's API and over the native one, until each has printed the key `k/first`.
 fn start_watches(cluster: &Cluster, timeout: &str) -> [Process; 2] {
-    [("etcd.log", &[][..]), ("native.log", &["--namespace", "default"])].map(|(log, flags)| {
-        let mut command = concur();
-        command.args(["watch", "k/", "--prefix", "--revision", "1", "--timeout", timeout]).args(flags);
-        let mut watch = Process::start_with_output(
-            command.arg("--endpoints").arg(cluster.client_addresses().join(",")),
-            cluster.dir().file(log).as_ref(),
-        );
+    [("etcd.log", ""), ("native.log", "--namespace default")].map(|(log, flags)| {
+        let mut command = cluster.cli().command(&format!("watch k/ --prefix --revision 1 --timeout {timeout} {flags}"));
+        let mut watch = Process::start_with_output(&mut command, &cluster.dir().join(log));
         watch.wait_for_log("k/first");
         watch
     })
@@ -68,8 +64,7 @@ async fn watches_resume_after_a_restart_and_end_in_another_history() {
     cluster.start(0);
     cluster.put(0, "k/second", "").await;
     watches.iter_mut().for_each(|watch| watch.wait_for_log("k/second"));
-    cluster.kill(0);
-    std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+    cluster.lose_disk(0);
     cluster.start(0);
     for watch in &mut watches {
         assert!(!watch.wait_for_exit().success() && watch.log().contains("another history"), "{}", watch.log());

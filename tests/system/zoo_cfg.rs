@@ -3,125 +3,92 @@
 mod ensembles;
 
 use crate::zookeeper_client::{Client, four_letter_word};
-use crate::{concur, repository_path};
+use crate::{cluster, concur, files_contain};
 use concur_client::tree::Identity;
-use concur_testkit::{CommandExt, Process, Signal, TempDir, free_address, wait_for};
+use concur_testkit::{CERTIFICATES, Cluster, CommandExt, StartMode, TempDir, free_address, text, wait_until};
 use concur_zookeeper::codec::{ReconfigRequest, Request, code};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 const SUPER: &str = "super:s3cret";
+const ALL_WORDS: &str = "4lw.commands.whitelist=*\n";
 
-/// One server with its own directory.
-struct Server {
-    process: Process,
-    native_address: String,
-    client_address: String,
-    dir: TempDir,
+/// Servers whose files list them all, and end with `lines`. None is started.
+fn ensemble(size: usize, lines: &str) -> Cluster {
+    let super_digest = Identity::digest(SUPER).id;
+    let mut cluster = cluster("zoo-cfg", size).with_start_mode(StartMode::ZooCfg);
+    cluster.set_config(&format!("concur.electionTimeout=500\nDigestAuthenticationProvider.superDigest={super_digest}\n{lines}"));
+    cluster
 }
 
-impl Server {
-    fn start(id: usize, config: &str, native_address: String) -> Self {
-        Self::start_in(TempDir::new(&format!("zoo-cfg-{id}")), id, config, native_address)
-    }
-
-    fn start_in(dir: TempDir, id: usize, config: &str, native_address: String) -> Self {
-        let client_port = port_of(&free_address());
-        let client_address = format!("127.0.0.1:{client_port}");
-        let super_digest = format!("DigestAuthenticationProvider.superDigest={}", Identity::digest(SUPER).id);
-        let common =
-            format!("dataDir=.\nclientPortAddress=127.0.0.1\nclientPort={client_port}\nconcur.electionTimeout=500\n{super_digest}\n");
-        std::fs::write(dir.join("zoo.cfg"), common + config).unwrap();
-        std::fs::write(dir.join("myid"), format!("{id}\n")).unwrap();
-        let mut command = concur();
-        command.current_dir(&*dir).args(["zookeeper", "zoo.cfg", "--until-stdin-ends", "--native-address", &native_address]);
-        command.env_remove("JVMFLAGS").env_remove("SERVER_JVMFLAGS");
-        Self { process: Process::start(&mut command, &dir.join("log")), native_address, client_address, dir }
-    }
-
-    /// A command from words that are separated by spaces.
-    fn command(&self, words: &str) -> Command {
-        let mut command = concur();
-        command.current_dir(&*self.dir).args(words.split(' ')).args(["--endpoints", &self.native_address, "--timeout", "60"]);
-        command
-    }
-
-    async fn wait_for_answer(&mut self, word: &str, fragment: &str) {
-        self.process.wait_for_log("listening for ZooKeeper clients");
-        let mut answer = String::new();
-        let poll = async {
-            while !answer.contains(fragment) {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-                answer = four_letter_word(&self.client_address, word).await;
-            }
-        };
-        let result = tokio::time::timeout(Duration::from_secs(120), poll).await;
-        assert!(result.is_ok(), "{word} lacks {fragment:?}: {answer}");
-    }
-
-    #[track_caller]
-    fn run(&self, words: &str) -> String {
-        self.command(words).assert_success()
-    }
+/// Starts a server whose file has no `server` line.
+fn start_standalone(mut cluster: Cluster) -> Cluster {
+    cluster.set_initial_members([]);
+    cluster.start(0);
+    cluster.wait_until_ready([0]);
+    cluster
 }
 
-fn server_line((id, role): (usize, &str)) -> String {
-    format!("server.{id}={}:{}:{role}\n", free_address(), port_of(&free_address()))
-}
-
-fn port_of(address: &str) -> String {
-    address.rsplit_once(':').unwrap().1.to_owned()
+async fn wait_for_answer(cluster: &Cluster, i: usize, word: &str, fragment: &str) {
+    wait_until!(cluster, cluster.log(i).contains("listening for ZooKeeper clients"));
+    let mut answer = String::new();
+    let poll = async {
+        while !answer.contains(fragment) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            answer = four_letter_word(cluster.zookeeper_address(i), word).await;
+        }
+    };
+    let result = tokio::time::timeout(Duration::from_secs(120), poll).await;
+    assert!(result.is_ok(), "{word} lacks {fragment:?}: {answer}");
 }
 
 #[test]
 fn tree_commands_create_list_and_delete_nodes() {
-    let mut server = Server::start(1, "", free_address());
-    server.process.wait_until_ready();
-    assert_eq!(server.run("tree create /app/jobs/job- 007 --sequential --parents"), "/app/jobs/job-0000000000\n");
-    server.run("tree create /app/cache --hidden");
-    server.run("tree create /app/cache/1e3");
-    assert_eq!((server.run("ls /app/"), server.run("ls /app --all")), ("jobs\n".into(), "cache\njobs\n".into()));
-    assert_eq!(server.run("ls -R /app"), "/app/jobs\n/app/jobs/job-0000000000\n");
-    assert_eq!(server.command("ls /app/cache").json_output()["nodes"][0]["name"], "1e3");
-    assert_eq!(server.command("ls /app --all --limit 1").json_output()["more"], true);
-    assert_eq!(server.run("tree get /app/jobs/job-0000000000"), "007");
-    server.command("tree set /app x --if-version 3").assert_fails_with(1, &["/app: the node has another version"]);
-    server.command("tree create /t --ttl 5").assert_fails_with(1, &["extendedTypesEnabled"]);
-    std::fs::write(server.dir.join("w"), r#"[{"op": "set", "path": "/app", "data": "x"}, {"op": "rm", "path": "/app/jobs"}]"#).unwrap();
-    server.command("tree multi w").assert_fails_with(1, &["nothing was applied: write 2, /app/jobs: the node has children"]);
-    assert_eq!(server.command("tree stat /app").json_output()["stat"]["version"], 0);
-    assert_eq!(server.run("tree rm -R /app"), "deleted 5\n");
-    server.command("tree rm -R /zookeeper").assert_fails_with(3, &["reserved"]);
-    server.command("get k -n zookeeper").assert_fails_with(3, &["is a tree"]);
-    server.command("ls -n default").assert_fails_with(3, &["not a tree"]);
-    server.command("watch /app -n zookeeper").assert_fails_with(3, &["is a tree"]);
+    let cluster = start_standalone(ensemble(1, ""));
+    let cli = cluster.cli_at(&[0]);
+    assert_eq!(cli.run("tree create /app/jobs/job- 007 --sequential --parents"), "/app/jobs/job-0000000000\n");
+    cli.run("tree create /app/cache --hidden");
+    cli.run("tree create /app/cache/1e3");
+    assert_eq!((cli.run("ls /app/"), cli.run("ls /app --all")), ("jobs\n".into(), "cache\njobs\n".into()));
+    assert_eq!(cli.run("ls -R /app"), "/app/jobs\n/app/jobs/job-0000000000\n");
+    assert_eq!(cli.json("ls /app/cache")["nodes"][0]["name"], "1e3");
+    assert_eq!(cli.json("ls /app --all --limit 1")["more"], true);
+    assert_eq!(cli.run("tree get /app/jobs/job-0000000000"), "007");
+    cli.command("tree set /app x --if-version 3").assert_fails_with(1, &["/app: the node has another version"]);
+    cli.command("tree create /t --ttl 5").assert_fails_with(1, &["extendedTypesEnabled"]);
+    std::fs::write(cluster.dir().join("w"), r#"[{"op": "set", "path": "/app", "data": "x"}, {"op": "rm", "path": "/app/jobs"}]"#).unwrap();
+    cli.command("tree multi w").assert_fails_with(1, &["nothing was applied: write 2, /app/jobs: the node has children"]);
+    assert_eq!(cli.json("tree stat /app")["stat"]["version"], 0);
+    assert_eq!(cli.run("tree rm -R /app"), "deleted 5\n");
+    cli.command("tree rm -R /zookeeper").assert_fails_with(3, &["reserved"]);
+    cli.command("get k -n zookeeper").assert_fails_with(3, &["is a tree"]);
+    cli.command("ls -n default").assert_fails_with(3, &["not a tree"]);
+    cli.command("watch /app -n zookeeper").assert_fails_with(3, &["is a tree"]);
 }
 
 #[test]
 fn status_warns_before_the_quota_rejects_writes() {
-    let mut server = Server::start(1, "concur.quotaBytes=100000\n", free_address());
-    server.process.wait_until_ready();
-    server.run(&format!("tree create /a {}", "x".repeat(70_000)));
-    assert!(!server.run("status").contains("quota"));
-    server.run(&format!("tree create /b {}", "x".repeat(20_000)));
-    assert!(server.run("status").contains("warning in namespace zookeeper: the tree uses over 80% of its quota of 100000 bytes"));
-    server.command(&format!("tree create /c {}", "x".repeat(20_000))).assert_fails_with(1, &["quota"]);
-    server.run("tree rm /a");
-    assert!(!server.run("status").contains("quota"));
+    let cluster = start_standalone(ensemble(1, "concur.quotaBytes=100000\n"));
+    let cli = cluster.cli_at(&[0]);
+    cli.run(&format!("tree create /a {}", "x".repeat(70_000)));
+    assert!(!cli.run("status").contains("quota"));
+    cli.run(&format!("tree create /b {}", "x".repeat(20_000)));
+    assert!(cli.run("status").contains("warning in namespace zookeeper: the tree uses over 80% of its quota of 100000 bytes"));
+    cli.command(&format!("tree create /c {}", "x".repeat(20_000))).assert_fails_with(1, &["quota"]);
+    cli.run("tree rm /a");
+    assert!(!cli.run("status").contains("quota"));
 }
 
 #[test]
 fn administration_needs_the_super_user() {
-    let mut server = Server::start(1, "", free_address());
-    server.process.wait_until_ready();
-    server.run("tree create /private x --acl auth::cdrwa --digest ann:pw");
-    server.command("tree get /private --digest ann:wrong").assert_fails_with(1, &["ACL does not permit"]);
-    assert_eq!(server.run(&format!("tree get /private --digest {SUPER}")), "x");
-    server.run("user add root:pw");
-    server.run("user grant-role root root");
+    let cluster = start_standalone(ensemble(1, ""));
+    let cli = cluster.cli_at(&[0]);
+    cli.run("tree create /private x --acl auth::cdrwa --digest ann:pw");
+    cli.command("tree get /private --digest ann:wrong").assert_fails_with(1, &["ACL does not permit"]);
+    assert_eq!(cli.run(&format!("tree get /private --digest {SUPER}")), "x");
+    cli.run("user add root:pw");
+    cli.run("user grant-role root root");
     // Whoever enabled auth would become the operator, and so the tree's super user.
     for words in [
         "snapshot save s -n zookeeper",
@@ -132,61 +99,54 @@ fn administration_needs_the_super_user() {
         "auth enable",
     ] {
         for credential in ["ann:pw", "super:wrong"] {
-            server.command(&format!("{words} --digest {credential}")).assert_fails_with(1, &["needs the super user"]);
+            cli.command(&format!("{words} --digest {credential}")).assert_fails_with(1, &["needs the super user"]);
         }
     }
-    server.run(&format!("backup save b --digest {SUPER}"));
-    server.run(&format!("auth enable --digest {SUPER}"));
-    server.command("tree get /private").assert_fails_with(1, &["ACL does not permit"]);
-    assert_eq!(server.run("tree get /private --user root:pw"), "x");
-    server.run("backup save as-root --user root:pw");
-    server.run(&format!("backup save as-both --user root:pw --digest {SUPER}"));
-}
-
-fn files_contain(path: &Path, text: &str) -> bool {
-    Command::new("grep").args(["-rqsF", text]).arg(path).status().unwrap().success()
+    cli.run(&format!("backup save b --digest {SUPER}"));
+    cli.run(&format!("auth enable --digest {SUPER}"));
+    cli.command("tree get /private").assert_fails_with(1, &["ACL does not permit"]);
+    assert_eq!(cli.run("tree get /private --user root:pw"), "x");
+    cli.run("backup save as-root --user root:pw");
+    cli.run(&format!("backup save as-both --user root:pw --digest {SUPER}"));
 }
 
 #[test]
 fn erased_subtree_is_in_no_file_and_no_export() {
-    let mut server = Server::start(1, &server_line((1, "participant")), free_address());
-    server.process.wait_until_ready();
-    server.run("tree create /u/secret-name/card secret-data --parents --acl auth::cdrwa --digest ann:pw");
-    server.run("tree create /u/other kept-data --digest ann:pw");
-    assert!(files_contain(&server.dir, "secret-"));
-    let erase = |words: &str| server.command(&format!("erase {words} -n zookeeper --digest {SUPER}"));
+    let mut cluster = ensemble(1, "").start_all();
+    cluster.wait_until_ready([0]);
+    let cli = cluster.cli();
+    cli.run("tree create /u/secret-name/card secret-data --parents --acl auth::cdrwa --digest ann:pw");
+    cli.run("tree create /u/other kept-data --digest ann:pw");
+    assert!(files_contain(cluster.dir(), "secret-"));
+    let erase = |words: &str| cli.command(&format!("erase {words} -n zookeeper --digest {SUPER}"));
     for (words, reason) in [("/u", "has children"), ("/ --prefix", "built-in"), ("/u /w", "no ranges")] {
         erase(words).assert_fails_with(3, &[reason]);
     }
     assert_eq!(erase("/u --prefix --dry-run").json_output()["deleted"], 4);
     assert!(erase("/u/secret-name --prefix").assert_success().contains("2 nodes of zookeeper"));
 
-    server.run(&format!("snapshot save tree -n zookeeper --digest {SUPER}"));
-    server.run(&format!("snapshot save store --digest {SUPER}"));
-    let export = |file: &str| {
-        let mut command = concur();
-        command.current_dir(&*server.dir).args(["export", "zookeeper", file, "--out", "out"]);
-        command
-    };
+    cli.run(&format!("snapshot save tree -n zookeeper --digest {SUPER}"));
+    cli.run(&format!("snapshot save store --digest {SUPER}"));
+    let export = |file: &str| cli.command(&format!("export zookeeper {file} --out out"));
     export("store").assert_fails_with(3, &["not a tree"]);
     assert_eq!(export("tree").json_output()["nodes"], 6);
     export("tree").assert_fails_with(3, &["not empty"]);
-    assert!(files_contain(&server.dir.join("out"), "kept-data") && !files_contain(&server.dir, "secret-"));
+    assert!(files_contain(&cluster.dir().join("out"), "kept-data") && !files_contain(cluster.dir(), "secret-"));
 }
 
 #[tokio::test]
 async fn status_mntr_and_advice_cover_the_tree() {
-    let config = server_line((1, "participant")) + "standaloneEnabled=false\n4lw.commands.whitelist=*";
-    let mut server = Server::start(1, &config, free_address());
+    let mut cluster = ensemble(1, &format!("standaloneEnabled=false\n{ALL_WORDS}")).start_all();
     for line in ["zk_pending_syncs\t0", "zk_open_file_descriptor_count\t", "zk_max_file_descriptor_count\t"] {
-        server.wait_for_answer("mntr", line).await;
+        wait_for_answer(&cluster, 0, "mntr", line).await;
     }
-    server.process.wait_until_ready();
-    assert!(server.run("status").lines().any(|line| line.split_whitespace().take(3).eq(["zookeeper", "1", "raft"])));
-    let (mut client, started_at) = (Client::connect(&server.client_address, None).await, Instant::now());
+    cluster.wait_until_ready([0]);
+    let cli = cluster.cli();
+    assert!(cli.run("status").lines().any(|line| line.split_whitespace().take(3).eq(["zookeeper", "1", "raft"])));
+    let (mut client, started_at) = (Client::connect(cluster.zookeeper_address(0), None).await, Instant::now());
     client.create("/a", "x", 0).await;
-    while !server.run("advise -n zookeeper").contains("use a watch") {
-        assert!(started_at.elapsed() < Duration::from_secs(120), "{}", server.run("advise -n zookeeper"));
+    while !cli.run("advise -n zookeeper").contains("use a watch") {
+        assert!(started_at.elapsed() < Duration::from_secs(120), "{}", cli.run("advise -n zookeeper"));
         for _ in 0..20 {
             client.get("/a").await.unwrap();
         }
@@ -195,37 +155,28 @@ async fn status_mntr_and_advice_cover_the_tree() {
 
 #[test]
 fn certificate_subject_is_an_identity() {
-    let (dir, certificates) = (TempDir::new("zoo-cfg-tls"), repository_path("tests/system/certificates"));
-    let read = |name: &str| std::fs::read(certificates.join(name)).unwrap();
+    let (dir, read) = (TempDir::new("zoo-cfg-tls"), |name: &str| std::fs::read(format!("{CERTIFICATES}/{name}")).unwrap());
     std::fs::write(dir.join("store.pem"), [read("server.key"), read("server.crt")].concat()).unwrap();
-    let (store, ca) = (dir.file("store.pem"), certificates.join("ca.pem").display().to_string());
-    let config =
-        format!("ssl.keyStore.location={store}\nssl.trustStore.location={ca}\nenforce.auth.enabled=true\nenforce.auth.schemes=x509");
-    let mut server = Server::start(1, &config, format!("https://{}", free_address()));
-    server.process.wait_until_ready();
-    let command_as = |name: &str, words: &str| {
-        let mut command = server.command(words);
-        command.args(["--cacert", &ca, "--cert"]).arg(certificates.join(format!("{name}.crt")));
-        command.arg("--key").arg(certificates.join(format!("{name}.key")));
-        command
-    };
-    command_as("client", "tree create /app x --acl x509:CN=app:r").assert_success();
-    command_as("client", "tree get /app").assert_fails_with(1, &["ACL does not permit"]);
-    assert_eq!(command_as("app", "tree get /app").assert_success(), "x");
+    let stores = format!("ssl.keyStore.location={}\nssl.trustStore.location={CERTIFICATES}/ca.pem\n", dir.file("store.pem"));
+    let cluster = start_standalone(ensemble(1, &(stores + "enforce.auth.enabled=true\nenforce.auth.schemes=x509")).with_client_tls());
+    let [client, app] = ["client", "app"].map(|identity| cluster.cli_at(&[0]).with_certificate(identity, "ca.pem"));
+    client.run("tree create /app x --acl x509:CN=app:r");
+    client.command("tree get /app").assert_fails_with(1, &["ACL does not permit"]);
+    assert_eq!(app.run("tree get /app"), "x");
 }
 
 #[test]
 fn ensemble_admits_its_observer_and_can_be_administered() {
-    let config: String = [(1, "participant"), (2, "participant"), (3, "observer")].map(server_line).concat();
-    let mut servers = [1, 2, 3].map(|id| Server::start(id, &config, free_address()));
-    servers.iter_mut().for_each(|server| server.process.wait_until_ready());
-    servers[2].run("tree create /a x");
-    let switch = format!("strategy switch multi-paxos -n zookeeper --digest {SUPER}");
-    wait_for(|| "the switch".into(), || servers[0].command(&switch).output().unwrap().status.success().then_some(()));
-    assert_eq!(servers[1].run("tree get /a"), "x");
-    let members = servers[0].command("members -n zookeeper").json_output();
+    let mut cluster = ensemble(3, "");
+    cluster.set_observer(2);
+    let mut cluster = cluster.start_all();
+    cluster.wait_until_ready(0..3);
+    cluster.cli_at(&[2]).run("tree create /a x");
+    cluster.cli_at(&[0]).retry(&format!("strategy switch multi-paxos -n zookeeper --digest {SUPER}"));
+    assert_eq!(cluster.cli_at(&[1]).run("tree get /a"), "x");
+    let members = cluster.cli_at(&[0]).json("members -n zookeeper");
     assert_eq!([0, 1, 2].map(|index| members[index]["role"].as_str().unwrap()), ["voter", "voter", "observer"]);
-    wait_for(|| "a healthy status".into(), || servers[0].command("status").output().unwrap().status.success().then_some(()));
+    cluster.cli_at(&[0]).retry("status");
 }
 
 #[tokio::test]
@@ -242,83 +193,84 @@ async fn other_strategies_report_a_hung_quorum() {
 }
 
 async fn check_words_follow_the_quorum(strategy: &str) {
-    let lines = [(1, "participant"), (2, "participant"), (3, "observer")].map(server_line).concat();
-    let config = format!("{lines}4lw.commands.whitelist=*\nconcur.strategy={strategy}");
-    let [mut hung, mut voter, mut observer] = [1, 2, 3].map(|id| Server::start(id, &config, free_address()));
-    observer.wait_for_answer("srvr", "Mode: observer").await;
-    voter.wait_for_answer("isro", "rw").await;
-    hung.process.signal(Signal::STOP);
-    tokio::join!(voter.wait_for_answer("isro", "null"), observer.wait_for_answer("mntr", "not currently serving"));
-    assert_eq!(four_letter_word(&voter.client_address, "ruok").await, "imok");
-    hung.process.signal(Signal::CONT);
-    tokio::join!(voter.wait_for_answer("isro", "rw"), observer.wait_for_answer("isro", "rw"));
+    let [hung, voter, observer] = [0, 1, 2];
+    let mut cluster = ensemble(3, &format!("{ALL_WORDS}concur.strategy={strategy}"));
+    cluster.set_observer(observer);
+    let mut cluster = cluster.start_all();
+    wait_for_answer(&cluster, observer, "srvr", "Mode: observer").await;
+    wait_for_answer(&cluster, voter, "isro", "rw").await;
+    cluster.pause(hung);
+    tokio::join!(wait_for_answer(&cluster, voter, "isro", "null"), wait_for_answer(&cluster, observer, "mntr", "not currently serving"));
+    assert_eq!(four_letter_word(cluster.zookeeper_address(voter), "ruok").await, "imok");
+    cluster.resume(hung);
+    tokio::join!(wait_for_answer(&cluster, voter, "isro", "rw"), wait_for_answer(&cluster, observer, "isro", "rw"));
 }
 
 #[tokio::test]
 #[ignore = "waits seconds for a member to count as absent; `cargo xtask full zookeeper` runs it"]
 async fn leader_counts_only_live_observers() {
-    let config = [(1, "participant"), (2, "observer")].map(server_line).concat() + "4lw.commands.whitelist=*";
-    let [mut leader, observer] = [1, 2].map(|id| Server::start(id, &config, free_address()));
-    leader.wait_for_answer("mntr", "zk_learners\t1\nzk_synced_followers\t0\nzk_synced_observers\t1\n").await;
-    drop(observer);
-    leader.wait_for_answer("mntr", "zk_learners\t0\nzk_synced_followers\t0\nzk_synced_observers\t0\n").await;
+    let [leader, observer] = [0, 1];
+    let mut cluster = ensemble(2, ALL_WORDS);
+    cluster.set_observer(observer);
+    let mut cluster = cluster.start_all();
+    wait_for_answer(&cluster, leader, "mntr", "zk_learners\t1\nzk_synced_followers\t0\nzk_synced_observers\t1\n").await;
+    cluster.kill(observer);
+    wait_for_answer(&cluster, leader, "mntr", "zk_learners\t0\nzk_synced_followers\t0\nzk_synced_observers\t0\n").await;
 }
 
 #[tokio::test]
 #[ignore = "waits five election timeouts; `cargo xtask full zookeeper` runs it"]
 async fn server_without_a_leader_turns_clients_away_until_it_has_one() {
-    let config = [(1, "participant"), (2, "participant")].map(server_line).concat();
-    let mut first = Server::start(1, &config, free_address());
-    first.wait_for_answer("srvr", "not currently serving").await;
-    let mut second = Server::start(2, &config, free_address());
-    let client = Client::connect(&first.client_address, None).await;
-    let (session, log_bytes) = (client.connection.session.clone(), first.process.log().len());
-    second.process.signal(Signal::STOP);
+    let (mut cluster, [first, second]) = (ensemble(2, ""), [0, 1]);
+    cluster.start(first);
+    wait_for_answer(&cluster, first, "srvr", "not currently serving").await;
+    cluster.start(second);
+    let client = Client::connect(cluster.zookeeper_address(first), None).await;
+    let (session, log_bytes) = (client.connection.session.clone(), cluster.log(first).len());
+    cluster.pause(second);
     client.assert_closed().await;
-    assert!(!first.process.log()[log_bytes..].contains("the client was silent"));
-    second.process.signal(Signal::CONT);
-    assert_eq!(Client::connect(&first.client_address, Some(&session)).await.connection.session.session, session.session);
+    assert!(!cluster.log(first)[log_bytes..].contains("the client was silent"));
+    cluster.resume(second);
+    assert_eq!(Client::connect(cluster.zookeeper_address(first), Some(&session)).await.connection.session.session, session.session);
 }
 
 #[tokio::test]
 async fn closed_connections_are_logged_with_their_reasons() {
-    let mut server = Server::start(1, &server_line((1, "participant")), free_address());
-    server.wait_for_answer("srvr", "Mode: standalone").await;
+    let mut cluster = ensemble(1, "").start_all();
+    wait_for_answer(&cluster, 0, "srvr", "Mode: standalone").await;
     for (bytes, reason) in [
         (&b"\0\x20\0\0"[..], "2097152 bytes, but the limit is 1048575; send less data, or raise jute.maxbuffer"),
         (b"\0\0\0\x01x", "malformed frame"),
         (b"\0\0\0\x08\0\0\0\x01\0\0\0\x63", "unsupported operation 99"),
         (&Request::Auth { scheme: "none".into(), credential: "x".into() }.encode(1), "authentication failed"),
     ] {
-        let mut client = Client::connect(&server.client_address, None).await;
+        let mut client = Client::connect(cluster.zookeeper_address(0), None).await;
         client.send(bytes).await;
-        server.process.wait_for_log(reason);
+        cluster.process(0).wait_for_log(reason);
     }
-    let first = Client::connect(&server.client_address, None).await;
-    drop(Client::connect(&server.client_address, Some(&first.connection.session)).await);
-    server.process.wait_for_log("the session has moved");
-    server.process.wait_for_log("disconnected without closing its session");
+    let first = Client::connect(cluster.zookeeper_address(0), None).await;
+    drop(Client::connect(cluster.zookeeper_address(0), Some(&first.connection.session)).await);
+    cluster.process(0).wait_for_log("the session has moved");
+    cluster.process(0).wait_for_log("disconnected without closing its session");
     for prefix in [b"\x16\x03\x01\x02", b"gtmk"] {
-        let mut stream = TcpStream::connect(&server.client_address).unwrap();
+        let mut stream = TcpStream::connect(cluster.zookeeper_address(0)).unwrap();
         stream.write_all(prefix).unwrap();
-        server.process.wait_for_log(&format!("client={}", stream.local_addr().unwrap()));
+        cluster.process(0).wait_for_log(&format!("client={}", stream.local_addr().unwrap()));
         assert_eq!(stream.read(&mut [0]).unwrap(), 0);
     }
 }
 
 #[tokio::test]
 async fn only_one_reconfig_of_a_version_succeeds() {
-    let config =
-        [(1, "participant"), (2, "participant")].map(server_line).concat() + "reconfigEnabled=true\nskipACL=yes\n4lw.commands.whitelist=*";
-    let mut servers = [1, 2].map(|id| Server::start(id, &config, free_address()));
-    servers[0].wait_for_answer("conf", "version=").await;
+    let cluster = ensemble(2, &format!("reconfigEnabled=true\nskipACL=yes\n{ALL_WORDS}")).start_all();
+    wait_for_answer(&cluster, 0, "conf", "version=").await;
     let (mut first, mut second) =
-        tokio::join!(Client::connect(&servers[0].client_address, None), Client::connect(&servers[1].client_address, None));
+        tokio::join!(Client::connect(cluster.zookeeper_address(0), None), Client::connect(cluster.zookeeper_address(1), None));
     for id in [10, 20] {
         let text = second.get("/zookeeper/config").await.unwrap();
         let from_version = i64::from_str_radix(str::from_utf8(&text).unwrap().rsplit_once("version=").unwrap().1, 16).unwrap();
-        let add =
-            |id| Request::Reconfig(ReconfigRequest { joining: Some(server_line((id, "observer"))), from_version, ..Default::default() });
+        let server_line = |id| format!("server.{id}={}:{}:observer\n", free_address(), free_address().replace("127.0.0.1:", ""));
+        let add = |id| Request::Reconfig(ReconfigRequest { joining: Some(server_line(id)), from_version, ..Default::default() });
         let replies = tokio::join!(first.call(add(id)), second.call(add(id + 1)));
         let mut errors = [replies.0.0.error, replies.1.0.error];
         errors.sort();
@@ -328,13 +280,11 @@ async fn only_one_reconfig_of_a_version_succeeds() {
 
 #[test]
 fn status_names_an_endpoint_of_another_ensemble() {
-    let config: String = [1, 2, 3].map(|id| format!("server.{id}={}:{}\n", free_address(), port_of(&free_address()))).concat();
-    let (minority, mut standalone) = (Server::start(1, &config, free_address()), Server::start(2, "", free_address()));
-    standalone.process.wait_until_ready();
-    let endpoints = format!("{},{}", minority.native_address, standalone.native_address);
-    let warning = format!("{} is not a member of the cluster that is shown", standalone.native_address);
-    let status_errors = || String::from_utf8(concur().args(["status", "--endpoints", &endpoints]).output().unwrap().stderr).unwrap();
-    wait_for(status_errors, || status_errors().contains(&warning).then_some(()));
+    let (mut minority, standalone) = (ensemble(3, ""), start_standalone(ensemble(1, "")));
+    minority.start(0);
+    let status = format!("status --timeout 5s --endpoints {},{}", minority.client_address(0), standalone.client_address(0));
+    let warning = format!("{} is not a member of the cluster that is shown", standalone.client_address(0));
+    minority.cli().retry_until(&status, |output| text(&output.stderr).contains(&warning));
 }
 
 #[test]

@@ -25,7 +25,7 @@ fn prepare(fixture: &str, config: &str) -> TempDir {
 
 fn command(dir: &Path, words: &str) -> Command {
     let mut command = concur();
-    command.current_dir(dir).args(words.split(' ')).env_remove("JVMFLAGS").env_remove("SERVER_JVMFLAGS");
+    command.current_dir(dir).args(words.split(' '));
     command
 }
 

@@ -1,14 +1,13 @@
 //! The `Measure` call: what it counts, and who may call it.
 
 use super::start_cluster;
-use crate::concur;
 use bytes::Bytes;
 use concur_client::{Freshness, Options, Store};
 use concur_core::Wire;
 use concur_measure::{Merge, Survey, Traffic};
 use concur_proto::concur::v1::MeasureRequest;
 use concur_proto::concur::v1::measurements_client::MeasurementsClient;
-use concur_testkit::{Cluster, CommandExt, grpc};
+use concur_testkit::{Cluster, grpc};
 use tonic::{Code, Status};
 
 const REGIONS: [&str; 3] = ["virginia", "ohio", "oregon"];
@@ -72,10 +71,7 @@ async fn protected_cluster_is_measured_only_by_root_at_a_member_of_the_primary_n
     let cluster = start_cluster(REGIONS, ROUND_TRIPS_MS, sections);
     cluster.put(0, "ready", "").await;
     cluster.retry(async || measure(&cluster, 1).await).await;
-    let at_member = |arguments: &str| concur().args(arguments.split(' ')).args(["--endpoints", cluster.client_address(0)]).assert_success();
-    for arguments in ["user add root:pw", "user grant-role root root", "auth enable"] {
-        at_member(arguments);
-    }
+    let cluster = cluster.with_auth_enabled();
     assert!(measure(&cluster, 0).await.unwrap_err().message().contains("user name is empty"));
     assert_eq!(measure(&cluster, 1).await.unwrap_err().code(), Code::FailedPrecondition);
 }
@@ -84,9 +80,7 @@ async fn protected_cluster_is_measured_only_by_root_at_a_member_of_the_primary_n
 async fn bad_arguments_are_rejected_before_anything_is_applied() {
     let cluster = start_cluster(["virginia", "ohio"], [[0, 12], [12, 0]], "");
     cluster.put(0, "ready", "").await;
-    let advise = |flag: &str, value: &str| {
-        concur().args(["advise", "--apply", flag, value, "--endpoints", cluster.client_address(0)]).output().unwrap()
-    };
+    let advise = |flag: &str, value: &str| cluster.cli_at(&[0]).command("advise --apply").args([flag, value]).output().unwrap();
     assert_eq!(advise("--namespace", "").status.code(), Some(64));
     let output = advise("--report", cluster.dir().join("missing/report.html").to_str().unwrap());
     assert!(output.stdout.is_empty() && String::from_utf8_lossy(&output.stderr).starts_with("error: cannot write"), "{output:?}");

@@ -6,22 +6,16 @@ mod measurements;
 mod situations;
 
 use crate::{BINARY, cluster};
-use concur_testkit::{Cluster, clean_command};
+use concur_testkit::{Cluster, Server};
 
 /// Starts one member in each region. `round_trips_ms` has a row for each member, and `sections` completes the configuration file.
 fn start_cluster<const N: usize>(regions: [&str; N], round_trips_ms: [[u64; N]; N], sections: &str) -> Cluster {
-    let mut cluster = cluster("advice", N);
-    let member = |i: usize| {
-        let (peer, client, region) = (cluster.peer_address(i), cluster.client_address(i), regions[i]);
-        format!("[[members]]\nname = \"n{i}\"\npeer = \"{peer}\"\nclient = \"{client}\"\nregion = \"{region}\"\n")
-    };
-    let file = cluster.dir().join("system.toml");
-    std::fs::write(&file, (0..N).map(member).collect::<String>() + sections).unwrap();
+    let server = Server::Concur(std::env::var("CONCUR_ADVICE_BINARY").unwrap_or(BINARY.into()).into());
+    let mut cluster = cluster("advice", N).with_config(sections).with_regions(&regions);
     for (i, row) in round_trips_ms.iter().enumerate() {
         let distances: Vec<String> = (0..N).filter(|other| *other != i).map(|other| format!("n{other}={}ms", row[other])).collect();
-        let mut command = clean_command(std::env::var("CONCUR_ADVICE_BINARY").unwrap_or(BINARY.into()), "concur");
-        command.args(["serve", "--log-segment-bytes", "1MiB", "--bcrypt-cost", "4", "--name", &format!("n{i}"), "--data-dir"]);
-        cluster.spawn(i, command.arg(cluster.data_dir(i)).arg("--config").arg(&file).args(["--distance", &distances.join(",")]));
+        cluster.set_server(i, server.clone());
+        cluster.start_with(i, &["--bcrypt-cost", "4", "--distance", &distances.join(",")]);
     }
     cluster
 }

@@ -87,9 +87,7 @@ fn open_store(cluster: &Cluster, member: usize) -> Store {
 }
 
 fn command(cluster: &Cluster, line: &str) -> Command {
-    let mut command = concur();
-    command.args(line.split(' ')).args(["--namespace", "orders", "--endpoints", cluster.client_address(0)]);
-    command
+    cluster.cli_at(&[0]).command(&format!("{line} --namespace orders"))
 }
 
 /// Gives the namespace a strategy and a leader.
@@ -121,13 +119,7 @@ async fn misplaced_leader_is_reported_and_moves_only_with_apply() {
     assert_eq!(advice["alternatives"][0]["commands"], serde_json::json!(["concur member move-leader n0 --namespace orders"]));
     assert_eq!(advise("advise")["namespaces"][0]["present"]["leader"], "n2");
     // The operator's choice outlasts this epoch, and would override `lead`.
-    cluster.wait_for("the directory", || {
-        concur()
-            .args(["region", "add", "paris", "--endpoints", cluster.client_address(0)])
-            .output()
-            .ok()
-            .filter(|output| output.status.success())
-    });
+    cluster.cli_at(&[0]).retry("region add paris");
     command(&cluster, "quorums set --prepare 2 --accept 2 --fast 2").json_output();
     let apply = || advise("advise --window 4s --apply --verify-time 2s")["applied"].get(0).cloned();
     assert_eq!(cluster.wait_for("applied advice", apply)["namespace"], "orders");

@@ -25,8 +25,8 @@ struct TappedFleet {
 
 impl TappedFleet {
     fn start() -> Self {
-        let mut cluster = cluster("auditor", REGIONS.len());
-        cluster.set_initial_members(US);
+        let cluster = cluster("auditor", REGIONS.len()).with_regions(&REGIONS).with_env("CONCUR_LOG", "debug");
+        let cluster = cluster.with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]);
         let listen_addresses: Vec<String> = REGIONS.iter().map(|_| free_address()).collect();
         let taps = listen_addresses.iter().enumerate().map(|(i, target)| Tap::start(cluster.peer_address(i), target)).collect();
         let mut tapped = Self { fleet: Fleet::of(cluster), listen_addresses, taps };
@@ -44,18 +44,7 @@ impl TappedFleet {
     fn start_node(&mut self, i: usize, state: &str) {
         let cluster = &mut self.fleet.cluster;
         cluster.set_initial_members(US.into_iter().chain((!US.contains(&i)).then_some(i)));
-        let arguments = format!(
-            "serve --name n{i} --region {} --listen-client-urls http://{} --listen-peer-urls http://{} --initial-advertise-peer-urls http://{} \
-             --initial-cluster {} --initial-cluster-state {state} --bcrypt-cost 4 --log-segment-bytes 1MiB",
-            REGIONS[i],
-            cluster.client_address(i),
-            self.listen_addresses[i],
-            cluster.peer_address(i),
-            cluster.initial_cluster()
-        );
-        let mut command = concur();
-        command.args(arguments.split_whitespace()).args(SHORT_TIMEOUTS).arg("--data-dir").arg(cluster.data_dir(i));
-        cluster.spawn(i, command.env("CONCUR_LOG", "debug"));
+        cluster.start_with(i, &["--listen-peer-urls", &self.listen_addresses[i], "--initial-cluster-state", state]);
     }
 
     fn restart(&mut self, i: usize) {
@@ -168,8 +157,7 @@ fn write_marks_through_failures(nodes: &mut TappedFleet) {
     nodes.fleet.command(&format!("namespace set patients --members n0,n3,n4 {ROOT}")).assert_fails_with(3, &["n0", "jurisdiction eu"]);
     nodes.fleet.command(&format!("namespace set patients --observers n0 {ROOT}")).assert_fails_with(3, &["n0", "jurisdiction eu"]);
 
-    nodes.fleet.cluster.kill(4);
-    std::fs::remove_dir_all(nodes.fleet.cluster.data_dir(4)).unwrap();
+    nodes.fleet.cluster.lose_disk(4);
     nodes.start_node(4, "existing");
     nodes.fleet.retry(&format!("member replace n4 {ROOT}"));
 }

@@ -12,19 +12,11 @@ const ORDERS_IN_EU: &str = "[[namespace]]\nname = \"orders\"\njurisdiction = \"e
 
 /// Whether a file, or any file below a directory, contains the mark.
 pub(super) fn has_mark(path: impl AsRef<Path>) -> bool {
-    match std::fs::read_dir(&path) {
-        Ok(entries) => entries.flatten().any(|entry| has_mark(entry.path())),
-        Err(_) => std::fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(MARK)),
-    }
+    crate::files_contain(path.as_ref(), MARK)
 }
 
 fn single_node(region: &str, sections: &str) -> Fleet {
-    Fleet { founders: [0; 3], ..Fleet::in_regions("residency-single", &[region], sections) }
-}
-
-/// The arguments with which a restore creates member `i`.
-fn member_flags(fleet: &Fleet, i: usize) -> String {
-    format!("--name n{i} --config {} --data-dir {}", fleet.cluster.dir().file("system.toml"), fleet.cluster.data_dir(i).display())
+    Fleet::in_regions("residency-single", &[region], sections)
 }
 
 /// The regions of the backups in an audit log.
@@ -70,15 +62,15 @@ async fn backup_and_restore_keep_a_namespace_in_its_regions() {
     old.cluster.kill(0);
 
     let abroad = single_node("virginia", "");
-    let output = abroad.assert_success(&mut abroad.command(&format!("backup restore {inside} {}", member_flags(&abroad, 0))));
+    let output = abroad.cluster.restore(0, &format!("backup restore {inside}"));
     assert!(text(&output.stderr).contains("orders is not restored") && !has_mark(abroad.cluster.dir().file("")), "{output:?}");
 
     // The member outside gets a copy of the backup without the restricted file. Stockholm is a new region of the jurisdiction.
     let mut new = Fleet::in_regions("residency-restored", &["virginia", "stockholm", "virginia"], "");
-    new.run(&format!("backup restore {inside} {}", member_flags(&new, 0)));
-    new.run(&format!("backup restore {inside} {}", member_flags(&new, 1)));
+    new.cluster.restore(0, &format!("backup restore {inside}"));
+    new.cluster.restore(1, &format!("backup restore {inside}"));
     std::fs::remove_file(Path::new(&inside).join("0001-orders.snapshot")).unwrap();
-    new.run(&format!("backup restore {inside} {}", member_flags(&new, 2)));
+    new.cluster.restore(2, &format!("backup restore {inside}"));
     let config = new.cluster.dir().file("system.toml");
     new.command(&format!("backup restore {inside} --name n1 --config {config} --data-dir {snapshot}.unused"))
         .assert_fails_with(3, &["0001-orders.snapshot"]);
@@ -104,7 +96,7 @@ fn snapshot_carries_its_rule_through_restore_and_recovery() {
 
     // The new file states no rule.
     let new_cluster = |region| single_node(region, "[[namespace]]\nname = \"orders\"\n");
-    let restore = |fleet: &Fleet, flags: &str| fleet.command(&format!("snapshot restore {snapshot} {flags} {}", member_flags(fleet, 0)));
+    let restore = |fleet: &Fleet, flags: &str| fleet.cluster.restore_command(0, &format!("snapshot restore {snapshot} {flags}"));
     let rule_of = |result: Value| {
         result["namespaces"].as_array().unwrap().iter().find(|entry| entry["namespace"] == "orders").unwrap()["allowed_regions"].clone()
     };

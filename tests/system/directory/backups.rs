@@ -7,16 +7,10 @@ use concur_testkit::{CommandExt, TempDir, free_address, http, text};
 use serde_json::json;
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 fn single_node() -> Fleet {
-    Fleet { founders: [0; 3], ..Fleet::in_regions("backups", &["virginia"], "") }
-}
-
-fn restore(fleet: &Fleet, i: usize, arguments: &str) -> Command {
-    let (config, data_dir) = (fleet.cluster.dir().file("system.toml"), fleet.cluster.data_dir(i));
-    fleet.command(&format!("{arguments} --name n{i} --config {config} --data-dir {}", data_dir.display()))
+    Fleet::in_regions("backups", &["virginia"], "")
 }
 
 fn has_backup_time(fleet: &Fleet) -> bool {
@@ -67,7 +61,7 @@ fn only_a_stored_backup_counts_and_every_kind_returns() {
     assert!(report["namespaces"][0]["stale"] == false && report["warnings"] == json!([]), "{report}");
     for arguments in ["backup restore -".into(), format!("snapshot restore {}", files.join(" "))] {
         let mut new = single_node();
-        restore(&new, 0, &arguments).stdin(File::open(&archive).unwrap()).assert_success();
+        new.cluster.restore_command(0, &arguments).stdin(File::open(&archive).unwrap()).assert_success();
         new.cluster.start(0);
         for read in ["get key -n orders", "get key -n sessions", "tree get /key -n forest"] {
             assert!(new.retry(read).contains("kept"), "{arguments}: {read}");
@@ -86,8 +80,7 @@ fn pruning_spares_last_copies_other_clusters_and_other_files() {
     fleet.retry("put key value");
     let (predecessor, _) = save(&fleet, 1);
     // The same flags give the new cluster the same id.
-    fleet.cluster.kill(0);
-    fs::remove_dir_all(fleet.cluster.data_dir(0)).unwrap();
+    fleet.cluster.lose_disk(0);
     fleet.cluster.start(0);
     fleet.retry("namespace create orders --replicas 1");
     let [oldest, annotated, last_good, damaged] = [(); 4].map(|()| save(&fleet, 4).0);
@@ -136,7 +129,7 @@ fn clients_and_backups_do_not_follow_a_reused_address() {
 
 #[test]
 fn released_backups_of_two_jurisdictions_restore_together() {
-    let mut fleet = Fleet { founders: [0, 1, 1], ..Fleet::in_regions("jurisdictions", &["virginia", "frankfurt"], "") };
+    let mut fleet = Fleet::in_regions("jurisdictions", &["virginia", "frankfurt"], "");
     let fixture = crate::repository_path("tests/released/data/87b69355/directory/jurisdictions.txz");
     for (i, backups, foreign_file) in [(0, "in-us in-eu", "in-eu/0001-shop-eu.snapshot"), (1, "in-eu in-us", "in-us/0002-shop-us.snapshot")]
     {
@@ -147,7 +140,8 @@ fn released_backups_of_two_jurisdictions_restore_together() {
         let verify = |region: usize| fleet.command(&format!("backup verify {backups} --region {}", ["virginia", "frankfurt"][region]));
         verify(i).current_dir(&dir).assert_success();
         verify(1 - i).current_dir(&dir).assert_fails_with(3, &[".snapshot"]);
-        let warnings = text(&fleet.assert_success(restore(&fleet, i, &format!("backup restore {backups}")).current_dir(&dir)).stderr);
+        let warnings =
+            text(&fleet.assert_success(fleet.cluster.restore_command(i, &format!("backup restore {backups}")).current_dir(&dir)).stderr);
         assert!(warnings.contains("shop-eu may again have the keys") && !warnings.contains("lacks"), "{warnings}");
         fleet.cluster.start(i);
     }
@@ -156,8 +150,8 @@ fn released_backups_of_two_jurisdictions_restore_together() {
     }
 
     let (other, arguments) = (single_node(), format!("snapshot restore {}", fleet.cluster.dir().file("copy0/shop-us.snapshot")));
-    restore(&other, 0, &arguments).assert_fails_with(3, &["--namespace"]);
-    assert!(restore(&other, 0, &format!("{arguments} --namespace shop")).assert_success().contains("shop: revision 2"));
+    other.cluster.restore_command(0, &arguments).assert_fails_with(3, &["--namespace"]);
+    assert!(other.cluster.restore_command(0, &format!("{arguments} --namespace shop")).assert_success().contains("shop: revision 2"));
 }
 
 /// Concatenates its commands, under the key of a store's summary.

@@ -62,8 +62,7 @@ fn node_with_an_empty_disk_is_not_ready_before_its_rebuild() {
     let mut fleet = Fleet::start("empty-disk-readiness", 4, [0, 1, 2]);
     fleet.add_node(3);
     fleet.retry("namespace create orders --members n1,n2,n3");
-    fleet.cluster.kill(3);
-    std::fs::remove_dir_all(fleet.cluster.data_dir(3)).unwrap();
+    fleet.cluster.lose_disk(3);
     let rebuild = || http::post(fleet.cluster.client_address(0), "/v3/concur/admin/node/rebuild", r#"{"name":"n3"}"#);
     fleet.cluster.wait_for("the order", || rebuild().contains("RUNNING").then_some(()));
     fleet.start_node(3);

@@ -20,18 +20,14 @@ fn move_away(fleet: &mut Fleet, i: usize, name: &str) {
 }
 
 fn restore_and_start(fleet: &mut Fleet, i: usize, noun: &str) {
-    let (source, members, data_dir) = (fleet.cluster.dir().file(noun), fleet.cluster.initial_cluster(), fleet.cluster.data_dir(i));
-    fleet.run(&format!("{noun} restore {source} --name n{i} --initial-cluster {members} --data-dir {}", data_dir.display()));
+    fleet.cluster.restore(i, &format!("{noun} restore {noun}"));
     fleet.cluster.start(i);
 }
 
 #[track_caller]
 fn assert_refusal(fleet: &mut Fleet, i: usize) {
     fleet.cluster.process(i).wait_for_log(REFUSAL);
-    fleet.cluster.wait_for("the status to show the refusal", || {
-        let status = fleet.command(&format!("status -o json --endpoints {}", fleet.cluster.client_address(i))).output().unwrap();
-        text(&status.stdout).contains(REFUSAL).then_some(())
-    });
+    fleet.cluster.cli_at(&[i]).retry_until("status -o json", |status| text(&status.stdout).contains(REFUSAL));
 }
 
 /// Moves the cluster from n0 to n1, and removes `orders`, so that the directory would erase all that n0 has.

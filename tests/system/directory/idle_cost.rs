@@ -2,7 +2,6 @@
 
 use super::Fleet;
 use crate::cluster;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 const NAMESPACES: usize = 256;
@@ -26,7 +25,7 @@ fn measure(fleet: &mut Fleet, label: &str) {
 #[ignore = "takes minutes; `cargo xtask full namespaces` runs it"]
 fn idle_namespaces_are_measured() {
     // With the default timeouts.
-    let mut fleet = Fleet { cluster: cluster("directory-idle", 3).start_all(), founders: [0, 1, 2], start_commands: BTreeMap::new() };
+    let mut fleet = Fleet::of(cluster("directory-idle", 3).start_all());
     fleet.retry("region add home");
     measure(&mut fleet, "1 namespace");
     (1..NAMESPACES).for_each(|index| drop(fleet.run(&format!("namespace create idle{index} --wait false"))));

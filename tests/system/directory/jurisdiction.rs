@@ -1,8 +1,8 @@
 //! A namespace with a `jurisdiction` in the configuration file: which nodes may get its data, and who may change that.
 
 use super::Fleet;
+use crate::files_contain;
 use concur_testkit::CommandExt;
-use std::path::Path;
 
 const SECTIONS: &str = r#"
 [regions.fra]
@@ -19,13 +19,6 @@ jurisdiction = "EU"
 "#;
 const MARK: &str = "MARKED-VALUE";
 
-fn contains_mark(path: &Path) -> bool {
-    match std::fs::read_dir(path) {
-        Ok(entries) => entries.flatten().any(|entry| contains_mark(&entry.path())),
-        Err(_) => std::fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(MARK)),
-    }
-}
-
 #[test]
 fn node_outside_the_jurisdiction_gets_no_data_until_the_rule_is_lifted() {
     let mut fleet = Fleet::in_regions("jurisdiction", &["fra", "fra", "nyc"], SECTIONS);
@@ -41,14 +34,13 @@ fn node_outside_the_jurisdiction_gets_no_data_until_the_rule_is_lifted() {
     fleet.cluster.process(2).wait_for_log(refusal);
     assert!(fleet.run("members -n patients").contains(refusal));
     fleet.run(&format!("put other {MARK} -n patients"));
-    assert!(!contains_mark(&fleet.cluster.data_dir(2)));
+    assert!(!files_contain(&fleet.cluster.data_dir(2), MARK));
 
     fleet.cluster.kill(2);
-    let relabelled_file = fleet.cluster.dir().join("relabelled.toml");
+    let relabelled_file = fleet.cluster.dir().file("relabelled.toml");
     let text = std::fs::read_to_string(fleet.cluster.dir().join("system.toml")).unwrap();
     std::fs::write(&relabelled_file, text.replace(r#"region = "nyc""#, r#"region = "fra""#)).unwrap();
-    let mut relabelled = crate::concur();
-    relabelled.args(["serve", "--name", "n2", "--config"]).arg(relabelled_file).arg("--data-dir").arg(fleet.cluster.data_dir(2));
+    let mut relabelled = fleet.cluster.command_with(2, &["--config", &relabelled_file]);
     relabelled.assert_fails_with(1, &["this node is in the region nyc, but its file or flags say fra"]);
 
     // The file still has the jurisdiction when the members restart.
@@ -56,7 +48,7 @@ fn node_outside_the_jurisdiction_gets_no_data_until_the_rule_is_lifted() {
     fleet.cluster.wait_for("the rule to be lifted", || (!fleet.retry("members -n patients").contains("warning")).then_some(()));
     (0..2).for_each(|i| fleet.cluster.kill(i));
     (0..3).for_each(|i| fleet.cluster.start(i));
-    fleet.cluster.wait_for("n2 to get the data", || contains_mark(&fleet.cluster.data_dir(2)).then_some(()));
+    fleet.cluster.wait_for("n2 to get the data", || files_contain(&fleet.cluster.data_dir(2), MARK).then_some(()));
     assert!(!fleet.retry("members -n patients").contains("warning"));
 }
 

@@ -174,8 +174,7 @@ fn matrix_keyspace_keeps_its_routes_in_every_restore() {
 
     let mut new = new_fleet();
     for i in 0..3 {
-        let (config, data_dir) = (new.cluster.dir().file("system.toml"), new.cluster.data_dir(i));
-        new.run(&format!("backup restore {whole} {eu} {us} --name n{i} --config {config} --data-dir {}", data_dir.display()));
+        new.cluster.restore(i, &format!("backup restore {whole} {eu} {us}"));
         new.cluster.start(i);
     }
     // A later backup of one keyspace does not show that the other namespaces were removed.

@@ -27,8 +27,7 @@ fn member_commands_cover_pinned_and_planned_namespaces() {
     namespaces.iter().for_each(|namespace| drop(fleet.run(&format!("put key value --namespace {namespace}"))));
     fleet.command("member remove n1 --namespace planned").assert_fails_with(3, &["the planner chooses the members"]);
 
-    fleet.cluster.kill(1);
-    std::fs::remove_dir_all(fleet.cluster.data_dir(1)).unwrap();
+    fleet.cluster.lose_disk(1);
     fleet.cluster.start_with(1, &JOIN_ARGS);
     assert_eq!(fleet.json("member replace n1")["namespaces"].as_array().unwrap().len(), 3);
     namespaces.iter().for_each(|namespace| assert_stores_key(&fleet, 1, namespace));
@@ -65,8 +64,7 @@ fn namespace_without_a_quorum_does_not_block_the_rebuilding_of_others() {
     let namespaces = ["default", "orders"];
     namespaces.iter().for_each(|namespace| drop(fleet.run(&format!("put key value --namespace {namespace}"))));
 
-    fleet.cluster.kill(1);
-    std::fs::remove_dir_all(fleet.cluster.data_dir(1)).unwrap();
+    fleet.cluster.lose_disk(1);
     fleet.cluster.start_with(1, &JOIN_ARGS);
     fleet.cluster.wait_for("n1 to be unreachable", || (fleet.json("node list")[1]["reachable"] == false).then_some(()));
     let data_loss = "the data of namespace single is lost";
@@ -96,8 +94,7 @@ fn empty_founder_erases_the_namespaces_of_its_file_that_it_has_left() {
     let has_erased = || fleet.json("namespace describe default")["leavers"] == serde_json::json!([]);
     fleet.cluster.wait_for("n2 to erase its copy", || has_erased().then_some(()));
 
-    fleet.cluster.kill(2);
-    std::fs::remove_dir_all(fleet.cluster.data_dir(2)).unwrap();
+    fleet.cluster.lose_disk(2);
     fleet.cluster.wait_for("n2 to be unreachable", || (fleet.json("node list")[2]["reachable"] == false).then_some(()));
     fleet.cluster.start(2);
     // The empty disk connects before the directory learns that the old one is lost.
@@ -225,8 +222,7 @@ async fn member_that_etcd_adds_joins_the_directory_and_leaves_with_its_removal()
 fn full_disk_outside_the_primary_namespace_is_reported_and_explains_a_stalled_move() {
     let mut fleet = Fleet::of(cluster("directory-full", 3).with_args(&SHORT_TIMEOUTS));
     (0..2).for_each(|i| fleet.cluster.start(i));
-    let mut command = fleet.cluster.command(2).with_shell_setup("trap '' XFSZ");
-    fleet.cluster.spawn(2, &mut command);
+    fleet.cluster.spawn(2, &mut fleet.cluster.command(2).with_shell_setup("trap '' XFSZ"));
     fleet.retry("status");
     fleet.retry("namespace set default --members n0,n1");
     fleet.run("namespace create large --members n0");

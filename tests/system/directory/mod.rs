@@ -36,12 +36,12 @@ mod trees;
 mod workload;
 
 use crate::{SHORT_TIMEOUTS, cluster, concur};
-use concur_testkit::{Cluster, CommandExt, env_number, text};
+use concur_testkit::{Cli, Cluster, CommandExt, env_number};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::process::{Command, Output};
 
-/// A cluster that begins with three nodes. Its commands know only their addresses.
+/// A [`Cluster`] that grows by `concur node add`. Its commands know only the founders' addresses.
 struct Fleet {
     cluster: Cluster,
     founders: [usize; 3],
@@ -54,62 +54,51 @@ impl Fleet {
     fn start(label: &str, size: usize, founders: [usize; 3]) -> Self {
         let mut cluster = cluster(label, size).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]);
         cluster.set_initial_members(founders);
-        let fleet = Self { cluster: cluster.start_all(), founders, start_commands: BTreeMap::new() };
+        let fleet = Self { founders, ..Self::of(cluster.start_all()) };
         fleet.retry("status");
         fleet
     }
 
-    /// The first three members of a cluster that the caller starts.
+    /// The first three members of a cluster that the caller starts, or all of a smaller one.
     fn of(cluster: Cluster) -> Self {
-        Self { cluster, founders: [0, 1, 2], start_commands: BTreeMap::new() }
+        Self { founders: [0, 1, 2].map(|i| i.min(cluster.size() - 1)), cluster, start_commands: BTreeMap::new() }
     }
 
     /// A cluster whose file has `sections`, and one member in each of `regions`. The caller starts it.
     fn in_regions(label: &str, regions: &[&str], sections: &str) -> Self {
-        let cluster = cluster(label, regions.len()).with_config(sections).with_args(&SHORT_TIMEOUTS);
-        let path = cluster.dir().join("system.toml");
-        let mut config = std::fs::read_to_string(&path).unwrap();
-        for (i, region) in regions.iter().enumerate() {
-            config = config.replacen(&format!("name = \"n{i}\"\n"), &format!("name = \"n{i}\"\nregion = \"{region}\"\n"), 1);
-        }
-        std::fs::write(path, config).unwrap();
-        Self::of(cluster)
+        Self::of(cluster(label, regions.len()).with_config(sections).with_regions(regions).with_args(&SHORT_TIMEOUTS))
     }
 
     fn endpoints(&self) -> Vec<String> {
         self.founders.map(|i| self.cluster.client_address(i).to_owned()).into()
     }
 
-    /// A `concur` command, whose arguments are separated by spaces.
+    fn cli(&self) -> Cli<'_> {
+        self.cluster.cli_at(&self.founders)
+    }
+
     fn command(&self, arguments: &str) -> Command {
-        let mut command = concur();
-        command.args(arguments.split_whitespace()).env("CONCUR_ENDPOINTS", self.endpoints().join(","));
-        command.env("CONCUR_TIMEOUT", "60s").env("CONCUR_WAIT_TIME", "170s");
-        command
+        self.cli().command(arguments)
     }
 
     #[track_caller]
     fn assert_success(&self, command: &mut Command) -> Output {
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{command:?}\n{}{}\n{}", text(&output.stdout), text(&output.stderr), self.cluster.log_tails());
-        output
+        self.cluster.assert_success(command)
     }
 
     #[track_caller]
     fn run(&self, arguments: &str) -> String {
-        text(&self.assert_success(&mut self.command(arguments)).stdout)
+        self.cli().run(arguments)
     }
 
     #[track_caller]
     fn json(&self, arguments: &str) -> Value {
-        serde_json::from_str(&self.run(&format!("{arguments} -o json"))).unwrap()
+        self.cli().json(arguments)
     }
 
-    /// Repeats a command until it succeeds.
     #[track_caller]
     fn retry(&self, arguments: &str) -> String {
-        let attempt = || Some(self.command(arguments).output().unwrap()).filter(|output| output.status.success());
-        text(&self.cluster.wait_for(arguments, attempt).stdout)
+        self.cli().retry(arguments)
     }
 
     fn voters(&self, namespace: &str) -> Vec<String> {

@@ -158,8 +158,7 @@ async fn protected_cluster_returns_with_every_kind_and_its_operators() {
     // Offline, the directory begins only with the last member.
     let mut offline = Fleet::in_regions("offline-restore", &["paris"; 3], "");
     for i in 0..3 {
-        let (config, data_dir) = (offline.cluster.dir().file("system.toml"), offline.cluster.data_dir(i));
-        offline.run(&format!("backup restore {backup} --name n{i} --config {config} --data-dir {}", data_dir.display()));
+        offline.cluster.restore(i, &format!("backup restore {backup}"));
     }
     (0..2).for_each(|i| offline.cluster.start(i));
     assert_eq!(value(&offline, &format!("key -n sessions {ROOT}")), "kept");

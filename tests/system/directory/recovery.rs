@@ -2,7 +2,8 @@
 
 use super::protection::{ROOT, enable_auth};
 use super::{Fleet, names};
-use concur_testkit::{CommandExt, Process, text};
+use crate::etcd_server;
+use concur_testkit::{CommandExt, text};
 use serde_json::Value;
 use std::path::Path;
 
@@ -12,17 +13,6 @@ fn namespace_names(list: &Value, key: &str) -> Vec<String> {
     let mut names: Vec<_> = list["namespaces"].as_array().unwrap().iter().map(|entry| entry[key].as_str().unwrap().to_owned()).collect();
     names.sort();
     names
-}
-
-/// Starts a node as etcd's `--force-new-cluster` does.
-fn start_forced(fleet: &Fleet, i: usize) -> Process {
-    let cluster = &fleet.cluster;
-    let (client, peer) = (format!("http://{}", cluster.client_address(i)), format!("http://{}", cluster.peer_address(i)));
-    let mut command = crate::etcd();
-    command.args(["--force-new-cluster", "--name", &format!("n{i}"), "--initial-cluster", &cluster.initial_cluster()]);
-    command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-    command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer, "--data-dir"]).arg(cluster.data_dir(i));
-    Process::start(&mut command, &cluster.dir().join("forced.log"))
 }
 
 #[test]
@@ -62,10 +52,12 @@ fn forced_recovery_keeps_hosted_namespaces_and_drops_the_directory() {
     // With one node, the flag keeps the directory, which alone knows that `elsewhere` is not pinned.
     let before = fleet.json("namespace describe elsewhere");
     fleet.cluster.kill(0);
-    let forced = start_forced(&fleet, 0);
+    fleet.cluster.clear_log(0);
+    fleet.cluster.set_server(0, etcd_server());
+    fleet.cluster.start_with(0, &["--force-new-cluster"]);
     fleet.retry("put key value --namespace elsewhere");
     assert_eq!(fleet.json("namespace describe elsewhere"), before);
-    assert!(!forced.log().contains("forced a new"));
+    assert!(!fleet.cluster.log(0).contains("forced a new"));
 
     fleet.add_node(3);
     fleet.run("node list --settled");
@@ -74,8 +66,7 @@ fn forced_recovery_keeps_hosted_namespaces_and_drops_the_directory() {
 
     // With two, it recovers again.
     fleet.cluster.kill(3);
-    drop(forced);
-    let _forced = start_forced(&fleet, 0);
+    fleet.cluster.start_with(0, &["--force-new-cluster"]);
     assert!(fleet.retry("get key --namespace orders").contains("in-orders"));
     fleet.run("namespace create later --replicas 1");
     assert_eq!(fleet.voters("orders"), ["n0"]);
@@ -130,8 +121,7 @@ async fn backup_restores_every_namespace_with_its_users_and_settings() {
     let cluster = crate::cluster("directory-restored", 3).with_args(&crate::SHORT_TIMEOUTS);
     let mut new = Fleet::of(cluster);
     for i in 0..3 {
-        let (members, data_dir) = (new.cluster.initial_cluster(), new.cluster.data_dir(i));
-        new.run(&format!("backup restore {backup} --name n{i} --initial-cluster {members} --data-dir {}", data_dir.display()));
+        new.cluster.restore(i, &format!("backup restore {backup}"));
         new.cluster.start(i);
     }
     for namespace in namespaces {
@@ -166,10 +156,7 @@ fn restore_keeps_regions_and_the_placements_that_the_new_cluster_can_satisfy() {
 
     let mut new = Fleet::in_regions("placement-restored", &["virginia", "frankfurt", "frankfurt"], "");
     for i in 0..3 {
-        let (config, data_dir) = (new.cluster.dir().file("system.toml"), new.cluster.data_dir(i));
-        let restore =
-            format!("backup restore {backup} --lift-residency-rule french --name n{i} --config {config} --data-dir {}", data_dir.display());
-        let output = new.assert_success(&mut new.command(&restore));
+        let output = new.cluster.restore(i, &format!("backup restore {backup} --lift-residency-rule french"));
         let (restored, warnings) = (text(&output.stdout), text(&output.stderr));
         assert_eq!(restored.contains("european"), i != 0, "{restored}");
         assert!(warnings.contains("spread is pinned instead of having 3 replicas that survive a region"), "{warnings}");

@@ -26,7 +26,7 @@ async fn reference_is_resolved_or_replaced_by_a_new_password() {
         (format!("snapshot restore {export}"), "--user root:new"),
     ] {
         let mut new = cluster("root-restored", 1);
-        fleet.run(&format!("{restore} --name n0 --initial-cluster {} --data-dir {}", new.initial_cluster(), new.data_dir(0).display()));
+        new.restore(0, &restore);
         new.start(0);
         assert!(fleet.retry(&format!("get key {login} --endpoints {}", new.client_address(0))).contains("value"));
     }
@@ -41,11 +41,10 @@ async fn reference_is_resolved_or_replaced_by_a_new_password() {
     let manifest_path = format!("{backup}/manifest.json");
     let mut manifest: serde_json::Value = serde_json::from_slice(&std::fs::read(&manifest_path).unwrap()).unwrap();
     let mut new = cluster("root-partial", 1);
-    let flags = format!("--name n0 --initial-cluster {} --data-dir {}", new.initial_cluster(), new.data_dir(0).display());
-    fleet.command(&format!("snapshot restore {backup}/0000-default.snapshot -n tenant {flags}")).assert_fails_with(1, &["was protected"]);
+    new.restore_command(0, &format!("snapshot restore {backup}/0000-default.snapshot -n tenant")).assert_fails_with(1, &["was protected"]);
     assert!(manifest["namespaces"].as_array_mut().unwrap().remove(0)["name"] == "default" && manifest["protected"] == true);
     std::fs::write(manifest_path, manifest.to_string()).unwrap();
-    fleet.run(&format!("backup restore {backup} --root-password new {flags}"));
+    new.restore(0, &format!("backup restore {backup} --root-password new"));
     new.start(0);
     for command in ["put key value", "namespace create later --replicas 1", "get key -n orders"] {
         let command = format!("{command} --endpoints {}", new.client_address(0));

@@ -192,10 +192,8 @@ fn matrix_each_region_saves_its_share_of_one_cut() {
 
     let mut new = new_fleet();
     for i in 0..3 {
-        let flags =
-            format!("--name n{i} --config {} --data-dir {}", new.cluster.dir().file("system.toml"), new.cluster.data_dir(i).display());
-        new.command(&format!("backup restore {eu} {later} {flags}")).assert_fails_with(3, &["--allow-mixed-cuts"]);
-        new.run(&format!("backup restore {eu} {us} {flags}"));
+        new.cluster.restore_command(i, &format!("backup restore {eu} {later}")).assert_fails_with(3, &["--allow-mixed-cuts"]);
+        new.cluster.restore(i, &format!("backup restore {eu} {us}"));
         new.cluster.start(i);
     }
     assert_restored(&new);
@@ -218,9 +216,8 @@ fn matrix_locks_of_a_store_that_is_restored_alone_can_be_released() {
     // An anonymous read does not wait for the lock.
     old.command("get k").assert_fails_with(3, &["user name is empty"]);
 
-    let mut new = Fleet { founders: [0; 3], ..Fleet::in_regions("transactions-alone", &["ohio"], "") };
-    let (config, data_dir) = (new.cluster.dir().file("system.toml"), new.cluster.data_dir(0));
-    new.run(&format!("snapshot restore {snapshot} --name n0 --config {config} --data-dir {}", data_dir.display()));
+    let mut new = Fleet::in_regions("transactions-alone", &["ohio"], "");
+    new.cluster.restore(0, &format!("snapshot restore {snapshot}"));
     new.cluster.start(0);
     assert!(new.retry("txn list").contains(&id));
     new.command(&format!("txn resolve {id}")).assert_fails_with(1, &["in doubt"]);

@@ -4,14 +4,13 @@ use super::Fleet;
 use crate::zookeeper_client::{Client, four_letter_word};
 use crate::{SHORT_TIMEOUTS, cluster};
 use bytes::Bytes;
-use concur_testkit::{CommandExt, free_address, http, text, wait_until};
+use concur_testkit::{CERTIFICATES, CommandExt, free_address, http, text, wait_until};
 use concur_tls::{Dialer, TlsOptions, TlsPolicy};
 use concur_tree::{Acl, Identity, Permissions};
 use concur_zookeeper::codec::create_mode::{EPHEMERAL, PERSISTENT};
 use concur_zookeeper::codec::{Create, EventKind, Request, Response, code};
 use std::net::{TcpListener, TcpStream};
 
-const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/certificates");
 const TREE: &str = "[[namespace]]\nname = \"app\"\nkind = \"tree\"\n";
 
 fn port_of(address: &str) -> &str {
@@ -63,7 +62,6 @@ async fn created_tree_keeps_its_sessions_through_a_crash_a_switch_and_a_move() {
 #[test]
 fn node_without_the_tree_requires_its_super_user() {
     let mut fleet = Fleet::in_regions("tree-guard", &["frankfurt", "paris"], "");
-    fleet.founders = [0, 1, 1];
     for i in 0..2 {
         // The digest of `super:pw`.
         fleet.cluster.set_env(i, "CONCUR_ZOOKEEPER_SUPER_DIGEST", "super:0bX78nEegDzJM3ju0iLBEJdWzjg=");
@@ -80,7 +78,6 @@ fn node_without_the_tree_requires_its_super_user() {
 #[tokio::test]
 async fn restore_and_recovery_raise_the_zxid_and_expire_sessions() {
     let (mut fleet, address) = (Fleet::of(cluster("tree-backup", 1).with_args(&SHORT_TIMEOUTS).start_all()), free_address());
-    fleet.founders = [0; 3];
     fleet.retry(&format!("namespace create app --kind tree --replicas 1 --zookeeper-port {}", port_of(&address)));
     fleet
         .command(&format!("namespace create other --replicas 1 --etcd-port {}", port_of(&address)))

@@ -71,11 +71,8 @@ fn tokens_increase_across_restores_and_a_recovery() {
         token
     };
     let restore = |cluster: &mut Cluster, file: &str, flags: &[&str]| {
-        cluster.kill(0);
-        std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
-        let mut command = concur();
-        command.args(["snapshot", "restore", file, "--name", "n0", "--initial-cluster", &cluster.initial_cluster()]).args(flags);
-        assert!(command.arg("--data-dir").arg(cluster.data_dir(0)).assert_success().contains("--min-epoch"));
+        cluster.lose_disk(0);
+        assert!(cluster.restore_command(0, "snapshot restore").arg(file).args(flags).assert_success().contains("--min-epoch"));
         cluster.start(0);
     };
     acquire(&cluster);

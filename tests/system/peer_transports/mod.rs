@@ -2,9 +2,9 @@
 
 mod proxy;
 
-use crate::{BINARY, cluster, concur};
+use crate::{cluster, etcd_cluster};
 use concur::{Fanout, Network, System, Transport};
-use concur_testkit::{Cluster, CommandExt, Server, TempDir, free_address, http, wait_until};
+use concur_testkit::{Cluster, free_address, http, wait_until};
 use proxy::{Fault, OtherProtocols, Proxy};
 use std::collections::BTreeSet;
 
@@ -17,41 +17,25 @@ const PING_TIMEOUT_MESSAGE: &str = "did not respond to a ping";
 struct ProxiedCluster {
     cluster: Cluster,
     proxies: Vec<Proxy>,
-    backend_urls: Vec<String>,
-    scheme: &'static str,
 }
 
 impl ProxiedCluster {
-    fn new(label: &str, size: usize, scheme: &'static str, other_protocols: OtherProtocols) -> Self {
-        let cluster = cluster(label, size);
-        let backend_urls: Vec<String> = (0..size).map(|_| format!("{scheme}://{}", free_address())).collect();
-        let proxies = (0..size).map(|i| Proxy::start(cluster.peer_address(i), &backend_urls[i], other_protocols)).collect();
-        Self { cluster, proxies, backend_urls, scheme }
-    }
-
-    /// Starts a member with a file that has `sections` and lists the first `member_count` members.
-    fn start(&mut self, i: usize, member_count: usize, sections: &str, args: &[&str]) {
-        let member = |i| {
-            let (peer, client) = (self.peer_url(i), self.cluster.client_address(i));
-            format!("[[members]]\nname = \"n{i}\"\npeer = \"{peer}\"\nclient = \"{client}\"\n")
+    fn new(label: &str, size: usize, scheme: &str, other_protocols: OtherProtocols) -> Self {
+        let mut cluster = cluster(label, size);
+        if scheme == "https" {
+            cluster = cluster.with_peer_tls().with_args(&["--peer-auto-tls"]);
+        }
+        let start_proxy = |i| {
+            let backend_url = format!("{scheme}://{}", free_address());
+            cluster.set_args(i, &["--listen-peer-urls", &backend_url, "--log-segment-bytes", "4MiB"]);
+            Proxy::start(cluster.peer_address(i), &backend_url, other_protocols)
         };
-        let security = if self.scheme == "https" { "[security.peer]\nauto = true\n" } else { "" };
-        let file = self.cluster.dir().join(format!("n{i}.toml"));
-        std::fs::write(&file, (0..member_count).map(member).collect::<String>() + security + sections).unwrap();
-        let mut command = concur();
-        command.args(["serve", "--name", &format!("n{i}"), "--listen-peer-urls", &self.backend_urls[i], "--log-segment-bytes", "4MiB"]);
-        command.arg("--config").arg(file).arg("--data-dir").arg(self.cluster.data_dir(i)).args(args);
-        self.cluster.spawn(i, &mut command);
+        let proxies = (0..size).map(start_proxy).collect();
+        Self { cluster, proxies }
     }
 
-    fn start_all(mut self, sections: &str) -> Self {
-        let size = self.cluster.size();
-        (0..size).for_each(|i| self.start(i, size, sections, &[]));
-        self
-    }
-
-    fn peer_url(&self, i: usize) -> String {
-        format!("{}://{}", self.scheme, self.cluster.peer_address(i))
+    fn start_all(self, sections: &str) -> Self {
+        Self { cluster: self.cluster.with_config(sections).start_all(), ..self }
     }
 
     fn assert_only_http2(&self) {
@@ -88,8 +72,8 @@ fn log_count(cluster: &Cluster, i: usize, fragment: &str) -> usize {
     cluster.log(i).matches(fragment).count()
 }
 
-async fn check_tcp_on_the_wire(label: &str, scheme: &'static str, sections: &str) {
-    let ProxiedCluster { cluster, proxies, .. } = &ProxiedCluster::new(label, 3, scheme, OtherProtocols::Relay).start_all(sections);
+async fn check_tcp_on_the_wire(label: &str, scheme: &str, sections: &str) {
+    let ProxiedCluster { cluster, proxies } = &ProxiedCluster::new(label, 3, scheme, OtherProtocols::Relay).start_all(sections);
     assert_replicates(cluster, &"v".repeat(700_000)).await;
     wait_until_connected(cluster, "tcp").await;
     assert!(proxies.iter().any(|proxy| proxy.traffic().framed_connections > 0));
@@ -110,13 +94,13 @@ async fn tcp_sends_frames_over_tls() {
     check_tcp_on_the_wire("transport-tcp-tls", "https", TCP).await;
 }
 
-async fn check_grpc_on_the_wire(label: &str, scheme: &'static str) {
+async fn check_grpc_on_the_wire(label: &str, scheme: &str) {
     let proxied = ProxiedCluster::new(label, 3, scheme, OtherProtocols::Reject).start_all(GRPC);
     assert_replicates(&proxied.cluster, &"v".repeat(700_000)).await;
     wait_until_connected(&proxied.cluster, "grpc").await;
     proxied.assert_only_http2();
     for (i, proxy) in proxied.proxies.iter().enumerate() {
-        let request = format!("POST {}/concur.peer.v1.Peer/Stream application/grpc trailers", proxied.peer_url(i));
+        let request = format!("POST {}/concur.peer.v1.Peer/Stream application/grpc trailers", proxied.cluster.peer_url(i));
         let mut requests = proxy.traffic().requests.clone();
         // An empty node first asks the members that already run whether they have data.
         for query in ["Peer/Cluster", "Presence"] {
@@ -163,8 +147,7 @@ async fn grpc_reconnects_after_proxy_faults() {
 
 #[tokio::test]
 async fn dead_peer_behind_a_live_proxy_is_detected() {
-    let ProxiedCluster { cluster, proxies, .. } =
-        &mut ProxiedCluster::new("transport-dead", 3, "http", OtherProtocols::Reject).start_all(GRPC);
+    let ProxiedCluster { cluster, proxies } = &mut ProxiedCluster::new("transport-dead", 3, "http", OtherProtocols::Reject).start_all(GRPC);
     wait_until_connected(cluster, "grpc").await;
     cluster.pause(2);
     // More than the flow-control windows hold, so that the abandoned streams have unsent data.
@@ -195,7 +178,7 @@ async fn tcp_falls_back_behind_an_http2_proxy_with_one_warning() {
 async fn unreachable_member_opens_a_reverse_grpc_stream() {
     let mut proxied = ProxiedCluster::new("transport-reverse", 2, "http", OtherProtocols::Reject);
     // n1's proxy forwards to an address where nothing listens.
-    proxied.backend_urls[1] = format!("http://{}", free_address());
+    proxied.cluster.set_args(1, &["--listen-peer-urls", &free_address()]);
     let proxied = proxied.start_all(GRPC);
     assert_replicates(&proxied.cluster, &"v".repeat(700_000)).await;
     assert!(proxied.cluster.log(0).contains("transport=\"grpc\" reverse=true"), "{}", proxied.cluster.log(0));
@@ -209,17 +192,17 @@ async fn unreachable_member_opens_a_reverse_grpc_stream() {
 async fn member_joins_and_receives_a_snapshot_over_grpc() {
     let sections = format!("{GRPC}[limits]\ncheckpoint_bytes = \"128 KiB\"\nretained_bytes_max = \"64 KiB\"\n");
     let mut proxied = ProxiedCluster::new("transport-join", 3, "https", OtherProtocols::Reject);
-    (0..2).for_each(|i| proxied.start(i, 2, &sections, &[]));
+    proxied.cluster.set_initial_members(0..2);
+    let mut proxied = proxied.start_all(&sections);
     // The values far exceed the retained log, so only a snapshot can transfer them.
     let value = |i: usize| i.to_string().repeat(500_000);
     for i in 0..10 {
         proxied.cluster.put(0, &format!("large{i}"), &value(i)).await;
     }
-    proxied.start(2, 3, &sections, &["--initial-cluster-state", "existing"]);
+    proxied.cluster.set_initial_members(0..3);
+    proxied.cluster.start_with(2, &["--initial-cluster-state", "existing"]);
     let cluster = &proxied.cluster;
-    concur()
-        .args(["member", "add", "n2", &proxied.peer_url(2), "--endpoints", cluster.client_address(0), "--timeout", "120s"])
-        .assert_success();
+    cluster.cli_at(&[0]).run(&format!("member add n2 {} --timeout 120s", cluster.peer_url(2)));
     for i in 0..10 {
         assert!(cluster.get(2, &format!("large{i}")).await == Some(value(i)));
     }
@@ -249,7 +232,7 @@ async fn transport_changes_one_member_at_a_time() {
 
 #[tokio::test]
 async fn etcd_program_selects_the_transport() {
-    let cluster = Cluster::new(Server::Etcd(BINARY.into()), TempDir::new("transport-etcd"), 2);
+    let cluster = etcd_cluster("transport-etcd", 2);
     wait_until_connected(&cluster.with_args(&["--peer-transport=grpc"]).start_all(), "grpc").await;
 }
 

@@ -6,12 +6,12 @@
 mod history;
 mod worker;
 
-use crate::{SHORT_TIMEOUTS, cluster, concur};
+use crate::{SHORT_TIMEOUTS, cluster};
 use bytes::Bytes;
 use concur_client::kv::Command as StoreCommand;
 use concur_client::recipes::{BarrierError, Discovery};
 use concur_client::{Level, Options, Store};
-use concur_testkit::{Cluster, CommandExt, Process, TIMEOUT, env_number, wait_until};
+use concur_testkit::{Cluster, Process, TIMEOUT, env_number, wait_until};
 use history::{History, RECIPES};
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -102,8 +102,7 @@ async fn invariants_hold_through_faults() {
         deployment.wait_for_progress().await;
 
         deployment.cluster.put(member, "ready", "").await;
-        let endpoints = deployment.cluster.client_addresses().join(",");
-        concur().args(["strategy", "switch", strategy, "--endpoints", &endpoints, "--timeout", "120s"]).assert_success();
+        deployment.cluster.cli().run(&format!("strategy switch {strategy} --timeout 120s"));
         deployment.wait_for_progress().await;
     }
 
@@ -133,18 +132,15 @@ async fn recipes_continue_from_a_restored_snapshot() {
     let (store, file) = (open_store(cluster.client_addresses()), cluster.dir().file("state.snapshot"));
     let (document, group, barrier) = (store.document("document"), store.group("group"), store.barrier("barrier", NonZeroU32::MIN));
     let _first = group.join("first", "", LONG_TTL).await.unwrap();
-    concur().args(["snapshot", "save", &file, "--endpoints", &cluster.endpoints(&[0])]).assert_success();
+    cluster.cli().run(&format!("snapshot save {file}"));
 
     let lost_version = document.update(|_| Some("lost".into())).await.unwrap();
     let second = group.join("second", "", Duration::from_secs(10)).await.unwrap();
     let lost_view = group.view().await.unwrap();
     barrier.wait("a", 0, LONG_TTL).await.unwrap();
     let discovery = store.service("service").discover(TTL).await.unwrap();
-    cluster.kill(0);
-    std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
-    let (data_dir, initial_cluster) = (cluster.dir().file("n0"), cluster.initial_cluster());
-    let restore = ["snapshot", "restore", &file, "--name", "n0", "--data-dir", &data_dir, "--initial-cluster", &initial_cluster];
-    concur().args(restore).assert_success();
+    cluster.lose_disk(0);
+    cluster.restore(0, &format!("snapshot restore {file}"));
     cluster.start(0);
 
     let version = document.update(|_| Some("kept".into())).await.unwrap();

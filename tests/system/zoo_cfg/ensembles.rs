@@ -1,77 +1,51 @@
 //! Ensembles that grow and lose disks, with no other step than editing `zoo.cfg` and restarting.
 
-use super::{SUPER, Server, server_line};
+use super::{ALL_WORDS, SUPER, ensemble, start_standalone, wait_for_answer};
 use crate::zookeeper_client::Client;
-use concur_testkit::{CommandExt, TempDir, free_address, wait_for};
+use concur_testkit::Cluster;
 use std::net::TcpStream;
 
 const WAITING: &str = "waits for its ensemble to admit it";
 
-fn config_of(size: usize, strategy: &str) -> String {
-    String::from_iter((1..=size).map(|id| server_line((id, "participant"))))
-        + &format!("4lw.commands.whitelist=*\nconcur.strategy={strategy}\n")
+async fn create_node(cluster: &Cluster) {
+    Client::connect(cluster.zookeeper_address(0), None).await.create("/old", "x", 0).await;
 }
 
-fn start_empty(id: usize, config: &str) -> Server {
-    Server::start(id, config, free_address())
+async fn assert_has_node(cluster: &Cluster, i: usize) {
+    wait_for_answer(cluster, i, "isro", "rw").await;
+    assert_eq!(cluster.cli_at(&[i]).run("tree get /old"), "x");
 }
 
-impl Server {
-    fn into_disk(self) -> TempDir {
-        drop(self.process);
-        std::fs::remove_file(self.dir.join("log")).unwrap();
-        self.dir
-    }
-
-    fn restart(self, id: usize, config: &str) -> Self {
-        Self::start_in(self.into_disk(), id, config, free_address())
-    }
-
-    fn retry(&self, words: &str) {
-        let succeeds = || self.command(&format!("{words} --digest {SUPER}")).output().unwrap().status.success().then_some(());
-        wait_for(|| format!("{words}: {}", self.process.log()), succeeds);
-    }
-
-    async fn create_node(&self) {
-        Client::connect(&self.client_address, None).await.create("/old", "x", 0).await;
-    }
-
-    async fn assert_has_node(&mut self) {
-        self.wait_for_answer("isro", "rw").await;
-        assert_eq!(self.run("tree get /old"), "x");
-    }
-
-    fn assert_waits(&mut self, reason: &str) {
-        self.process.wait_for_log(reason);
-        assert!(TcpStream::connect(&self.client_address).is_err());
-    }
+fn assert_waits(cluster: &mut Cluster, i: usize, reason: &str) {
+    cluster.process(i).wait_for_log(reason);
+    assert!(TcpStream::connect(cluster.zookeeper_address(i)).is_err());
 }
 
 /// Grows a standalone server to three.
-async fn grown_ensemble(config: &str, strategy: &str) -> [Server; 3] {
-    let first = start_empty(1, &config_of(0, strategy));
-    first.create_node().await;
-    let mut first = first.restart(1, config);
-    first.process.wait_until_ready();
-    let mut servers = [first, start_empty(2, config), start_empty(3, config)];
-    for server in &mut servers {
-        server.assert_has_node().await;
+async fn grown_ensemble(strategy: &str) -> Cluster {
+    let mut cluster = start_standalone(ensemble(3, &format!("{ALL_WORDS}concur.strategy={strategy}")));
+    create_node(&cluster).await;
+    cluster.set_initial_members(0..3);
+    cluster.start_with_new_log(0);
+    cluster.wait_until_ready([0]);
+    (1..3).for_each(|i| cluster.start(i));
+    for i in 0..3 {
+        assert_has_node(&cluster, i).await;
     }
-    servers
+    cluster
 }
 
 async fn check_rolling_replacement(strategy: &str, has_directory: bool) {
-    let config = config_of(3, strategy);
-    let mut servers = Vec::from(grown_ensemble(&config, strategy).await);
+    let mut cluster = grown_ensemble(strategy).await;
     if has_directory {
-        servers[0].retry("erase /none -n zookeeper");
+        cluster.cli_at(&[0]).retry(&format!("erase /none -n zookeeper --digest {SUPER}"));
     }
-    for id in 1..=3 {
-        servers.remove(0);
-        servers.push(start_empty(id, &config));
-        servers[2].wait_for_answer("ruok", "imok").await;
+    for i in 0..3 {
+        cluster.lose_disk(i);
+        cluster.start_with_new_log(i);
+        wait_for_answer(&cluster, i, "ruok", "imok").await;
     }
-    servers[2].assert_has_node().await;
+    assert_has_node(&cluster, 2).await;
 }
 
 #[tokio::test]
@@ -90,58 +64,60 @@ async fn disks_are_replaced_under_other_strategies_and_with_a_directory() {
 #[tokio::test]
 #[ignore = "takes seconds; `cargo xtask full zookeeper` runs it"]
 async fn empty_server_that_starts_first_joins_when_the_others_return() {
-    let config = config_of(3, "raft");
-    let [first, second, _] = grown_ensemble(&config, "raft").await.map(Server::into_disk);
-    let mut third = start_empty(3, &config);
-    third.wait_for_answer("ruok", "imok").await;
-    let _others = [(first, 1), (second, 2)].map(|(disk, id)| Server::start_in(disk, id, &config, free_address()));
-    third.process.wait_until_ready();
-    assert_eq!(third.run("tree get /old"), "x");
+    let mut cluster = grown_ensemble("raft").await;
+    (0..3).for_each(|i| cluster.kill(i));
+    cluster.lose_disk(2);
+    cluster.start_with_new_log(2);
+    wait_for_answer(&cluster, 2, "ruok", "imok").await;
+    (0..2).for_each(|i| cluster.start(i));
+    cluster.wait_until_ready([2]);
+    assert_eq!(cluster.cli_at(&[2]).run("tree get /old"), "x");
 }
 
 #[tokio::test]
 #[ignore = "takes seconds; `cargo xtask full zookeeper` runs it"]
 async fn empty_quorum_waits_for_a_recovery_and_removed_servers_for_an_operator() {
-    let config = config_of(3, "raft");
-    let [mut first, second, third] = grown_ensemble(&config, "raft").await;
-    drop((second, third));
-    let mut emptied = [2, 3].map(|id| start_empty(id, &config));
-    emptied.iter_mut().for_each(|server| server.assert_waits(WAITING));
-    first.wait_for_answer("isro", "null").await;
+    let mut cluster = grown_ensemble("raft").await;
+    (1..3).for_each(|i| cluster.lose_disk(i));
+    (1..3).for_each(|i| cluster.start_with_new_log(i));
+    (1..3).for_each(|i| assert_waits(&mut cluster, i, WAITING));
+    wait_for_answer(&cluster, 0, "isro", "null").await;
 
-    let disk = first.into_disk();
-    crate::concur().args(["recover", "--force-new-cluster", "--yes", "--data-dir", &disk.file("concur")]).assert_success();
-    let mut first = Server::start_in(disk, 1, &config, free_address());
-    first.process.wait_for_log("it was removed");
-    let address = config.lines().nth(1).unwrap().trim_start_matches("server.2=").rsplitn(3, ':').last().unwrap();
-    first.run(&format!("member add 2 {address} --digest {SUPER}"));
-    emptied[0].assert_has_node().await;
-    emptied[1].assert_waits(WAITING);
+    cluster.kill(0);
+    cluster.cli().run("recover --force-new-cluster --yes --data-dir n0/concur");
+    cluster.start_with_new_log(0);
+    cluster.process(0).wait_for_log("it was removed");
+    cluster.cli_at(&[0]).run(&format!("member add 2 {} --digest {SUPER}", cluster.peer_address(1)));
+    assert_has_node(&cluster, 1).await;
+    assert_waits(&mut cluster, 2, WAITING);
 }
 
 #[tokio::test]
 #[ignore = "takes seconds; `cargo xtask full zookeeper` runs it"]
 async fn server_is_admitted_only_once_a_member_lists_it() {
-    let config = config_of(2, "raft");
-    let first = start_empty(1, config.lines().next().unwrap());
-    first.create_node().await;
-    let mut second = start_empty(2, &config);
-    second.assert_waits(WAITING);
-    assert_eq!(first.command("members -n zookeeper").json_output().as_array().unwrap().len(), 1);
-    let _first = first.restart(1, &config);
-    second.assert_has_node().await;
+    let mut cluster = ensemble(2, ALL_WORDS);
+    cluster.set_initial_members([0]);
+    cluster.start(0);
+    create_node(&cluster).await;
+    cluster.set_initial_members(0..2);
+    cluster.start(1);
+    assert_waits(&mut cluster, 1, WAITING);
+    assert_eq!(cluster.cli_at(&[0]).json("members -n zookeeper").as_array().unwrap().len(), 1);
+    cluster.start_with_new_log(0);
+    assert_has_node(&cluster, 1).await;
 }
 
 #[tokio::test]
 #[ignore = "takes seconds; `cargo xtask full zookeeper` runs it"]
 async fn old_server_does_not_serve_beside_a_second_ensemble() {
-    let (config, first) = (config_of(3, "raft"), start_empty(1, ""));
-    first.create_node().await;
-    let mut others = [2, 3].map(|id| start_empty(id, &config));
-    others.iter_mut().for_each(|server| server.process.wait_until_ready());
-    let mut first = first.restart(1, &config);
-    first.assert_waits("servers 2, 3 have bootstrapped another ensemble");
-    drop(others);
-    let mut others = [2, 3].map(|id| start_empty(id, &config));
-    others[1].assert_has_node().await;
+    let mut cluster = start_standalone(ensemble(3, ALL_WORDS));
+    create_node(&cluster).await;
+    cluster.set_initial_members(0..3);
+    (1..3).for_each(|i| cluster.start(i));
+    cluster.wait_until_ready(1..3);
+    cluster.start_with_new_log(0);
+    assert_waits(&mut cluster, 0, "servers 2, 3 have bootstrapped another ensemble");
+    (1..3).for_each(|i| cluster.lose_disk(i));
+    (1..3).for_each(|i| cluster.start_with_new_log(i));
+    assert_has_node(&cluster, 2).await;
 }

@@ -1,8 +1,11 @@
 //! A cluster of real processes. Members are numbered from 0 and named `n0`, `n1` and so on.
 
+mod cli;
+mod start;
+
 use crate::ports::PortReservation;
 use crate::process::{log_tail, read_log};
-use crate::{Network, POLL_INTERVAL, Process, Signal, TIMEOUT, TempDir, clean_command, grpc};
+use crate::{Network, POLL_INTERVAL, Process, Signal, TIMEOUT, TempDir, grpc, http};
 use concur_proto::etcdserverpb as pb;
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -10,38 +13,68 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
+pub use cli::Cli;
+pub use start::StartMode;
+
+/// The directory of the test certificates. `server`, `client`, `app` and `nobody` are signed by `ca.pem`, and `tls` by itself.
+pub const CERTIFICATES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/system/certificates");
+/// The password of `root` in a cluster with authentication.
+pub const ROOT_PASSWORD: &str = "secret";
+
 /// The binary that the members of a [`Cluster`] run.
 #[derive(Debug, Clone)]
 pub enum Server {
-    /// `concur serve`, with small log segments. It exits when the test process does.
+    /// `concur`, with small log segments. It exits when the test process does.
     Concur(PathBuf),
-    /// A real etcd.
+    /// A real etcd, or Concur's binary under that name.
     Etcd(PathBuf),
 }
 
 /// Members with their addresses, data directories and logs. All are killed on drop.
 ///
-/// Members get their addresses from etcd's flags, or from a configuration file after [`with_config`](Self::with_config).
+/// Each member has a [`StartMode`], by default etcd's flags. The `with_` methods set up all members, and the `set_` methods change later
+/// starts. A flag replaces any earlier one of the same name, including those of the start mode.
 #[derive(Debug)]
 pub struct Cluster {
     // Fields drop in order: the processes end before their ports, hosts and files are released.
     members: Vec<Member>,
     server: Server,
-    args: Vec<String>,
-    config_path: Option<PathBuf>,
+    config: String,
     initial_members: Vec<usize>,
+    client_scheme: &'static str,
     peer_scheme: &'static str,
+    has_certificates: bool,
+    has_root_password: bool,
     network: Option<Network>,
     _ports: PortReservation,
     dir: TempDir,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Member {
+    /// Replaces the cluster's binary.
+    server: Option<Server>,
+    start_mode: StartMode,
     client_address: String,
     peer_address: String,
+    zookeeper_address: String,
+    election_address: String,
+    region: Option<String>,
+    is_observer: bool,
+    args: Vec<String>,
     env: Vec<(String, OsString)>,
     process: Option<Process>,
+}
+
+impl Member {
+    fn new(ports: &mut PortReservation) -> Self {
+        let (mut client_address, mut peer_address) = (ports.next_address(), ports.next_address());
+        while !start::is_derived_client_address(&client_address, &peer_address) {
+            client_address = std::mem::replace(&mut peer_address, ports.next_address());
+        }
+        let (zookeeper_address, election_address) = (ports.next_address(), ports.next_address());
+        Self { client_address, peer_address, zookeeper_address, election_address, ..Self::default() }
+    }
 }
 
 /// Setup.
@@ -49,45 +82,56 @@ impl Cluster {
     /// Prepares `size` members on the loopback interface. None is started.
     pub fn new(server: Server, dir: TempDir, size: usize) -> Self {
         let mut ports = PortReservation::new();
-        let member =
-            |_| Member { client_address: ports.next_address(), peer_address: ports.next_address(), env: Vec::new(), process: None };
-        let (members, initial_members) = ((0..size).map(member).collect(), (0..size).collect());
         Self {
-            members,
+            members: (0..size).map(|_| Member::new(&mut ports)).collect(),
             server,
-            args: Vec::new(),
-            config_path: None,
-            initial_members,
+            config: String::new(),
+            initial_members: (0..size).collect(),
+            client_scheme: "http",
             peer_scheme: "http",
+            has_certificates: false,
+            has_root_password: false,
             network: None,
             _ports: ports,
             dir,
         }
     }
 
+    /// Chooses how the members start.
+    pub fn with_start_mode(mut self, mode: StartMode) -> Self {
+        (0..self.size()).for_each(|i| self.set_start_mode(i, mode));
+        self
+    }
+
+    /// Starts the members from a configuration file with their addresses and `sections`.
+    pub fn with_config(mut self, sections: &str) -> Self {
+        self.set_config(sections);
+        self.with_start_mode(StartMode::ConfigFile)
+    }
+
+    /// Gives the members regions, in order. An empty name is no region.
+    pub fn with_regions(mut self, regions: &[&str]) -> Self {
+        for (member, &region) in self.members.iter_mut().zip(regions) {
+            member.region = (!region.is_empty()).then(|| region.to_owned());
+        }
+        self.write_config_file();
+        self
+    }
+
     /// Moves each member to a host of its own in a new [`Network`].
     pub fn with_network(mut self) -> Self {
         let network = Network::new(self.size());
-        for (i, member) in self.members.iter_mut().enumerate() {
-            [member.client_address, member.peer_address] = [2379, 2380].map(|port| format!("{}:{port}", network.address(i)));
+        for i in 0..self.size() {
+            let host = network.address(i);
+            self.set_addresses(i, &format!("{host}:2379"), &format!("{host}:2380"));
         }
         self.network = Some(network);
         self.with_args(&["--insecure"])
     }
 
-    /// Writes a configuration file with `sections` and the members' addresses.
-    pub fn with_config(mut self, sections: &str) -> Self {
-        let member =
-            |i| format!("[[members]]\nname = \"n{i}\"\npeer = \"{}\"\nclient = \"{}\"\n", self.peer_address(i), self.client_address(i));
-        let path = self.dir.join("system.toml");
-        std::fs::write(&path, (0..self.size()).map(member).collect::<String>() + sections).unwrap();
-        self.config_path = Some(path);
-        self
-    }
-
     /// Adds flags for every member.
     pub fn with_args(mut self, args: &[&str]) -> Self {
-        self.args.extend(args.iter().map(|&arg| arg.to_owned()));
+        (0..self.size()).for_each(|i| self.set_args(i, args));
         self
     }
 
@@ -97,10 +141,41 @@ impl Cluster {
         self
     }
 
-    /// Makes the peer URLs `https://`.
+    /// Encrypts all traffic as the packaged `tls.toml` does: only peers need a certificate.
+    pub fn with_tls(mut self) -> Self {
+        self.has_certificates = true;
+        self.with_client_tls().with_peer_tls()
+    }
+
+    /// Makes the client URLs `https://`. Members then run in [`CERTIFICATES`], so that the test's flags can name its files.
+    pub fn with_client_tls(mut self) -> Self {
+        self.client_scheme = "https";
+        self.write_config_file();
+        self
+    }
+
+    /// Like [`with_client_tls`](Self::with_client_tls), for the peer URLs.
     pub fn with_peer_tls(mut self) -> Self {
         self.peer_scheme = "https";
+        self.write_config_file();
         self
+    }
+
+    /// Makes [`cli`](Self::cli) log in as `root`, and a [`StartMode::NodeList`] cluster bootstrap with authentication.
+    pub fn with_root_password(mut self) -> Self {
+        std::fs::write(self.dir.join("root-password"), format!("{ROOT_PASSWORD}\n")).unwrap();
+        self.has_root_password = true;
+        self
+    }
+
+    /// Enables authentication in a started cluster of any start mode, and makes [`cli`](Self::cli) log in as `root`.
+    #[track_caller]
+    pub fn with_auth_enabled(mut self) -> Self {
+        self.wait_until_ready(self.initial_members.clone());
+        for line in [format!("user add root:{ROOT_PASSWORD}").as_str(), "user grant-role root root", "auth enable"] {
+            self.cli().run(line);
+        }
+        self.with_root_password()
     }
 
     /// Starts every initial member, without waiting for it.
@@ -114,55 +189,72 @@ impl Cluster {
         self.members[i].env.push((name.into(), value.into()));
     }
 
-    /// Sets the members that `--initial-cluster` lists in later starts. The default is all of them.
+    /// Adds flags for a member's later starts.
+    pub fn set_args(&mut self, i: usize, args: &[&str]) {
+        start::override_flags(&mut self.members[i].args, args);
+    }
+
+    /// Changes the binary of a member's later starts.
+    pub fn set_server(&mut self, i: usize, server: Server) {
+        self.members[i].server = Some(server);
+    }
+
+    /// Changes how a member starts.
+    pub fn set_start_mode(&mut self, i: usize, mode: StartMode) {
+        self.members[i].start_mode = mode;
+        self.write_config_file();
+    }
+
+    /// Replaces a member's free addresses.
+    pub fn set_addresses(&mut self, i: usize, client_address: &str, peer_address: &str) {
+        self.members[i].client_address = client_address.into();
+        self.members[i].peer_address = peer_address.into();
+        self.write_config_file();
+    }
+
+    /// Lists a member as an observer in `zoo.cfg`.
+    pub fn set_observer(&mut self, i: usize) {
+        self.members[i].is_observer = true;
+    }
+
+    /// Sets the text that follows the members in the start mode's file: sections of TOML, or lines of `zoo.cfg`.
+    pub fn set_config(&mut self, text: &str) {
+        self.config = text.into();
+        self.write_config_file();
+    }
+
+    /// Sets the members that the flags or the file list in later starts. The default is all of them; with none, a member starts alone.
     pub fn set_initial_members(&mut self, members: impl IntoIterator<Item = usize>) {
         self.initial_members = members.into_iter().collect();
+        self.write_config_file();
     }
 }
 
 /// Starting and stopping members.
 impl Cluster {
-    /// Starts a member, without waiting for it.
+    /// Starts a member, without waiting for it. If the member is running, it is killed first.
     pub fn start(&mut self, i: usize) {
         self.start_with(i, &[]);
     }
 
     /// Starts a member with additional flags.
     pub fn start_with(&mut self, i: usize, args: &[&str]) {
-        self.spawn(i, self.command(i).args(args));
+        self.spawn(i, &mut self.command_with(i, args));
     }
 
-    /// The command that starts a member, for a test to change and [`spawn`](Self::spawn) or run.
-    pub fn command(&self, i: usize) -> Command {
-        let mut command = match &self.server {
-            Server::Concur(binary) => {
-                let mut command = clean_command(binary, "concur");
-                command.arg("serve").env("CONCUR_LOG_SEGMENT_BYTES", "1MiB");
-                command
-            }
-            Server::Etcd(binary) => clean_command(binary, "etcd"),
-        };
-        command.args(["--name", &format!("n{i}"), "--data-dir"]).arg(self.data_dir(i)).args(&self.args);
-        if let Some(config) = &self.config_path {
-            command.arg("--config").arg(config);
-        } else {
-            let (client, peer) = (format!("http://{}", self.client_address(i)), self.peer_url(i));
-            command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-            command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-            command.args(["--initial-cluster", &self.initial_cluster()]);
-        }
-        command.envs(self.members[i].env.iter().cloned());
-        match &self.network {
-            Some(network) => network.command_on_host(i, &command),
-            None => command,
-        }
+    /// Like [`start`](Self::start), and deletes what the member logged before.
+    pub fn start_with_new_log(&mut self, i: usize) {
+        self.kill_if_running(i);
+        self.clear_log(i);
+        self.start(i);
     }
 
     /// Starts a member with the given command.
     pub fn spawn(&mut self, i: usize, command: &mut Command) {
-        if matches!(self.server, Server::Concur(_)) {
+        if matches!(self.server_of(i), Server::Concur(_)) {
             command.arg("--until-stdin-ends");
         }
+        self.kill_if_running(i);
         self.members[i].process = Some(Process::start(command, &self.log_path(i)));
     }
 
@@ -171,6 +263,20 @@ impl Cluster {
     pub fn kill(&mut self, i: usize) {
         self.process(i).signal(Signal::KILL);
         self.members[i].process = None;
+    }
+
+    /// Like [`kill`](Self::kill), for a member that may have exited or never started.
+    pub fn kill_if_running(&mut self, i: usize) {
+        self.members[i].process = None;
+    }
+
+    /// [Kills](Self::kill) a member, unless the test already has, and deletes its data directory.
+    #[track_caller]
+    pub fn lose_disk(&mut self, i: usize) {
+        if self.members[i].process.is_some() {
+            self.kill(i);
+        }
+        std::fs::remove_dir_all(self.data_dir(i)).unwrap();
     }
 
     /// Sends SIGSTOP.
@@ -224,9 +330,19 @@ impl Cluster {
         &self.members[i].peer_address
     }
 
-    /// The value of `--initial-cluster`.
-    pub fn initial_cluster(&self) -> String {
-        self.initial_members.iter().map(|&i| format!("n{i}={}", self.peer_url(i))).collect::<Vec<_>>().join(",")
+    /// A member's client address, with its scheme.
+    pub fn client_url(&self, i: usize) -> String {
+        format!("{}://{}", self.client_scheme, self.client_address(i))
+    }
+
+    /// A member's peer address, with its scheme.
+    pub fn peer_url(&self, i: usize) -> String {
+        format!("{}://{}", self.peer_scheme, self.peer_address(i))
+    }
+
+    /// The address for ZooKeeper's clients of a [`StartMode::ZooCfg`] member.
+    pub fn zookeeper_address(&self, i: usize) -> &str {
+        &self.members[i].zookeeper_address
     }
 
     /// The directory with the members' data and logs. A test may put its own files there.
@@ -255,8 +371,8 @@ impl Cluster {
         logs.map(|(i, path)| format!("n{i}:\n{}\n", log_tail(&path))).collect()
     }
 
-    fn peer_url(&self, i: usize) -> String {
-        format!("{}://{}", self.peer_scheme, self.peer_address(i))
+    fn server_of(&self, i: usize) -> &Server {
+        self.members[i].server.as_ref().unwrap_or(&self.server)
     }
 
     fn log_path(&self, i: usize) -> PathBuf {
@@ -270,6 +386,19 @@ impl Cluster {
     #[track_caller]
     pub fn wait_for<T>(&self, description: &str, attempt: impl FnMut() -> Option<T>) -> T {
         crate::wait_for(|| format!("{description}\n{}", self.log_tails()), attempt)
+    }
+
+    /// Waits until each member has logged, since its latest start, that it serves clients.
+    #[track_caller]
+    pub fn wait_until_ready(&mut self, members: impl IntoIterator<Item = usize>) {
+        members.into_iter().for_each(|i| self.process(i).wait_until_ready());
+    }
+
+    /// Waits until the response of a member's `/readyz/node` contains `fragment`. The client port must not use TLS.
+    #[track_caller]
+    pub fn wait_for_probe(&self, i: usize, fragment: &str) {
+        let probe = || http::try_request(self.client_address(i), "GET /readyz/node", "");
+        crate::wait_for(|| format!("{fragment:?} at n{i}: {}\n{}", probe(), self.log_tails()), || probe().contains(fragment).then_some(()));
     }
 
     /// Repeats a request until it succeeds.
@@ -295,6 +424,19 @@ impl Cluster {
     pub async fn range(&self, i: usize, request: pb::RangeRequest) -> pb::RangeResponse {
         let mut kv = grpc::kv_client(self.client_address(i));
         self.retry(async || kv.range(request.clone()).await).await.into_inner()
+    }
+
+    /// Asserts that all initial members have the same hash at a revision, once they have applied it, and returns the hash.
+    pub async fn common_hash(&self, revision: i64) -> u32 {
+        let mut hashes = Vec::new();
+        for &i in &self.initial_members {
+            let mut client = pb::maintenance_client::MaintenanceClient::new(grpc::channel(self.client_address(i)));
+            let response = self.retry(async || client.hash_kv(pb::HashKvRequest { revision }).await).await.into_inner();
+            assert_eq!(response.hash_revision, revision);
+            hashes.push((response.hash, response.compact_revision));
+        }
+        assert!(hashes.iter().all(|hash| *hash == hashes[0]), "the hashes at revision {revision} differ: {hashes:?}");
+        hashes[0].0
     }
 
     /// Reads a key with a linearizable read.

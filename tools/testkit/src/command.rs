@@ -8,7 +8,10 @@ use std::process::{Command, Output};
 pub fn clean_command(binary: impl AsRef<OsStr>, name: &str) -> Command {
     let mut command = Command::new(binary);
     for (variable, _) in std::env::vars_os() {
-        if ["CONCUR_", "ETCD_", "NOTIFY_SOCKET"].iter().any(|prefix| variable.to_string_lossy().starts_with(prefix)) {
+        if ["CONCUR_", "ETCD_", "NOTIFY_SOCKET", "JVMFLAGS", "SERVER_JVMFLAGS"]
+            .iter()
+            .any(|prefix| variable.to_string_lossy().starts_with(prefix))
+        {
             command.env_remove(variable);
         }
     }

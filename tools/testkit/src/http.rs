@@ -27,12 +27,23 @@ pub fn post_with_headers(address: &str, path: &str, headers: &str, body: &str) -
     send_request(address, &format!("POST {path} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len()))
 }
 
+/// Sends a request such as `GET /livez`. The response is empty if the server does not listen, or closes the connection.
+pub fn try_request(address: &str, line: &str, body: &str) -> String {
+    let mut response = String::new();
+    let _ = exchange(address, &format!("{line} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()), &mut response);
+    response
+}
+
 #[track_caller]
 fn send_request(address: &str, request: &str) -> String {
-    let mut socket = TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(crate::TIMEOUT)).unwrap();
-    socket.write_all(request.as_bytes()).unwrap();
     let mut response = String::new();
-    socket.read_to_string(&mut response).unwrap();
+    exchange(address, request, &mut response).unwrap();
     response
+}
+
+fn exchange(address: &str, request: &str, response: &mut String) -> std::io::Result<usize> {
+    let mut socket = TcpStream::connect(address)?;
+    socket.set_read_timeout(Some(crate::TIMEOUT))?;
+    socket.write_all(request.as_bytes())?;
+    socket.read_to_string(response)
 }

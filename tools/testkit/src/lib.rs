@@ -1,6 +1,7 @@
 //! Internal: helpers for tests that run real processes.
 //!
-//! A [`Cluster`] starts, kills, pauses and partitions members of Concur or etcd. A [`Process`] is a single server with a log file.
+//! A [`Cluster`] starts, kills, pauses and partitions members of Concur or etcd, in any [`StartMode`] and optionally with TLS and
+//! authentication. Its [`Cli`] runs client commands. A [`Process`] is a single server with a log file.
 //! [`free_address`] picks ports without races between processes, and [`wait_for`] and [`wait_until!`] poll a condition with a deadline.
 //! Every helper panics on failure, with the relevant logs in the message.
 //!
@@ -18,7 +19,7 @@ mod tap;
 mod temp_dir;
 mod wait;
 
-pub use cluster::{Cluster, Server};
+pub use cluster::{CERTIFICATES, Cli, Cluster, ROOT_PASSWORD, Server, StartMode};
 pub use command::{CommandExt, assert_fails_with, clean_command, text};
 pub use network::Network;
 pub use ports::free_address;

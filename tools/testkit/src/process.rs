@@ -13,6 +13,8 @@ const TAIL_LINES: usize = 12;
 pub struct Process {
     child: Child,
     log: PathBuf,
+    /// The length of the log when this process started.
+    log_offset: usize,
 }
 
 impl Process {
@@ -28,8 +30,9 @@ impl Process {
 
     fn spawn(command: &mut Command, log: &Path) -> Self {
         let file = File::options().create(true).append(true).open(log).unwrap();
+        let log_offset = read_log(log).len();
         let child = command.stdin(Stdio::piped()).stderr(file).spawn();
-        Self { child: child.unwrap_or_else(|error| panic!("{command:?}: {error}")), log: log.into() }
+        Self { child: child.unwrap_or_else(|error| panic!("{command:?}: {error}")), log: log.into(), log_offset }
     }
 
     /// The process id.
@@ -45,20 +48,25 @@ impl Process {
     /// Waits until the log contains `fragment`. Panics if the process exits first.
     #[track_caller]
     pub fn wait_for_log(&mut self, fragment: &str) {
+        self.wait_for_log_from(0, fragment);
+    }
+
+    #[track_caller]
+    fn wait_for_log_from(&mut self, offset: usize, fragment: &str) {
         let log = self.log.clone();
         let check_log = || {
             let status = self.exit_status();
-            let has_fragment = self.log().contains(fragment);
+            let has_fragment = self.log().get(offset..).is_some_and(|log| log.contains(fragment));
             assert!(has_fragment || status.is_none(), "exited with {status:?} before logging {fragment:?}\n{}", self.log());
             has_fragment.then_some(())
         };
         wait_for(|| format!("{fragment:?} in the log\n{}", log_tail(&log)), check_log);
     }
 
-    /// Waits until the server logs that it serves clients.
+    /// Waits until this process, and not an earlier one with the same log, logs that it serves clients.
     #[track_caller]
     pub fn wait_until_ready(&mut self) {
-        self.wait_for_log("ready to serve client requests");
+        self.wait_for_log_from(self.log_offset, "ready to serve client requests");
     }
 
     /// Sends a signal. Panics if the process has already exited.
