@@ -3,7 +3,8 @@
 use super::workload::Workload;
 use crate::{SHORT_TIMEOUTS, cluster};
 use concur_client::{Login, Options};
-use concur_testkit::{Cluster, CommandExt, ROOT_PASSWORD, StartMode, http, text};
+use concur_testkit::{CERTIFICATES, Cluster, CommandExt, ROOT_PASSWORD, StartMode, http, text};
+use concur_tls::{Dialer, TlsOptions, TlsPolicy};
 use std::fs;
 use std::io::Write;
 use std::ops::Range;
@@ -60,6 +61,70 @@ fn start_workload(cluster: &Cluster, namespace: &str, login: Option<Login>) -> W
     Workload::with_options(Options { login, ..Options::new(&cluster.client_addresses()[..3]) }, namespace, false)
 }
 
+/// Follows "Start a protected cluster" in the manual. Only `--name` and `--data-dir` are added, because the nodes share a machine.
+#[test]
+fn recommended_cluster_is_protected_and_survives_a_crash_and_lost_disks() {
+    let mut cluster = cluster("list-recommended", 3).with_start_mode(StartMode::NodeList).with_tls().with_root_password().start_all();
+    assert_admits_only_root(&cluster);
+    for line in ["put hello world", "namespace create orders", "put order 1 -n orders"] {
+        cluster.cli().run(line);
+    }
+    cluster.cli().retry("status");
+    let workload = start_tls_workload(&cluster);
+
+    cluster.kill(0);
+    cluster.cli().run("put order 2 -n orders");
+    cluster.start(0);
+    wait_until_healthy(&mut cluster);
+
+    cluster.lose_disk(1);
+    cluster.start(1);
+    wait_until_healthy(&mut cluster);
+
+    // Every quorum now needs the rebuilt node.
+    cluster.kill(2);
+    cluster.cli_at(&[1]).run("put order 3 -n orders");
+    cluster.cli().run("backup save monday");
+    cluster.cli().run("backup verify monday");
+    workload.finish();
+
+    (0..3).for_each(|i| cluster.lose_disk(i));
+    let backup = cluster.dir().file("monday");
+    let cluster = cluster.with_args(&["--restore", &backup]).start_all();
+    assert_admits_only_root(&cluster);
+    assert_eq!(cluster.cli().run("get hello --value-only").trim(), "world");
+    assert_eq!(cluster.cli().run("get order --value-only -n orders").trim(), "3");
+    cluster.cli().anonymous().command("get order -n orders").assert_fails_with(3, &["user name is empty"]);
+}
+
+/// Polls the nodes while they start, so that a moment without authentication would show.
+fn assert_admits_only_root(cluster: &Cluster) {
+    for i in 0..cluster.size() {
+        cluster.cli_at(&[i]).anonymous().retry_until("put hello intruder", |output| {
+            assert!(!output.status.success(), "n{i} accepted an anonymous write");
+            text(&output.stderr).contains("user name is empty")
+        });
+        assert!(!http::try_request(cluster.client_address(i), "GET /livez", "").contains("200 OK"), "n{i} serves without TLS");
+    }
+    cluster.cli().command("get hello --user root:wrong").assert_fails_with(3, &["authentication failed"]);
+}
+
+fn wait_until_healthy(cluster: &mut Cluster) {
+    cluster.wait_until_ready(0..cluster.size());
+    cluster.cli().retry("node list --settled");
+    cluster.cli().retry("status");
+}
+
+fn start_tls_workload(cluster: &Cluster) -> Workload {
+    let tls = TlsOptions { trusted_ca_file: format!("{CERTIFICATES}/ca.pem").into(), ..TlsOptions::default() };
+    let options = Options {
+        dialer: Dialer::new(tls, TlsPolicy::default(), false).unwrap(),
+        login: Some(Login::new("root", ROOT_PASSWORD)),
+        ..Options::new((0..cluster.size()).map(|i| cluster.client_url(i)))
+    };
+    Workload::with_options(options, "default", false)
+}
+
 #[test]
 fn nodes_bootstrap_together_and_rebuild_a_lost_disk() {
     let mut cluster = node_list("list-rebuild", 3);
@@ -114,7 +179,6 @@ fn every_disk_is_replaced_as_fast_as_the_probe_allows() {
 }
 
 #[test]
-#[ignore = "cargo xtask full nodes"]
 fn rebuilt_node_is_unready_while_its_namespace_lacks_a_quorum() {
     let mut cluster = node_list("list-last-copy", 3);
     start_until_ready(&mut cluster, 0..3);
@@ -192,7 +256,6 @@ fn loss_of_all_disks_starts_a_new_cluster_or_restores_a_backup() {
 }
 
 #[test]
-#[ignore = "cargo xtask full nodes"]
 fn interrupted_bootstrap_resumes_unless_a_disk_is_lost() {
     let mut cluster = node_list("list-promise", 2);
     // These files make the nodes fail between their promises and their start.
@@ -280,7 +343,6 @@ fn protected_cluster_grows_shrinks_and_reuses_retired_disks() {
 }
 
 #[test]
-#[ignore = "cargo xtask full nodes"]
 fn no_client_or_node_gets_in_without_credentials() {
     let mut cluster = protected_node_list("list-credentials", 3);
     (0..3).for_each(|i| cluster.start(i));
@@ -327,7 +389,6 @@ fn root_password_protects_the_stores_of_the_file() {
 }
 
 #[test]
-#[ignore = "cargo xtask full nodes"]
 fn node_that_bootstrapped_from_an_outdated_list_is_not_ready() {
     let mut cluster = node_list("list-outdated", 3);
     start_until_ready(&mut cluster, 0..3);
