@@ -6,7 +6,7 @@ use crate::{cluster, repository_path};
 use concur_proto::concur::v1::{StatusRequest, concur_client::ConcurClient};
 use concur_proto::etcdserverpb as pb;
 use concur_testkit::grpc::{channel, kv_client};
-use concur_testkit::{Cli, Cluster, text, wait_for, wait_until};
+use concur_testkit::{Cli, Cluster, CommandExt, StartMode, text, wait_for, wait_until};
 use std::fmt::Write;
 use std::fs;
 use std::net::UdpSocket;
@@ -121,7 +121,7 @@ async fn released_clusters_found_a_directory_and_keep_their_namespaces() {
 #[ignore = "needs the ports 19371 to 19386; `cargo xtask ci` runs it"]
 fn released_directory_keeps_its_namespaces_and_audit_log() {
     let _ports = lock_fixed_ports();
-    for data in [repository_path("tests/released/data/87b69355/directory")] {
+    for data in release_subdirs("directory", 2) {
         let mut cluster = released_cluster().with_regions(&["", "virginia", "virginia", "virginia", "frankfurt", "paris", "ireland"]);
         unpack_into(&cluster, &data.join("nodes.txz"));
         MEMBERS.into_iter().for_each(|i| cluster.start(i));
@@ -142,7 +142,7 @@ fn released_directory_keeps_its_namespaces_and_audit_log() {
 #[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
 fn released_backup_is_restored() {
     let _ports = lock_fixed_ports();
-    for data in [repository_path("tests/released/data/87b69355/directory")] {
+    for data in release_subdirs("directory", 2) {
         let cluster = released_cluster().with_config("").with_regions(&["", "frankfurt", "paris", "ireland"]);
         unpack(data.join("backup.txz").to_str().unwrap(), cluster.dir());
         for i in MEMBERS {
@@ -150,6 +150,48 @@ fn released_backup_is_restored() {
         }
         assert_directory_contents(&start_members(cluster), &data);
     }
+}
+
+#[test]
+#[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
+fn released_node_list_keeps_its_data_users_and_transaction_scope() {
+    let _ports = lock_fixed_ports();
+    for data in release_subdirs("node-list", 1) {
+        let cluster = released_cluster().with_start_mode(StartMode::NodeList).with_root_password();
+        unpack_into(&cluster, &data.join("nodes.txz"));
+        let cluster = start_members(cluster);
+        assert_protected_contents(&cluster, &data);
+
+        let transfer = ["--if", "eu: value ada = 70", "--then", "eu: put ada 60", "--then", "us: put credit 40"];
+        assert!(cluster.cli().command("txn").args(transfer).assert_success().contains("committed"));
+        assert_eq!(cluster.cli().run("get credit --value-only --namespace us").trim(), "40");
+    }
+}
+
+#[test]
+#[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
+fn released_backup_stream_is_restored_online() {
+    let _ports = lock_fixed_ports();
+    for data in release_subdirs("node-list", 1) {
+        let cluster = start_members(released_cluster().with_start_mode(StartMode::NodeList).with_root_password());
+        fs::write(cluster.dir().join("backup.tar"), decompress(&data.join("backup.txz"))).unwrap();
+        cluster.cli().retry("namespace restore --all --from backup.tar --yes");
+        assert_protected_contents(&cluster, &data);
+    }
+}
+
+fn assert_protected_contents(cluster: &Cluster, data: &Path) {
+    let cli = cluster.cli();
+    let stores = list_stores(&cli, ["default", "eu", "us", "rewound"]);
+    let players = cli.retry("get p/ --prefix --atomic --keyspace players");
+    let routed_keys: String = (1..=6).map(|i| cli.retry(&format!("get p/{{u{i}}}/score --keyspace players"))).collect();
+    let contents = format!("{stores}# players\n{players}# each key is still routed to its shard\n{routed_keys}");
+
+    // The file's last sections record the outcomes of these two logins.
+    assert!(cli.retry("operator list --user nightly:moon").contains("nightly"));
+    cli.command("get hello --user root:wrong").assert_fails_with(3, &["authentication failed"]);
+    let logins = "# the operator\nnightly\n# a wrong password\nrefused\n";
+    assert_eq!(contents + logins, fs::read_to_string(data.join("contents.expected")).unwrap());
 }
 
 fn assert_directory_contents(cluster: &Cluster, data: &Path) {
@@ -165,8 +207,15 @@ fn list_stores(cli: &Cli, names: [&str; 4]) -> String {
 
 fn releases() -> Vec<PathBuf> {
     let releases = sorted_dir_entries(&repository_path("tests/released/data"));
-    assert!(releases.len() >= 3, "{releases:?}");
+    assert!(releases.len() >= 4, "{releases:?}");
     releases
+}
+
+/// A subdirectory of every release that has it.
+fn release_subdirs(name: &str, count_min: usize) -> Vec<PathBuf> {
+    let subdirs: Vec<PathBuf> = releases().into_iter().map(|release| release.join(name)).filter(|path| path.exists()).collect();
+    assert!(subdirs.len() >= count_min, "{subdirs:?}");
+    subdirs
 }
 
 fn sorted_dir_entries(dir: &Path) -> Vec<PathBuf> {
@@ -176,9 +225,13 @@ fn sorted_dir_entries(dir: &Path) -> Vec<PathBuf> {
 }
 
 pub(crate) fn unpack(archive: &str, target_dir: &Path) {
-    let mut tar = Vec::new();
-    lzma_rs::xz_decompress(&mut &fs::read(archive).unwrap()[..], &mut tar).unwrap();
-    tar::Archive::new(&tar[..]).unpack(target_dir).unwrap();
+    tar::Archive::new(&decompress(archive.as_ref())[..]).unpack(target_dir).unwrap();
+}
+
+fn decompress(path: &Path) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    lzma_rs::xz_decompress(&mut &fs::read(path).unwrap()[..], &mut bytes).unwrap();
+    bytes
 }
 
 /// Compares each member's keys with the file, which has the format of `etcdctl get --write-out=fields`.
