@@ -191,7 +191,7 @@ fn golden_listing_for_the_next_release_is_current() {
     let mut commands = all_commands();
     commands.push(("lab-api".into(), definition().find_subcommand("lab-api").unwrap().clone()));
     let listing = String::from_iter(commands.iter().map(|(path, command)| describe_command(path, command)));
-    golden::assert_all([golden::check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/commands.txt"), &listing)]);
+    golden::assert_all([golden::check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/command_listing.txt"), &listing)]);
 }
 
 #[test]
