@@ -7,7 +7,6 @@ usage: machines.py CONCUR TOOLS     (TOOLS is a directory with docker-compose)
 import json
 import re
 import shlex
-import subprocess
 import sys
 
 import sandbox

@@ -43,7 +43,8 @@ class DrillCluster(Cluster):
     def lose(self, names: list[str]) -> None:
         """Clients stay away from these nodes until they follow the cluster again, as the manual says."""
         print(f"losing {', '.join(names)}")
-        self.environment["CONCUR_ENDPOINTS"] = ",".join(node.client for node in self.nodes.values() if node.name not in names and node.is_running())
+        survivors = [node.client for node in self.nodes.values() if node.name not in names and node.is_running()]
+        self.environment["CONCUR_ENDPOINTS"] = ",".join(survivors or self.endpoints)
         self.kill(*names)
 
     def use_all_nodes(self) -> None:

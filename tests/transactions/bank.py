@@ -1,6 +1,7 @@
 """32 clients transfer among Raft, Multi-Paxos and per-key EPaxos through faults. Every audit and every restored backup has the right total."""
 
 import contextlib
+import json
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -57,7 +58,7 @@ def list_faults(deployment, transfers, number):
 
 def audit_with_command_line(deployment):
     command = "txn" + "".join(f" --then '{name}: get account/ account0'" for name in MIXED_NAMESPACES)
-    parts = deployment.query(command)["parts"]
+    parts = json.loads(deployment.run(f"{command} -o json"))["parts"]
     check_balances([int(account["value"]) for part in parts for account in part["reads"][0]["kvs"]], MIXED_NAMESPACES)
 
 

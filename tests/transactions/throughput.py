@@ -1,6 +1,7 @@
 """Measures plain requests in an earlier release, outside a scope and inside one, in alternating order. Build both programs with one profile."""
 
 import collections
+import json
 import statistics
 
 from deployment import Deployment, parse_arguments
@@ -34,7 +35,8 @@ def main():
 def measure(deployment, workload):
     """Returns the requests per second of 64 clients, and the servers' CPU microseconds for each."""
     endpoints, pids = ",".join(deployment.endpoints), ",".join(str(node.process.pid) for node in deployment.nodes.values())
-    report = deployment.query(f"bench --endpoints {endpoints} --server-pids {pids} --workload {workload} --keys 500 --warm-up 500ms --duration 2s")
+    command = f"bench --endpoints {endpoints} --server-pids {pids} --workload {workload} --keys 500 --warm-up 500ms --duration 2s"
+    report = json.loads(deployment.run(f"{command} -o json"))
     assert report["operations"] and not report["errors"], report
     return report["throughput"], report["servers"]["cpu_us_per_op"]
 

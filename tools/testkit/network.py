@@ -17,7 +17,7 @@ class Network:
 
     def __init__(self, cluster: Cluster, relays_clients: bool = False) -> None:
         # The bytes of these (sender, receiver) pairs wait and arrive late, as TCP's do in a partition.
-        self.blocked_links: set[tuple[str, str]] = set()
+        self.blocked_links: set[tuple[str | None, str | None]] = set()
         # The one-way delay of a connection, by its caller and its node.
         self.delay_seconds: Callable[[str | None, str], float] = lambda caller, node: 0
         self.patterns: list[bytes] = []
@@ -35,7 +35,7 @@ class Network:
 
     def isolate(self, name: str) -> None:
         """Blocks a node's links to its peers. Clients still reach it."""
-        self.blocked_links = {link for other in self._cluster.nodes for link in [(name, other), (other, name)]}
+        self.blocked_links = {link for other in [*self._cluster.nodes, None] for link in [(name, other), (other, name)]}
 
     def _listen(self, node: str, target: str, is_peer: bool) -> str:
         async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -66,7 +66,7 @@ class Network:
                         window = window[-PATTERN_BYTES_MAX:] + data
                         self.sightings.update((receiver, is_peer, pattern) for pattern in self.patterns if pattern in window)
 
-                    while (sender, receiver) in self.blocked_links:
+                    while is_peer and (sender, receiver) in self.blocked_links:
                         await asyncio.sleep(0.05)
                     if delay := self.delay_seconds(caller, node) if caller or not is_peer else 0:
                         self._loop.call_later(delay, _deliver, writer, data)

@@ -136,7 +136,7 @@ def inject_fault(cluster: TreeCluster, clients: list[Client], fault: str, rng: r
         wait_for_progress(clients)
         cluster.thaw(victim)
     else:
-        outgoing = {(victim, other) for other in (others[:1] if fault == "cut one link" else others)}
+        outgoing = {(victim, other) for other in (others[:1] if fault == "cut one link" else [*others, None])}
         cluster.network.blocked_links = outgoing if fault == "mute" else outgoing | {(other, victim) for _, other in outgoing}
         wait_for_progress(clients)
         cluster.network.blocked_links = set()

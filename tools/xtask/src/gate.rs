@@ -81,7 +81,7 @@ fn protogen_command(subcommand: &str) -> Command {
 
 /// Fails at the start, instead of after the tests, on a machine that lacks a tool.
 fn install_tools() -> Result<()> {
-    tools::require(&["etcdctl", "python3", "shellcheck", "timeout"])?;
+    tools::require(&["curl", "etcdctl", "openssl", "python3", "shellcheck", "timeout"])?;
     tools::ruff()?;
     tools::mypy()?;
     tools::biome()?;
