@@ -222,7 +222,7 @@ pub fn concur() -> ExitCode {
             status.to_exit_code()
         }
     };
-    syntax::suggestions::print_tip(std::env::args_os().collect(), exit_code != ExitCode::SUCCESS);
+    syntax::suggestions::print_tip(std::env::args_os().collect(), exit_code);
     exit_code
 }
 

@@ -1,10 +1,11 @@
 //! Suggests the commands that a failed command line may have meant. A suggestion never runs, so it is no spelling that must keep working.
 
 use super::{definition, find_command, find_plural, respell};
-use crate::exit::{MessageKind, print_message};
+use crate::exit::{ExitStatus, MessageKind, print_message};
 use crate::strategies;
 use clap::Command;
 use std::ffi::OsString;
+use std::process::ExitCode;
 
 /// Leading words that other tools use, and the commands that do the same. `raft` stands for any strategy.
 pub(super) const EQUIVALENTS: &[(&[&str], &[&str])] = &[
@@ -13,7 +14,7 @@ pub(super) const EQUIVALENTS: &[(&[&str], &[&str])] = &[
     (&["rm", "remove", "unset", "deleteall"], &["del KEY", "tree remove /PATH"]),
     (&["health", "ping", "info", "endpoint", "cluster", "cluster-info", "leader"], &["status"]),
     (&["ns", "use", "select"], &["namespace list", "get KEY --namespace NAME"]),
-    (&["compaction", "defrag"], &["compact"]),
+    (&["compaction"], &["compact"]),
     (&["expire", "ttl"], &["lease grant 60"]),
     (&["subscribe", "monitor"], &["watch KEY"]),
     (&["dashboard", "ui", "top"], &["console"]),
@@ -24,10 +25,12 @@ pub(super) const EQUIVALENTS: &[(&[&str], &[&str])] = &[
     (&["raft", "lab raft", "man raft"], &["explain raft", "learn raft", "demo --strategy raft", "check --strategy raft"]),
 ];
 
-/// Prints the suggestions after a command has ended.
-pub(crate) fn print_tip(arguments: Vec<OsString>, has_failed: bool) {
+/// Prints the suggestions after a command has ended. A valid command that has failed for another reason gets none.
+pub(crate) fn print_tip(arguments: Vec<OsString>, exit_code: ExitCode) {
+    let is_wrong_input = [ExitStatus::UsageError, ExitStatus::InvalidInput].map(ExitStatus::to_exit_code).contains(&exit_code);
     // kubectl's `delete namespace orders` succeeds, as the deletion of a range of keys.
-    if has_failed || arguments.get(1).is_some_and(|word| word == "delete") {
+    let is_range_deletion = matches!(&arguments[..], [_, verb, _, end] if verb == "delete" && !end.as_encoded_bytes().starts_with(b"-"));
+    if is_wrong_input || is_range_deletion {
         let commands: Vec<String> = suggest(arguments).iter().map(|command| format!("`concur {command}`")).collect();
         if !commands.is_empty() {
             print_message(MessageKind::Note, &format!("tip: did you mean {}?", commands.join(" or ")));
@@ -82,7 +85,8 @@ fn turn_into_flag(command: &Command, word: &str) -> Option<String> {
         () if strategies::find(word).is_some() => "strategy",
         () if command.has_subcommands() => return None,
         () if word.ends_with(".toml") => "config",
-        () => "namespace",
+        () if ["where", "list"].contains(&command.get_name()) => "namespace",
+        () => return None,
     };
     has_flag(flag).then(|| format!("--{flag} {word}"))
 }

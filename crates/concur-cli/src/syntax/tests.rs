@@ -146,6 +146,9 @@ fn other_guesses_get_suggestions() {
         ("serve cluster.toml", "serve --config cluster.toml"),
         ("demo bank", "demo --bank"),
         ("-n orders get key", "get [OPTIONS]"),
+        // The likely commands would discard history, or name no namespace.
+        ("defrag", ""),
+        ("status n1", ""),
         // These lines are right, and can fail for other reasons.
         ("get key", ""),
         ("set key value", ""),
