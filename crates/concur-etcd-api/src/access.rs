@@ -6,8 +6,10 @@
 //!
 //! Administrative calls also follow the cluster's rules, which may demand an operator ([`AdminScope`]).
 
+use concur_http::scheduling::admit_in_order;
 use concur_kv_grpc::{AdminScope, Caller, StoreAccess, auth_status};
 use std::future::Future;
+use std::pin::pin;
 use std::time::Instant;
 
 use concur_kv::Account;
@@ -95,6 +97,11 @@ impl Etcd {
                 Some(credentials) => Box::pin(self.authorize_with_scope(call, admin_scope, &credentials, deadline)).await,
             }
         }
+    }
+
+    /// Like [`authorize_request`](Self::authorize_request), for a write that must not overtake the connection's earlier ones.
+    pub(super) async fn authorize_in_order<R>(&self, call: Call, request: &Request<R>) -> Result<RequestContext, Status> {
+        admit_in_order(pin!(self.authorize_request(call, request)), || Some(self.write_queue_id())).await
     }
 
     /// Like [`authorize_request`](Self::authorize_request), and returns the caller for the audit log.

@@ -41,6 +41,7 @@ use concur_kv_grpc::not_applied;
 use concur_proto::metadata::{MEMBERS, NAMESPACE, NAMESPACE_ID, NOT_APPLIED, REASON};
 pub use paths::GATEWAY_PATHS;
 use paths::Route;
+pub(crate) use paths::find_method;
 
 const JSON: &str = "application/json";
 

@@ -7,13 +7,14 @@ use super::{
 };
 use crate::metrics::Call;
 use concur_core::Freshness;
-use concur_http::scheduling::{bulk_task, mark_bulk};
+use concur_http::scheduling::{admit_in_order, bulk_task, mark_bulk};
 use concur_kv::{Account, Answer, Command, LazyRange, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget};
 use concur_kv_grpc::{ReadSummary, WriteSummary, range_fingerprint};
 use concur_node::handle::Level;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_server::Kv;
 use futures_util::{FutureExt, TryFutureExt};
+use std::pin::pin;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -124,8 +125,7 @@ impl Etcd {
     }
 
     pub(super) async fn handle_put(&self, head: &Request<()>, request: pb::PutRequest) -> Result<Response<pb::PutResponse>, Status> {
-        let context = self.authorize_request(Call::Put, head).await?;
-        let read_metadata = self.wait_for_read_token(head, &context).await?;
+        let (context, read_metadata) = self.admit(Call::Put, head, || true).await?;
         let response = match self.execute_measured(Command::Put(convert::put(request)), head, &context).await? {
             Reply::Put(reply) => convert::put_response(self.header(reply.revision), reply),
             _ => return Err(unexpected_reply()),
@@ -138,8 +138,7 @@ impl Etcd {
         head: &Request<()>,
         request: pb::DeleteRangeRequest,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let context = self.authorize_request(Call::DeleteRange, head).await?;
-        let read_metadata = self.wait_for_read_token(head, &context).await?;
+        let (context, read_metadata) = self.admit(Call::DeleteRange, head, || true).await?;
         let response = match self.execute_measured(Command::DeleteRange(convert::delete(request)), head, &context).await? {
             Reply::DeleteRange(reply) => convert::delete_response(self.header(reply.revision), reply),
             _ => return Err(unexpected_reply()),
@@ -162,6 +161,21 @@ impl Etcd {
             (Some((meter, _)), Err(status)) => meter.record_error(status),
             (None, _) => {}
         })
+    }
+
+    /// Authorises a request and waits for its read token. A write then waits for the connection's earlier writes.
+    async fn admit(
+        &self,
+        call: Call,
+        head: &Request<()>,
+        is_write: impl FnOnce() -> bool,
+    ) -> Result<(RequestContext, Option<Box<ReadMetadata>>), Status> {
+        let admission = pin!(async {
+            let context = self.authorize_request(call, head).await?;
+            let read_metadata = self.wait_for_read_token(head, &context).await?;
+            Ok((context, read_metadata))
+        });
+        admit_in_order(admission, || is_write().then(|| self.write_queue_id())).await
     }
 
     /// If the request carries a read token, waits until this member has applied everything that the token covers.
@@ -191,8 +205,7 @@ impl Etcd {
     }
 
     pub(super) async fn handle_txn(&self, head: &Request<()>, request: pb::TxnRequest) -> Result<Response<pb::TxnResponse>, Status> {
-        let context = self.authorize_request(Call::Txn, head).await?;
-        let read_metadata = self.wait_for_read_token(head, &context).await?;
+        let (context, read_metadata) = self.admit(Call::Txn, head, || has_write(&request)).await?;
         let is_serializable = is_all_serializable(&request);
         let level = self.wait_if_serializable(is_serializable, read_metadata.as_deref(), &context).await?;
         let response = self.run_txn(head, request, level != Freshness::Strong, &context).await?;
@@ -243,7 +256,7 @@ impl Etcd {
     }
 
     async fn handle_compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
-        let mut context = self.authorize_request(Call::Compact, &request).await?;
+        let mut context = self.authorize_in_order(Call::Compact, &request).await?;
         let pb::CompactionRequest { revision, physical } = request.into_inner();
         let Reply::Done { revision } = self.execute(Command::Compact { revision: Revision(revision) }, &context).await? else {
             return Err(unexpected_reply());
@@ -408,6 +421,14 @@ fn response_fingerprint(response: &Response<pb::RangeResponse>) -> u64 {
 
 fn read_level(is_serializable: bool) -> Level {
     if is_serializable { Level::Eventual } else { Level::Strong }
+}
+
+fn has_write(txn: &pb::TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+        Some(pb::request_op::Request::RequestRange(_)) | None => false,
+        Some(pb::request_op::Request::RequestTxn(nested_txn)) => has_write(nested_txn),
+        Some(_) => true,
+    })
 }
 
 /// Whether every operation of a transaction is a serializable range.

@@ -57,7 +57,7 @@ impl Lease for Etcd {
 
 impl Etcd {
     async fn handle_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let context = self.authorize_request(Call::LeaseGrant, &request).await?;
+        let context = self.authorize_in_order(Call::LeaseGrant, &request).await?;
         self.grant_lease(request.into_inner(), &context).await.map(Response::new)
     }
 
@@ -84,7 +84,7 @@ impl Etcd {
     }
 
     async fn handle_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let context = self.authorize_request(Call::LeaseRevoke, &request).await?;
+        let context = self.authorize_in_order(Call::LeaseRevoke, &request).await?;
         let id = LeaseId(request.into_inner().id);
         match self.execute(Command::LeaseRevoke { id }, &context).await? {
             Reply::Done { revision } => Ok(context.response(pb::LeaseRevokeResponse { header: self.header(revision) })),

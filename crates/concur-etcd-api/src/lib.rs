@@ -201,6 +201,11 @@ impl Etcd {
         self.limits.request_bytes_max + self.limits.request_overhead_bytes
     }
 
+    /// The queue in which this namespace's writes [keep their order](concur_http::scheduling::admit_in_order).
+    fn write_queue_id(&self) -> u64 {
+        self.hosting.as_ref().map_or(0, |hosting| hosting.group.id.0)
+    }
+
     fn execute(&self, command: Command, context: &RequestContext) -> impl Future<Output = Result<Reply, Status>> + Send {
         // Encode eagerly, so that the future of every call stays small.
         let (bytes, is_auth_command) = (self.encode(&command, context), matches!(command, Command::Auth(_)));

@@ -5,7 +5,7 @@ use crate::kv::split_request;
 use crate::metrics::Call;
 use bytes::Bytes;
 use concur_core::{Footprint, Wire};
-use concur_http::scheduling::connection_id;
+use concur_http::scheduling::{admit_in_order, connection_id};
 use concur_kv::cross_txn::{
     Age, CrossCommand, CrossError, CrossReply, Decision, Inquiry, PartState, PreparedPart, StoreId, TxnId, Vote, check_part,
 };
@@ -17,6 +17,7 @@ use concur_proto::concur::txn::v1 as pb;
 use concur_proto::etcdserverpb::{RangeResponse, TxnRequest};
 use pb::Outcome;
 use pb::transactions_server::Transactions;
+use std::pin::pin;
 use tonic::{Request, Response, Status};
 
 /// The limits on a part's keys in a listing.
@@ -139,13 +140,22 @@ impl Etcd {
         command: CrossCommand,
         respond: impl FnOnce(CrossReply) -> Result<T, Status>,
     ) -> CallResult<T> {
-        let (context, (store, directory)) = (self.authorize_request(Call::Txn, head).await?, self.transaction_store()?);
-        self.check_shard(|shard| command.check_shard(shard))?;
-        let (meter, bytes) = (self.meter(head.metadata().as_ref()), store.admit(directory, &context.account, &command).await?);
-        if bytes.len() > self.limits.request_bytes_max {
-            return Err(errors::REQUEST_TOO_LARGE.into());
-        }
-        let (read_metadata, summary) = (self.wait_for_read_token(head, &context).await?, WriteSummary::of_size(bytes.len()));
+        let meter = self.meter(head.metadata().as_ref());
+        let admission = pin!(async {
+            let (context, (store, directory)) = (self.authorize_request(Call::Txn, head).await?, self.transaction_store()?);
+            self.check_shard(|shard| command.check_shard(shard))?;
+            let bytes = store.admit(directory, &context.account, &command).await?;
+            if bytes.len() > self.limits.request_bytes_max {
+                return Err(Status::from(errors::REQUEST_TOO_LARGE));
+            }
+            let read_metadata = self.wait_for_read_token(head, &context).await?;
+            Ok((context, read_metadata, bytes))
+        });
+        // The commands that release locks may overtake others.
+        let queue_id = || command.may_grow_store().then(|| self.write_queue_id());
+        let (context, read_metadata, bytes) = admit_in_order(admission, queue_id).await?;
+
+        let summary = WriteSummary::of_size(bytes.len());
         let (reply, confirmation) = match self.store.execute(ClientId(connection_id()), bytes, context.deadline).await {
             Ok(result) => result,
             Err(rejection) => return Err(paced(rejection_status(rejection), context.deadline).await),

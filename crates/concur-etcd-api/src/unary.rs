@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 
 use super::errors::translate_decode_error;
 use super::frontend::EtcdFrontend;
-use super::{Etcd, LargeRange, find_header};
+use super::{Etcd, LargeRange, find_header, gateway};
 use crate::metrics::Call;
 use crate::outcome::mark_status;
 use concur_http::overload::{OverloadCause, TOO_MANY_REQUESTS, overload_status};
@@ -60,14 +60,25 @@ where
 
 /// Starts a call outside the fast path. A write must still not be overtaken by a later one.
 fn start_routed(frontend: &EtcdFrontend, request: http::Request<RequestBody>, responder: Responder) -> Option<CallFuture<'static>> {
-    let method = request.uri().path().strip_prefix("/etcdserverpb.");
-    let is_write = matches!(method, Some("KV/Put" | "KV/DeleteRange" | "KV/Txn" | "Lease/LeaseGrant" | "Lease/LeaseRevoke"));
+    let is_write = is_write_path(request.uri().path());
     let response = frontend.route(request.map(Body::new));
     if is_write {
         return Some(Box::pin(responder.respond_in_order(response)));
     }
     responder.spawn(response);
     None
+}
+
+/// Whether a gRPC or JSON path names a call that may write in one step.
+fn is_write_path(path: &str) -> bool {
+    matches!(
+        gateway::find_method(path).or_else(|| path.strip_prefix('/')?.split_once('/')),
+        Some(
+            ("etcdserverpb.KV", "Put" | "DeleteRange" | "Txn" | "Compact")
+                | ("etcdserverpb.Lease", "LeaseGrant" | "LeaseRevoke")
+                | ("concur.txn.v1.Transactions", "Prepare" | "Commit" | "Reserve")
+        )
+    )
 }
 
 /// The message usually arrives with its headers. The call's future then need not hold the request.

@@ -12,11 +12,13 @@ mod fair_queue;
 mod read_throttle;
 mod scheduler;
 mod utilization;
+mod write_order;
 
 pub(crate) use counters::SliceRequests;
 pub(crate) use fair_queue::Class;
 pub(crate) use read_throttle::RETRY_INTERVAL;
 pub(crate) use scheduler::{ClientConnection, Scheduler};
+pub use write_order::admit_in_order;
 
 use scheduler::with_current_task;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};

@@ -92,26 +92,26 @@ impl NativeFrontend {
         &self,
         group: &GroupEntry,
         credentials: &Credentials,
-        command: Bytes,
+        command: &Bytes,
     ) -> Result<Bytes, Status> {
         if let Some(tree) = tree_of(group) {
-            return Box::pin(self.tree_command(group, tree, credentials, &command)).await;
+            return Box::pin(self.tree_command(group, tree, credentials, command)).await;
         }
         if store_of(group).is_none() {
-            return Ok(command);
+            return Ok(command.clone());
         }
-        reject_tree_request(group, &command)?;
-        if CrossCommand::is_encoded(&command) {
-            return Box::pin(self.transaction_command(group, credentials, &command)).await;
+        reject_tree_request(group, command)?;
+        if CrossCommand::is_encoded(command) {
+            return Box::pin(self.transaction_command(group, credentials, command)).await;
         }
         self.shared
             .access
             .namespaces
-            .check_shard(group, |shard| Command::from_bytes(&command).map_or(Ok(()), |command| shard.check_command(&command)))?;
-        if let Some(command) = decode_administrative(&command) {
+            .check_shard(group, |shard| Command::from_bytes(command).map_or(Ok(()), |command| shard.check_command(&command)))?;
+        if let Some(command) = decode_administrative(command) {
             Box::pin(self.authorize_administrative(group, credentials, command)).await?;
         }
-        concur_kv::command_with_account(&self.shared.access.identify(group, credentials).await?, &command).ok_or_else(embedded_user_error)
+        concur_kv::command_with_account(&self.shared.access.identify(group, credentials).await?, command).ok_or_else(embedded_user_error)
     }
 
     /// Replaces the sender and the store that a transaction's command names with the real ones.

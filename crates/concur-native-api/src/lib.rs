@@ -56,7 +56,7 @@ use call::{CallContext, ReadResult};
 use frontend::{NativeFrontend, Shared};
 
 use concur_http::overload::{OverloadCause, overload_status};
-use concur_http::scheduling::{connection_id, is_overdue, record_success};
+use concur_http::scheduling::{admit_in_order, connection_id, is_overdue, record_success};
 use concur_kv_grpc::{
     AdminScope, Protection, RequestMeter, check_namespace_id, namespace_response, paced, planned_members_message, token_rejection_status,
 };
@@ -73,6 +73,7 @@ use concur_proto::concur::v1 as pb;
 use concur_proto::concur::v1::concur_server::Concur;
 use concur_replica::{Refused, SessionPosition, Stamp as ReplicaStamp};
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
@@ -316,7 +317,9 @@ impl NativeFrontend {
         let session = SessionId(request.session);
         let session_position = (request.session != 0).then_some(SessionPosition { session, number, received_below });
         let summary = summaries::summarize_command(&group, &request.command);
-        let command = self.authenticated_command(&group, credentials, request.command).await?;
+        let queue_id = || (!is_urgent(&group, &request.command)).then_some(group.id.0);
+        let command = admit_in_order(pin!(self.authenticated_command(&group, credentials, &request.command)), queue_id).await?;
+        drop(request.command);
         let operation = TokenRequest::Write { session: session_position, body: command.clone() };
         let handle = handle.for_client(ClientId(connection_id()));
         let result = handle.with_token_confirmed(parse_token(&request.token)?, operation, timeout).await;

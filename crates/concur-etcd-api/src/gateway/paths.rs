@@ -15,11 +15,17 @@ pub(super) struct Route {
     pub(super) is_server_streaming: bool,
 }
 
-/// Looks up the method for a gateway path.
-pub(super) fn find_route(path: &str) -> Option<Route> {
+/// The names of the gRPC service and method for a gateway path.
+pub(crate) fn find_method(path: &str) -> Option<(&'static str, &'static str)> {
     let path = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
     let (_, service, method) = GATEWAY_PATHS.iter().find(|(candidate, ..)| *candidate == path)?;
-    let descriptor = DESCRIPTOR_POOL.as_ref()?.get_service_by_name(service)?.methods().find(|descriptor| descriptor.name() == *method)?;
+    Some((service, method))
+}
+
+/// Looks up the method for a gateway path.
+pub(super) fn find_route(path: &str) -> Option<Route> {
+    let (service, method) = find_method(path)?;
+    let descriptor = DESCRIPTOR_POOL.as_ref()?.get_service_by_name(service)?.methods().find(|descriptor| descriptor.name() == method)?;
     Some(Route {
         path: format!("/{service}/{method}"),
         input: descriptor.input(),

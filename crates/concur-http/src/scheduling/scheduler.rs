@@ -7,6 +7,7 @@ use super::counters::ConnectionCounters;
 use super::fair_queue::{Account, Class, FairQueue, Ticket};
 use super::read_throttle::ReadThrottle;
 use super::utilization::Utilization;
+use super::write_order::WriteOrder;
 use std::cell::Cell;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,6 +43,7 @@ pub(crate) struct ClientConnection {
     pub(crate) origin: std::sync::OnceLock<super::ClientOrigin>,
     /// Set once the connection uses HTTP/2.
     pub(crate) duplex_limits: std::sync::OnceLock<Arc<crate::duplex_limits::DuplexLimits>>,
+    pub(super) write_order: WriteOrder,
     scheduler: Arc<Scheduler>,
     account: Mutex<Account>,
     counters: Mutex<ConnectionCounters>,
@@ -66,6 +68,7 @@ impl ClientConnection {
             id,
             origin: std::sync::OnceLock::new(),
             duplex_limits: std::sync::OnceLock::new(),
+            write_order: WriteOrder::default(),
             scheduler,
             account: Mutex::default(),
             counters: Mutex::default(),

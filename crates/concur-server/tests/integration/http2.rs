@@ -31,7 +31,7 @@ async fn bind_socket() -> (Socket, SocketAddr) {
     (Socket { listener: listener.into(), tls: None, traffic: Default::default() }, address)
 }
 
-async fn connect(address: SocketAddr) -> SendRequest<Bytes> {
+pub(crate) async fn connect(address: SocketAddr) -> SendRequest<Bytes> {
     let stream = TcpStream::connect(address).await.unwrap();
     stream.set_nodelay(true).unwrap();
     let (client, connection) = h2::client::handshake(stream).await.unwrap();
@@ -39,7 +39,7 @@ async fn connect(address: SocketAddr) -> SendRequest<Bytes> {
     client
 }
 
-fn grpc_frame(message: &impl Message) -> Vec<u8> {
+pub(crate) fn grpc_frame(message: &impl Message) -> Vec<u8> {
     [&[0][..], &(message.encoded_len() as u32).to_be_bytes(), &message.encode_to_vec()].concat()
 }
 
@@ -62,7 +62,7 @@ async fn send_call(client: &SendRequest<Bytes>, method: &str, header: Option<(&s
 }
 
 /// Reads a response's headers, body and trailers.
-async fn read_response(response: ResponseFuture) -> (HeaderMap, Vec<u8>, Option<HeaderMap>) {
+pub(crate) async fn read_response(response: ResponseFuture) -> (HeaderMap, Vec<u8>, Option<HeaderMap>) {
     let (head, mut body) = timeout(TIMEOUT, response).await.unwrap().unwrap().into_parts();
     let mut bytes = Vec::new();
     if head.headers.contains_key("grpc-status") {

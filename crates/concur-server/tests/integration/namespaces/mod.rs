@@ -6,6 +6,7 @@ mod operators;
 mod per_key;
 mod routing;
 mod watch;
+mod write_order;
 
 use concur::directory::{DirectoryRequest, NamespaceUpdate, NewNamespace};
 use concur::{Cluster, Member, Namespace, System};

@@ -22,11 +22,19 @@ impl TestCluster {
         (cluster, token)
     }
 
-    fn admin(&self, i: usize) -> AdminClient<Channel> {
+    /// Protects a cluster of one node, and returns the token of the operator `root`.
+    pub(super) async fn protect_with_directory(&self) -> String {
+        self.move_to("default", &["n1"]).await;
+        self.protect(0, anonymous("")).await;
+        let is_signed = |token: &String| token.starts_with(concur_kv_service::auth::SignedToken::PREFIX);
+        retry(async || self.log_in(0, "", "root:secret").await.ok().filter(is_signed).ok_or("the directory lacks the operator")).await
+    }
+
+    pub(super) fn admin(&self, i: usize) -> AdminClient<Channel> {
         AdminClient::new(self.channel(i))
     }
 
-    async fn log_in(&self, i: usize, namespace: &str, login: &str) -> Result<String, Status> {
+    pub(super) async fn log_in(&self, i: usize, namespace: &str, login: &str) -> Result<String, Status> {
         let (name, password) = login.split_once(':').unwrap();
         let request = admin::LoginRequest { name: name.into(), password: password.into(), namespace: namespace.into() };
         Ok(self.admin(i).login(request).await?.into_inner().token)
@@ -61,11 +69,11 @@ impl TestCluster {
     }
 }
 
-fn tenant(token: &str) -> Caller<'_> {
+pub(super) fn tenant(token: &str) -> Caller<'_> {
     Caller { namespace: "tenant", token }
 }
 
-fn bearer(token: &str) -> Caller<'_> {
+pub(super) fn bearer(token: &str) -> Caller<'_> {
     Caller { namespace: "", token }
 }
 
