@@ -1,10 +1,9 @@
 //! `QuotaProposer` determines when a leader proposes its quota.
 
+use concur_peers::{COMMON_QUOTA_LEVEL, Configuration};
+
 /// How long the leader waits before it proposes the same quota again.
 pub(crate) const QUOTA_RETRY_MS: u64 = 5000;
-/// The size from which a leader logs its quota once, even if its own store has it. Every member's store starts with its own node's quota,
-/// and a follower with a lower one would reject writes that the others apply.
-const CONFIRMATION_BYTES: u64 = 256 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct QuotaProposer {
@@ -15,9 +14,13 @@ pub(crate) struct QuotaProposer {
 }
 
 impl QuotaProposer {
-    /// Whether to propose `quota_bytes` now, to a store with this quota and this size.
-    pub(crate) fn should_propose(&mut self, quota_bytes: u64, current_bytes: u64, used_bytes: u64, now_ms: u64) -> bool {
-        let is_unconfirmed = self.confirmed_bytes != quota_bytes && used_bytes >= CONFIRMATION_BYTES.min(quota_bytes / 2);
+    /// Whether to propose `quota_bytes` now, to a store that has the quota `current_bytes` on this member.
+    ///
+    /// In a group that was founded below [`COMMON_QUOTA_LEVEL`], each member began with its own node's quota. A leader therefore logs
+    /// its quota once even if its store has it, unless the group is known to be younger.
+    pub(crate) fn should_propose(&mut self, quota_bytes: u64, current_bytes: u64, configuration: &Configuration, now_ms: u64) -> bool {
+        let has_common_quota = configuration.epoch.0 == 0 && configuration.level >= COMMON_QUOTA_LEVEL;
+        let is_unconfirmed = !has_common_quota && self.confirmed_bytes != quota_bytes;
         let is_due = (current_bytes != quota_bytes || is_unconfirmed) && (quota_bytes != self.proposed_bytes || now_ms >= self.retry_at_ms);
         if is_due {
             (self.proposed_bytes, self.retry_at_ms) = (quota_bytes, now_ms + QUOTA_RETRY_MS);
@@ -35,13 +38,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn confirmation_is_retried_until_it_is_applied() {
-        let (mut proposer, quota) = (QuotaProposer::default(), 1 << 30);
-        assert!(!proposer.should_propose(quota, quota, 0, 0));
-        let proposals = [0, 1, QUOTA_RETRY_MS].map(|now_ms| proposer.should_propose(quota, quota, CONFIRMATION_BYTES, now_ms));
-        assert_eq!(proposals, [true, false, true]);
-        proposer.record_applied(quota);
-        assert!(!proposer.should_propose(quota, quota, CONFIRMATION_BYTES, 3 * QUOTA_RETRY_MS));
-        assert!(proposer.should_propose(quota, quota / 2, 0, 3 * QUOTA_RETRY_MS), "another leader has changed it");
+    fn quota_of_an_older_group_is_confirmed_until_it_is_applied() {
+        let configuration = |epoch, level| Configuration { epoch: concur_core::Epoch(epoch), level, ..Configuration::default() };
+        let quota = 1 << 30;
+        assert!(!QuotaProposer::default().should_propose(quota, quota, &configuration(0, COMMON_QUOTA_LEVEL), 0));
+
+        for older in [configuration(0, COMMON_QUOTA_LEVEL - 1), configuration(1, COMMON_QUOTA_LEVEL)] {
+            let mut proposer = QuotaProposer::default();
+            let proposals = [0, 1, QUOTA_RETRY_MS].map(|now_ms| proposer.should_propose(quota, quota, &older, now_ms));
+            assert_eq!(proposals, [true, false, true]);
+            proposer.record_applied(quota);
+            assert!(!proposer.should_propose(quota, quota, &older, 3 * QUOTA_RETRY_MS));
+            assert!(proposer.should_propose(quota, quota / 2, &older, 3 * QUOTA_RETRY_MS), "another leader has changed it");
+        }
     }
 }

@@ -89,6 +89,10 @@ impl StoreTasks {
         }
     }
 
+    fn now_ms(&self, local: &LocalReplica<Kv>) -> u64 {
+        u64::try_from(local.now().saturating_duration_since(self.started_at).as_millis()).unwrap_or(u64::MAX)
+    }
+
     /// Proposes lease extensions and expiries.
     fn maintain_leases(&mut self, local: &mut LocalReplica<Kv>, now_ms: u64, wall_ms: u64) {
         let is_leader = local.is_leader();
@@ -105,6 +109,10 @@ impl StoreTasks {
         if local.leader().is_some() {
             self.leader_seen_wall_ms = wall_ms;
         }
+        // An import sets the deadlines by each member's own clock. The first time tick replaces them.
+        if local.replica().settings().configuration.level > 0 && !local.replica().machine().uses_group_time() {
+            return;
+        }
         // In a leaderless group, the member that proposes time ticks sees a deadline first, and it continues if the acting leader hangs.
         if is_leader || local.replica().is_tick_proposer() {
             let leases = local.replica().machine().expired(wall_ms, LEASES_PER_COMMAND_MAX);
@@ -116,10 +124,10 @@ impl StoreTasks {
 
     /// The quota is replicated state, so that all replicas reject the same commands. The leader proposes the namespace's setting,
     /// or else its own configured value.
-    fn maintain_quota(&mut self, local: &mut LocalReplica<Kv>, now_ms: u64) {
-        let quota_bytes = local.settings().quota_bytes.unwrap_or(self.options.quota_bytes);
-        let kv = local.replica().machine();
-        if self.is_leader && self.quota_proposer.should_propose(quota_bytes, kv.config().quota_bytes, kv.used_bytes(), now_ms) {
+    fn maintain_quota(&mut self, local: &mut LocalReplica<Kv>) {
+        let (quota_bytes, now_ms) = (local.settings().quota_bytes.unwrap_or(self.options.quota_bytes), self.now_ms(local));
+        let (current_bytes, configuration) = (local.replica().machine().config().quota_bytes, &local.replica().settings().configuration);
+        if local.is_leader() && self.quota_proposer.should_propose(quota_bytes, current_bytes, configuration, now_ms) {
             let command = Command::SetQuota { quota_bytes }.by_node().to_bytes();
             local.submit_for_tasks(quota_bytes, command, Urgency::Paced, None, Duration::from_millis(QUOTA_RETRY_MS));
         }
@@ -161,6 +169,10 @@ impl GroupTasks<Kv> for StoreTasks {
     }
 
     fn after_step(&mut self, local: &mut LocalReplica<Kv>) {
+        // A new leader's quota precedes the writes of the clients that this step releases.
+        if !self.is_leader && local.is_leader() && !local.is_stopping() {
+            self.maintain_quota(local);
+        }
         let serving_state = &self.options.serving_state;
         serving_state.set_leader(local.leader().unwrap_or(0), local.term());
         serving_state.set_identity(local.identity());
@@ -187,9 +199,9 @@ impl GroupTasks<Kv> for StoreTasks {
     fn tick(&mut self, local: &mut LocalReplica<Kv>, wall_ms: u64) {
         self.options.watch_hub.tick(local.replica().machine(), Instant::now());
         if !local.is_stopping() {
-            let now_ms = u64::try_from(local.now().saturating_duration_since(self.started_at).as_millis()).unwrap_or(u64::MAX);
+            let now_ms = self.now_ms(local);
             self.maintain_leases(local, now_ms, wall_ms);
-            self.maintain_quota(local, now_ms);
+            self.maintain_quota(local);
             self.maybe_compact(local, now_ms);
             self.options.resolver.tick(local, &mut self.options.serving_state.transaction_duties(), now_ms);
             if self.is_leader {

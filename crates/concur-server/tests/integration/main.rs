@@ -14,6 +14,7 @@ mod limits;
 mod lock;
 mod namespaces;
 mod overload;
+mod quota;
 mod serve;
 mod test_server;
 mod watch;
