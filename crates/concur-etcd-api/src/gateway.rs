@@ -10,8 +10,8 @@
 //! stream is a sequence of `{"result":…}` lines, and may end with `{"error":…}`. An error has the HTTP status that grpc-gateway assigns to
 //! its code, and a body with `error`, `message` and `code`, because clients of different etcd versions read different fields.
 //!
-//! A request may be as large as a gRPC message in base64. Streams have a short queue and apply backpressure. Large responses are converted
-//! on a blocking thread.
+//! A request may be as large as a gRPC message in base64. Streams apply backpressure. Large responses are converted on a blocking thread,
+//! within the memory budget for responses.
 //!
 //! The administration service has no etcd to match. It rejects unknown fields, writes default values, and repeats an error's metadata in
 //! the body.
@@ -22,21 +22,22 @@ mod json;
 mod paths;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt, stream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, ORIGIN, TE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::Frame;
 use prost_reflect::MessageDescriptor;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::LargeRange;
 use crate::read_levels;
-use concur_http::overload::PUSHBACK_HEADER;
-use concur_http::scheduling::{mark_bulk, request_task, same_class_task};
-use concur_http::{HttpRules, RequestMemoryBudget, ResponseFuture, text_response};
+use concur_http::overload::{PUSHBACK_HEADER, unread_responses_status};
+use concur_http::scheduling::{mark_bulk, request_task};
+use concur_http::{HttpRules, RequestMemoryBudget, ResponseBudget, ResponseFuture, text_response};
 use concur_kv_grpc::not_applied;
 use concur_proto::metadata::{MEMBERS, NAMESPACE, NAMESPACE_ID, NOT_APPLIED, REASON};
 pub use paths::GATEWAY_PATHS;
@@ -45,11 +46,13 @@ pub(crate) use paths::find_method;
 
 const JSON: &str = "application/json";
 
-/// The maximum number of messages queued per stream and direction.
+/// The maximum number of messages queued per request stream.
 const STREAM_QUEUE_MAX: usize = 4;
 
 /// Messages of at least this size are converted on a blocking thread.
 const LARGE_MESSAGE_BYTES: usize = 64 << 10;
+/// Messages of at least this size have a queue of their own, so that single values and events do not wait behind them.
+const HUGE_MESSAGE_BYTES: usize = 2 << 20;
 
 pub(crate) fn is_gateway_path(path: &str) -> bool {
     path.starts_with("/v3/") || path.starts_with("/v3beta/")
@@ -142,7 +145,7 @@ async fn to_json_response(route: Route, grpc_response: Response<Body>) -> Result
     if let Some(status) = Status::from_header_map(&head.headers).filter(|status| status.code() != Code::Ok) {
         return Err(status);
     }
-    let mut responses = ResponseReader { body, buffer: BytesMut::new(), output: route.output };
+    let responses = ResponseReader { body, buffer: Bytes::new(), output: route.output };
     let mut response = match head.extensions.remove::<LargeRange>() {
         Some(large_range) => {
             mark_bulk();
@@ -151,7 +154,7 @@ async fn to_json_response(route: Route, grpc_response: Response<Body>) -> Result
             response
         }
         None if route.is_server_streaming => streaming_response(responses).await?,
-        None => unary_response(&mut responses).await?,
+        None => unary_response(responses).await?,
     };
     copy_metadata(&head.headers, &mut response);
     Ok(response)
@@ -166,40 +169,30 @@ fn copy_metadata(metadata: &HeaderMap, response: &mut Response<Body>) {
     }
 }
 
-async fn unary_response(responses: &mut ResponseReader) -> Result<Response<Body>, Status> {
+async fn unary_response(mut responses: ResponseReader) -> Result<Response<Body>, Status> {
     let message = responses.next_message().await?.ok_or_else(|| Status::internal("the call ended without a response"))?;
-    let json_text = message_to_json(&responses.output, message).await?;
     // The status follows the message, in the trailers.
     responses.next_message().await?;
-    Ok(text_response(StatusCode::OK, JSON, json_text))
+    Ok(text_response(StatusCode::OK, JSON, message_to_json(&responses.output, message).await?))
 }
 
-/// Streams one line per message. An error before the first message sets the HTTP status.
+/// Streams one line per message, which is converted only when the connection asks for it. An error before the first message sets the HTTP
+/// status.
 async fn streaming_response(mut responses: ResponseReader) -> Result<Response<Body>, Status> {
-    let first_message = match responses.next_message().await {
-        Ok(first_message) => first_message,
+    let first_line = match responses.next_line().await {
+        Ok(first_line) => first_line,
         Err(status) => return Ok(text_response(http_status(status.code()), JSON, error_line(&status))),
     };
-    let (sender, receiver) = mpsc::channel::<Result<Frame<Bytes>, Status>>(STREAM_QUEUE_MAX);
-    tokio::spawn(same_class_task(async move {
-        let mut next = Ok(first_message);
-        loop {
-            let line = match next {
-                Ok(Some(message)) => message_to_json(&responses.output, message).await.map(|json| format!("{{\"result\":{json}}}\n")),
-                Ok(None) => return,
-                Err(status) => Err(status),
-            };
-            let (line, is_last) = line.map_or_else(|status| (error_line(&status), true), |line| (line, false));
-            if sender.send(Ok(Frame::data(line.into()))).await.is_err() || is_last {
-                return;
-            }
-            next = tokio::select! {
-                () = sender.closed() => return,
-                next = responses.next_message() => next,
-            };
+    let further_lines = stream::unfold(Some(responses), async |responses| {
+        let mut responses = responses?;
+        match responses.next_line().await {
+            Ok(line) => Some((line?, Some(responses))),
+            Err(status) => Some((error_line(&status), None)),
         }
-    }));
-    let mut response = Response::new(Body::new(StreamBody::new(ReceiverStream::new(receiver))));
+    });
+
+    let frames = stream::iter(first_line).chain(further_lines).map(|line| Ok::<_, Status>(Frame::data(Bytes::from(line))));
+    let mut response = Response::new(Body::new(StreamBody::new(frames)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
     Ok(response)
 }
@@ -207,11 +200,17 @@ async fn streaming_response(mut responses: ResponseReader) -> Result<Response<Bo
 /// Splits a gRPC response body into messages.
 struct ResponseReader {
     body: Body,
-    buffer: BytesMut,
+    buffer: Bytes,
     output: MessageDescriptor,
 }
 
 impl ResponseReader {
+    async fn next_line(&mut self) -> Result<Option<String>, Status> {
+        let Some(message) = self.next_message().await? else { return Ok(None) };
+        let json = message_to_json(&self.output, message).await?;
+        Ok(Some(["{\"result\":", &json, "}\n"].concat()))
+    }
+
     /// Returns the next message, `None` at the end, or the error status that ended the call.
     async fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
@@ -221,7 +220,9 @@ impl ResponseReader {
             match self.body.frame().await.transpose()? {
                 None => return Ok(None),
                 Some(frame) => match frame.into_data() {
-                    Ok(data) => self.buffer.extend_from_slice(&data),
+                    // A service's frames end with a message, so they are not copied.
+                    Ok(data) if self.buffer.is_empty() => self.buffer = data,
+                    Ok(data) => self.buffer = [&self.buffer[..], &data].concat().into(),
                     Err(frame) => {
                         let trailers = frame.into_trailers().unwrap_or_default();
                         if let Some(status) = Status::from_header_map(&trailers).filter(|status| status.code() != Code::Ok) {
@@ -234,14 +235,23 @@ impl ResponseReader {
     }
 }
 
+/// A conversion takes several times the memory of its message, so large messages take turns. They count as unread responses meanwhile.
 async fn message_to_json(descriptor: &MessageDescriptor, message: Bytes) -> Result<String, Status> {
-    if message.len() < LARGE_MESSAGE_BYTES {
-        return json::to_json(descriptor, message);
-    }
-    let descriptor = descriptor.clone();
-    tokio::task::spawn_blocking(move || json::to_json(&descriptor, message))
-        .await
-        .map_err(|_| Status::unavailable("the node is stopping"))?
+    static LARGE_CONVERSIONS: Semaphore = Semaphore::const_new(4);
+    static HUGE_CONVERSIONS: Semaphore = Semaphore::const_new(1);
+
+    let conversions = match message.len() {
+        ..LARGE_MESSAGE_BYTES => return json::to_json(descriptor, message),
+        LARGE_MESSAGE_BYTES..HUGE_MESSAGE_BYTES => &LARGE_CONVERSIONS,
+        HUGE_MESSAGE_BYTES.. => &HUGE_CONVERSIONS,
+    };
+    let message = ResponseBudget::current().charge(message).ok_or_else(unread_responses_status)?;
+    let (permit, descriptor) = (conversions.acquire().await, descriptor.clone());
+
+    // The permit covers the text until this task continues. The connection then counts its length, so it keeps no spare capacity.
+    let conversion = tokio::task::spawn_blocking(move || (json::to_json(&descriptor, message).map(String::into_boxed_str), permit));
+    let (json, _permit) = conversion.await.map_err(|_| Status::unavailable("the node is stopping"))?;
+    json.map(String::from)
 }
 
 /// Parses the JSON objects of a body as they arrive, and forwards them as gRPC frames.
@@ -300,7 +310,7 @@ fn frame_message(message: &[u8]) -> Bytes {
 }
 
 /// Removes the first message from the buffer, if it is complete.
-fn take_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, Status> {
+fn take_message(buffer: &mut Bytes) -> Result<Option<Bytes>, Status> {
     let Some(head) = buffer.first_chunk::<5>() else { return Ok(None) };
     if head[0] != 0 {
         return Err(Status::internal("the call's response is unexpectedly compressed"));
@@ -310,7 +320,7 @@ fn take_message(buffer: &mut BytesMut) -> Result<Option<Bytes>, Status> {
         return Ok(None);
     }
     let _ = buffer.split_to(5);
-    Ok(Some(buffer.split_to(length).freeze()))
+    Ok(Some(buffer.split_to(length)))
 }
 
 /// An error as a complete HTTP response.
@@ -384,13 +394,30 @@ mod tests {
     #[test]
     fn fragmented_frames_are_reassembled() {
         let frame_bytes = [frame_message(b"one"), frame_message(b""), frame_message(b"three")].concat();
-        let (mut buffer, mut messages) = (BytesMut::new(), Vec::new());
+        let (mut buffer, mut messages) = (Bytes::new(), Vec::new());
         for byte in frame_bytes {
-            buffer.extend_from_slice(&[byte]);
+            buffer = [&buffer[..], &[byte]].concat().into();
             messages.extend(take_message(&mut buffer).unwrap());
         }
         assert_eq!(messages, [&b"one"[..], b"", b"three"]);
-        assert!(take_message(&mut BytesMut::from(&[1, 0, 0, 0, 0][..])).is_err());
+        assert!(take_message(&mut Bytes::from_static(&[1, 0, 0, 0, 0])).is_err());
+    }
+
+    #[tokio::test]
+    async fn large_message_is_not_converted_while_the_response_budget_is_exhausted() {
+        let convert = async |value_bytes| {
+            let kv = concur_proto::mvccpb::KeyValue { value: vec![0; value_bytes].into(), ..Default::default() };
+            let response = concur_proto::etcdserverpb::RangeResponse { kvs: vec![kv], ..Default::default() };
+            let descriptor = paths::find_route("/v3/kv/range").unwrap().output;
+            message_to_json(&descriptor, prost::Message::encode_to_vec(&response).into()).await
+        };
+        let mebibyte = Bytes::from(vec![0; 1 << 20]);
+        let unread_responses = Vec::from_iter((0..1024).map(|_| ResponseBudget::default().charge(mebibyte.clone()).unwrap()));
+
+        assert_eq!(convert(3 << 20).await.unwrap_err().message(), unread_responses_status().message());
+        assert!(convert(1 << 20).await.is_ok(), "single values are still served");
+        drop(unread_responses);
+        assert_eq!(convert(3 << 20).await.unwrap(), format!(r#"{{"kvs":[{{"value":"{}"}}]}}"#, "A".repeat(4 << 20)));
     }
 
     #[tokio::test]

@@ -73,7 +73,7 @@ pub(super) async fn serve(
     poll_fn(|cx| transport.poll_send(cx)).await?;
     let (mut pinger, mut shedding) = (Pinger::new(connection.ping_pong(), limits), ClientConnection::current().map(Shedding::new));
     let mut driver =
-        ConnectionDriver { connection, transport: &transport, service, client, budget: ResponseBudget::default(), calls: CallSet::new() };
+        ConnectionDriver { connection, transport: &transport, service, client, budget: ResponseBudget::current(), calls: CallSet::new() };
     let (mut stop, mut is_stopping) = (pin!(stop), false);
     let duplex_limits = Arc::new(DuplexLimits::new(limits));
     if let Some(connection) = ClientConnection::current() {

@@ -17,6 +17,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::request_budget::EXEMPT_BYTES;
+use crate::overload::unread_responses_status;
 use crate::response_budget::ResponseBudget;
 use crate::scheduling::{bulk_task, request_task};
 
@@ -143,8 +144,7 @@ impl Responder {
         data.put_u32(length);
         message.encode_raw(&mut data);
         let Some(data) = self.budget.charge(data.into()) else {
-            // The status of an overload would say that the request had no effect.
-            return self.send_error(Status::unknown("concur: the request was executed, but too many responses are unread"));
+            return self.send_error(unread_responses_status());
         };
         let mut trailers = HeaderMap::with_capacity(1);
         trailers.insert(Status::GRPC_STATUS, const { HeaderValue::from_static("0") });

@@ -52,3 +52,9 @@ pub fn overload_status(cause: OverloadCause, message: impl Into<String>) -> Stat
     status.metadata_mut().insert(CAUSE_HEADER, MetadataValue::from_static(cause.name()));
     status
 }
+
+/// The status for a response that exceeds the [`ResponseBudget`](crate::ResponseBudget). That of an overload would say that the request had
+/// no effect.
+pub fn unread_responses_status() -> Status {
+    Status::unknown("concur: the request was executed, but too many responses are unread")
+}

@@ -1,7 +1,9 @@
 //! `ResponseBudget` bounds the memory of the responses that clients have not read.
 //!
-//! Flow control does not: each of thousands of connections or streams holds at least one whole message.
+//! Flow control does not: each of thousands of connections or streams holds at least one whole message. All frontends of a
+//! process share the total.
 
+use crate::scheduling::ClientConnection;
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use std::pin::Pin;
@@ -23,12 +25,17 @@ const HTTP1_FRAME_BYTES_MAX: usize = 128 << 10;
 static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// The unsent bytes of one connection. Clones share the count.
-#[derive(Clone, Default)]
-pub(crate) struct ResponseBudget(Arc<AtomicUsize>);
+#[derive(Debug, Clone, Default)]
+pub struct ResponseBudget(Arc<AtomicUsize>);
 
 impl ResponseBudget {
+    /// The budget of the current task's connection, or a new one if it has none.
+    pub fn current() -> Self {
+        ClientConnection::current().map(|connection| connection.response_budget.clone()).unwrap_or_default()
+    }
+
     /// Counts data until it is sent or dropped. `None` if a limit is reached.
-    pub(crate) fn charge(&self, data: Bytes) -> Option<Bytes> {
+    pub fn charge(&self, data: Bytes) -> Option<Bytes> {
         if data.len() <= EXEMPT_BYTES {
             return Some(data);
         }

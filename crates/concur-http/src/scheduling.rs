@@ -57,11 +57,6 @@ pub fn bulk_task<F: Future>(future: F) -> impl Future<Output = F::Output> {
     inherit_connection(Class::Bulk, future)
 }
 
-/// Like [`bulk_task`] if the current task sends a long response, and otherwise like [`request_task`].
-pub fn same_class_task<F: Future>(future: F) -> impl Future<Output = F::Output> {
-    inherit_connection(with_current_task(|task| task.class.get()).unwrap_or(Class::Request), future)
-}
-
 /// Makes the current task yield to requests from now on, because it sends a long response.
 pub fn mark_bulk() {
     set_class(Class::Bulk);

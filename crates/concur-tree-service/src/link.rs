@@ -48,6 +48,9 @@ pub(crate) struct Batch {
 pub(crate) struct Link {
     state: Mutex<State>,
     total_output_bytes: Arc<AtomicUsize>,
+    /// Limits the large frames of all trees and frontends together, however little each connection has queued.
+    #[cfg(feature = "serve")]
+    response_budget: concur_http::ResponseBudget,
     /// Counts against the limit of connections until both sides have finished.
     _slot: OwnedSemaphorePermit,
 }
@@ -94,12 +97,11 @@ impl LinkOwner {
         if state.phase == Phase::Aborted {
             return OutputLevel::Low;
         }
-        let is_high = state.output_bytes >= OUTPUT_BYTES_HIGH;
-        if is_high && (state.output_bytes >= OUTPUT_BYTES_MAX || self.0.total_output_bytes.load(Relaxed) >= TOTAL_OUTPUT_BYTES_MAX) {
+        let Some(frame) = self.0.admit_frame(frame, state.output_bytes) else {
             state.phase = Phase::Aborted;
             wake(state);
             return OutputLevel::Overflowed;
-        }
+        };
         self.0.total_output_bytes.fetch_add(frame.len(), Relaxed);
         state.output_bytes += frame.len();
         state.output.push_back(frame);
@@ -132,7 +134,13 @@ impl Drop for LinkOwner {
 
 impl Link {
     pub(crate) fn new(total_output_bytes: Arc<AtomicUsize>, slot: OwnedSemaphorePermit) -> Arc<Self> {
-        Arc::new(Self { state: Mutex::default(), total_output_bytes, _slot: slot })
+        Arc::new(Self {
+            state: Mutex::default(),
+            total_output_bytes,
+            #[cfg(feature = "serve")]
+            response_budget: Default::default(),
+            _slot: slot,
+        })
     }
 
     /// Moves the queued frames to `output`, and registers `waker`. Also returns whether there is room for input.
@@ -169,6 +177,17 @@ impl Link {
         self.total_output_bytes.fetch_sub(std::mem::take(&mut state.output_bytes), Relaxed);
     }
 
+    /// Returns the frame if it may be queued behind `output_bytes`.
+    fn admit_frame(&self, frame: Bytes, output_bytes: usize) -> Option<Bytes> {
+        let is_high = output_bytes >= OUTPUT_BYTES_HIGH;
+        if is_high && (output_bytes >= OUTPUT_BYTES_MAX || self.total_output_bytes.load(Relaxed) >= TOTAL_OUTPUT_BYTES_MAX) {
+            return None;
+        }
+        #[cfg(feature = "serve")]
+        let frame = self.response_budget.charge(frame)?;
+        Some(frame)
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -201,6 +220,16 @@ pub(crate) mod tests {
         assert_eq!(link.take_output(Waker::noop(), &mut VecDeque::new()).0, Phase::Aborted);
         link.abort();
         assert_eq!(link.total_output_bytes.load(Relaxed), 0);
+
+        // The budget for responses is that of the process, so this part must not run beside the first.
+        #[cfg(feature = "serve")]
+        {
+            let large_frame = Bytes::from(vec![0; 64 << 20]);
+            let links = [(); 17].map(|()| new_link());
+            let levels = links.each_ref().map(|(_, owner)| owner.send(large_frame.clone()));
+            assert_eq!(levels[15..], [OutputLevel::High, OutputLevel::Overflowed], "the first frames of idle connections count too");
+            assert_eq!(new_link().1.send(large_frame.slice(..1 << 20)), OutputLevel::High);
+        }
     }
 
     #[test]

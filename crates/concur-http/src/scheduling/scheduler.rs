@@ -8,6 +8,7 @@ use super::fair_queue::{Account, Class, FairQueue, Ticket};
 use super::read_throttle::ReadThrottle;
 use super::utilization::Utilization;
 use super::write_order::WriteOrder;
+use crate::ResponseBudget;
 use std::cell::Cell;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,6 +44,7 @@ pub(crate) struct ClientConnection {
     pub(crate) origin: std::sync::OnceLock<super::ClientOrigin>,
     /// Set once the connection uses HTTP/2.
     pub(crate) duplex_limits: std::sync::OnceLock<Arc<crate::duplex_limits::DuplexLimits>>,
+    pub(crate) response_budget: ResponseBudget,
     pub(super) write_order: WriteOrder,
     scheduler: Arc<Scheduler>,
     account: Mutex<Account>,
@@ -68,6 +70,7 @@ impl ClientConnection {
             id,
             origin: std::sync::OnceLock::new(),
             duplex_limits: std::sync::OnceLock::new(),
+            response_budget: ResponseBudget::default(),
             write_order: WriteOrder::default(),
             scheduler,
             account: Mutex::default(),
