@@ -360,7 +360,8 @@ impl Caller {
             if self.etcd.is_per_key() {
                 return tokio::time::sleep(POLL_INTERVAL).await;
             }
-            let spec = WatchSpec { key, range_end, start_revision: revision.0, no_put: ignores_puts, ..WatchSpec::default() };
+            let account = self.context().await.map(|context| context.account).unwrap_or_default();
+            let spec = WatchSpec { key, range_end, start_revision: revision.0, no_put: ignores_puts, account, ..WatchSpec::default() };
             if let Ok(mut watch) = open_watch(&self.etcd, spec, true).await {
                 while let Some(Ok((_, changes))) = watch.next().await.map(watch_changes) {
                     if !changes.is_empty() {

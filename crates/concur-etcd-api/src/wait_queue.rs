@@ -241,7 +241,8 @@ impl Waiter {
     }
 
     pub(super) async fn watch(&self, spec: WatchSpec) -> Result<ResponseReceiver, Status> {
-        open_watch(&self.etcd, spec, false).await
+        let account = self.reauthenticate().await?.account;
+        open_watch(&self.etcd, WatchSpec { account, ..spec }, false).await
     }
 }
 

@@ -189,6 +189,28 @@ async fn candidate_whose_key_was_deleted_does_not_lead_even_if_the_key_returns()
 }
 
 #[tokio::test]
+async fn candidate_and_observer_wait_with_auth_enabled() {
+    let node = TestNode::start_with(TestOptions { initial_commands: auth_commands(true), ..TestOptions::default() }).await;
+    let login = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
+    let token = AuthClient::new(node.channel().await).authenticate(login).await.unwrap().into_inner().token;
+    let mut elections = ElectionClient::with_interceptor(node.channel().await, |mut request: Request<()>| {
+        request.metadata_mut().insert("token", token.parse().unwrap());
+        Ok(request)
+    });
+    let campaign = |value: &'static str| epb::CampaignRequest { name: "e".into(), lease: 0, value: value.into() };
+    let mut observations = elections.observe(epb::LeaderRequest { name: "e".into() }).await.unwrap().into_inner();
+    let mut next_leader = async || timeout(TIMEOUT, observations.message()).await.unwrap().unwrap().unwrap().kv.unwrap().value;
+
+    let leader = elections.campaign(campaign("one")).await.unwrap().into_inner().leader;
+    assert_eq!(next_leader().await, "one");
+
+    let mut rival = elections.clone();
+    let (succession, resignation) = tokio::join!(rival.campaign(campaign("two")), elections.resign(epb::ResignRequest { leader }));
+    succession.and(resignation).unwrap();
+    assert_eq!(next_leader().await, "two");
+}
+
+#[tokio::test]
 async fn waiter_that_loses_its_access_leaves_the_queue() {
     for (service, is_cancelled) in ["lock", "election", "locks"].into_iter().flat_map(|service| [(service, false), (service, true)]) {
         let node = TestNode::start_with(TestOptions { initial_commands: auth_commands(false), ..TestOptions::default() }).await;
