@@ -34,6 +34,7 @@ use crate::{Etcd, LargeRange, serve_watch};
 use concur_http::HttpRules;
 use concur_http::scheduling::mark_bulk;
 use concur_http::{Dispatch, RequestMemoryBudget, ResponseFuture, ServeLimits, Socket, is_grpc, serve_with};
+use concur_kv_grpc::Revocation;
 
 const NAMESPACE_ID_HEADER: HeaderName = HeaderName::from_static(concur_proto::metadata::NAMESPACE_ID);
 
@@ -182,7 +183,16 @@ impl EtcdFrontend {
                 frontend.dispatch(request).await
             });
         }
-        let path = request.uri().path();
+        match &services.etcd.hosting {
+            Some(hosting) if is_long_call(request.uri().path()) => {
+                Revocation::guard_call(&hosting.access, request, |request| self.call_method(request))
+            }
+            _ => self.call_method(request),
+        }
+    }
+
+    fn call_method(&self, request: Request<Body>) -> ResponseFuture {
+        let (services, path) = (&self.services, request.uri().path());
         match path.strip_prefix('/').and_then(|path| path.split_once('/')).map(|(service, _)| service) {
             Some("etcdserverpb.KV") => services.kv.clone().call(request),
             Some("etcdserverpb.Lease") => services.lease.clone().call(request),
@@ -190,7 +200,7 @@ impl EtcdFrontend {
             Some("etcdserverpb.Maintenance") => services.maintenance.clone().call(request),
             Some("etcdserverpb.Cluster") => services.cluster.clone().call(request),
             Some("etcdserverpb.Auth") => services.auth.clone().call(request),
-            Some("v3lockpb.Lock" | "v3electionpb.Election") if state.is_per_key() => {
+            Some("v3lockpb.Lock" | "v3electionpb.Election") if services.etcd.is_per_key() => {
                 Box::pin(std::future::ready(Ok(per_key::refusal("locks and elections").into_http())))
             }
             Some("v3lockpb.Lock") => services.lock.clone().call(request),
@@ -205,6 +215,13 @@ impl EtcdFrontend {
             }
         }
     }
+}
+
+/// Whether a call streams or waits after it is authorised. A stream of lease renewals is authorised again for each of them.
+fn is_long_call(path: &str) -> bool {
+    let method = path.rsplit('/').next().unwrap_or_default();
+    matches!(method, "Watch" | "RangeStream" | "Snapshot" | "Observe" | "Lock" | "Campaign" | "Acquire" | "Check")
+        && !path.starts_with("/grpc.health.")
 }
 
 /// Translates decoding errors to etcd's texts. An oversized or too deeply nested message is rejected by tonic, before it reaches a service.

@@ -9,6 +9,7 @@
 //! | `identification` | who is the caller? |
 //! | `protection` | is the cluster protected? |
 //! | `authorization` | may this caller make this call? |
+//! | `revocation` | may a call that has begun continue? |
 //! | `access_log`, `backups` | what does the audit log record of it? |
 //! | `operator_mirror` | how does the directory learn of the primary namespace's administrators? |
 

@@ -2,15 +2,19 @@
 
 use concur_kv_service::auth::Credentials;
 use concur_tls::ClientName;
-use http::Extensions;
+use http::{Extensions, HeaderMap};
 use tonic::metadata::MetadataMap;
 
 /// Reads the `token` header, then `authorization`, and the client certificate. The certificate is ignored if a gateway forwarded the
 /// request.
 pub fn credentials_from(metadata: &MetadataMap, extensions: &Extensions) -> Credentials {
-    let header = metadata.get("token").or_else(|| metadata.get("authorization"));
+    credentials_from_headers(metadata.as_ref(), extensions)
+}
+
+pub(crate) fn credentials_from_headers(headers: &HeaderMap, extensions: &Extensions) -> Credentials {
+    let header = headers.get("token").or_else(|| headers.get("authorization"));
     let token = header.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
-    let is_from_gateway = metadata.contains_key("grpcgateway-accept");
+    let is_from_gateway = headers.contains_key("grpcgateway-accept");
     Credentials { token, common_name: extensions.get::<ClientName>().filter(|_| !is_from_gateway).cloned() }
 }
 

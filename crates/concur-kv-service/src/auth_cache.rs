@@ -1,11 +1,14 @@
 //! `AuthCache` is a node's local copy of the auth settings and tokens. The driver updates it, and every request reads it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::ROOT;
+use bytes::Bytes;
 use concur_kv::{Auth, AuthRevision};
+use tokio::sync::watch;
 
 /// The default lifetime of a simple token after its last use.
 pub const TOKEN_TTL: Duration = Duration::from_secs(300);
@@ -24,7 +27,11 @@ pub struct AuthCache {
     version: AtomicU64,
     ttl: Duration,
     tokens: Mutex<TokenTable>,
+    administrators: watch::Sender<Administrators>,
 }
+
+/// The password hash of each user with the `root` role. There are none while auth is disabled.
+type Administrators = BTreeMap<String, Bytes>;
 
 #[derive(Debug, Default)]
 struct TokenTable {
@@ -50,7 +57,7 @@ impl AuthCache {
     /// Starts empty. A simple token lives for `ttl` after its last use.
     pub fn new(ttl: Duration) -> Self {
         let (is_enabled, revision, version) = (AtomicBool::new(false), AtomicU64::new(1), AtomicU64::new(0));
-        Self { is_enabled, revision, version, ttl, tokens: Mutex::default() }
+        Self { is_enabled, revision, version, ttl, tokens: Mutex::default(), administrators: watch::Sender::default() }
     }
 
     /// Whether auth is enabled.
@@ -61,6 +68,16 @@ impl AuthCache {
     /// The revision of users and roles.
     pub fn revision(&self) -> AuthRevision {
         AuthRevision(self.revision.load(Ordering::Relaxed))
+    }
+
+    /// The password hash of a user with the `root` role, while auth is enabled.
+    pub fn administrator_hash(&self, name: &str) -> Option<Bytes> {
+        self.administrators.borrow().get(name).cloned()
+    }
+
+    /// Returns a receiver that is notified when [`administrator_hash`](Self::administrator_hash) may have changed.
+    pub fn subscribe_to_administrators(&self) -> watch::Receiver<Administrators> {
+        self.administrators.subscribe()
     }
 
     /// Updates the cache from the store. The driver calls this at startup and after each step.
@@ -90,9 +107,16 @@ impl AuthCache {
             let oldest_digest = tokens.by_digest.iter().min_by_key(|(_, token)| token.last_used_at).map(|(digest, _)| *digest);
             oldest_digest.and_then(|digest| tokens.by_digest.remove(&digest));
         }
+        // Most changes are logins.
+        let has_new_users = (self.is_enabled(), self.revision()) != (auth.is_enabled(), auth.revision());
         self.is_enabled.store(auth.is_enabled(), Ordering::Relaxed);
         self.revision.store(auth.revision().0, Ordering::Relaxed);
         self.version.store(version, Ordering::Relaxed);
+
+        if has_new_users {
+            let users = auth.users().filter(|(_, user)| auth.is_enabled() && user.roles.contains(ROOT));
+            self.administrators.send_replace(users.map(|(name, user)| (name.to_owned(), user.password.clone())).collect());
+        }
     }
 
     /// Returns the user of a known, unexpired token, and renews the token.

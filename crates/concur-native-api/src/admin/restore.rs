@@ -46,6 +46,7 @@ impl NativeFrontend {
         let (credentials, mut messages, directory) = (credentials_of(&request), request.into_inner(), &self.shared.directory);
         let pb::RestoreNamespaceRequest { target, chunk } = next_message(&mut messages).await?.unwrap_or_default();
         let target = target.unwrap_or_default();
+        let mut revocation = concur_kv_grpc::Revocation::new(self.shared.access.clone(), credentials.clone());
         let caller = self.authorize_directory(&credentials, self.restore_scope(&target)).await?;
         let restore = self.restore_request(&target)?;
         let mut upload = to_status(directory.begin_upload(restore.clone(), target.size_bytes).await)?;
@@ -67,13 +68,13 @@ impl NativeFrontend {
         let (sender, chunks) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let stream = ChunkReader { chunk, chunks }.take(target.size_bytes);
         let writer = tokio::task::spawn_blocking(move || store_snapshot(&mut upload, stream, &restore.name, &policy).map(|()| upload));
-        while let Some(message) = next_message(&mut messages).await? {
+        while let Some(message) = revocation.unless_revoked(next_message(&mut messages)).await?? {
             if sender.send(message.chunk).await.is_err() {
                 break;
             }
         }
         drop(sender);
-        let upload = writer.await.unwrap_or_else(|error| Err(error.into()));
+        let upload = revocation.unless_revoked(writer).await?.unwrap_or_else(|error| Err(error.into()));
         let upload = upload.map_err(|error| rejection(Reason::Invalid, format!("nothing was changed: {error}")))?;
         // The cluster may have been protected during a long upload.
         if caller == Caller::Anonymous && self.authorize_directory(&credentials, self.restore_scope(&target)).await? != caller {

@@ -4,6 +4,7 @@ mod access;
 mod admin_api;
 mod operators;
 mod per_key;
+mod revocation;
 mod routing;
 mod watch;
 mod write_order;

@@ -1,0 +1,222 @@
+//! `Revocation` ends an operator's stream, or a call that waits, once this node has applied the loss of that operator's rights.
+//!
+//! An operator loses them by its removal, by a lower role, and by a new password if a token identifies it. A token that merely expires ends
+//! nothing. The handlers authorise the call: this module only follows the operator that its credentials name.
+
+use crate::access_control::{AccessControl, applied_version};
+use crate::credentials::credentials_from_headers;
+use crate::status::auth_status;
+use bytes::Bytes;
+use concur_directory::OperatorRole;
+use concur_http::ResponseFuture;
+use concur_kv::Account;
+use concur_kv_service::StoreHandle;
+use concur_kv_service::auth::{AuthError, Credentials, SignedToken};
+use futures_util::future::{BoxFuture, FutureExt};
+use http::{HeaderMap, Request};
+use hyper::body::Frame;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use tonic::Status;
+use tonic::body::Body;
+
+/// The revocation of the operator who makes one call. For any other caller it never happens.
+pub struct Revocation {
+    access: Arc<AccessControl>,
+    credentials: Credentials,
+    /// Completes at the revocation; `None` unless the credentials name an operator.
+    signal: Option<BoxFuture<'static, ()>>,
+}
+
+/// The kinds of credentials that can name an operator.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Proof {
+    /// An operator's token, with the version of the directory that has its password.
+    SignedToken {
+        version: u64,
+    },
+    /// A token of the primary namespace.
+    UserToken,
+    Certificate,
+}
+
+/// What an operator's call relies on.
+struct Rights {
+    role: OperatorRole,
+    /// `None` if the call does not depend on the password that this node knows.
+    password_hash: Option<Bytes>,
+}
+
+impl Revocation {
+    /// Starts to follow the caller. Call it before the call is authorised, so that no change is missed.
+    pub fn new(access: Arc<AccessControl>, credentials: Credentials) -> Self {
+        Self { signal: revocation_signal(&access, &credentials), access, credentials }
+    }
+
+    /// Serves a gRPC call with `serve`, and ends the call or its stream at the revocation.
+    pub fn guard_call(
+        access: &Arc<AccessControl>,
+        request: Request<Body>,
+        serve: impl FnOnce(Request<Body>) -> ResponseFuture,
+    ) -> ResponseFuture {
+        let credentials = credentials_from_headers(request.headers(), request.extensions());
+        if credentials == Credentials::default() {
+            return serve(request);
+        }
+        let (mut revocation, response) = (Self::new(access.clone(), credentials), serve(request));
+        Box::pin(async move {
+            let response = match revocation.unless_revoked(response).await {
+                Ok(response) => response?,
+                Err(status) => return Ok(status.into_http()),
+            };
+            Ok(response.map(|body| Body::new(RevocableBody { body, revocation, has_started: false })))
+        })
+    }
+
+    /// Awaits `work`.
+    ///
+    /// # Errors
+    ///
+    /// Fails at the revocation, with the status after which clients log in again.
+    pub async fn unless_revoked<F: Future>(&mut self, work: F) -> Result<F::Output, Status> {
+        let mut work = pin!(work);
+        poll_fn(|cx| self.check(cx).map_or_else(|status| Poll::Ready(Err(status)), |()| work.as_mut().poll(cx).map(Ok))).await
+    }
+
+    /// Fails if the operator is revoked, and otherwise wakes the task when it is.
+    fn check(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
+        match self.signal.take_if(|signal| signal.poll_unpin(cx).is_ready()) {
+            Some(_) => Err(auth_status(AuthError::InvalidToken)),
+            None => Ok(()),
+        }
+    }
+}
+
+impl std::fmt::Debug for Revocation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Revocation").finish_non_exhaustive()
+    }
+}
+
+/// Returns a future that completes at the revocation, if the credentials name an operator.
+fn revocation_signal(access: &Arc<AccessControl>, credentials: &Credentials) -> Option<BoxFuture<'static, ()>> {
+    let mut directory_changes = access.namespaces.directory.subscribe();
+    let mut primary_changes = access.primary_store().map(|store| store.serving_state().auth().subscribe_to_administrators());
+    let (name, proof) = access.named_operator(credentials)?;
+    let mut rights = access.rights_of(&name, proof);
+    // This node may not know the operator of a signed token yet.
+    if rights.is_none() && !matches!(proof, Proof::SignedToken { .. }) {
+        return None;
+    }
+
+    let access = access.clone();
+    Some(Box::pin(async move {
+        loop {
+            tokio::select! {
+                Ok(()) = directory_changes.changed() => {}
+                Some(()) = async { primary_changes.as_mut()?.changed().await.ok() } => {}
+                // The node is stopping.
+                else => std::future::pending().await,
+            }
+            // An open cluster has no operators, and needs none.
+            if !access.is_protected_here() {
+                continue;
+            }
+            let current_rights = access.rights_of(&name, proof);
+            if rights.is_some_and(|former| !current_rights.as_ref().is_some_and(|current| current.covers(&former))) {
+                return;
+            }
+            rights = current_rights;
+        }
+    }))
+}
+
+impl Rights {
+    fn covers(&self, former: &Self) -> bool {
+        self.role >= former.role && (former.password_hash.is_none() || former.password_hash == self.password_hash)
+    }
+}
+
+impl AccessControl {
+    fn primary_store(&self) -> Option<StoreHandle> {
+        self.namespaces.listed_primary()?.service().cloned()
+    }
+
+    /// Whether auth is enabled in the newest state of the primary namespace that this node knows.
+    fn is_protected_here(&self) -> bool {
+        let applied = self.primary_store().map(|store| applied_version(&store)).unwrap_or_default();
+        applied.max(self.mirrored_version()).is_enabled
+    }
+
+    /// The name under which the credentials could be an operator's. A signed token is not verified.
+    fn named_operator(&self, credentials: &Credentials) -> Option<(String, Proof)> {
+        let Some(token) = &credentials.token else { return Some((credentials.common_name.as_ref()?.0.to_string(), Proof::Certificate)) };
+        if let Some(SignedToken { claims, .. }) = SignedToken::parse(token) {
+            return claims.group.is_none().then_some((claims.name, Proof::SignedToken { version: claims.version }));
+        }
+        let primary = self.namespaces.listed_primary()?;
+        match self.authenticator.identify_locally(primary.service()?, self.token_scope(&primary), credentials)? {
+            Account::User { name, .. } => Some((name, Proof::UserToken)),
+            _ => None,
+        }
+    }
+
+    /// An operator's rights by this node's applied state. For a mirrored operator, the newer of the original and the mirror counts.
+    fn rights_of(&self, name: &str, proof: Proof) -> Option<Rights> {
+        let directory = self.namespaces.directory.local_copy().unwrap_or_default();
+        let listed = directory.operators.active(name).filter(|operator| match proof {
+            Proof::SignedToken { .. } => true,
+            Proof::UserToken => operator.is_mirrored,
+            Proof::Certificate => operator.is_mirrored || operator.is_certificate_only(),
+        });
+        let primary = self.primary_store().filter(|store| match listed {
+            Some(operator) => operator.is_mirrored && applied_version(store) > directory.operators.primary,
+            None => proof == Proof::UserToken || applied_version(store) >= directory.operators.primary,
+        });
+        let (role, password_hash) = match primary {
+            Some(primary) => (OperatorRole::Admin, primary.serving_state().auth().administrator_hash(name)?),
+            None => listed.map(|operator| (operator.role, operator.credential.password_hash.0.clone()))?,
+        };
+
+        let depends_on_password = match proof {
+            Proof::SignedToken { version } => directory.version >= version,
+            Proof::UserToken => true,
+            Proof::Certificate => false,
+        };
+        Some(Rights { role, password_hash: depends_on_password.then_some(password_hash) })
+    }
+}
+
+/// A gRPC response that ends with an error in place of its first frame after the revocation.
+struct RevocableBody {
+    body: Body,
+    revocation: Revocation,
+    has_started: bool,
+}
+
+impl hyper::body::Body for RevocableBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Self { body, revocation, has_started } = &mut *self;
+        if let Err(status) = revocation.check(cx) {
+            *body = Body::empty();
+            let mut trailers = HeaderMap::new();
+            return Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))));
+        }
+
+        let frame = ready!(Pin::new(body).poll_frame(cx));
+        // This member may have learnt of a new token only while it authorised the call.
+        if !std::mem::replace(has_started, true) && revocation.signal.is_none() {
+            revocation.signal = revocation_signal(&revocation.access, &revocation.credentials);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}

@@ -1,0 +1,137 @@
+//! An operator's streams and waiting calls end with its rights.
+
+use super::operators::{bearer, tenant};
+use super::*;
+use concur_proto::concur::admin::v1 as admin;
+use concur_proto::concur::v1 as native;
+use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use concur_proto::etcdserverpb::watch_client::WatchClient;
+use concur_proto::v3electionpb::{LeaderRequest, election_client::ElectionClient};
+use concur_proto::v3lockpb::{LockRequest, lock_client::LockClient};
+use tonic::Streaming;
+
+const REVOKED: &str = "invalid auth token";
+
+impl TestCluster {
+    /// A protected node with the namespace `tenant`, and the token of `root`.
+    async fn with_tenant() -> (Self, String) {
+        let cluster = Self::start(1, Vec::new(), "").await;
+        let root = cluster.protect_with_directory().await;
+        cluster.create("tenant", &["n1"]).await;
+        retry(async || cluster.put(0, tenant(&root), "k", "v").await).await;
+        (cluster, root)
+    }
+
+    /// Adds an `admin`, and returns its token.
+    async fn add_admin(&self, root: &str, name: &str) -> String {
+        let role = admin::OperatorRole::Admin as i32;
+        let request = admin::AddOperatorRequest { name: name.into(), role, password: "pw".into(), certificate_only: false };
+        self.admin(0).add_operator(bearer(root).request(request)).await.unwrap();
+        self.log_in(0, "", &format!("{name}:pw")).await.unwrap()
+    }
+
+    /// Returns an established watch of `k`.
+    async fn watch(&self, caller: Caller<'_>) -> Streaming<pb::WatchResponse> {
+        let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
+        let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+        let mut watch = WatchClient::new(self.channel(0)).watch(caller.request(tokio_stream::iter([request]))).await.unwrap().into_inner();
+        let response = next(&mut watch).await.unwrap().unwrap();
+        assert!(response.created && !response.canceled, "{response:?}");
+        watch
+    }
+}
+
+async fn next<T>(stream: &mut Streaming<T>) -> Result<Option<T>, Status> {
+    tokio::time::timeout(TIMEOUT, stream.message()).await.expect("the stream continues or ends")
+}
+
+/// Reads a stream to its end, and checks each message.
+async fn drain<T: Debug>(mut stream: Streaming<T>, is_allowed: impl Fn(&T) -> bool) -> Result<(), Status> {
+    while let Some(message) = next(&mut stream).await? {
+        assert!(is_allowed(&message), "{message:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn removal_ends_every_stream_and_wait_of_an_operator() {
+    let (cluster, root) = TestCluster::with_tenant().await;
+    let token = cluster.add_admin(&root, "alice").await;
+    let (alice, channel) = (tenant(&token), || cluster.channel(0));
+    // A snapshot must outlast the buffers between the two sides.
+    for index in 0..8 {
+        cluster.put(0, alice, &format!("large/{index}"), &"v".repeat(1 << 20)).await.unwrap();
+    }
+    let lock_request = || LockRequest { name: "lock".into(), lease: 0 };
+    LockClient::new(channel()).lock(tenant(&root).request(lock_request())).await.unwrap();
+
+    let (mut etcd_watch, mut watch_of_root) = (cluster.watch(alice).await, cluster.watch(tenant(&root)).await);
+    let create = native::WatchCreate { id: 1, namespace: "tenant".into(), key: "k".into(), ..Default::default() };
+    let requests = tokio_stream::iter([native::WatchRequest { request: Some(native::watch_request::Request::Create(create)) }]);
+    let mut native_watch = ConcurClient::new(channel()).watch(alice.request(requests)).await.unwrap().into_inner();
+    assert_eq!(next(&mut native_watch).await.unwrap().unwrap().ended, "");
+    let native_snapshot =
+        ConcurClient::new(channel()).snapshot(alice.request(native::SnapshotRequest { namespace: "tenant".into() })).await;
+    let mut request = alice.request(pb::SnapshotRequest {});
+    request.metadata_mut().insert_bin("concur-root-password-bin", tonic::metadata::MetadataValue::from_bytes(b"pw"));
+    let etcd_snapshot = MaintenanceClient::new(channel()).snapshot(request).await;
+    let observation = ElectionClient::new(channel()).observe(alice.request(LeaderRequest { name: "election".into() })).await;
+    let (mut locks, request) = (LockClient::new(channel()), alice.request(lock_request()));
+    let lock_wait = tokio::spawn(async move { locks.lock(request).await });
+    let await_lock_entries = async |count| {
+        let request = pb::RangeRequest { range_end: "lock0".into(), ..range("lock/") };
+        let read = async || KvClient::new(channel()).range(tenant(&root).request(request.clone())).await.unwrap().into_inner();
+        retry(async || Some(read().await).filter(|range| range.count == count).ok_or(count)).await
+    };
+    await_lock_entries(2).await;
+
+    cluster.admin(0).remove_operator(bearer(&root).request(admin::RemoveOperatorRequest { name: "alice".into() })).await.unwrap();
+    cluster.put(0, tenant(&root), "k", "secret").await.unwrap();
+
+    assert_refused(next(&mut etcd_watch).await, REVOKED);
+    assert_refused(drain(native_watch, |reply| reply.events.is_empty()).await, REVOKED);
+    assert_refused(drain(native_snapshot.unwrap().into_inner(), |_| true).await, REVOKED);
+    assert_refused(drain(etcd_snapshot.unwrap().into_inner(), |_| true).await, REVOKED);
+    assert_refused(next(&mut observation.unwrap().into_inner()).await, REVOKED);
+    assert_refused(lock_wait.await.unwrap(), REVOKED);
+    await_lock_entries(1).await;
+    assert_eq!(next(&mut watch_of_root).await.unwrap().unwrap().events.len(), 1);
+    cluster.cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn lower_role_and_new_password_end_a_watch() {
+    let (cluster, root) = TestCluster::with_tenant().await;
+    let demotion = admin::UpdateOperatorRequest { name: "alice".into(), role: admin::OperatorRole::Backup as i32, ..Default::default() };
+    let new_password = admin::UpdateOperatorRequest { name: "bob".into(), password: "new".into(), ..Default::default() };
+    for update in [demotion, new_password] {
+        let mut watch = cluster.watch(tenant(&cluster.add_admin(&root, &update.name).await)).await;
+        cluster.admin(0).update_operator(bearer(&root).request(update)).await.unwrap();
+        assert_refused(next(&mut watch).await, REVOKED);
+    }
+    cluster.cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn user_of_the_primary_namespace_loses_its_watch_with_the_root_role() {
+    let cluster = TestCluster::start(1, Vec::new(), "").await;
+    let root = cluster.protect(0, anonymous("")).await;
+    let mut auth = AuthClient::new(cluster.channel(0));
+    let user = pb::AuthUserAddRequest { name: "alice".into(), password: "pw".into(), ..Default::default() };
+    auth.user_add(bearer(&root).request(user)).await.unwrap();
+    auth.user_grant_role(bearer(&root).request(pb::AuthUserGrantRoleRequest { user: "alice".into(), role: "root".into() })).await.unwrap();
+    let alice =
+        auth.authenticate(pb::AuthenticateRequest { name: "alice".into(), password: "pw".into() }).await.unwrap().into_inner().token;
+    let (mut watch_of_alice, mut watch_of_root) = (cluster.watch(bearer(&alice)).await, cluster.watch(bearer(&root)).await);
+
+    auth.user_revoke_role(bearer(&root).request(pb::AuthUserRevokeRoleRequest { name: "alice".into(), role: "root".into() }))
+        .await
+        .unwrap();
+    assert_refused(next(&mut watch_of_alice).await, REVOKED);
+
+    // Opening the cluster revokes nothing.
+    cluster.switch_auth(0, bearer(&root), false).await.unwrap();
+    cluster.put(0, anonymous(""), "k", "v").await.unwrap();
+    assert_eq!(next(&mut watch_of_root).await.unwrap().unwrap().events.len(), 1);
+    cluster.cluster.stop().await.unwrap();
+}
