@@ -1,6 +1,7 @@
 //! Builds a node's TLS listeners and dialer from the files that [`Security`] names.
 
-use crate::Security;
+use crate::security::ListenerKind;
+use crate::{Finding, Security};
 use concur_http::Listeners;
 use concur_node::NodeError;
 use concur_tls::{Dialer, ServerTls, TlsError, TlsOptions, host_port, is_tls, self_signed, unix_path};
@@ -12,6 +13,7 @@ pub(crate) struct NodeTls {
     pub(crate) client: Option<Arc<ServerTls>>,
     peer: Option<Arc<ServerTls>>,
     pub(crate) dialer: Dialer,
+    security: Security,
 }
 
 impl Security {
@@ -37,13 +39,7 @@ impl Security {
             }
             dialer => dialer?.unwrap_or_default(),
         };
-        if peer_addresses.is_some() && self.peer.trusted_ca_file.as_os_str().is_empty() && !self.peer.client_cert_auth {
-            tracing::warn!(
-                "the peer listener accepts connections without a client certificate: require one with --peer-client-cert-auth and \
-                 --peer-trusted-ca-file"
-            );
-        }
-        Ok(NodeTls { client: client_addresses, peer: peer_addresses, dialer })
+        Ok(NodeTls { client: client_addresses, peer: peer_addresses, dialer, security: self.clone() })
     }
 
     fn listener_tls(
@@ -69,11 +65,23 @@ impl Security {
 
 impl NodeTls {
     pub(crate) fn bind_clients(&self, addresses: &[String]) -> Result<Listeners, NodeError> {
-        Ok(Listeners::bind(addresses.iter().map(String::as_str), self.client.as_ref())?)
+        self.bind(ListenerKind::Client, addresses)
     }
 
     pub(crate) fn bind_peers(&self, addresses: &[String]) -> Result<Listeners, NodeError> {
-        Ok(Listeners::bind(addresses.iter().map(String::as_str), self.peer.as_ref())?)
+        self.bind(ListenerKind::Peer, addresses)
+    }
+
+    pub(crate) fn bind(&self, kind: ListenerKind, addresses: &[String]) -> Result<Listeners, NodeError> {
+        self.warn_about_open_listeners(kind, addresses);
+        let tls = if kind == ListenerKind::Peer { &self.peer } else { &self.client };
+        Ok(Listeners::bind(addresses.iter().map(String::as_str), tls.as_ref())?)
+    }
+
+    pub(crate) fn warn_about_open_listeners(&self, kind: ListenerKind, addresses: &[String]) {
+        for Finding { code, what, why, fix, .. } in addresses.iter().filter_map(|it| self.security.listener_warning(kind, it, "")) {
+            tracing::warn!("warning[{code}]: {what}: {why}; {fix}");
+        }
     }
 }
 

@@ -359,6 +359,14 @@ const EXPLANATIONS: &[Explanation] = &[
          rejected; for a new store, choose a separate directory.",
     ),
     entry(
+        "C072",
+        "listener is more open than its security settings",
+        "Only the address decides whether a listener uses TLS. With `http://` or without a scheme, it accepts plaintext from anyone, even \
+         with `--client-cert-auth`. An `https://` listener should also have a CA file (`--trusted-ca-file`, `--peer-trusted-ca-file`). \
+         Without one, it asks for no certificate and ignores allowed names and revocation lists, or, with `--client-cert-auth`, trusts \
+         every CA of the operating system. The node starts anyway, as etcd does.",
+    ),
+    entry(
         "C080",
         "invalid failure scenario",
         "Each `[[failure]]` must name exactly one fault: regions that fail together (`lose`), a partition between two regions (`cut`), or \

@@ -2,6 +2,7 @@
 
 use crate::certificates::NodeTls;
 use crate::cluster::{MemberTransport, RunningMember, StateMachineSource, start_member};
+use crate::security::ListenerKind;
 use crate::{Network, RunError, System, Transport};
 use concur_core::StateMachine;
 use concur_http::HttpRules;
@@ -166,7 +167,8 @@ impl System {
         options.dialer = tls.dialer.clone();
         let peers = tls.bind_peers(&peer).map_err(node_error)?;
         let clients = tls.bind_clients(&client).map_err(node_error)?;
-        let admin_listeners = tls.bind_clients(&serve_options.listen_metrics).map_err(node_error)?;
+        let admin_listeners = tls.bind(ListenerKind::Metrics, &serve_options.listen_metrics).map_err(node_error)?;
+        serve_options.trees.values().for_each(|tree| tls.warn_about_open_listeners(ListenerKind::ZooKeeper, &tree.listen));
         let zookeeper = ZooKeeperFrontend::new(clients.hosts(), tls.client.clone(), &serve_options.trees).map_err(node_error)?;
         if serve_options.force_new_cluster {
             for recovered_group in offline::force_new_cluster(&options.data_dir, options.strategies)? {

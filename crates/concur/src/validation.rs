@@ -8,6 +8,7 @@ mod observers;
 
 use crate::regions::canonical_name;
 use crate::schema::{self, Field};
+use crate::security::ListenerKind;
 use crate::spelling::closest_match;
 use crate::system::{DURATION_MAX, VOTERS_MAX};
 use crate::{Execution, Finding, NamespaceKind, Network, Order, Prediction, Quorums, RoundTripSource, System, ValidationError};
@@ -319,6 +320,9 @@ fn check_security(system: &System, findings: &mut Vec<Finding>) {
                 let why = "a TLS listener needs a certificate";
                 let fix = "set `cert_file` and `key_file`, or `auto = true` for a self-signed certificate, which encrypts but does not authenticate";
                 findings.push(Finding::warning("C064", format!("members[{i}].{name}"), what, why, fix));
+            } else if !address.is_empty() {
+                let kind = if name == "peer" { ListenerKind::Peer } else { ListenerKind::Client };
+                findings.extend(system.security.listener_warning(kind, address, &format!("members[{i}].{name}")));
             }
         }
     }

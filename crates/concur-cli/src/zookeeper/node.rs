@@ -76,6 +76,8 @@ impl ServerSpec {
         let native = native_address(settings, &tree.server, is_insecure)?;
         let uses_client_tls = tree.listen.iter().any(|it| concur_tls::is_tls(it)) || native.as_ref().is_some_and(|it| it.1 == HTTPS);
         let uses_peer_tls = settings.is_enabled("sslQuorum")? && peer_listener.is_some();
+        let has_plaintext_client_port = tree.listen.iter().any(|address| !concur_tls::is_tls(address));
+        tls::note_plaintext_ports(settings, has_plaintext_client_port, peer_listener.is_some() && !uses_peer_tls);
         let system = System { security: tls::security(settings, uses_client_tls, uses_peer_tls)?, ..base_system(settings, &tree.server)? };
         let options = ServeOptions {
             data_dir: Some(data_dir.join(DATA_SUBDIRECTORY)),

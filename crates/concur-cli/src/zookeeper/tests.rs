@@ -175,6 +175,14 @@ fn pem_stores_configure_both_listeners() {
 }
 
 #[test]
+fn key_store_beside_a_plaintext_port_gets_a_note() {
+    let stores = "ssl.keyStore.location={dir}/myid\nssl.quorum.keyStore.location={dir}/myid\nssl.quorum.trustStore.location={dir}/myid\n";
+    let notes = |text: &str| Fixture::new(1, &format!("{SERVERS}{stores}{text}")).load_with("").1;
+    assert!(notes("").contains("`clientPort` accepts plaintext") && notes("").contains("set `sslQuorum=true`"), "{}", notes(""));
+    assert!(!notes("sslQuorum=true").contains("set `sslQuorum=true`"));
+}
+
+#[test]
 fn errors_name_the_line_and_the_key() {
     let with_servers = |text: &str| format!("{SERVERS}{text}");
     for (text, expected) in [

@@ -26,6 +26,23 @@ pub(super) fn security(settings: &Settings, uses_client_tls: bool, uses_peer_tls
     Ok(security)
 }
 
+/// Notes the ports that stay open to all although a key store is set for them.
+pub(super) fn note_plaintext_ports(settings: &Settings, has_plaintext_client_port: bool, has_plaintext_peer_port: bool) {
+    for (is_plaintext, prefix, remark) in [
+        (
+            has_plaintext_client_port,
+            CLIENT_PREFIX,
+            "`clientPort` accepts plaintext without a certificate; only `secureClientPort` uses TLS",
+        ),
+        (has_plaintext_peer_port, PEER_PREFIX, "the servers accept plaintext without a certificate; set `sslQuorum=true`"),
+    ] {
+        let key = format!("{prefix}keyStore.location");
+        if is_plaintext && settings.text(&key).is_some() {
+            settings.note_key(&key, remark);
+        }
+    }
+}
+
 fn tls_options(settings: &Settings, prefix: &str) -> CliResult<TlsOptions> {
     let key = |name: &str| format!("{prefix}{name}");
     for name in ["crl", "ocsp"] {
