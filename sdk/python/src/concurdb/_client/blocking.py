@@ -48,7 +48,8 @@ def connect(
 def transact(parts: Mapping["Store", Txn], *, home: "Store | None" = None) -> _transaction.TransactionResult:
     if not isinstance(parts, Mapping) or not all(isinstance(store, Store) for store in parts) or not isinstance(home, Store | None):
         raise TypeError("`parts` must map each Store to a Txn, and `home` must be one of those stores; with asyncio, use `concurdb.aio.transact`")
-    return run_blocking(_transaction.transact({store._inner: part for store, part in parts.items()}, home=home._inner if home else None))
+    inner_parts = {store._inner._create_alias(): part for store, part in parts.items()}
+    return run_blocking(_transaction.transact(inner_parts, home=home._inner if home else None))
 
 
 transact.__doc__ = _transaction.transact.__doc__

@@ -44,20 +44,19 @@ class Keyspace:
 
     async def shard(self, key: Data) -> Store:
         """Returns a key's shard, for leases, locks and transactions with a `failure`. Pass it only keys with the same route and `{tag}`."""
-        [[name]] = await self._shards.split([select_span(key, None, None)])
-        return (await self._shards.open([name]))[name]
+        return (await self._open_shard(key))._create_alias()
 
     async def get(self, key: Data, *, level: str = "strong") -> KeyValue | None:
         """Reads a key. Its revisions are its shard's."""
-        return await (await self.shard(key)).get(key, level=level)
+        return await (await self._open_shard(key)).get(key, level=level)
 
     async def put(self, key: Data, value: Data, *, lease: int = 0, previous: bool = False) -> PutResult:
         """Writes a key. A lease must be one of its shard."""
-        return await (await self.shard(key)).put(key, value, lease=lease, previous=previous)
+        return await (await self._open_shard(key)).put(key, value, lease=lease, previous=previous)
 
     async def delete(self, key: Data, *, previous: bool = False) -> DeleteResult:
         """Deletes a key."""
-        return await (await self.shard(key)).delete(key, previous=previous)
+        return await (await self._open_shard(key)).delete(key, previous=previous)
 
     async def delete_range(self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, per_shard: bool = False) -> int | None:
         """Counts and deletes keys in one transaction. Returns their number, or None if they are deleted but a reply was lost.
@@ -150,6 +149,10 @@ class Keyspace:
         if not (span := select_span(key, end, prefix)).key:
             raise ValueError('pass a key that is not empty, or prefix="" for all keys')
         return await KeyspaceWatch(self._shards, span, previous)._start(None if cursor is None else parse_cursor(cursor.strip()))
+
+    async def _open_shard(self, key: Data) -> Store:
+        [[name]] = await self._shards.split([select_span(key, None, None)])
+        return (await self._shards.open([name]))[name]
 
     async def _read_first_page(self, query: Range, level: str) -> Pages:
         [spans] = await self._shards.split([_span(query)])

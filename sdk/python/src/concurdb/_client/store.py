@@ -1,5 +1,6 @@
 """`Store` is the interface of one key-value namespace."""
 
+import copy
 import math
 import re
 from collections.abc import Sequence
@@ -39,6 +40,8 @@ class Store:
         self._router, self._tokens = router, TokenTracker(router)
         # For the transactions that have this home, with the time of its request.
         self._ticket: tuple[str, float] | None = None
+        # The store of which this one is an alias.
+        self._original: Store | None = None
 
     async def get(self, key: Data, *, level: str = "strong") -> KeyValue | None:
         """Reads a key. The level is `strong`, `bounded=2s`, `causal`, `monotonic`, `read-your-writes` or `eventual`."""
@@ -127,6 +130,15 @@ class Store:
     async def call(self, path: str, /, **fields: object) -> Json:
         """Makes another call of the JSON API at a member, such as `call("auth/role/add", name="app")`. It counts as a write."""
         return (await self._router.call(Request(check_path(path), fields, Effect.WRITE))).message
+
+    def _create_alias(self) -> "Store":
+        """Returns another object for this store. A dict keeps a part for each alias, but only the last part for one object."""
+        alias = copy.copy(self)
+        alias._original = self._resolve_alias()
+        return alias
+
+    def _resolve_alias(self) -> "Store":
+        return self._original or self
 
 
 def check_path(path: str) -> str:

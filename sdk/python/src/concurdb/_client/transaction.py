@@ -1,6 +1,7 @@
 """`transact` coordinates a transaction across namespaces, with the two-phase commit of `txn.proto`."""
 
 import contextlib
+import itertools
 import random
 import secrets
 import time
@@ -58,10 +59,12 @@ async def transact(parts: Mapping[Store, Txn], *, home: Store | None = None) -> 
 
     Args:
         parts: For stores of one scope, the conditions, and in `success` the reads and then the writes. Each uses its store's credentials.
+            Parts for one shard of a keyspace are joined in their order, with all reads first.
         home: The store that decides; by default, the one with the lowest id. Choose the most distant. Only its part may touch leased keys.
     """
     if not isinstance(parts, Mapping) or not all(isinstance(store, Store) and isinstance(part, Txn) for store, part in parts.items()):
         raise TypeError("`parts` must map each Store to a Txn; use `concurdb.aio.transact` only with the stores of `concurdb.aio`")
+    parts, home = _join_aliases(parts), home._resolve_alias() if isinstance(home, Store) else home
     if not 0 < len({store.name for store in parts}) == len(parts) <= _STORES_MAX:
         raise ValueError(f"a transaction needs 1 to {_STORES_MAX} parts, each for another namespace")
     if home is not None and home not in parts:
@@ -76,6 +79,21 @@ async def transact(parts: Mapping[Store, Txn], *, home: Store | None = None) -> 
                 raise Unavailable(f"the request timed out behind {TRANSACTIONS_MAX} concurrent transactions of {store.name!r}; make fewer at once")
             taken.callback(slots.release)
         return await coordinator.run()
+
+
+def _join_aliases(parts: Mapping[Store, Txn]) -> dict[Store, Txn]:
+    """Two keys may happen to have one shard. A refusal would make a program work or fail depending on its keys' hashes."""
+    joined: dict[Store, Txn] = {}
+    for alias, part in parts.items():
+        store = alias._resolve_alias()
+        joined[store] = _join_parts(joined[store], part) if store in joined else part
+    return joined
+
+
+def _join_parts(first: Txn, second: Txn) -> Txn:
+    first_reads, second_reads = (list(itertools.takewhile(lambda step: isinstance(step, Range), part.success)) for part in (first, second))
+    writes = [*first.success[len(first_reads) :], *second.success[len(second_reads) :]]
+    return Txn([*first.compare, *second.compare], [*first_reads, *second_reads, *writes], [*first.failure, *second.failure])
 
 
 class _Coordinator:

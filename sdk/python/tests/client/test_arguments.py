@@ -1,0 +1,46 @@
+"""No part of a call's arguments is dropped, with threads or with asyncio."""
+
+import asyncio
+import inspect
+import itertools
+
+import concurdb
+import pytest
+from concurdb import Compare, Put, Range, Txn
+
+PAYER = "eu/{ada}"
+
+
+@pytest.fixture(scope="module")
+def bank(shared_node):
+    with concurdb.connect(shared_node.target, timeout=60, endpoints_only=True) as cluster:
+        keyspace = cluster.create_keyspace("bank")
+        cluster.add_route("bank", "eu/", shards=2, replicas=1)
+        yield keyspace
+
+
+async def resolve(result):
+    return await result if inspect.isawaitable(result) else result
+
+
+@pytest.mark.parametrize("api", [concurdb, concurdb.aio])
+@pytest.mark.parametrize("is_same_shard", [False, True])
+def test_transfer_applies_both_parts_or_neither(bank, shared_node, api, is_same_shard):
+    keys = (f"eu/{number}" for number in itertools.count())
+    payee = next(key for key in keys if (bank.shard(key).name == bank.shard(PAYER).name) == is_same_shard)
+    bank.txn(success=[Put(PAYER, "100"), Put(payee, "101")])
+    debit = Txn(iter([Compare.value(PAYER, "==", "100")]), iter([Range(PAYER), Put(PAYER, "70")]))
+
+    async def transfer(balance):
+        cluster = api.connect(iter([shared_node.target]), timeout=60, endpoints_only=True)
+        try:
+            keyspace = await resolve(cluster.keyspace("bank"))
+            source, target, home = [await resolve(keyspace.shard(key)) for key in (PAYER, payee, payee)]
+            return await resolve(api.transact({source: debit, target: Txn(success=[Range(payee), Put(payee, balance)])}, home=home))
+        finally:
+            await resolve(cluster.close())
+
+    first, second = asyncio.run(transfer("131")), asyncio.run(transfer("161"))
+    assert [read.items[0].value for reads in first.reads.values() for read in reads] == [b"100", b"101"]
+    assert (first.succeeded, second.succeeded) == (True, False)
+    assert (bank.get(PAYER).value, bank.get(payee).value) == (b"70", b"131")
