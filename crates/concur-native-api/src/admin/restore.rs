@@ -48,6 +48,9 @@ impl NativeFrontend {
         let target = target.unwrap_or_default();
         let mut revocation = concur_kv_grpc::Revocation::new(self.shared.access.clone(), credentials.clone());
         let caller = self.authorize_directory(&credentials, self.restore_scope(&target)).await?;
+        if target.creation.as_ref().is_some_and(|creation| creation.dry_run) {
+            return Err(rejection(Reason::Invalid, "an upload cannot have `dry_run`; PlanRestore previews a restore"));
+        }
         let restore = self.restore_request(&target)?;
         let mut upload = to_status(directory.begin_upload(restore.clone(), target.size_bytes).await)?;
         let copy = directory.newest_copy().await.unwrap_or_default();
@@ -65,16 +68,29 @@ impl NativeFrontend {
             is_cluster_protected: caller != Caller::Anonymous,
             keeps_open: target.keep_open,
         };
+        let mut received_bytes = chunk.len();
         let (sender, chunks) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let stream = ChunkReader { chunk, chunks }.take(target.size_bytes);
         let writer = tokio::task::spawn_blocking(move || store_snapshot(&mut upload, stream, &restore.name, &policy).map(|()| upload));
-        while let Some(message) = revocation.unless_revoked(next_message(&mut messages)).await?? {
-            if sender.send(message.chunk).await.is_err() {
+        while let Some(pb::RestoreNamespaceRequest { target: later_target, chunk }) =
+            revocation.unless_revoked(next_message(&mut messages)).await??
+        {
+            if later_target.is_some_and(|later_target| later_target != target) {
+                return Err(rejection(Reason::Invalid, "nothing was changed: only the first message of an upload sets `target`"));
+            }
+            received_bytes += chunk.len();
+            if sender.send(chunk).await.is_err() {
                 break;
             }
         }
         drop(sender);
         let upload = revocation.unless_revoked(writer).await?.unwrap_or_else(|error| Err(error.into()));
+        if received_bytes as u64 > target.size_bytes {
+            return Err(rejection(
+                Reason::Invalid,
+                format!("nothing was changed: the upload exceeds `size_bytes` ({})", target.size_bytes),
+            ));
+        }
         let upload = upload.map_err(|error| rejection(Reason::Invalid, format!("nothing was changed: {error}")))?;
         // The cluster may have been protected during a long upload.
         if caller == Caller::Anonymous && self.authorize_directory(&credentials, self.restore_scope(&target)).await? != caller {
@@ -100,14 +116,19 @@ impl NativeFrontend {
     }
 
     fn restore_request(&self, target: &pb::RestoreTarget) -> Result<RestoreRequest, Status> {
-        let creation = target.creation.clone().map(AdminRequest::try_from).transpose().map_err(directory_error_status)?;
+        let pb::RestoreTarget { creation, replaces, size_bytes: _, keep_open: _ } = target;
+        if creation.as_ref().is_some_and(|creation| creation.include_cluster) {
+            return Err(rejection(Reason::Invalid, "a restore cannot have `include_cluster`; call GetCluster"));
+        }
+
+        let creation = creation.clone().map(AdminRequest::try_from).transpose().map_err(directory_error_status)?;
         let Some(AdminRequest::CreateNamespace { id, name, kind, strategy, is_per_key, spec, members }) = creation else {
             return Err(rejection(Reason::Invalid, "the target of the restore needs `creation`"));
         };
         Ok(RestoreRequest {
             id,
             name,
-            replaces: target.replaces.map(GroupId),
+            replaces: replaces.map(GroupId),
             node: self.shared.name.clone(),
             configuration: Configuration { kind, strategy: self.strategy_name(&strategy), ..Configuration::default() },
             is_per_key,

@@ -8,18 +8,18 @@ use serde_json::{Value, json};
 use tonic_reflection::pb::v1 as reflection;
 
 impl TestCluster {
-    async fn post(&self, i: usize, path: &str, headers: &str, body: Value) -> String {
+    pub(super) async fn post(&self, i: usize, path: &str, headers: &str, body: Value) -> String {
         let [address, path, headers] = [self.address(i), path, headers].map(String::from);
         tokio::task::spawn_blocking(move || http::post_with_headers(&address, &path, &headers, &body.to_string())).await.unwrap()
     }
 
-    async fn call(&self, i: usize, path: &str, body: Value) -> Value {
+    pub(super) async fn call(&self, i: usize, path: &str, body: Value) -> Value {
         let response = self.post(i, &format!("/v3/concur/admin/{path}"), "", body).await;
         serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
     }
 
     /// Makes a change, and awaits its operation at n3.
-    async fn complete(&self, i: usize, path: &str, body: Value) -> Value {
+    pub(super) async fn complete(&self, i: usize, path: &str, body: Value) -> Value {
         let response = self.call(i, path, body).await;
         let poll = json!({"name": response["operation"]["name"].as_str().unwrap_or_else(|| panic!("{response}")), "wait_ms": 30_000});
         let operation = self.call(2, "operation", poll).await;
@@ -27,7 +27,7 @@ impl TestCluster {
         response
     }
 
-    async fn assert_rejected(&self, i: usize, path: &str, body: Value, text: &str) {
+    pub(super) async fn assert_rejected(&self, i: usize, path: &str, body: Value, text: &str) {
         let response = self.call(i, path, body).await;
         assert!(response["not_applied"] == true && response.to_string().contains(text), "{path}: {response}");
     }

@@ -2,6 +2,7 @@
 
 mod access;
 mod admin_api;
+mod admin_fields;
 mod operators;
 mod per_key;
 mod revocation;

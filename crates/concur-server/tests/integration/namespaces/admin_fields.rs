@@ -1,0 +1,55 @@
+//! The administration service honours each part of a request, or rejects the request.
+
+use super::*;
+use concur_proto::concur::admin::v1 as admin;
+use concur_proto::concur::admin::v1::admin_client::AdminClient;
+use concur_proto::concur::v1::SnapshotRequest;
+use serde_json::json;
+
+/// A cluster with the store `shop` at n1, whose id is 1 and whose key `k` is `old`.
+async fn start_shop() -> TestCluster {
+    let cluster = TestCluster::start(3, Vec::new(), "").await;
+    cluster.complete(0, "namespace/create", json!({"name": "shop", "id": 1, "members": ["n1"]})).await;
+    retry(async || cluster.put(0, anonymous("shop"), "k", "old").await).await;
+    cluster
+}
+
+async fn save_shop(cluster: &TestCluster) -> Vec<u8> {
+    let request = SnapshotRequest { namespace: "shop".into() };
+    let mut parts = ConcurClient::new(cluster.channel(0)).snapshot(request).await.unwrap().into_inner();
+    let mut snapshot = Vec::new();
+    while let Some(part) = parts.message().await.unwrap() {
+        snapshot.extend(part.payload);
+    }
+    snapshot
+}
+
+#[tokio::test]
+async fn restore_replaces_data_only_if_it_honours_the_whole_upload() {
+    let cluster = start_shop().await;
+    let snapshot = save_shop(&cluster).await;
+    cluster.put(0, anonymous("shop"), "k", "new").await.unwrap();
+    let target = |id, dry_run, include_cluster| admin::RestoreTarget {
+        creation: Some(admin::CreateNamespaceRequest { name: "shop".into(), id, dry_run, include_cluster, ..Default::default() }),
+        replaces: Some(1),
+        size_bytes: snapshot.len() as u64,
+        keep_open: false,
+    };
+    let id = AdminClient::new(cluster.channel(0)).plan_restore(target(0, true, false)).await.unwrap().into_inner().id;
+    let upload = async |first, second, excess: &'static str| {
+        let first = admin::RestoreNamespaceRequest { target: Some(first), chunk: snapshot.clone().into() };
+        let second = admin::RestoreNamespaceRequest { target: second, chunk: excess.into() };
+        AdminClient::new(cluster.channel(0)).restore_namespace(tokio_stream::iter([first, second])).await
+    };
+
+    assert_refused(upload(target(id, true, false), None, "").await, "`dry_run`");
+    assert_refused(upload(target(id, false, true), None, "").await, "`include_cluster`");
+    assert_refused(upload(target(id, false, false), Some(target(id, true, false)), "").await, "only the first message");
+    assert_refused(upload(target(id, false, false), None, "excess").await, "`size_bytes`");
+    assert_eq!(cluster.call(0, "cluster", json!({})).await["successions"], json!([]));
+    assert_eq!(cluster.get(0, anonymous("shop"), "k").await.unwrap().unwrap(), "new");
+
+    upload(target(id, false, false), None, "").await.unwrap();
+    retry(async || cluster.get(0, anonymous("shop"), "k").await.ok().flatten().filter(|value| value == "old").ok_or("not restored")).await;
+    cluster.cluster.stop().await.unwrap();
+}
