@@ -36,6 +36,7 @@ mod lab;
 mod lab_api;
 mod learn;
 mod lease;
+mod local_paths;
 mod lock;
 mod logs;
 mod maintenance;

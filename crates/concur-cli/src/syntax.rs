@@ -37,7 +37,7 @@ const SYNONYMS: &[(&[&str], &[&str])] = &[
 
 /// The definition of all commands.
 pub(crate) fn definition() -> Command {
-    help::group_commands(Cli::command()).mut_subcommands(add_synonyms)
+    help::group_commands(Cli::command()).mut_subcommands(add_synonyms).mut_subcommands(crate::local_paths::require_local_paths)
 }
 
 /// Parses the arguments, of which the first is the program's name.

@@ -60,6 +60,7 @@ pub use member_list::{ListedMember, MemberList};
 pub use operators::{Credential, Operator, OperatorList, OperatorRole};
 pub use reconfiguration::{ChangeResult, QuorumSetting, Reconfiguration, ReconfigureOptions};
 pub use restore::{RestoreOptions, RestoreReport};
+pub use snapshot::files::check_local_path;
 pub use snapshot::{SavedSnapshot, SnapshotFormat, SnapshotOptions};
 pub use status::{ClusterStatus, NodeStatus};
 pub use transactions::{PartState, PreparedPart, RecoveredPart};

@@ -1,8 +1,9 @@
 //! `concur snapshot save`: saves one namespace in Concur's or etcd's format.
 
 use super::summary::{concur_details, concur_headline, concur_json, etcd_headline, etcd_json};
+use crate::backup_files::is_standard_stream;
 use crate::connection::{ConnectArgs, block_on};
-use crate::exit::{CliResult, MessageKind, print_message};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
 use crate::password::RootPasswordArgs;
 use clap::builder::NonEmptyStringValueParser;
@@ -46,6 +47,9 @@ impl SaveArgs {
     pub(super) fn run(self) -> CliResult {
         let Self { file, out, file_format, namespace, region, password_args, connect_args, output } = self;
         let file = file.or(out).unwrap_or_default();
+        if is_standard_stream(&file) {
+            return Err(Failure::new(ExitStatus::UsageError, "a snapshot needs a file; `concur backup save -` writes to standard output"));
+        }
         let format = if file_format == SnapshotFormat::Etcd { admin::SnapshotFormat::Etcd } else { admin::SnapshotFormat::Concur };
         let root_password = password_args.read()?;
         if root_password.is_some() && file_format != SnapshotFormat::Etcd {

@@ -6,6 +6,7 @@ mod import_etcd;
 mod input_files;
 mod lab;
 mod lab_api;
+mod refused_arguments;
 mod replay;
 mod version;
 

@@ -58,6 +58,7 @@ impl Admin {
     /// As for [`save_snapshot`](Self::save_snapshot). A namespace that fails does not stop the others: the error then has the kind
     /// of the first failure, and the cause [`IncompleteBackup`]. After any other error, the call removes its files.
     pub async fn save_backup(&self, directory: impl AsRef<Path>, options: &BackupOptions) -> Result<Manifest> {
+        super::check_local_path(directory.as_ref())?;
         self.write_backup(directory.as_ref(), options, u64::MAX).await?.confirm().await
     }
 

@@ -6,6 +6,21 @@ use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+/// Refuses a path that is meant for another machine, such as `s3://bucket/key` or `host:/path`.
+///
+/// # Errors
+///
+/// Fails if the first of several components ends in a colon. With a leading `./`, such a path is local.
+pub fn check_local_path(path: &Path) -> Result {
+    match path.to_string_lossy().split_once('/') {
+        Some((first, _)) if first.ends_with(':') => Err(Error::invalid(format!(
+            "`{first}` begins a URL or a remote path, but only local paths are supported. Copy the files with another program, or write \
+             `./{first}` for a local directory"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Writes a small file that appears only once it is complete and durable.
 pub(crate) fn write_durably(file: &Path, contents: &[u8]) -> Result {
     let temp_path = temporary_path(file);

@@ -1,0 +1,32 @@
+//! A command refuses an argument that it cannot honour, before it connects or writes anything.
+
+use concur_testkit::{CommandExt, TempDir, free_address};
+use std::process::Command;
+
+/// A command in an empty directory, whose endpoint is closed.
+fn command(dir: &TempDir, line: &str) -> Command {
+    let mut command = crate::concur();
+    command.args(line.split(' ')).current_dir(&**dir).env("CONCUR_ENDPOINTS", free_address()).env("CONCUR_TIMEOUT", "50ms");
+    command
+}
+
+#[test]
+fn remote_location_is_not_taken_for_a_local_path() {
+    let dir = TempDir::new("remote-paths");
+    for line in [
+        "backup save s3://backups/prod --keep 7",
+        "backup save --out gs:/backups",
+        "backup save backup@host:/srv",
+        "backup verify s3://backups/prod",
+        "snapshot save file:///saved",
+        "snapshot restore saved --data-dir nfs://host/data",
+        "export zookeeper saved --out s3://exports",
+        "audit export --out s3://evidence/log",
+    ] {
+        command(&dir, line).assert_fails_with(64, &["only local paths"]);
+    }
+    command(&dir, "backup save").env("CONCUR_BACKUP_OUT", "s3://backups").assert_fails_with(64, &["only local paths"]);
+    command(&dir, "snapshot save -").assert_fails_with(64, &["needs a file"]);
+    command(&dir, "snapshot status ./s3:/saved").assert_fails_with(3, &["cannot read ./s3:/saved"]);
+    assert_eq!(dir.read_dir().unwrap().count(), 0);
+}
