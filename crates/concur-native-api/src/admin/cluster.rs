@@ -199,8 +199,8 @@ impl DirectoryCall<'_> {
 
     pub(super) async fn release_former_copies(&self, name: String) -> CallResult<pb::NamespaceResponse> {
         let id = self.find_namespace(&self.list().await?, &name).map(|namespace| namespace.id);
-        // The request checks the caller's right, whose refusal takes precedence.
-        let view = self.send(AdminRequest::ReleaseFormerCopies(name.clone())).await?;
+        // The request checks the caller's right, whose refusal takes precedence. With another id, it must erase nothing.
+        let view = self.request(AdminRequest::ReleaseFormerCopies(name.clone()), self.is_dry_run || id.is_err()).await?.into_view();
         Ok(self.describe_namespace(name, id?, NamespaceGoal::Release, view))
     }
 

@@ -51,5 +51,10 @@ async fn restore_replaces_data_only_if_it_honours_the_whole_upload() {
 
     upload(target(id, false, false), None, "").await.unwrap();
     retry(async || cluster.get(0, anonymous("shop"), "k").await.ok().flatten().filter(|value| value == "old").ok_or("not restored")).await;
+
+    // A release that names the replaced id must keep the former copy.
+    let response = cluster.post(0, "/v3/concur/admin/namespace/release", "concur-namespace-id: 1\r\n", json!({"name": "shop"})).await;
+    assert!(response.contains("NAMESPACE_REPLACED"), "{response}");
+    assert_eq!(cluster.call(0, "namespace/get", json!({"name": "shop"})).await["namespace"]["former_holders"], json!(["n1"]));
     cluster.cluster.stop().await.unwrap();
 }
