@@ -1,6 +1,7 @@
 //! `NativeFrontend` is the state that all calls of the native API share.
 
 use crate::pinned_views::PinnedViews;
+use crate::recent_erasures::RecentErasures;
 use concur_core::{Freshness, Strategy};
 use concur_kv_grpc::AccessControl;
 use concur_node::Identity;
@@ -66,6 +67,7 @@ pub(crate) struct Shared {
     /// Allows one snapshot at a time, because each is a copy of the state.
     pub(crate) snapshot_permits: Arc<Semaphore>,
     pub(crate) pinned_views: Arc<PinnedViews>,
+    pub(crate) recent_erasures: RecentErasures,
 }
 
 impl std::ops::Deref for Shared {

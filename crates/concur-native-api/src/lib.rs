@@ -38,6 +38,7 @@ mod operators;
 mod pinned_views;
 mod pipeline;
 mod probe;
+mod recent_erasures;
 
 mod service;
 mod snapshot;
@@ -89,7 +90,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl NativeFrontend {
     pub(crate) fn new(context: NativeContext) -> Self {
-        Self { shared: Arc::new(Shared { context, snapshot_permits: Arc::new(Semaphore::new(1)), pinned_views: Arc::default() }) }
+        let snapshot_permits = Arc::new(Semaphore::new(1));
+        Self { shared: Arc::new(Shared { context, snapshot_permits, pinned_views: Arc::default(), recent_erasures: Default::default() }) }
     }
 
     #[allow(clippy::result_large_err)]

@@ -20,36 +20,42 @@ use tonic::{Request, Response, Status};
 impl NativeFrontend {
     pub(super) async fn handle_erase(&self, mut request: Request<pb::EraseRequest>) -> CallResult<pb::EraseResponse> {
         let message = request.get_ref().clone();
-        let group = self.find_hosted_group(&request, &message.namespace, message.namespace_id).await?;
-        let (name, id) = (&group.name, id_or_random(message.erasure_id));
-        let call = self.directory_call(&request).for_tenant(name).with_options(message.dry_run, message.include_cluster);
+        let &pb::EraseRequest { ref namespace, namespace_id, erasure_id, ref key, range_end: _, prefix: _, dry_run, include_cluster } =
+            &message;
+        let group = self.find_hosted_group(&request, namespace, namespace_id).await?;
+        let (name, id) = (&group.name, id_or_random(erasure_id));
+        let call = self.directory_call(&request).for_tenant(name).with_options(dry_run, include_cluster);
+
         // Nothing is deleted unless the directory would accept the order.
         let order = AdminRequest::Erase { id, name: name.clone(), epoch: 0, key_count: 0, revision: 0 };
         let preview = call.request(order, true).await?.into_view();
         let range_end = checked_range_end(&group, &message)?;
-        if let Some(response) = call.find_repetition(name, group.id, message.erasure_id).await? {
-            return Ok(response);
-        }
         let tree_erasure = tree_of(&group).map(|tree| TreeErasure::new(tree, &message, self.shared.request_timeout)).transpose()?;
-        if let Some(erasure) = &tree_erasure {
-            // The dry run above needs less, and unlike a store, a tree does not check its command's author.
-            let credentials = credentials_of(&request);
-            if !self.shared.access.is_tenant_root(&group, &credentials).await {
-                self.authorize_directory(&credentials, AdminScope::Cluster).await?;
-            }
-            let count = erasure.count().await?;
-            if message.dry_run {
-                return Ok(call.describe_erasure(name, id, count, 0, preview));
-            }
-        } else if message.dry_run {
-            let query = Query::Range(RangeQuery { key: message.key, range_end, count_only: true, ..RangeQuery::default() }).to_bytes();
-            let read = with_message(&request, ReadRequest { namespace: name.clone(), query, ..Default::default() });
-            return match Reply::from_bytes(&self.read(read).await?.into_inner().answer) {
-                Ok(Reply::Read(Answer::Range(range))) => Ok(call.describe_erasure(name, id, range.count, 0, preview)),
-                Ok(Reply::Read(Answer::Refused(error)) | Reply::Refused(error)) => Err(kv_error_status(error)),
-                _ => Err(unexpected_reply()),
-            };
+        // The dry run above needs less, and unlike a store, a tree does not check its command's author.
+        let credentials = credentials_of(&request);
+        if tree_erasure.is_some() && !self.shared.access.is_tenant_root(&group, &credentials).await {
+            self.authorize_directory(&credentials, AdminScope::Cluster).await?;
         }
+
+        let count = async || match &tree_erasure {
+            Some(erasure) => erasure.count().await,
+            None => self.count_keys(&request, name, range_end.clone()).await,
+        };
+        if let Some(response) = call.find_repetition(name, group.id, erasure_id).await? {
+            // Without a record of the first call, keys that exist now may be new ones, or ones that it never named.
+            let is_repetition = match self.shared.recent_erasures.has_range(id, key, &range_end) {
+                Some(has_range) => has_range,
+                None => count().await? == 0,
+            };
+            return if is_repetition { Ok(response) } else { Err(reused_id()) };
+        }
+        if dry_run {
+            return Ok(call.describe_erasure(name, id, count().await?, 0, preview));
+        }
+        if let Some(erasure) = &tree_erasure {
+            erasure.count().await?;
+        }
+
         if !preview.has_directory {
             call.send(AdminRequest::Bootstrap).await?;
         }
@@ -71,10 +77,21 @@ impl NativeFrontend {
             None => self.delete_keys(&request).await?,
         };
         let message = request.get_ref();
+        self.shared.recent_erasures.record(message.erasure_id, &message.key, &message.range_end);
         let call = self.directory_call(&request).with_options(false, message.include_cluster);
         call.order_scrubs(&message.namespace, message.erasure_id, epoch, count, revision).await.map_err(|status| {
             Status::unknown(format!("the keys are deleted, but may still be in the files; repeat the call: {}", status.message()))
         })
+    }
+
+    async fn count_keys(&self, request: &Request<pb::EraseRequest>, namespace: &str, range_end: Bytes) -> Result<u64, Status> {
+        let range = RangeQuery { key: request.get_ref().key.clone(), range_end, count_only: true, ..RangeQuery::default() };
+        let read = ReadRequest { namespace: namespace.into(), query: Query::Range(range).to_bytes(), ..Default::default() };
+        match Reply::from_bytes(&self.read(with_message(request, read)).await?.into_inner().answer) {
+            Ok(Reply::Read(Answer::Range(range))) => Ok(range.count),
+            Ok(Reply::Read(Answer::Refused(error)) | Reply::Refused(error)) => Err(kv_error_status(error)),
+            _ => Err(unexpected_reply()),
+        }
     }
 
     async fn delete_keys(&self, request: &Request<pb::EraseRequest>) -> Result<Deletion, Status> {
@@ -96,11 +113,13 @@ impl NativeFrontend {
 
 impl DirectoryCall<'_> {
     pub(super) async fn scrub(self, message: &pb::ScrubRequest) -> CallResult<pb::EraseResponse> {
-        let pb::ScrubRequest { erasure_id, epoch, key_count, revision, .. } = *message;
-        let (name, id) = (or_default(&message.namespace), id_or_random(erasure_id));
-        let call = self.for_tenant(name).with_options(message.dry_run, message.include_cluster);
+        let &pb::ScrubRequest { ref namespace, erasure_id, epoch, key_count, revision, dry_run, include_cluster } = message;
+        let (name, id) = (or_default(namespace), id_or_random(erasure_id));
+        let call = self.for_tenant(name).with_options(dry_run, include_cluster);
         let preview = call.request(AdminRequest::Erase { id, name: name.into(), epoch, key_count, revision }, true).await?.into_view();
+        let is_other_result = |first: &pb::EraseResponse| ![(0, 0), (first.key_count, first.revision)].contains(&(key_count, revision));
         match call.find_repetition(name, call.find_namespace(&preview, name)?.id, erasure_id).await? {
+            Some(response) if is_other_result(response.get_ref()) => Err(reused_id()),
             Some(response) => Ok(response),
             None => call.order_scrubs(name, id, epoch, key_count, revision).await,
         }
@@ -155,6 +174,10 @@ fn checked_range_end(group: &GroupEntry, message: &pb::EraseRequest) -> Result<B
 /// Another request with the same credentials.
 fn with_message<T>(request: &Request<pb::EraseRequest>, message: T) -> Request<T> {
     Request::from_parts(request.metadata().clone(), request.extensions().clone(), message)
+}
+
+fn reused_id() -> Status {
+    rejection(Reason::AlreadyExists, "an earlier erasure has this `erasure_id`, and did not erase these keys; choose a new random one")
 }
 
 fn unexpected_reply() -> Status {

@@ -58,3 +58,23 @@ async fn restore_replaces_data_only_if_it_honours_the_whole_upload() {
     assert_eq!(cluster.call(0, "namespace/get", json!({"name": "shop"})).await["namespace"]["former_holders"], json!(["n1"]));
     cluster.cluster.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn erasure_id_covers_only_its_own_keys() {
+    let cluster = TestCluster::start(3, Vec::new(), "").await;
+    let erasure = |key| json!({"erasure_id": 5, "key": key});
+    let (first, other) = (erasure("YQ=="), erasure("Yg=="));
+    retry(async || cluster.put(0, anonymous(""), "a", "").await).await;
+    cluster.complete(0, "erase", first.clone()).await;
+    cluster.assert_rejected(0, "erase", other.clone(), "ALREADY_EXISTS").await;
+    cluster.put(0, anonymous(""), "b", "kept").await.unwrap();
+
+    // Only n1 remembers the range.
+    for i in [0, 1] {
+        assert_eq!(cluster.call(i, "erase", first.clone()).await["key_count"], "1");
+        cluster.assert_rejected(i, "erase", other.clone(), "ALREADY_EXISTS").await;
+    }
+    cluster.assert_rejected(0, "scrub", json!({"erasure_id": 5, "key_count": 1, "revision": 99}), "ALREADY_EXISTS").await;
+    assert_eq!(cluster.get(0, anonymous(""), "b").await.unwrap().unwrap(), "kept");
+    cluster.cluster.stop().await.unwrap();
+}
