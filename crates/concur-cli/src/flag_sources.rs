@@ -2,10 +2,48 @@
 //!
 //! One variable sets a flag for every command that has it, so a variable that was exported for one command can reach another by accident.
 
-use crate::exit::{MessageKind, print_message};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use std::collections::BTreeMap;
+
+/// The top-level commands that change no cluster's data, or that run a node.
+const PASSIVE_COMMANDS: &[&str] = &[
+    "audit",
+    "check",
+    "completions",
+    "config",
+    "console",
+    "demo",
+    "explain",
+    "get",
+    "lab",
+    "lab-api",
+    "learn",
+    "man",
+    "serve",
+    "status",
+    "viz",
+    "watch",
+    "where",
+    "zookeeper",
+];
+/// The subcommands that only read.
+const READING_VERBS: &[&str] = &["describe", "get", "list", "show", "stat", "status", "timetolive", "verify", "watch"];
+
+/// Fails if `CONCUR_DRY_RUN` is set for a command that has no dry run, and would make its change.
+pub(crate) fn refuse_ignored_dry_run(matches: &ArgMatches) -> CliResult {
+    let is_set = std::env::var_os("CONCUR_DRY_RUN").is_some_and(|value| !["", "false", "0"].iter().any(|off| value == *off));
+    let path = Vec::from_iter(std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand()));
+    let (Some((command, _)), Some((verb, flags))) = (path.first(), path.last()) else { return Ok(()) };
+
+    let has_dry_run = flags.ids().any(|id| id == "dry_run");
+    let only_advises = *command == "advise" && !flags.get_flag("apply");
+    if !is_set || has_dry_run || only_advises || PASSIVE_COMMANDS.contains(command) || READING_VERBS.contains(verb) {
+        return Ok(());
+    }
+    Err(Failure::new(ExitStatus::UsageError, "nothing was changed: CONCUR_DRY_RUN is set, but this command has no dry run; unset it"))
+}
 
 /// Warns if a variable that several commands share widens a deletion or a permission, or overrides a safety check.
 pub(crate) fn warn_of_risky_variables(matches: &ArgMatches) {
