@@ -16,6 +16,7 @@ mod bench;
 mod check;
 mod cluster;
 mod config;
+mod confirmation;
 mod connection;
 mod console;
 mod csv_table;

@@ -2,6 +2,7 @@
 
 use super::args::ProgressArgs;
 use super::evidence::{backups_text, erasure_json, join, timestamp};
+use crate::confirmation::confirm_at_terminal;
 use crate::connection::block_on;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::{Table, or_dash};
@@ -32,12 +33,19 @@ pub(crate) struct EraseArgs {
     /// Operator who orders the scrubs, if the cluster does not accept --user for that [default: --user]
     #[arg(long, env = "CONCUR_CLUSTER_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     cluster_user: Option<String>,
+    /// Do not ask for confirmation at a terminal
+    #[arg(long, env = "CONCUR_YES")]
+    yes: bool,
     #[command(flatten)]
     progress: ProgressArgs,
 }
 
 impl EraseArgs {
     pub(crate) fn run(self) -> CliResult {
+        if !self.yes && !self.progress.request.dry_run {
+            let subject = self.keyspace.as_deref().or(self.namespace_args.namespace.as_deref()).unwrap_or("the primary namespace");
+            confirm_at_terminal(&format!("This erases the selected keys of {subject}, and the history of the keys beside them"))?;
+        }
         block_on(async {
             let request = &self.progress.request;
             let mut cluster_args = request.connect_args.clone();

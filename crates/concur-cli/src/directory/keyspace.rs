@@ -3,6 +3,7 @@
 use super::args::{ListArgs, ProgressArgs, RequestArgs};
 use super::namespace::{SpecArgs, state_name};
 use super::recover::require_confirmation;
+use crate::confirmation::{confirm_at_terminal, is_interactive};
 use crate::connection::block_on;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::flag_sources::FlagSources;
@@ -245,8 +246,12 @@ fn reject_inherited_changes(sources: &FlagSources) -> CliResult {
 
 impl ConfirmedArgs {
     fn confirm(&self, shard_count: usize, subject: &str) -> CliResult {
-        let reason = format!("this erases the {subject} of {} of {}. To do that, add --yes", pluralise(shard_count, "shard"), self.name);
-        require_confirmation(self.yes || shard_count == 0 || self.progress.request.dry_run, &reason)
+        let loss = format!("the {subject} of {} of {}", pluralise(shard_count, "shard"), self.name);
+        let is_confirmed = self.yes || shard_count == 0 || self.progress.request.dry_run;
+        if !is_confirmed && is_interactive() {
+            return confirm_at_terminal(&format!("This erases {loss}"));
+        }
+        require_confirmation(is_confirmed, &format!("this erases {loss}. To do that, add --yes"))
     }
 
     async fn recover(self) -> CliResult {

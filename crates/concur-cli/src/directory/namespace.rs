@@ -3,6 +3,7 @@
 use super::args::{ListArgs, ProgressArgs};
 use super::evidence::{findings, join};
 use super::recover::{RecoverArgs, ReleaseArgs};
+use crate::confirmation::confirm_at_terminal;
 use crate::connection::{OnlyNamespaceArgs, block_on, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::flag_sources::FlagSources;
@@ -129,6 +130,9 @@ pub(crate) struct RemoveArgs {
     /// Free the name although some nodes are unreachable, or transactions may be unfinished; the nodes erase their copies when they return
     #[arg(long, env = "CONCUR_FORCE")]
     force: bool,
+    /// Do not ask for confirmation at a terminal
+    #[arg(long, env = "CONCUR_YES")]
+    yes: bool,
     #[command(flatten)]
     progress: ProgressArgs,
 }
@@ -506,9 +510,13 @@ fn print_result(progress: &ProgressArgs, view: &ClusterView, name: &str) -> CliR
 
 impl RemoveArgs {
     async fn run(self) -> CliResult {
-        let Self { name, force, progress } = self;
+        let Self { name, force, yes, progress } = self;
         let admin = progress.request.admin()?;
         let id = require_namespace(&admin.send(DirectoryRequest::list()).await?, &name)?.id;
+        if !yes && !progress.request.dry_run {
+            confirm_at_terminal(&format!("This erases the namespace {name} with all its data"))?;
+        }
+
         let view = admin.send(progress.request.prepare(DirectoryRequest::remove_namespace(&name, force))).await?;
         let view = progress.follow(&admin, view, Goal::NamespaceErased { name: &name, id, force }).await?;
         let leavers = view.namespaces.iter().find(|namespace| namespace.id == id).map_or(&[][..], |namespace| &namespace.leavers);

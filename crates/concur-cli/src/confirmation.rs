@@ -1,0 +1,39 @@
+//! Asks a person at a terminal before a command destroys data. A script is never asked.
+
+use crate::exit::{CliResult, ExitStatus, Failure};
+use std::io::{self, BufRead, IsTerminal, Write};
+
+/// Whether a person can see a question and answer it.
+pub(crate) fn is_interactive() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
+/// At a terminal, states the consequence of a command, and fails unless the answer is yes.
+pub(crate) fn confirm_at_terminal(consequence: &str) -> CliResult {
+    if is_interactive() { ask(consequence, io::stdin().lock(), io::stderr()) } else { Ok(()) }
+}
+
+fn ask(consequence: &str, mut input: impl BufRead, mut output: impl Write) -> CliResult {
+    let mut answer = String::new();
+    let exchange = write!(output, "{consequence}. Continue? [y/N] ").and_then(|()| input.read_line(&mut answer));
+    if exchange.is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+        return Ok(());
+    }
+    Err(Failure::new(ExitStatus::UsageError, "nothing was changed; --yes skips the question"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_yes_confirms() {
+        for (answer, is_confirmed) in
+            [("y\n", true), (" Yes\r\n", true), ("\n", false), ("", false), ("n\n", false), ("yesterday\n", false)]
+        {
+            let mut question = Vec::new();
+            assert_eq!(ask("This erases a", answer.as_bytes(), &mut question).is_ok(), is_confirmed, "{answer:?}");
+            assert_eq!(question, b"This erases a. Continue? [y/N] ");
+        }
+    }
+}
