@@ -174,7 +174,7 @@ func (r *adminRouter) authorize(ctx context.Context, connection *grpc.ClientConn
 		r.tokens.Store(namespace, token)
 	}
 	if token == "" {
-		return ctx, nil
+		return r.cluster.withoutCertificateUser(ctx), nil
 	}
 	return metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token), nil
 }

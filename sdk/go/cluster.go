@@ -166,6 +166,15 @@ func (c *Cluster) healthyFirst(endpoints []string) []string {
 	return slices.SortedStableFunc(slices.Values(endpoints), func(a, b string) int { return c.failedAt[a].Compare(c.failedAt[b]) })
 }
 
+// withoutCertificateUser keeps the certificate of a client with a password from identifying it. A client that logged in while auth was
+// disabled has no token, and must be asked for one later. etcd has this header for its gateway, whose certificate names no user either.
+func (c *Cluster) withoutCertificateUser(ctx context.Context) context.Context {
+	if c.config.Username == "" || c.config.Password == "" {
+		return ctx
+	}
+	return metadata.AppendToOutgoingContext(ctx, "grpcgateway-accept", "*/*")
+}
+
 // mayDial reports whether a URL that the cluster has named is usable. A client with TLS never falls back to plaintext.
 func (c *Cluster) mayDial(url string) bool {
 	usesTLS := func(endpoint string) bool {

@@ -20,7 +20,7 @@ import (
 )
 
 func (r *namespaceRouter) withNamespace(ctx context.Context) context.Context {
-	return metadata.AppendToOutgoingContext(ctx, "concur-namespace", r.name, "concur-namespace-id", r.id)
+	return metadata.AppendToOutgoingContext(r.cluster.withoutCertificateUser(ctx), "concur-namespace", r.name, "concur-namespace-id", r.id)
 }
 
 // interceptCall repeats the calls that a node has rejected. clientv3 itself repeats reads after other failures.

@@ -30,6 +30,8 @@ _encode_json = json.JSONEncoder(separators=(",", ":"), default=encode_data).enco
 LOGINS_MAX = 8
 # With this header, a member without a leader refuses a write at once, instead of leaving its outcome unknown.
 REQUIRE_LEADER = "grpc-metadata-hasleader: true\r\n"
+# Without this header, a client that logged in to an open cluster would later be taken for its certificate's user, and not log in again.
+_IGNORE_CERTIFICATE = "grpcgateway-accept: */*\r\n"
 
 
 class Context:
@@ -222,7 +224,7 @@ class Router:
             if self._login_count == rejected_login:
                 message = {**(self.context.credentials or {}), "namespace": self.namespace}
                 reply = await self.call(Request("concur/admin/login", message, is_anonymous=True, referral_code=Code.FAILED_PRECONDITION), deadline)
-                self._auth_header = f"authorization: {token}\r\n" if (token := reply.message.get("token")) else ""
+                self._auth_header = f"authorization: {token}\r\n" if (token := reply.message.get("token")) else _IGNORE_CERTIFICATE
                 self._login_count += 1
         finally:
             mutex.release()

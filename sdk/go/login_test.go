@@ -1,0 +1,60 @@
+package concur_test
+
+import (
+	"cmp"
+	"path"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"concur"
+	"concur/adminpb"
+)
+
+func TestPasswordOutranksCertificateOnceAuthIsEnabled(t *testing.T) {
+	var isProtected atomic.Bool
+	users := make(chan string, 2)
+	// The mock identifies a caller as a node does when the connection has a certificate.
+	member := startNode(t, func(stream grpc.ServerStream, call int32) error {
+		method, _ := grpc.MethodFromServerStream(stream)
+		headers, _ := metadata.FromIncomingContext(stream.Context())
+		switch name := path.Base(method); {
+		case !isProtected.Load() && name == "Authenticate":
+			return rpctypes.ErrGRPCAuthNotEnabled
+		case !isProtected.Load():
+		case name == "Authenticate":
+			return stream.SendMsg(&pb.AuthenticateResponse{Token: "ada"})
+		case name == "Login":
+			return stream.SendMsg(&adminpb.LoginResponse{Token: "ada"})
+		case headers["token"] == nil && headers["grpcgateway-accept"] != nil:
+			return reject(stream, rpctypes.ErrGRPCUserEmpty)
+		default:
+			users <- cmp.Or(strings.Join(headers["token"], ""), "the certificate's user")
+		}
+		return succeed(stream, call)
+	})
+	config := clientv3.Config{Endpoints: []string{member.url}, Username: "ada", Password: "secret", Logger: zap.NewNop()}
+	cluster, err := concur.Connect(t.Context(), config)
+	check(t, err)
+	defer cluster.Close()
+	client, err := cluster.Namespace(t.Context(), "orders")
+	check(t, err)
+
+	for _, protection := range []bool{false, true} {
+		isProtected.Store(protection)
+		_, err = client.Put(t.Context(), "k", "v")
+		check(t, err)
+		_, err = cluster.Admin.ListNodes(t.Context(), &adminpb.ListNodesRequest{})
+		check(t, err)
+	}
+	if writer, administrator := <-users, <-users; writer != "ada" || administrator != "ada" {
+		t.Fatalf("the put was made as %s, and the listing as %s", writer, administrator)
+	}
+}
