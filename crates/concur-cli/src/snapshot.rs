@@ -316,8 +316,10 @@ impl RecoverArgs {
         let mut options = RecoveryOptions::default();
         options.accept_divergence = self.accept_divergence;
         (options.ignore_quorum, options.root_password) = (self.ignore_quorum, self.password_args.read()?.map(RootPassword::new));
-        let recovered = offline::recover(&self.data_dir, concur::find, &options).map_err(|error| offline_failure(error.into()))?;
-        for warning in recovered.iter().filter_map(|recovered| summary::residency_warning(&self.data_dir, recovered)) {
+        let report = offline::recover_and_report(&self.data_dir, concur::find, &options).map_err(|error| offline_failure(error.into()))?;
+        let recovered = report.groups;
+        let residency_warnings = recovered.iter().filter_map(|recovered| summary::residency_warning(&self.data_dir, recovered));
+        for warning in residency_warnings.chain(report.warnings) {
             print_message(MessageKind::Warning, &warning);
         }
         let value = json!({

@@ -21,7 +21,9 @@ pub use concur_etcd_api::storage_format::{
 pub use concur_etcd_api::storage_format::{EtcdChoice, EtcdImportError, EtcdMember, choose_etcd};
 pub use concur_node::etcd_guard::{EtcdDirectory, reject_etcd_directory};
 pub use concur_node::{SavedPlacement, group_id};
-pub use force_new_cluster::{RecoveredGroup, RecoveryOptions, force_new_cluster, recover, recover_as_sole_member, recover_with};
+pub use force_new_cluster::{
+    RecoveredGroup, RecoveryOptions, RecoveryReport, force_new_cluster, recover, recover_and_report, recover_as_sole_member, recover_with,
+};
 pub use machine_state::check_machine_state;
 pub use residency::RuleOverrides;
 pub use root_password::RootPassword;

@@ -67,7 +67,7 @@ pub struct RecoveredGroup {
 /// Returns [`OfflineError::Nothing`] if the directory has no applied state, and [`OfflineError::Node`] if it cannot be opened, its data
 /// is corrupt, or a `root` needs a [new password](RecoveryOptions::root_password).
 pub fn recover_as_sole_member(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    recover_groups(data_dir, find_strategy, Mode::Unconditional, false, None, None)
+    recover_groups(data_dir, find_strategy, Mode::Unconditional, false, None, None).map(|report| report.groups)
 }
 
 /// Options of [`recover`].
@@ -82,6 +82,16 @@ pub struct RecoveryOptions {
     pub root_password: Option<RootPassword>,
 }
 
+/// The result of [`recover_and_report`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct RecoveryReport {
+    /// The recovered groups.
+    pub groups: Vec<RecoveredGroup>,
+    /// One message for each store on which the [new password](RecoveryOptions::root_password) has no effect.
+    pub warnings: Vec<String>,
+}
+
 /// Like [`recover_as_sole_member`], but first contacts the other members. The recovery would stop those that run, and lose their writes.
 ///
 /// # Errors
@@ -93,6 +103,19 @@ pub fn recover(
     find_strategy: fn(&str) -> Option<Strategy>,
     options: &RecoveryOptions,
 ) -> Result<Vec<RecoveredGroup>, OfflineError> {
+    recover_and_report(data_dir, find_strategy, options).map(|report| report.groups)
+}
+
+/// Like [`recover`], and also returns warnings.
+///
+/// # Errors
+///
+/// The same as for [`recover`].
+pub fn recover_and_report(
+    data_dir: &Path,
+    find_strategy: fn(&str) -> Option<Strategy>,
+    options: &RecoveryOptions,
+) -> Result<RecoveryReport, OfflineError> {
     recover_with_options(data_dir, find_strategy, options, None)
 }
 
@@ -111,7 +134,7 @@ pub fn recover_with<M: StateMachine>(
     let replay: &CustomReplay<'_> = &|survivor, configuration, ordering, entries, records| {
         survivor.replay_log(factory(&super::namespace_name(data_dir, survivor.group)), configuration, ordering, entries, records)
     };
-    recover_with_options(data_dir, find_strategy, options, Some(replay))
+    recover_with_options(data_dir, find_strategy, options, Some(replay)).map(|report| report.groups)
 }
 
 fn recover_with_options(
@@ -119,7 +142,7 @@ fn recover_with_options(
     find_strategy: fn(&str) -> Option<Strategy>,
     options: &RecoveryOptions,
     custom_replay: Option<&CustomReplay<'_>>,
-) -> Result<Vec<RecoveredGroup>, OfflineError> {
+) -> Result<RecoveryReport, OfflineError> {
     let root_hash = options.root_password.as_ref().map(|password| password.hash(random_id())).transpose()?;
     recover_groups(
         data_dir,
@@ -141,7 +164,7 @@ pub fn force_new_cluster(data_dir: &Path, find_strategy: fn(&str) -> Option<Stra
     if DataDir::peek_identity(data_dir)?.is_none() {
         Ok(Vec::new())
     } else {
-        recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter, false, None, None)
+        recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter, false, None, None).map(|report| report.groups)
     }
 }
 
@@ -159,7 +182,7 @@ fn recover_groups(
     accepts_divergence: bool,
     root_hash: Option<Bytes>,
     custom_replay: Option<&CustomReplay<'_>>,
-) -> Result<Vec<RecoveredGroup>, OfflineError> {
+) -> Result<RecoveryReport, OfflineError> {
     let skip_if_sole_voter = mode == Mode::SkipSoleVoter;
     let last_alive_ms = last_alive_ms(data_dir);
     let mut dir = DataDir::open_existing(data_dir)?;
@@ -173,7 +196,7 @@ fn recover_groups(
     let (mut kept_groups, mut dropped_groups, mut last_replayed) = (BTreeMap::new(), Vec::new(), None);
     // The replay gives this node all voting weight, so only these configurations have the real quorums.
     let mut stored_configurations = BTreeMap::new();
-    let (mut has_operator, mut referring_namespaces) = (false, Vec::new());
+    let (mut has_operator, mut referring_namespaces, mut warnings) = (false, Vec::new(), Vec::new());
     for group in node.namespace_groups()? {
         // Hold only one state in memory.
         drop(last_replayed.take());
@@ -188,6 +211,9 @@ fn recover_groups(
                 replayed.entries.iter().for_each(|(key, value)| root.observe(key, value));
                 has_operator |= root.provides_operator() && !replayed.configuration.directory_founders.is_empty();
                 referring_namespaces.extend(root.needs_operator().then(|| super::namespace_name(data_dir, group)));
+                if root_hash.is_some() && replayed.configuration.kind.is_empty() {
+                    warnings.extend(root.unused_password_warning(&super::namespace_name(data_dir, group)));
+                }
                 last_replayed = Some(replayed);
             }
             None => dropped_groups.push(group),
@@ -195,12 +221,12 @@ fn recover_groups(
     }
     let is_interrupted = is_recovery_unfinished(data_dir);
     if kept_groups.is_empty() && !is_interrupted {
-        return if skip_if_sole_voter { Ok(Vec::new()) } else { Err(OfflineError::Nothing { path: data_dir.to_owned() }) };
+        return if skip_if_sole_voter { Ok(RecoveryReport::default()) } else { Err(OfflineError::Nothing { path: data_dir.to_owned() }) };
     }
     let directory = node.directory_configuration()?.or_else(|| kept_groups.values().find_map(Configuration::founded_directory));
     let is_only_node = dropped_groups.is_empty() && kept_groups.values().chain(&directory).all(|group| is_sole_voter(group, name));
     if skip_if_sole_voter && is_only_node && !is_interrupted {
-        return Ok(Vec::new());
+        return Ok(RecoveryReport::default());
     }
     if mode == Mode::RequireQuorumLoss {
         check_quorum_loss(&dir, stored_configurations, find_strategy)?;
@@ -249,7 +275,7 @@ fn recover_groups(
         without_directory(node.hosted, &dropped_groups).write(data_dir)?;
     }
     finish_recovery(&dir)?;
-    Ok(recovered_groups)
+    Ok(RecoveryReport { groups: recovered_groups, warnings })
 }
 
 fn check_quorum_loss(

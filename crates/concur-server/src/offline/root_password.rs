@@ -62,6 +62,15 @@ impl RootState {
     pub(super) fn provides_operator(self) -> bool {
         self.is_auth_enabled && !self.is_reference
     }
+
+    /// A warning if a [`RootPassword`] does not become the password that protects this store.
+    pub(super) fn unused_password_warning(self, name: &str) -> Option<String> {
+        if !self.is_auth_enabled {
+            return Some(format!("{name} has authentication off, so the new password of `root` does not protect it"));
+        }
+        let remedy = format!("run `concur user passwd root -n {name}`");
+        (!self.is_reference).then(|| format!("`root` of {name} keeps its saved password, which may be the old operator's: {remedy}"))
+    }
 }
 
 /// The value of a stored entry, with `hash` in place of a reference.

@@ -199,12 +199,12 @@ pub struct RestoredNamespace {
 }
 
 impl RestoredNamespace {
-    /// A warning if its `root` has a password hash, which a [new password](RuleOverrides::root_password) does not replace.
+    /// A warning if a [new password](RuleOverrides::root_password) has no effect on it: its `root` has a password hash, or it is open.
     pub fn kept_password_warning(&self) -> Option<String> {
-        let (name, Some(SnapshotInfo::Concur(summary))) = (&self.namespace, &self.from) else { return None };
-        summary.root?.provides_operator().then(|| {
-            format!("`root` of {name} keeps its saved password, which may be the old operator's: run `concur user passwd root -n {name}`")
-        })
+        match self.from.as_ref()? {
+            SnapshotInfo::Concur(summary) => summary.root.filter(|_| summary.kind() == "store")?.unused_password_warning(&self.namespace),
+            SnapshotInfo::Etcd(_) => Some(format!("{} keeps etcd's users, so the new password of `root` does not apply", self.namespace)),
+        }
     }
 }
 

@@ -6,6 +6,7 @@ mod admin_fields;
 mod operators;
 mod per_key;
 mod revocation;
+mod root_password;
 mod routing;
 mod watch;
 mod write_order;
