@@ -8,8 +8,6 @@ use std::path::PathBuf;
 
 /// The longest password that bcrypt accepts.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// How much of a line is read. A longer line is too long in any case.
-const LINE_BYTES_MAX: u64 = 1024;
 
 /// The name and the password of a user or an operator.
 #[derive(Debug, Args)]
@@ -66,14 +64,8 @@ impl RootPasswordArgs {
     }
 }
 
-/// Reads one line, without its byte-order mark and its line ending. Spaces belong to the password.
 fn read_line(input: impl BufRead) -> CliResult<String> {
-    let mut line = String::new();
-    input.take(LINE_BYTES_MAX).read_line(&mut line).map_err(|error| invalid_input(&format!("cannot read the password: {error}")))?;
-    if line.contains('\0') {
-        return Err(invalid_input("the password contains a NUL byte: pass it as UTF-8"));
-    }
-    Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+    concur::offline::read_password_line(input).map_err(|error| invalid_input(&format!("cannot read the password: {error}")))
 }
 
 fn check_length(password: String) -> CliResult<String> {
@@ -93,7 +85,7 @@ mod tests {
 
     #[test]
     fn password_is_the_first_line_with_its_spaces() {
-        for input in [" a:é ", " a:é \n", " a:é \r\nnext\r\n", "\u{feff} a:é \r"] {
+        for input in [" a:é ", " a:é \n", " a:é \r\nnext\r\n", "\u{feff} a:é \r", " a:é \rnext\r", " a:é \r\r\n"] {
             assert_eq!(read_line(input.as_bytes()).unwrap(), " a:é ", "{input:?}");
         }
         assert!(read_line(&b"a\0b\0"[..]).is_err() && read_line(&b"\xff\xfea\0"[..]).is_err());

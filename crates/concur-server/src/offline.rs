@@ -26,7 +26,7 @@ pub use force_new_cluster::{
 };
 pub use machine_state::check_machine_state;
 pub use residency::RuleOverrides;
-pub use root_password::RootPassword;
+pub use root_password::{RootPassword, read_password_line};
 #[doc(hidden)]
 pub use snapshot::restore_backup_as;
 pub use snapshot::{

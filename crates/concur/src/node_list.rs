@@ -9,12 +9,9 @@ use concur_node::enrolment::{Enrolment, EnrolmentRecord, EnrolmentStage, Initial
 use concur_node::{NodeConfig, NodeError, group_id, io};
 use concur_server::offline::{self, Backup, FileOptions, OfflineError, RootPassword, SnapshotInfo};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Error, ErrorKind, Read};
+use std::io::{BufReader, Error, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-
-/// How much of a password file is read.
-const PASSWORD_FILE_BYTES_MAX: u64 = 1024;
 
 /// The hosts of a cluster whose nodes bootstrap, join, rebuild a lost disk and retire by themselves; see [`ServeOptions::node_list`].
 #[derive(Debug, Clone, Default)]
@@ -143,11 +140,9 @@ impl InitialData for InitialBackup<'_> {
             let reason = "the backup has authentication off. Restore it without the password, and then run `concur auth enable`";
             return Err(refusal(&what, reason.into()).into());
         }
-        let mut text = String::new();
-        std::fs::File::open(path).and_then(|file| file.take(PASSWORD_FILE_BYTES_MAX).read_to_string(&mut text)).map_err(io(&what))?;
-        let password = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
+        let password = std::fs::File::open(path).map(BufReader::new).and_then(offline::read_password_line).map_err(io(&what))?;
         // Peers see the result, so it must be as slow to guess as a stored password.
-        let password_hash = reproducible_hash(password, hash).filter(|_| !password.is_empty());
+        let password_hash = reproducible_hash(&password, hash).filter(|_| !password.is_empty());
         self.backup.rule_overrides.root_password = Some(RootPassword::new(password));
         Ok(hash_field(hash, &password_hash.ok_or_else(|| refusal(&what, "its first line must have 1 to 72 bytes".into()))?))
     }

@@ -13,6 +13,10 @@ use concur_replica::{epoch_start_entries, machine_key, stored_key};
 use concur_store::engine::{Engine, RedbEngine};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io::{self, BufRead};
+
+/// How much of a password's line is read. A longer line is too long in any case.
+const LINE_BYTES_MAX: u64 = 1024;
 
 /// The new password of every `root` that has the operator's password by reference.
 #[derive(Clone, PartialEq, Eq)]
@@ -35,6 +39,17 @@ impl fmt::Debug for RootPassword {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("RootPassword(..)")
     }
+}
+
+/// Reads a password: the first line, without its byte-order mark. CR and LF both end it, and spaces belong to it.
+#[doc(hidden)]
+pub fn read_password_line(input: impl BufRead) -> io::Result<String> {
+    let mut text = String::new();
+    input.take(LINE_BYTES_MAX).read_line(&mut text)?;
+    if text.contains('\0') {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "it contains a NUL byte; pass it as UTF-8"));
+    }
+    Ok(text.trim_start_matches('\u{feff}').split(['\r', '\n']).next().unwrap_or_default().to_owned())
 }
 
 /// What a store's entries say about its `root`.
