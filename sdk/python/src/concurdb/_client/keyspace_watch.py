@@ -3,6 +3,7 @@
 import contextlib
 import math
 import os
+import weakref
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
@@ -44,67 +45,87 @@ class KeyspaceWatch(Stream[ShardEvent]):
 
     def __init__(self, shards: Shards, span: Span, previous: bool) -> None:
         super().__init__()
-        self._shards, self._context, self._span, self._previous, self._pid = shards, shards.context, span, previous, os.getpid()
-        self._sources: dict[str, _Source] = {}
-        self._positions: dict[str, Position] = {}
-        self._error: Exception | None = None
-        self._arrived, self._stopped = Signal(self._context.runtime), Signal(self._context.runtime)
+        self._pid, self._feed = os.getpid(), _Feed(self, shards, span, previous)
 
     @property
     def cursor(self) -> str:
         """The position after the last event that was returned, for a watch of the same keys in any language."""
-        return format_cursor(self._positions.copy())
+        return format_cursor(self._feed.positions.copy())
 
     async def next(self, timeout: float = math.inf) -> ShardEvent:
         if self._pid != os.getpid():
             raise RuntimeError("the watch belongs to the parent process; start another from its `cursor`")
         event = await super().next(timeout)
-        source, (revision, count) = self._sources[event.shard], self._positions[event.shard]
-        if event is source.last_event:
-            self._positions[event.shard] = Position(event.revision + 1)
-            source.taken.set()
-        else:
-            self._positions[event.shard] = Position(event.revision, count + 1 if event.revision == revision else 1)
+        self._feed.acknowledge(event)
         return event
 
     async def _start(self, cursor: dict[str, Position] | None) -> Self:
+        await self._feed.start(cursor)
+        return self
+
+    async def _advance(self, deadline: float) -> None:
+        await self._feed.wait(deadline)
+
+    def _disconnect(self) -> None:
+        self._feed.disconnect()
+
+
+class _Feed:
+    """The background jobs of a watch. They refer to it only weakly, and end a few seconds after the program has dropped it."""
+
+    def __init__(self, reader: KeyspaceWatch, shards: Shards, span: Span, previous: bool) -> None:
+        self._reader, self._items = weakref.ref(reader), reader._items
+        self._shards, self._context, self._span, self._previous = shards, shards.context, span, previous
+        self._sources: dict[str, _Source] = {}
+        self.positions: dict[str, Position] = {}
+        self._error: Exception | None = None
+        self._arrived, self._stopped = Signal(self._context.runtime), Signal(self._context.runtime)
+
+    def acknowledge(self, event: ShardEvent) -> None:
+        source, (revision, count) = self._sources[event.shard], self.positions[event.shard]
+        if event is source.last_event:
+            self.positions[event.shard] = Position(event.revision + 1)
+            source.taken.set()
+        else:
+            self.positions[event.shard] = Position(event.revision, count + 1 if event.revision == revision else 1)
+
+    async def start(self, cursor: dict[str, Position] | None) -> None:
         if cursor and cursor.keys() - self._shards.routes.shards and (missing := cursor.keys() - (await self._shards.refresh()).shards):
             raise NamespaceReplaced(f"the cursor's shard {min(missing)!r} is not in the keyspace; read the keys again", Code.NOT_FOUND, "NAMESPACE_REPLACED")
         [spans] = await self._shards.split([self._span])
-        self._positions = {name: position for name, position in (cursor or {}).items() if name in spans}
+        self.positions = {name: position for name, position in (cursor or {}).items() if name in spans}
         try:
             await self._add_shards(spans, 0 if cursor is None else 1)
         except BaseException:
-            self._disconnect()
+            self.disconnect()
             raise
         if not self._shards.routes.covers(self._span):
             self._context.runtime.spawn(self._repeat(self._check_routes))
-        return self
 
     async def _add_shards(self, spans: dict[str, Span], default_revision: int) -> None:
         stores = await self._shards.open(spans.keys() - self._sources.keys())
 
         async def add(name: str) -> None:
-            revision, count = self._positions.get(name, Position(default_revision))
+            revision, count = self.positions.get(name, Position(default_revision))
             key, end = spans[name]
             if revision > 1 and (await stores[name].range(key, key + b"\0" if end else None, count_only=True)).revision < revision - 1:
                 raise NamespaceReplaced(f"the cursor is from another history of the shard {name!r}; read the keys again", Code.NOT_FOUND, "NAMESPACE_REPLACED")
             selection = {**encode_range(key, end, None), "prev_kv": self._previous}
             watch = await Watch(stores[name]._router, stores[name]._tokens, selection, revision)._connect()
-            self._positions[name], self._sources[name] = Position(watch._next_revision, count), _Source(watch, None, Signal(self._context.runtime))
+            self.positions[name], self._sources[name] = Position(watch._next_revision, count), _Source(watch, None, Signal(self._context.runtime))
             self._context.runtime.spawn(self._repeat(partial(self._forward, name)))
 
         await in_parallel(self._context, add, stores)
 
     async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
         try:
-            while not self._stopped.is_set:
+            while not self._stopped.is_set and self._reader() is not None:
                 self._context.require_open()
                 await step()
         except Exception as error:
             self._error = self._error or error
         finally:
-            self._disconnect()
+            self.disconnect()
 
     async def _check_routes(self) -> None:
         refusal_count = 0
@@ -120,7 +141,7 @@ class KeyspaceWatch(Stream[ShardEvent]):
         source = self._sources[name]
         if source.last_event and not await source.taken.wait(_CLOSE_CHECK_SECONDS):
             return
-        watch, position = source.watch, self._positions[name]
+        watch, position = source.watch, self.positions[name]
         await watch._advance(math.inf)
         events = [
             ShardEvent(event.key, event.value, event.revision, event.version, event.lease, event.previous, name)
@@ -133,17 +154,17 @@ class KeyspaceWatch(Stream[ShardEvent]):
             self._items.extend(events)
             self._arrived.set()
         else:
-            self._positions[name] = max(position, Position(watch._next_revision))
+            self.positions[name] = max(position, Position(watch._next_revision))
 
-    async def _advance(self, deadline: float) -> None:
+    async def wait(self, deadline: float) -> None:
         self._arrived = Signal(self._context.runtime)
         self._context.require_open()
         if self._error:
             raise self._error
-        if not self._items and not self._is_closed:
+        if not self._items and not self._stopped.is_set:
             await self._arrived.wait(min(deadline - now(), _CLOSE_CHECK_SECONDS))
 
-    def _disconnect(self) -> None:
+    def disconnect(self) -> None:
         self._stopped.set()
         self._arrived.set()
         for source in self._sources.copy().values():
