@@ -3,6 +3,9 @@
 //!
 //! Calls on regions, nodes and namespaces go to the directory, from any node (`cluster`). Calls on members (`members`) and keys (`erasure`)
 //! need a member of the namespace. A change that continues in the background returns a handle (`operation`).
+//!
+//! A call honours or rejects each field. Every request is destructured without `..`, here or in its conversion, so that a new field does
+//! not compile until it is handled.
 
 mod cluster;
 mod cut;
@@ -31,20 +34,24 @@ type CallResult<T> = Result<Response<T>, Status>;
 #[tonic::async_trait]
 impl Admin for NativeFrontend {
     async fn locate(&self, request: Request<pb::LocateRequest>) -> CallResult<pb::LocateResponse> {
-        self.handle_locate(&request.get_ref().namespace).await
+        let pb::LocateRequest { namespace } = request.get_ref();
+        self.handle_locate(namespace).await
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> CallResult<pb::StatusResponse> {
+        let pb::StatusRequest {} = request.get_ref();
         self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::View).await?;
         self.shared.surveyor.status().await.map(Response::new).ok_or_else(|| Status::unavailable("the node is stopping"))
     }
 
     async fn get_cluster(&self, request: Request<pb::GetClusterRequest>) -> CallResult<pb::Cluster> {
+        let pb::GetClusterRequest {} = request.get_ref();
         Ok(Response::new(self.directory_call(&request).list().await?.into()))
     }
 
     async fn bootstrap(&self, request: Request<pb::BootstrapRequest>) -> CallResult<pb::Cluster> {
-        let call = self.directory_call(&request).with_options(request.get_ref().dry_run, true);
+        let pb::BootstrapRequest { dry_run } = *request.get_ref();
+        let call = self.directory_call(&request).with_options(dry_run, true);
         Ok(Response::new(call.send(AdminRequest::Bootstrap).await?.into()))
     }
 
@@ -55,6 +62,7 @@ impl Admin for NativeFrontend {
     }
 
     async fn list_regions(&self, request: Request<pb::ListRegionsRequest>) -> CallResult<pb::ListRegionsResponse> {
+        let pb::ListRegionsRequest {} = request.get_ref();
         let pb::Cluster { regions, is_stale, .. } = self.directory_call(&request).list().await?.into();
         Ok(Response::new(pb::ListRegionsResponse { regions, is_stale }))
     }
@@ -65,6 +73,7 @@ impl Admin for NativeFrontend {
     }
 
     async fn list_nodes(&self, request: Request<pb::ListNodesRequest>) -> CallResult<pb::ListNodesResponse> {
+        let pb::ListNodesRequest {} = request.get_ref();
         let pb::Cluster { nodes, is_stale, .. } = self.directory_call(&request).list().await?.into();
         Ok(Response::new(pb::ListNodesResponse { nodes, is_stale }))
     }
@@ -101,12 +110,14 @@ impl Admin for NativeFrontend {
     }
 
     async fn list_namespaces(&self, request: Request<pb::ListNamespacesRequest>) -> CallResult<pb::ListNamespacesResponse> {
+        let pb::ListNamespacesRequest {} = request.get_ref();
         let pb::Cluster { namespaces, is_stale, .. } = self.directory_call(&request).list().await?.into();
         Ok(Response::new(pb::ListNamespacesResponse { namespaces, is_stale }))
     }
 
     async fn get_namespace(&self, request: Request<pb::GetNamespaceRequest>) -> CallResult<pb::GetNamespaceResponse> {
-        self.directory_call(&request).get_namespace(&request.get_ref().name).await
+        let pb::GetNamespaceRequest { name } = request.get_ref();
+        self.directory_call(&request).get_namespace(name).await
     }
 
     async fn create_namespace(&self, request: Request<pb::CreateNamespaceRequest>) -> CallResult<pb::NamespaceResponse> {
@@ -146,7 +157,8 @@ impl Admin for NativeFrontend {
     }
 
     async fn locate_keyspace(&self, request: Request<pb::LocateKeyspaceRequest>) -> CallResult<pb::LocateKeyspaceResponse> {
-        self.shared.access.namespaces.locate_keyspace(&request.get_ref().keyspace).await.map(Response::new)
+        let pb::LocateKeyspaceRequest { keyspace } = request.get_ref();
+        self.shared.access.namespaces.locate_keyspace(keyspace).await.map(Response::new)
     }
 
     async fn create_keyspace(&self, request: Request<pb::CreateKeyspaceRequest>) -> CallResult<pb::KeyspaceResponse> {
@@ -275,6 +287,7 @@ impl Admin for NativeFrontend {
     }
 
     async fn export_operators(&self, request: Request<pb::ListOperatorsRequest>) -> CallResult<pb::SavedOperators> {
+        let pb::ListOperatorsRequest {} = request.get_ref();
         self.handle_export_operators(request).await
     }
 
@@ -288,19 +301,22 @@ impl Admin for NativeFrontend {
 
     async fn recover_directory(&self, request: Request<pb::RecoverDirectoryRequest>) -> CallResult<pb::RecoverDirectoryResponse> {
         let caller = self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::Recovery).await?;
-        let result = self.shared.directory.recover_directory(request.get_ref().dry_run, caller.audit_name()).await;
+        let pb::RecoverDirectoryRequest { dry_run } = *request.get_ref();
+        let result = self.shared.directory.recover_directory(dry_run, caller.audit_name()).await;
         let (plan, is_paused) = result.map_err(concur_kv_grpc::directory_error_status)?;
         let concur_directory::DirectoryRecoveryPlan { source, version, is_quorum_lost, followers, unreachable } = plan;
         Ok(Response::new(pb::RecoverDirectoryResponse { source, version, is_quorum_lost, followers, unreachable, is_paused }))
     }
 
     async fn resume_directory(&self, request: Request<pb::ResumeDirectoryRequest>) -> CallResult<pb::ResumeDirectoryResponse> {
+        let pb::ResumeDirectoryRequest {} = request.get_ref();
         self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::Recovery).await?;
         self.shared.directory.resume_directory().await.map_err(concur_kv_grpc::directory_error_status)?;
         Ok(Response::new(pb::ResumeDirectoryResponse {}))
     }
 
     async fn list_operators(&self, request: Request<pb::ListOperatorsRequest>) -> CallResult<pb::ListOperatorsResponse> {
+        let pb::ListOperatorsRequest {} = request.get_ref();
         self.handle_list_operators(request).await
     }
 

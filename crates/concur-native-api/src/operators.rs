@@ -76,9 +76,8 @@ impl NativeFrontend {
 
     pub(crate) async fn handle_remove_operator(&self, request: Request<pb::RemoveOperatorRequest>) -> Reply<pb::RemoveOperatorResponse> {
         let caller = self.authorize_directory(&credentials_of(&request), AdminScope::Cluster).await?;
-        self.change_operators(OperatorChange::Remove { name: request.into_inner().name }, &caller)
-            .await?
-            .map_err(directory_error_status)?;
+        let pb::RemoveOperatorRequest { name } = request.into_inner();
+        self.change_operators(OperatorChange::Remove { name }, &caller).await?.map_err(directory_error_status)?;
         Ok(Response::new(pb::RemoveOperatorResponse {}))
     }
 
@@ -96,8 +95,8 @@ impl NativeFrontend {
 
     pub(crate) async fn handle_import_operators(&self, request: Request<pb::SavedOperators>) -> Reply<pb::SavedOperators> {
         let caller = self.authorize_directory(&credentials_of(&request), AdminScope::Cluster).await?;
-        let (mut saved, mut operators) = (request.into_inner(), RestoredOperators::default());
-        for pb::SavedOperator { name, role, password_hash } in saved.operators.clone() {
+        let (pb::SavedOperators { operators: mut saved }, mut operators) = (request.into_inner(), RestoredOperators::default());
+        for pb::SavedOperator { name, role, password_hash } in saved.clone() {
             if ![0, concur_kv_service::PASSWORD_HASH_BYTES].contains(&password_hash.len()) {
                 return Err(invalid("`password_hash` must be a bcrypt hash, or empty"));
             }
@@ -105,15 +104,16 @@ impl NativeFrontend {
         }
         let added = split_rejection(self.shared.directory.import_operators(operators, caller.audit_name()).await)?
             .map_err(directory_error_status)?;
-        saved.operators.retain(|operator| added.contains(&operator.name));
-        Ok(Response::new(saved))
+        saved.retain(|operator| added.contains(&operator.name));
+        Ok(Response::new(pb::SavedOperators { operators: saved }))
     }
 
     pub(crate) async fn handle_convert_root_password(
         &self,
         request: Request<pb::ConvertRootPasswordRequest>,
     ) -> Reply<pb::ConvertRootPasswordResponse> {
-        let (group, access) = (self.find_group(&request.get_ref().namespace)?, &self.shared.access);
+        let pb::ConvertRootPasswordRequest { namespace } = request.get_ref();
+        let (group, access) = (self.find_group(namespace)?, &self.shared.access);
         let caller = access.authorize_admin(&group, &credentials_of(&request), AdminScope::Node).await?;
         if self.shared.directory.local_copy().is_some() {
             self.shared.directory.require_operators().await.map_err(directory_error_status)?;

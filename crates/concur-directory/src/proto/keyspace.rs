@@ -30,14 +30,28 @@ impl TryFrom<pb::AddRouteRequest> for NewRoute {
     type Error = DirectoryError;
 
     fn try_from(message: pb::AddRouteRequest) -> Result<Self, DirectoryError> {
+        let pb::AddRouteRequest {
+            prefix,
+            shards,
+            strategy,
+            replicas,
+            survive,
+            jurisdiction,
+            regions,
+            settings,
+            restored_shard,
+            name: _,
+            dry_run: _,
+            include_cluster: _,
+        } = message;
         Ok(Self {
-            prefix: message.prefix,
-            shard_count: message.shards,
-            strategy: if message.strategy.is_empty() { FIRST_STRATEGIES[0].into() } else { message.strategy },
-            placement: placement_from_proto(message.replicas, message.survive, false)?.unwrap_or_default(),
-            regions: rule_from_proto(message.jurisdiction, message.regions)?,
-            settings: settings_from_proto(message.settings)?,
-            restored_shard: message.restored_shard,
+            prefix,
+            shard_count: shards,
+            strategy: if strategy.is_empty() { FIRST_STRATEGIES[0].into() } else { strategy },
+            placement: placement_from_proto(replicas, survive, false)?.unwrap_or_default(),
+            regions: rule_from_proto(jurisdiction, regions)?,
+            settings: settings_from_proto(settings)?,
+            restored_shard,
         })
     }
 }

@@ -33,23 +33,40 @@ pub fn creation_to_proto(request: &AdminRequest) -> Option<pb::CreateNamespaceRe
     (AdminRequest::try_from(message.clone()).as_ref() == Ok(request)).then_some(message)
 }
 
+/// The caller must honour or reject the fields that this skips.
 impl TryFrom<pb::CreateNamespaceRequest> for AdminRequest {
     type Error = DirectoryError;
 
     fn try_from(message: pb::CreateNamespaceRequest) -> Result<Self, DirectoryError> {
+        let pb::CreateNamespaceRequest {
+            name,
+            id,
+            kind,
+            strategy,
+            per_key,
+            replicas,
+            survive,
+            members,
+            jurisdiction,
+            regions,
+            observers,
+            settings,
+            dry_run: _,
+            include_cluster: _,
+        } = message;
         Ok(Self::CreateNamespace {
-            id: GroupId(message.id),
-            name: message.name,
-            kind: kind_from_proto(message.kind),
-            strategy: if message.strategy.is_empty() { FIRST_STRATEGIES[0].into() } else { message.strategy },
-            is_per_key: message.per_key,
+            id: GroupId(id),
+            name,
+            kind: kind_from_proto(kind),
+            strategy: if strategy.is_empty() { FIRST_STRATEGIES[0].into() } else { strategy },
+            is_per_key: per_key,
             spec: NamespaceSpec {
-                placement: placement_from_proto(message.replicas, message.survive, !message.members.is_empty())?.unwrap_or_default(),
-                regions: rule_from_proto(message.jurisdiction, message.regions)?,
-                observers: message.observers.map(|list| list.names.into_iter().collect()),
-                settings: settings_from_proto(message.settings)?,
+                placement: placement_from_proto(replicas, survive, !members.is_empty())?.unwrap_or_default(),
+                regions: rule_from_proto(jurisdiction, regions)?,
+                observers: observers.map(|list| list.names.into_iter().collect()),
+                settings: settings_from_proto(settings)?,
             },
-            members: message.members,
+            members,
         })
     }
 }
@@ -74,20 +91,36 @@ pub fn update_to_proto(update: &NamespaceUpdate) -> Option<pb::UpdateNamespaceRe
     (NamespaceUpdate::try_from(message.clone()).as_ref() == Ok(update)).then_some(message)
 }
 
+/// The caller must honour or reject the fields that this skips.
 impl TryFrom<pb::UpdateNamespaceRequest> for NamespaceUpdate {
     type Error = DirectoryError;
 
     fn try_from(message: pb::UpdateNamespaceRequest) -> Result<Self, DirectoryError> {
+        let pb::UpdateNamespaceRequest {
+            replicas,
+            survive,
+            members,
+            pin,
+            jurisdiction,
+            regions,
+            any_region,
+            observers,
+            settings,
+            name: _,
+            id: _,
+            dry_run: _,
+            include_cluster: _,
+        } = message;
         Ok(Self {
-            placement: placement_from_proto(message.replicas, message.survive, message.pin)?,
-            members: Some(message.members).filter(|members| !members.is_empty()),
-            regions: match rule_from_proto(message.jurisdiction, message.regions)? {
-                RegionRule::Anywhere => message.any_region.then_some(RegionRule::Anywhere),
-                _ if message.any_region => return Err(Invalid("`any_region` excludes `jurisdiction` and `regions`".into())),
+            placement: placement_from_proto(replicas, survive, pin)?,
+            members: Some(members).filter(|members| !members.is_empty()),
+            regions: match rule_from_proto(jurisdiction, regions)? {
+                RegionRule::Anywhere => any_region.then_some(RegionRule::Anywhere),
+                _ if any_region => return Err(Invalid("`any_region` excludes `jurisdiction` and `regions`".into())),
                 rule => Some(rule),
             },
-            observers: message.observers.map(|list| list.names),
-            settings: settings_from_proto(message.settings)?,
+            observers: observers.map(|list| list.names),
+            settings: settings_from_proto(settings)?,
         })
     }
 }

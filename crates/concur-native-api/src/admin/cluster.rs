@@ -183,7 +183,8 @@ impl DirectoryCall<'_> {
             source_node: source,
             ignore_quorum: ignores_quorum,
             accept_open: accepts_open,
-            ..
+            dry_run: _,
+            include_cluster: _,
         } = message;
         if requested_namespace_id(self.headers, None)?.is_some() {
             self.find_namespace(&self.list().await?, &name)?;

@@ -15,7 +15,8 @@ impl DirectoryCall<'_> {
     }
 
     pub(super) async fn update_keyspace(&self, message: pb::UpdateKeyspaceRequest) -> CallResult<pb::KeyspaceResponse> {
-        let update = message.update.unwrap_or_default();
+        let pb::UpdateKeyspaceRequest { name, prefix, update, dry_run: _, include_cluster: _ } = message;
+        let update = update.unwrap_or_default();
         if !update.name.is_empty() || update.id.is_some() || update.dry_run || update.include_cluster {
             return Err(rejection(Reason::Invalid, "`update` may have only a placement, a rule, observers and settings"));
         }
@@ -23,7 +24,7 @@ impl DirectoryCall<'_> {
             return Err(rejection(Reason::Invalid, "set both `replicas` and `survive`, because the shards may differ in either"));
         }
         let update = update.try_into().map_err(directory_error_status)?;
-        self.change_keyspace(message.name, KeyspaceChange::Update { prefix: message.prefix, update }).await
+        self.change_keyspace(name, KeyspaceChange::Update { prefix, update }).await
     }
 
     pub(super) async fn change_keyspace(&self, name: String, change: KeyspaceChange) -> CallResult<pb::KeyspaceResponse> {

@@ -55,9 +55,9 @@ impl NativeFrontend {
     }
 
     pub(super) async fn handle_list_members(&self, request: &Request<pb::ListMembersRequest>) -> CallResult<pb::Configuration> {
-        let (message, credentials) = (request.get_ref(), credentials_of(request));
-        let group = self.find_hosted_group(request, &message.namespace, message.namespace_id).await?;
-        if self.visible_groups(&credentials).await?.0.iter().all(|visible| visible.id != group.id) {
+        let pb::ListMembersRequest { namespace, namespace_id } = request.get_ref();
+        let group = self.find_hosted_group(request, namespace, *namespace_id).await?;
+        if self.visible_groups(&credentials_of(request)).await?.0.iter().all(|visible| visible.id != group.id) {
             return Err(concur_kv_grpc::kv_error_status(concur_kv::KvError::PermissionDenied));
         }
         let status = status_of(&group).await?;
@@ -153,7 +153,8 @@ impl MemberCall<'_> {
     }
 
     pub(super) async fn set_quorums(&self, quorums: pb::Quorums) -> CallResult<pb::ConfigurationResponse> {
-        let sizes = [(quorums.prepare, Phase::Prepare), (quorums.accept, Phase::Accept), (quorums.fast, Phase::Fast)];
+        let pb::Quorums { rule: _, prepare, accept, fast } = quorums;
+        let sizes = [(prepare, Phase::Prepare), (accept, Phase::Accept), (fast, Phase::Fast)];
         let counts = match (quorums.rule(), sizes.iter().any(|(size, _)| size.is_some())) {
             (Rule::Majority | Rule::ByRegion, false) => None,
             (Rule::Sizes, true) => {

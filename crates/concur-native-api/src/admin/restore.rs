@@ -102,7 +102,8 @@ impl NativeFrontend {
 
     pub(super) async fn handle_get_restore(&self, request: Request<pb::GetRestoreRequest>) -> CallResult<pb::RestoreProgress> {
         self.authorize_directory(&credentials_of(&request), AdminScope::View).await?;
-        let waiting = to_status(self.shared.directory.restore_wait(GroupId(request.get_ref().id)).await)?;
+        let pb::GetRestoreRequest { id } = *request.get_ref();
+        let waiting = to_status(self.shared.directory.restore_wait(GroupId(id)).await)?;
         Ok(Response::new(pb::RestoreProgress { done: waiting.is_none(), waiting: waiting.unwrap_or_default() }))
     }
 

@@ -12,16 +12,18 @@ use tonic::{Request, Response, Status};
 
 impl NativeFrontend {
     pub(super) async fn handle_export_users(&self, request: Request<pb::ExportUsersRequest>) -> CallResult<pb::ExportUsersResponse> {
-        let (group, access) = (self.find_group(&request.get_ref().namespace)?, &self.shared.access);
+        let pb::ExportUsersRequest { namespace } = request.get_ref();
+        let (group, access) = (self.find_group(namespace)?, &self.shared.access);
         access.authorize_admin(&group, &credentials_of(&request), AdminScope::Data).await?;
         let store = store_of(&group).ok_or_else(|| Status::invalid_argument("only a key-value store has users"))?;
         read_auth(store, Level::Strong, access.timeout, export).await.map(Response::new)
     }
 
     pub(super) async fn handle_hash_password(&self, request: Request<pb::HashPasswordRequest>) -> CallResult<pb::HashPasswordResponse> {
-        let (group, access) = (self.find_group(&request.get_ref().namespace)?, &self.shared.access);
+        let pb::HashPasswordRequest { namespace, password } = request.get_ref();
+        let (group, access) = (self.find_group(namespace)?, &self.shared.access);
         access.authorize_admin(&group, &credentials_of(&request), AdminScope::Data).await?;
-        match access.authenticator.hasher_for(access.token_scope(&group)).hash(request.into_inner().password).await {
+        match access.authenticator.hasher_for(access.token_scope(&group)).hash(password.clone()).await {
             Ok(password_hash) => Ok(Response::new(pb::HashPasswordResponse { password_hash })),
             Err(error @ AuthError::PasswordTooLong) => Err(Status::invalid_argument(error.to_string())),
             Err(error) => Err(auth_status(error)),
