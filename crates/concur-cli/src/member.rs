@@ -7,7 +7,8 @@ mod quorums;
 pub(crate) use quorums::QuorumsCommand;
 
 use crate::connection::{ConnectArgs, block_on, parse_endpoint, parse_timeout};
-use crate::exit::CliResult;
+use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::flag_sources::FlagSources;
 use crate::output::OutputArgs;
 use clap::{Args, Subcommand};
 use concur_client::admin::{ChangeResult, Configuration, Newcomer, Reconfiguration, ReconfigureOptions};
@@ -119,6 +120,8 @@ pub(crate) struct RemoveArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ReplaceArgs {
+    #[command(flatten)]
+    sources: FlagSources,
     /// Member to replace or rebuild
     name: String,
     /// Name of the new member
@@ -237,7 +240,11 @@ impl AddArgs {
 
 impl ReplaceArgs {
     fn run(self) -> CliResult {
-        let Self { name, new_name, peer_url, placement, wait_args, common } = self;
+        let Self { sources, name, new_name, peer_url, placement, wait_args, common } = self;
+        if new_name.is_none() && ["client_url", "region"].iter().any(|field| sources.is_from_command_line(field)) {
+            let reason = "a rebuilt member keeps its addresses and its region: omit --client-url and --region, or name a new member";
+            return Err(Failure::new(ExitStatus::UsageError, reason));
+        }
         let summary = match (&new_name, wait_args.wait) {
             (Some(new_name), true) => format!("{new_name} has replaced {name}"),
             (Some(new_name), false) => format!("{new_name} is a member, and replaces {name} once it has caught up"),

@@ -18,8 +18,8 @@ mod restored_users;
 mod tree_erasure;
 mod users;
 
-use crate::NativeFrontend;
 use crate::access::credentials_of;
+use crate::{NativeFrontend, check_namespace_name};
 use concur_directory::{AdminRequest, KeyspaceChange, NamespaceChange};
 use concur_kv_grpc::{AdminScope, rejection};
 use concur_peers::{Change, Newcomer};
@@ -258,6 +258,7 @@ impl Admin for NativeFrontend {
     }
 
     async fn scrub(&self, request: Request<pb::ScrubRequest>) -> CallResult<pb::EraseResponse> {
+        check_namespace_name(request.metadata(), or_default(&request.get_ref().namespace))?;
         self.directory_call(&request).scrub(request.get_ref()).await
     }
 

@@ -518,10 +518,16 @@ fn check_namespace_header(metadata: &MetadataMap, group: &GroupEntry) -> Result<
         let reason = format!("the namespace `{}` is a custom state machine, which only its own clients can read and write", group.name);
         return Err(Status::invalid_argument(reason));
     }
-    if metadata.get_all("concur-namespace").iter().all(|name| name.is_empty() || name == group.name.as_str()) {
-        return check_namespace_id(metadata.as_ref(), None, group);
+    check_namespace_name(metadata, &group.name)?;
+    check_namespace_id(metadata.as_ref(), None, group)
+}
+
+#[allow(clippy::result_large_err)]
+fn check_namespace_name(metadata: &MetadataMap, name: &str) -> Result<(), Status> {
+    if metadata.get_all("concur-namespace").iter().all(|header| header.is_empty() || header == name) {
+        return Ok(());
     }
-    Err(Status::invalid_argument(format!("the request is for the namespace `{}`, but concur-namespace names another", group.name)))
+    Err(Status::invalid_argument(format!("the request is for the namespace `{name}`, but concur-namespace names another")))
 }
 
 /// Parses a request's read token. Empty bytes give an empty token.

@@ -1,8 +1,8 @@
 //! The calls of the `Admin` service that log clients in and manage operators.
 
-use crate::NativeFrontend;
 use crate::access::credentials_of;
 use crate::directory::split_rejection;
+use crate::{NativeFrontend, check_namespace_header};
 use bytes::Bytes;
 use concur_directory::{AdminRequest, Command, Credential, DirectoryError, OperatorChange, OperatorRole, PRIMARY_ALIAS};
 use concur_kv_grpc::{AdminScope, Caller, Grant, Login, auth_status, directory_error_status, new_credential};
@@ -100,7 +100,9 @@ impl NativeFrontend {
             if ![0, concur_kv_service::PASSWORD_HASH_BYTES].contains(&password_hash.len()) {
                 return Err(invalid("`password_hash` must be a bcrypt hash, or empty"));
             }
-            operators.0.insert(name, (role_from_proto(role)?, new_credential(password_hash.into())?));
+            if operators.0.insert(name, (role_from_proto(role)?, new_credential(password_hash.into())?)).is_some() {
+                return Err(invalid("`operators` has two entries with the same name"));
+            }
         }
         let added = split_rejection(self.shared.directory.import_operators(operators, caller.audit_name()).await)?
             .map_err(directory_error_status)?;
@@ -114,6 +116,7 @@ impl NativeFrontend {
     ) -> Reply<pb::ConvertRootPasswordResponse> {
         let pb::ConvertRootPasswordRequest { namespace } = request.get_ref();
         let (group, access) = (self.find_group(namespace)?, &self.shared.access);
+        check_namespace_header(request.metadata(), &group)?;
         let caller = access.authorize_admin(&group, &credentials_of(&request), AdminScope::Node).await?;
         if self.shared.directory.local_copy().is_some() {
             self.shared.directory.require_operators().await.map_err(directory_error_status)?;

@@ -48,3 +48,12 @@ fn dry_run_variable_stops_a_command_without_a_dry_run() {
         command(&dir, line).env("CONCUR_DRY_RUN", value).assert_fails_with(2, &[]);
     }
 }
+
+#[test]
+fn rebuild_refuses_the_flags_of_a_new_member() {
+    let dir = TempDir::new("rebuild");
+    for line in ["member replace n1 --region paris", "member replace n1 --client-url 127.0.0.1:1"] {
+        command(&dir, line).assert_fails_with(64, &["a rebuilt member keeps"]);
+    }
+    command(&dir, "member replace n1").env("CONCUR_REGION", "paris").assert_fails_with(2, &[]);
+}

@@ -11,7 +11,7 @@ use crate::{
 use bytes::Bytes;
 use concur_core::internal::fnv1a;
 use concur_core::{GroupId, Wire};
-use concur_peers::TRANSACTION_LEVEL;
+use concur_peers::{FIRST_STRATEGIES, TRANSACTION_LEVEL};
 
 /// It leaves room for the rest of a shard's name.
 const KEYSPACE_NAME_CHARS_MAX: usize = 48;
@@ -33,8 +33,11 @@ impl Directory {
             KeyspaceChange::AddRoute(NewRoute { restored_shard: Some(_), .. }) if environment.has_stores => {
                 Err(Invalid("a restored store lists its route by itself".into()))
             }
-            KeyspaceChange::AddRoute(NewRoute { restored_shard: Some(shard), prefix, shard_count, .. }) => {
-                self.prepare_restored_route(name, &shard, prefix, shard_count)
+            KeyspaceChange::AddRoute(ref new @ NewRoute { restored_shard: Some(ref shard), ref prefix, shard_count, .. }) => {
+                if *new != (NewRoute { restored_shard: Some(shard.clone()), ..NewRoute::new(prefix.clone(), shard_count) }) {
+                    return Err(Invalid("a restored shard keeps its strategy, placement, regions and settings; omit them".into()));
+                }
+                self.prepare_restored_route(name, shard, prefix.clone(), shard_count)
             }
             KeyspaceChange::AddRoute(new) => match self.routes(name)?.iter().find(|route| route.overlaps(&new.prefix)) {
                 Some(route) => self.check_repeated_route(name, route, &new).map(|()| None),
@@ -97,6 +100,9 @@ impl Directory {
         let is_as_requested = |spec: &NamespaceSpec| {
             (&spec.regions, &spec.placement) == (&new.regions, &new.placement) && new.settings.or(&spec.settings) == spec.settings
         };
+        // A request cannot omit the strategy, so the default one also matches shards that have switched since.
+        let has_strategy =
+            new.strategy == FIRST_STRATEGIES[0] || shards.iter().any(|(_, shard)| shard.configuration.strategy == new.strategy);
         Err(if route.is_removing {
             NotReady(format!("{subject} is being removed; retry when it is gone"))
         } else if route.prefix != new.prefix {
@@ -107,6 +113,8 @@ impl Directory {
             NotReady(format!("{subject} is only partly restored; restore its other shards, or remove it"))
         } else if !shards.iter().any(|(_, shard)| is_as_requested(&shard.spec)) {
             AlreadyExists(format!("{subject} exists with another placement or other settings; change them with `concur keyspace set`"))
+        } else if !has_strategy {
+            AlreadyExists(format!("{subject} exists with another strategy; change each shard's with `concur strategy switch`"))
         } else {
             return Ok(());
         })

@@ -3,7 +3,7 @@
 use super::{CallResult, Reason, pb};
 use crate::access::{credentials_of, store_of};
 use crate::pinned_views::ViewId;
-use crate::{CATCH_UP_TIMEOUT, NativeFrontend, rejection_status};
+use crate::{CATCH_UP_TIMEOUT, NativeFrontend, check_namespace_header, rejection_status};
 use concur_core::GroupId;
 use concur_directory::AuditEvent;
 use concur_kv::KvError;
@@ -23,6 +23,7 @@ impl NativeFrontend {
         let &pb::CutBackupRequest { ref namespace, namespace_id, step, id, attempt, ttl_s } = request.get_ref();
         let group = self.find_group(namespace)?;
         check_namespace_id(request.metadata().as_ref(), namespace_id, &group)?;
+        check_namespace_header(request.metadata(), &group)?;
         // A view holds back the space of all tenants.
         if self.shared.access.authorize_admin(&group, &credentials_of(&request), AdminScope::Backup).await? == Caller::NamespaceRoot {
             return Err(kv_error_status(KvError::PermissionDenied));

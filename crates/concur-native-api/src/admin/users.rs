@@ -1,8 +1,8 @@
 //! The calls with which a client gives several stores the same users.
 
 use super::CallResult;
-use crate::NativeFrontend;
 use crate::access::{credentials_of, store_of};
+use crate::{NativeFrontend, check_namespace_header};
 use concur_kv::{Access, Auth, Permission};
 use concur_kv_grpc::{AdminScope, auth_status, read_auth};
 use concur_kv_service::auth::AuthError;
@@ -14,6 +14,7 @@ impl NativeFrontend {
     pub(super) async fn handle_export_users(&self, request: Request<pb::ExportUsersRequest>) -> CallResult<pb::ExportUsersResponse> {
         let pb::ExportUsersRequest { namespace } = request.get_ref();
         let (group, access) = (self.find_group(namespace)?, &self.shared.access);
+        check_namespace_header(request.metadata(), &group)?;
         access.authorize_admin(&group, &credentials_of(&request), AdminScope::Data).await?;
         let store = store_of(&group).ok_or_else(|| Status::invalid_argument("only a key-value store has users"))?;
         read_auth(store, Level::Strong, access.timeout, export).await.map(Response::new)
@@ -22,6 +23,7 @@ impl NativeFrontend {
     pub(super) async fn handle_hash_password(&self, request: Request<pb::HashPasswordRequest>) -> CallResult<pb::HashPasswordResponse> {
         let pb::HashPasswordRequest { namespace, password } = request.get_ref();
         let (group, access) = (self.find_group(namespace)?, &self.shared.access);
+        check_namespace_header(request.metadata(), &group)?;
         access.authorize_admin(&group, &credentials_of(&request), AdminScope::Data).await?;
         match access.authenticator.hasher_for(access.token_scope(&group)).hash(password.clone()).await {
             Ok(password_hash) => Ok(Response::new(pb::HashPasswordResponse { password_hash })),

@@ -6,7 +6,7 @@ import csv
 import io
 import os
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self
@@ -80,6 +80,8 @@ def encode_scenario(scenario: Scenario, **candidates: Any) -> dict[str, Any]:
         workload["rate"] = 0  # A rate in `settings` would override the clients.
     for name, values in ("workload", {**workload, "clients": scenario.n_clients}), ("candidates", {**candidates, "survive": scenario.survive}):
         tables[name] = {**tables.get(name, {}), **{key: value for key, value in values.items() if value is not None}}
+    if isinstance(scenario.clients, Iterator):
+        scenario.clients = list(scenario.clients)  # The next use would find no clients.
     if (clients := scenario.clients) is not None:
         tables["clients"] = dict(clients.items()) if hasattr(clients, "items") else dict.fromkeys([clients] if isinstance(clients, str) else clients, 1)
     if scenario.failures is not None:

@@ -7,6 +7,7 @@ import itertools
 import concurdb
 import pytest
 from concurdb import Compare, Put, Range, Txn
+from concurdb._scenario import encode_scenario
 
 PAYER = "eu/{ada}"
 
@@ -44,3 +45,15 @@ def test_transfer_applies_both_parts_or_neither(bank, shared_node, api, is_same_
     assert [read.items[0].value for reads in first.reads.values() for read in reads] == [b"100", b"101"]
     assert (first.succeeded, second.succeeded) == (True, False)
     assert (bank.get(PAYER).value, bank.get(payee).value) == (b"70", b"131")
+
+
+def test_option_that_is_none_keeps_its_value(shared_node, connect):
+    cluster = connect(shared_node.target, endpoints_only=True)
+    cluster.create_namespace("led", replicas=1, lead=["n1"], exist_ok=True)
+    cluster.update_namespace("led", lead=None, share=2)
+    assert cluster.admin("namespace/get", name="led")["namespace"]["settings"]["lead"] == {"names": ["n1"]}
+
+
+def test_scenario_keeps_the_clients_of_an_iterator():
+    scenario = concurdb.Scenario(iter(["paris", "tokyo"]))
+    assert [encode_scenario(scenario)["tables"]["clients"] for _ in range(2)] == [{"paris": 1, "tokyo": 1}] * 2

@@ -78,3 +78,31 @@ async fn erasure_id_covers_only_its_own_keys() {
     assert_eq!(cluster.get(0, anonymous(""), "b").await.unwrap().unwrap(), "kept");
     cluster.cluster.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn contradictory_parts_of_a_request_are_rejected() {
+    let cluster = start_shop().await;
+    for path in ["user/export", "user/hash", "operator/convert", "backup/cut", "backup/confirm", "scrub"] {
+        for (header, text) in [("concur-namespace: shop", "names another"), ("concur-namespace-id: 1", "NAMESPACE_REPLACED")] {
+            let response = cluster.post(0, &format!("/v3/concur/admin/{path}"), &format!("{header}\r\n"), json!({})).await;
+            assert!(response.contains(text), "{path} with {header}: {response}");
+        }
+    }
+
+    let route = |strategy| json!({"name": "players", "shards": 1, "replicas": 1, "strategy": strategy});
+    cluster.complete(0, "keyspace/create", json!({"name": "players"})).await;
+    for strategy in ["zab", "zab", ""] {
+        cluster.complete(0, "keyspace/add-route", route(strategy)).await;
+    }
+    let twins = [json!({"name": "ada", "role": "VIEWER"}), json!({"name": "ada", "role": "ADMIN"})];
+    for (path, body, text) in [
+        ("keyspace/add-route", route("epaxos"), "another strategy"),
+        ("operator/import", json!({"operators": twins}), "the same name"),
+        ("operator/update", json!({"name": "ada", "role": 9}), "role must be"),
+        ("quorums/set", json!({"quorums": {"rule": 9}}), "must be MAJORITY"),
+        ("backup/cut", json!({"step": 9}), "unknown step"),
+    ] {
+        cluster.assert_rejected(0, path, body, text).await;
+    }
+    cluster.cluster.stop().await.unwrap();
+}

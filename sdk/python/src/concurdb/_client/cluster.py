@@ -241,6 +241,9 @@ def _encode_options(options: NamespaceOptions) -> Json:
             raise TypeError(f"{name!r} is not an option of a namespace; use {', '.join(NamespaceOptions.__annotations__)}")
         if name in ("members", "regions", "observers", "lead") and isinstance(value, str):
             raise TypeError(f"{name} must be a list of names, such as [{value!r}]")
+        # An absent list keeps its value, but `{"names": null}` is an empty one.
+        if value is None:
+            continue
         fields = message.setdefault("settings", {}) if name in ("quota_bytes", "share", "lead", "reads", "etcd_port") else message
         fields[name] = {"names": value} if name in ("observers", "lead") else str(value).upper() if name == "survive" else value
     return message
