@@ -48,6 +48,7 @@ pub use concur_core::MemberState;
 pub use concur_directory::Goal;
 pub use concur_directory::alarms::divergence_alarm;
 pub use concur_measure::ClusterMeasurements;
+pub(crate) use connector::Connector;
 pub use connector::Notice;
 pub use copy::{CopyOptions, CopyReport};
 pub use cut::CutId;

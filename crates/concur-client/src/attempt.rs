@@ -1,7 +1,8 @@
 //! `RetryState` runs the attempts of one request: it chooses each attempt's member, backs off, and tracks whether a write may be applied.
 
 use crate::client::{Client, ClientInner};
-use crate::error::{ClientError, ErrorClass, classify, is_token_rejection, proves_not_applied, rejection_reason, root_cause_message};
+use crate::error::{ClientError, ErrorClass, classify, proves_not_applied, rejection_reason, root_cause_message};
+use crate::legacy::texts::Cause;
 use crate::members::NodeChannel;
 use crate::nearest::{NearestMember, Route};
 use crate::pipeline::Call;
@@ -108,7 +109,7 @@ impl<'s> RetryState<'s> {
 
     /// Prepares the retry of a failed attempt, with a new auth token if it needs one, or returns the final error.
     pub(crate) async fn handle_failure(&mut self, status: &Status) -> Result<(), ClientError> {
-        if self.client.options.login.is_none() || !is_token_rejection(status.message()) {
+        if self.client.options.login.is_none() || !Cause::of(status).needs_login() {
             // Boxed, so that the future of every request stays small.
             return Box::pin(self.back_off(status, classify(status))).await;
         }
@@ -127,7 +128,7 @@ impl<'s> RetryState<'s> {
         self.may_be_applied = !self.is_unapplied(status);
         let node = self.node.take().unwrap_or_else(|| self.client.members.current());
         // A member also says this of an unused session or a committed query, which would contradict the final error.
-        let is_harmless = !self.has_effect && status.message().ends_with("the command may still be applied");
+        let is_harmless = !self.has_effect && Cause::of(status) == Cause::OutcomeUnknown;
         let cause = if is_harmless { "the reply timed out or was too large".into() } else { root_cause_message(status) };
         self.last_error = format!("{prefix}{}: {cause}", node.address);
         if classify(status) != ErrorClass::WrongMember {

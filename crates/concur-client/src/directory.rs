@@ -1,6 +1,6 @@
 //! A client of the cluster's directory, which lists and changes regions, nodes and namespaces.
 
-mod transport;
+pub(crate) mod transport;
 
 use crate::attempt::{RetryState, with_timeout};
 use crate::auth_state::AuthState;
@@ -131,7 +131,7 @@ impl Directory {
         let call = &call;
         let attempt = |node: Arc<NodeChannel>, _| async move {
             match call(node.admin_client().await?).await {
-                Err(status) if crate::error::lacks_admin_service(&status) => Ok(None),
+                Err(status) if crate::legacy::lacks_admin_service(&status) => Ok(None),
                 result => Ok(Some(result?.into_inner())),
             }
         };

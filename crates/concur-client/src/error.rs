@@ -1,5 +1,6 @@
 //! Client errors, and the classification of gRPC statuses for retries.
 
+use crate::legacy::texts::Cause;
 use bytes::Bytes;
 use concur_core::Malformed;
 use concur_kv::cross_txn::CrossError;
@@ -39,11 +40,6 @@ pub enum ClientError {
     Malformed(&'static str),
 }
 
-/// The prefix of the error message for an applied write with an oversized reply.
-pub(crate) const APPLIED_PREFIX: &str = "the write was applied";
-
-const INVALID_TOKEN_MESSAGE: &str = "etcdserver: invalid auth token";
-
 impl ClientError {
     /// Whether the cluster did not respond in time, so that the request may succeed later. After [`ClientError::Unknown`], repeat only an
     /// idempotent write.
@@ -53,23 +49,21 @@ impl ClientError {
 
     /// Whether the credentials are missing, wrong or expired.
     pub fn is_unauthenticated(&self) -> bool {
-        let errors = [KvError::UserEmpty, KvError::AuthOldRevision, KvError::AuthFailed, KvError::NoPasswordUser];
-        self.mentions(&errors, &[INVALID_TOKEN_MESSAGE, "this tree requires authentication"])
+        self.quotes(&[Cause::InvalidToken, Cause::MissingUser, Cause::WrongPassword, Cause::PasswordlessUser, Cause::TreeNeedsLogin])
     }
 
     /// Whether the user lacks a permission. A tree's ACLs deny access with [`TreeError::NoAuth`](crate::tree::TreeError) instead.
     pub fn is_permission_denied(&self) -> bool {
-        self.mentions(&[KvError::PermissionDenied], &["this call needs the super user"])
+        self.quotes(&[Cause::PermissionDenied])
     }
 
     /// Whether a write was rejected because its keyspace is the unfinished target of a copy, or the source of a finishing or finished one.
     pub fn is_read_only(&self) -> bool {
-        matches!(self, Self::Refused(reason) if reason.ends_with(&CrossError::ReadOnly.to_string()))
+        matches!(self, Self::Refused(reason) if Cause::of_message(reason) == Cause::ReadOnlyShard)
     }
 
-    fn mentions(&self, errors: &[KvError], texts: &[&str]) -> bool {
-        let reason = self.reason();
-        errors.iter().any(|error| reason.contains(&error.to_string())) || texts.iter().any(|text| reason.contains(text))
+    pub(crate) fn quotes(&self, causes: &[Cause]) -> bool {
+        Cause::quoted_in(&self.reason()).iter().any(|cause| causes.contains(cause))
     }
 
     /// The message, without the statement about the outcome.
@@ -82,7 +76,7 @@ impl ClientError {
 
     /// Whether the write is known to be applied, and only its reply was too large to return.
     pub fn was_applied(&self) -> bool {
-        matches!(self, Self::Unknown(message) if message.starts_with(APPLIED_PREFIX))
+        matches!(self, Self::Unknown(message) if Cause::of_message(message) == Cause::WriteApplied)
     }
 
     /// The error for a body that is not one of the store's replies.
@@ -117,7 +111,7 @@ pub(crate) fn classify(status: &Status) -> ErrorClass {
         Code::ResourceExhausted => ErrorClass::Busy,
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal => ErrorClass::Unavailable,
         // etcd uses this code for a certificate that names no user.
-        Code::FailedPrecondition if status.message() != KvError::UserNotFound.text() => ErrorClass::WrongMember,
+        Code::FailedPrecondition if Cause::of(status) != Cause::UnknownUser => ErrorClass::WrongMember,
         Code::Aborted => ErrorClass::NoSession,
         Code::DataLoss => ErrorClass::HistoryMismatch,
         _ => ErrorClass::Permanent,
@@ -151,27 +145,8 @@ pub(crate) fn rejection_reason(status: &Status) -> Option<Reason> {
     Reason::from_str_name(status.metadata().get(REASON)?.to_str().ok()?)
 }
 
-/// Whether a call to the `Admin` service reached a release without it. Such a node takes the call for one of etcd's, and so looks for
-/// the namespace before it looks for the method.
-pub(crate) fn lacks_admin_service(status: &Status) -> bool {
-    let etcd_refusals = [
-        "this node does not host the etcd API's namespace",
-        "concur: namespace `",
-        "concur: there is no namespace",
-        "concur: the data of namespace",
-    ];
-    // A proxy's 404 has this code too, and may follow an applied request.
-    is_grpc_response(status)
-        && (status.code() == Code::Unimplemented || etcd_refusals.iter().any(|text| status.message().starts_with(text)))
-}
-
 fn is_connect_failure(status: &Status) -> bool {
     std::iter::successors(status.source(), |&cause| cause.source()).any(|cause| cause.is::<tonic::ConnectError>())
-}
-
-/// Whether a member's message asks for a new auth token. etcd's clients match these texts, so every release sends them.
-pub(crate) fn is_token_rejection(message: &str) -> bool {
-    message == INVALID_TOKEN_MESSAGE || [KvError::UserEmpty, KvError::AuthOldRevision].iter().any(|error| message == error.text())
 }
 
 /// The message of a status's innermost cause, or of the status itself.
@@ -187,18 +162,6 @@ mod tests {
         let mut status = Status::new(code, "");
         status.metadata_mut().insert(name, value.parse().unwrap());
         status
-    }
-
-    #[test]
-    fn release_without_the_admin_service_is_recognised_on_any_node() {
-        let lacks_service = |code, text| {
-            lacks_admin_service(&Status::with_metadata(code, text, status(code, "content-type", "application/grpc").metadata().clone()))
-        };
-        assert!(lacks_service(Code::Unimplemented, "unknown service or method /concur.admin.v1.Admin/GetCluster"));
-        assert!(lacks_service(Code::Unavailable, "this node does not host the etcd API's namespace; use one of n1"));
-        assert!(lacks_service(Code::Unavailable, "concur: namespace `a` is not on this node; use one of n1"));
-        assert!(!lacks_service(Code::FailedPrecondition, "namespace `a` is not on this node; use one of n1"));
-        assert!(!lacks_admin_service(&status(Code::Unimplemented, "content-type", "text/html")));
     }
 
     #[test]

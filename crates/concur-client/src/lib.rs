@@ -57,6 +57,7 @@ mod headers;
 mod keep_alive;
 mod keyspace;
 mod lease;
+mod legacy;
 mod lock;
 mod lock_queue;
 mod login;

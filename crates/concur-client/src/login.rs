@@ -3,14 +3,13 @@
 //! A token can expire, or become invalid in a restart or a change of permissions. A request whose token is rejected has no effect, so the
 //! client logs in and repeats it. Concurrent requests share one login, because each costs the member a password hash.
 
-mod etcd;
-
 use crate::attempt::{RetryState, with_timeout};
 use crate::client::ClientInner;
-use crate::error::{classify, is_token_rejection, lacks_admin_service};
+use crate::error::classify;
+use crate::legacy::texts::Cause;
+use crate::legacy::{self, lacks_admin_service};
 use crate::retry::backoff;
 use crate::{ClientError, Login};
-use concur_kv::KvError;
 use concur_proto::concur::admin::v1::LoginRequest;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use std::sync::Arc;
@@ -27,13 +26,11 @@ pub(crate) async fn request_token(channel: &Channel, login: &Login, namespace: O
     let request =
         LoginRequest { name: login.user.clone(), password: login.password.clone(), namespace: namespace.unwrap_or_default().into() };
     let result = match AdminClient::new(channel.clone()).login(request).await {
-        Err(status) if lacks_admin_service(&status) => etcd::request_token(channel, login, namespace).await,
+        Err(status) if lacks_admin_service(&status) => legacy::login::request_token(channel, login, namespace).await,
         result => result.map(|response| response.into_inner().token),
     };
     // etcd's code for this error would suggest an outage.
-    result.map_err(
-        |status| if status.message() == KvError::NoPasswordUser.text() { Status::invalid_argument(status.message()) } else { status },
-    )
+    result.map_err(|status| if Cause::of(&status) == Cause::PasswordlessUser { Status::invalid_argument(status.message()) } else { status })
 }
 
 impl ClientInner {
@@ -52,7 +49,7 @@ impl ClientInner {
         loop {
             let generation = self.auth.generation();
             match Box::pin(request()).await {
-                Err(error) if self.options.login.is_some() && is_token_rejection(&error.reason()) => {}
+                Err(error) if self.options.login.is_some() && Cause::of_message(&error.reason()).needs_login() => {}
                 result => return result,
             }
             let delay = backoff(retry_count, self.options.backoff_min, self.options.backoff_max);

@@ -4,7 +4,8 @@
 //! therefore asks the node itself, anonymously and over the connection that would carry them.
 
 use crate::ClientError;
-use crate::error::lacks_admin_service;
+use crate::legacy::lacks_admin_service;
+use crate::legacy::texts::Cause;
 use concur_directory::PRIMARY_ALIAS;
 use concur_directory::alarms::{DIVERGED_METADATA_KEY, INCONSISTENT_METADATA_KEY};
 use concur_proto::concur::v1::concur_client::ConcurClient;
@@ -16,9 +17,6 @@ use std::error::Error as _;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
-
-/// The start of a member's reason for rejecting a probe. A proxy may send the same code.
-const NO_QUORUM_PREFIX: &str = "this member has no quorum";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Scope {
@@ -99,7 +97,7 @@ pub(crate) async fn probe_namespace(channel: &Channel, name: &str) -> Result<Pro
             members: reply.into_inner().members,
         }),
         Err(status) if status.metadata().contains_key(DIVERGED_METADATA_KEY) => Ok(Probe { is_diverged: true, ..Probe::default() }),
-        Err(status) if status.message().starts_with(NO_QUORUM_PREFIX) => Ok(Probe { has_quorum: Some(false), ..Probe::default() }),
+        Err(status) if Cause::of(&status) == Cause::NoQuorum => Ok(Probe { has_quorum: Some(false), ..Probe::default() }),
         // etcd, a namespace's own port, or a release in which a node has one set of users.
         Err(status) if status.code() == Code::Unimplemented || lacks_admin_service(&status) => Ok(Probe::default()),
         Err(status) => Err(status),

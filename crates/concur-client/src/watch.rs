@@ -9,7 +9,8 @@
 
 use crate::attempt::{RetryState, with_timeout};
 use crate::client::Client;
-use crate::error::{ClientError, is_token_rejection};
+use crate::error::ClientError;
+use crate::legacy::texts::Cause;
 use crate::members::{NodeChannel, WatchPermit};
 use crate::retry::backoff;
 use bytes::Bytes;
@@ -87,8 +88,6 @@ pub struct Watcher {
 
 /// The id of the only watch on a stream.
 const WATCH_ID: u64 = 1;
-/// The start of the reason with which a node ends a watch of a namespace that it does not know.
-pub(crate) const NO_NAMESPACE_PREFIX: &str = "there is no namespace";
 /// The metadata with the longest time between a member's replies. Members of earlier releases promise none.
 const PROGRESS_METADATA_KEY: &str = "concur-progress-ms";
 
@@ -257,7 +256,7 @@ impl Watcher {
             let open = self.open_stream(node.clone());
             let status = match tokio::join!(with_timeout(timeout, open), with_timeout(timeout, read)) {
                 // The membership check has failed, so the node has not seen the namespace's id.
-                (Err(status), _) if self.namespace_id != 0 && status.message().starts_with(NO_NAMESPACE_PREFIX) => {
+                (Err(status), _) if self.namespace_id != 0 && Cause::of(&status) == Cause::UnknownNamespace => {
                     let name = &client.inner.options.namespace;
                     Status::not_found(format!(
                         "the namespace `{name}` was removed during the watch, or replaced; read the keys again, and start a new watch"
@@ -265,8 +264,8 @@ impl Watcher {
                 }
                 (Err(status), _) => status,
                 (Ok((reply, _)), _) if self.should_try_elsewhere(&reply) => Status::unavailable(reply.ended),
-                (Ok((reply, _)), _) if reply.ended.starts_with(NO_NAMESPACE_PREFIX) => Status::not_found(reply.ended),
-                (Ok((reply, _)), _) if is_token_rejection(&reply.ended) => Status::unauthenticated(reply.ended),
+                (Ok((reply, _)), _) if Cause::of_message(&reply.ended) == Cause::UnknownNamespace => Status::not_found(reply.ended),
+                (Ok((reply, _)), _) if Cause::of_message(&reply.ended).needs_login() => Status::unauthenticated(reply.ended),
                 // A member of an earlier release ends the watch if it lacks the quorum to verify the auth token.
                 (Ok((reply, _)), Err(status)) if reply.ended.is_empty() || reply.ended == status.message() => status,
                 (Ok((reply, stream)), response) => {

@@ -2,11 +2,11 @@
 
 use super::error::{Error, ErrorKind, Result};
 use crate::auth_state::AuthState;
-use crate::error::{is_grpc_response, is_token_rejection, root_cause_message};
+use crate::error::{is_grpc_response, root_cause_message};
 use crate::headers::RequestHeaders;
+use crate::legacy::texts::Cause;
 use crate::scope::{Scope, probe_namespace};
 use concur_directory::PRIMARY_ALIAS;
-use concur_kv::KvError;
 use concur_proto::concur::admin::v1::LocateRequest;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::v1::concur_client::ConcurClient;
@@ -25,8 +25,6 @@ use tonic::{Code, Request, Response, Status};
 
 /// The timeout for checking whether a server has a leader, after a request has failed.
 pub(super) const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The start of the status message for a write that was applied but whose response is too large.
-const WRITE_APPLIED_PREFIX: &str = "concur: the write was applied";
 
 /// A connection to one server, with a login. It never repeats a call, because etcd's API would apply a write twice.
 #[derive(Debug, Clone)]
@@ -97,18 +95,16 @@ impl Connection {
             _ if status.source().is_some() => self.diagnose_no_response(kind, status).await,
             _ if kind == RequestKind::Write && !is_rejection(status) => self.diagnose_no_response(kind, status).await,
             // The input was valid and only the response is missing, as for any write without a response.
-            ErrorKind::InvalidInput if status.message().starts_with(WRITE_APPLIED_PREFIX) => Error::unreachable(status.message()),
+            ErrorKind::InvalidInput if Cause::of(status) == Cause::WriteApplied => Error::unreachable(status.message()),
             // etcd's API and the administration service have different codes for these.
-            _ if [KvError::UserEmpty, KvError::AuthFailed].iter().any(|error| status.message() == error.text()) => {
-                Error::invalid(status.message())
-            }
+            _ if matches!(Cause::of(status), Cause::MissingUser | Cause::WrongPassword) => Error::invalid(status.message()),
             error_kind => Error::new(error_kind, describe_rejection(status)),
         }
     }
 
     /// Like [`diagnose`](Self::diagnose), but missing credentials are a refusal, as in the requests to the directory.
     pub(crate) async fn diagnose_operation(&self, kind: RequestKind, status: &Status) -> Error {
-        if is_token_rejection(status.message()) { Error::failed(status.message()) } else { self.diagnose(kind, status).await }
+        if Cause::of(status).needs_login() { Error::failed(status.message()) } else { self.diagnose(kind, status).await }
     }
 
     pub(crate) fn has_token(&self) -> bool {
@@ -156,7 +152,7 @@ impl Connection {
         let mut probe = Request::new(pb::AuthStatusRequest {});
         probe.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let response = tokio::time::timeout(DIAGNOSIS_TIMEOUT, client!(AuthClient, self).auth_status(probe)).await;
-        matches!(response, Ok(Err(status)) if status.message() == "etcdserver: no leader")
+        matches!(response, Ok(Err(status)) if Cause::of(&status) == Cause::NoLeader)
     }
 
     /// Awaits a call, subject to the timeout, without a diagnosis.

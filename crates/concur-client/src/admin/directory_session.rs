@@ -4,11 +4,9 @@ use super::connector::{Connector, MEMBER_STATUS_TIMEOUT};
 use super::error::{Error, Result};
 use crate::ClientError;
 use crate::directory::{AdminError, ClusterView, Directory, DirectoryError, DirectoryRequest, NamespaceView};
-use concur_directory::{Goal, PRIMARY_ALIAS, Progress};
-use concur_proto::concur::v1::LocateRequest;
-use concur_proto::concur::v1::directory_client::DirectoryClient;
+use crate::legacy::releases::find_outdated_members;
+use concur_directory::{Goal, Progress};
 use std::time::{Duration, Instant};
-use tonic::Code;
 
 /// The first and the longest interval between two listings while an operation waits.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
@@ -35,7 +33,7 @@ impl DirectorySession {
         let result = self.directory.send(request).await;
         // During a rolling upgrade, an old member does not know the call, and a new one waits for the feature level.
         if matches!(result, Err(AdminError::Client(_) | AdminError::Rejected(DirectoryError::NotReady(_))))
-            && let Ok(Ok(names)) = tokio::time::timeout(MEMBER_STATUS_TIMEOUT, self.find_outdated_members()).await
+            && let Ok(Ok(names)) = tokio::time::timeout(MEMBER_STATUS_TIMEOUT, find_outdated_members(&self.connector)).await
             && !names.is_empty()
         {
             let message = format!("upgrade {} first: this command needs the new release on every member", names.join(", "));
@@ -117,22 +115,5 @@ impl DirectorySession {
                 self.mark_stalled_moves(&mut view).await;
             }
         }
-    }
-
-    /// The members of the primary namespace whose release has no directory, by name.
-    async fn find_outdated_members(&self) -> Result<Vec<String>> {
-        let mut names = Vec::new();
-        for member in self.connector.connect().await?.list_members().await? {
-            let Some(address) =
-                member.client_ur_ls.iter().map(|url| concur_tls::address(url)).find(|address| self.connector.options.may_dial(address))
-            else {
-                continue;
-            };
-            let Ok(channel) = self.connector.open_channel(&address).await else { continue };
-            let reply = DirectoryClient::new(channel).locate(LocateRequest { namespace: PRIMARY_ALIAS.into() }).await;
-            names.extend(reply.is_err_and(|status| status.code() == Code::Unimplemented).then_some(member.name));
-        }
-        names.sort_unstable();
-        Ok(names)
     }
 }

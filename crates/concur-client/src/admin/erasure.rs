@@ -5,17 +5,16 @@
 
 use super::connection::{RequestKind, client};
 use super::connector::Purpose;
-use super::error::{Error, Result};
+use super::error::Result;
 use super::handle::Admin;
 use super::tenant::list_at;
 use crate::ClientError;
-use crate::Level;
 use crate::directory::{ClusterView, DirectoryRequest};
-use crate::error::lacks_admin_service;
+use crate::legacy::lacks_admin_service;
+use crate::legacy::texts::Cause;
 use crate::retry::random_nonzero;
 use crate::scope::Scope;
 use bytes::Bytes;
-use concur_kv::RangeQuery;
 use concur_proto::concur::admin::v1::EraseRequest;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use tonic::Code;
@@ -107,7 +106,7 @@ impl Admin {
             };
         // Until the directory holds the operators, only the primary namespace verifies one, and an operator may have been logged in as this
         // namespace's user of the same name.
-        let is_referral = status.message().starts_with("this node cannot verify the caller");
+        let is_referral = Cause::of(&status) == Cause::UnverifiableCaller;
         let may_be_operator = connector.options.login.is_some() && matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated);
         let operator = connector.within(connector.scope.clone(), Purpose::Operator);
         if is_referral || (may_be_operator && operator.connect().await.is_ok_and(|connection| connection.has_token())) {
@@ -116,34 +115,5 @@ impl Admin {
         let failure = connection.diagnose_operation(if request.dry_run { RequestKind::Read } else { RequestKind::Write }, &status).await;
         let lacks_directory = failure.is_transient() && list_at(&connection).await.is_ok_and(|view| view.is_stale);
         Err(if lacks_directory { failure.with_context("the directory has no quorum, which an erasure needs") } else { failure })
-    }
-
-    /// Erases the keys as `tenant`, and orders the scrubs as this client's user.
-    async fn erase_in_two_steps(&self, tenant: &Admin, request: EraseRequest) -> Result<Erasure> {
-        let EraseRequest { namespace, erasure_id: id, key, range_end, dry_run, .. } = request;
-        let context = "cannot log in to the primary namespace (--cluster-user, or else --user)";
-        self.directory().await.map_err(|error| error.with_context(context))?;
-        // Nothing is deleted unless the directory exists, and would accept the erasure.
-        let preview = self.send(DirectoryRequest::scrub_erased_keys(id, &namespace, 0, 0, 0).dry_run()).await?;
-        if preview.namespace(&namespace).is_some_and(|namespace| namespace.kind == concur_tree::KIND) {
-            let reason =
-                format!("{namespace} is a tree: erasing its nodes needs feature level 5, and its super user or an `admin` as --user");
-            return Err(Error::failed(reason));
-        }
-        let store = tenant.store(&namespace).await;
-        let store = store.map_err(|error| error.with_context(&format!("cannot log in to the namespace {namespace} (--user)")))?;
-        if dry_run {
-            let range = RangeQuery { key, range_end, count_only: true, ..RangeQuery::default() };
-            let key_count = store.client().diagnose(store.range(Level::Strong, range).await).await?.value.count;
-            return Ok(Erasure { id, namespace, key_count, view: preview, admin: self.clone() });
-        }
-        if !preview.has_directory {
-            self.send(DirectoryRequest::bootstrap()).await?;
-        }
-        let erased = store.client().diagnose(store.erase_range(key, range_end).await).await?;
-        let order = DirectoryRequest::scrub_erased_keys(id, &namespace, erased.epoch, erased.deleted, erased.revision.0.unsigned_abs());
-        let context = "the keys are deleted, but may still be in the files; repeat the command";
-        let view = self.send(order).await.map_err(|error| error.with_context(context))?;
-        Ok(Erasure { id, namespace, key_count: erased.deleted, view, admin: self.clone() })
     }
 }

@@ -4,8 +4,9 @@
 
 use super::connection::{Connection, RequestKind, client};
 use super::connector::{Connector, Purpose};
-use super::error::{Error, Result};
+use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
+use crate::legacy::texts::Cause;
 use crate::scope::Scope;
 use bytes::Bytes;
 use concur_core::ReadToken;
@@ -25,9 +26,8 @@ use tonic::{Code, Request, Response, Status, Streaming};
 /// How long a watch is idle before it tests its server and requests its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// etcd's texts for the rejections that another attempt, with a new login, can overcome.
-const TRANSIENT_REASONS: [&str; 5] =
-    ["code = Unavailable", "too many requests", "invalid auth token", "revision of auth store is old", "no leader"];
+/// The rejections that another attempt, with a new login, can overcome.
+const TRANSIENT_CAUSES: [Cause; 4] = [Cause::Unavailable, Cause::Overloaded, Cause::InvalidToken, Cause::NoLeader];
 
 /// A watch of the primary namespace over etcd's API. It resumes after an outage, without missing an event.
 #[derive(Debug)]
@@ -111,7 +111,8 @@ impl EtcdWatch {
             };
             failure_count += 1;
             let has_tried_all = failure_count == self.connector.endpoints().len();
-            if !is_transient(&failure) || (has_tried_all && self.history.is_none() && !failure.to_string().contains("no leader")) {
+            let awaits_leader = failure.is(ErrorKind::NoQuorum) || Cause::quoted_in(&failure.to_string()).contains(&Cause::NoLeader);
+            if !is_transient(&failure) || (has_tried_all && self.history.is_none() && !awaits_leader) {
                 return Err(failure);
             }
             if has_tried_all {
@@ -184,7 +185,7 @@ impl EtcdWatch {
 }
 
 fn is_transient(failure: &Error) -> bool {
-    failure.is_transient() || TRANSIENT_REASONS.iter().any(|reason| failure.to_string().contains(reason))
+    failure.is_transient() || Cause::quoted_in(&failure.to_string()).iter().any(|cause| TRANSIENT_CAUSES.contains(cause))
 }
 
 fn check_not_cancelled(response: &pb::WatchResponse) -> Result {

@@ -11,7 +11,7 @@ use super::erasure::{EraseOptions, Erasure};
 use super::error::{Error, Result};
 use super::handle::Admin;
 use super::shard_messages::{fold_shard_messages, unknown_keyspace, unrouted_shards};
-use crate::error::lacks_admin_service;
+use crate::legacy::lacks_admin_service;
 use concur_core::internal::pluralise;
 use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};
 use concur_proto::concur::admin::v1::LocateKeyspaceRequest;

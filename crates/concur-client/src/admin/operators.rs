@@ -6,7 +6,7 @@ use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
 use super::routing::Target;
 use crate::directory::{AdminError, DirectoryRequest};
-use crate::error::lacks_admin_service;
+use crate::legacy::lacks_admin_service;
 use crate::members::AdminServiceClient;
 use crate::scope::Scope;
 use concur_proto::concur::admin::v1 as pb;

@@ -12,6 +12,7 @@ use super::member_list::ListedMember;
 use super::shard_messages::{fold_shard_messages, missing_shards, unrouted_shards};
 use super::tenant::list_at;
 use crate::directory::{ClusterView, NodeView};
+use crate::legacy::texts::Cause;
 use crate::scope::Scope;
 use concur_core::MemberState;
 use concur_directory::health::assess_health;
@@ -463,7 +464,7 @@ async fn fetch_report(connector: Connector, member: pb::Member, member_ids: Vec<
         Ok(connection) => (fetch_etcd_status(&connection).await, connection.native_status().await.ok()),
         Err(failure) => (Err(failure.to_string()), None),
     };
-    let is_store = !etcd_status.as_ref().is_err_and(|error| error.contains("does not host the etcd API's namespace"));
+    let is_store = !etcd_status.as_ref().is_err_and(|error| Cause::of_message(error) == Cause::PrimaryNotHosted);
     let derived = native.as_ref().filter(|_| !is_store).and_then(|native| {
         Some(derive_etcd_status(native, native.groups.iter().find(|group| group.namespace == "default").or(native.groups.first())?))
     });

@@ -1,25 +1,25 @@
 //! One attempt of a request to the directory: through the `Admin` service, or through `Administer` at a release without that service.
 
-use super::{AdminError, AuditEntry, ClusterView, DirectoryError};
+use super::{AdminError, AuditEntry, ClusterView};
 use crate::ClientError;
-use crate::error::{lacks_admin_service, rejection_reason};
+use crate::error::rejection_reason;
+use crate::legacy::{self, lacks_admin_service};
 use crate::members::{AdminServiceClient, NodeChannel};
-use concur_core::{Malformed, Wire};
+use concur_core::Malformed;
 use concur_directory::proto::{creation_to_proto, error_from_reason, route_to_proto, update_to_proto, url_of};
-use concur_directory::{AdminReply, AdminRequest, KeyspaceChange};
+use concur_directory::{AdminRequest, KeyspaceChange};
 use concur_proto::concur::admin::v1 as pb;
-use concur_proto::concur::v1::AdministerRequest;
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// The cluster's state after a request, and the page of the audit log that it asked for.
-pub(super) struct DirectoryReply {
-    pub(super) view: ClusterView,
-    pub(super) entries: Vec<AuditEntry>,
-    pub(super) total_count: u64,
+pub(crate) struct DirectoryReply {
+    pub(crate) view: ClusterView,
+    pub(crate) entries: Vec<AuditEntry>,
+    pub(crate) total_count: u64,
 }
 
 /// Why an attempt failed.
-pub(super) enum AttemptError {
+pub(crate) enum AttemptError {
     /// Another attempt cannot help.
     Final(AdminError),
     /// The status decides whether to try again.
@@ -30,8 +30,8 @@ pub(super) async fn send(node: &NodeChannel, request: &AdminRequest, dry_run: bo
     let (request, id) = &split_id(request);
     match Box::pin(send_typed(node.admin_client().await?, request, *id, dry_run)).await {
         Ok(Some(reply)) => Ok(reply),
-        Ok(None) => send_encoded(node, request, dry_run).await,
-        Err(AttemptError::Status(status)) if lacks_admin_service(&status) => send_encoded(node, request, dry_run).await,
+        Ok(None) => legacy::directory::send(node, request, dry_run).await,
+        Err(AttemptError::Status(status)) if lacks_admin_service(&status) => legacy::directory::send(node, request, dry_run).await,
         Err(error) => Err(error),
     }
 }
@@ -145,22 +145,6 @@ async fn change_keyspace(
         _ => return Ok(None),
     };
     Ok(Some(response?.into_inner()))
-}
-
-async fn send_encoded(node: &NodeChannel, request: &AdminRequest, dry_run: bool) -> Result<DirectoryReply, AttemptError> {
-    let reply = match node.directory_client().await?.administer(AdministerRequest { request: request.to_bytes(), dry_run }).await {
-        Err(status) if status.code() == Code::Unimplemented => {
-            let message = format!("{} runs a release without namespace commands; upgrade every member first", node.address);
-            return Err(Status::with_metadata(status.code(), message, status.metadata().clone()).into());
-        }
-        result => result?.into_inner(),
-    };
-    if !reply.rejection.is_empty() {
-        return Err(AttemptError::Final(DirectoryError::from_bytes(&reply.rejection)?.into()));
-    }
-    let mut reply = AdminReply::from_bytes(&reply.reply)?;
-    let page = std::mem::take(&mut reply.audit);
-    Ok(DirectoryReply { view: reply.into_view(), entries: page.entries, total_count: page.total_count })
 }
 
 impl From<Status> for AttemptError {

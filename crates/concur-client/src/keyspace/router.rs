@@ -6,9 +6,9 @@
 use crate::attempt::{RetryState, with_timeout};
 use crate::auth_state::AuthState;
 use crate::cluster_check::ClusterCheck;
-use crate::error::lacks_admin_service;
+use crate::legacy::lacks_admin_service;
+use crate::legacy::texts::Cause;
 use crate::scope::Scope;
-use crate::watch::NO_NAMESPACE_PREFIX;
 use crate::{Client, ClientError, Options, Store};
 use bytes::Bytes;
 use concur_directory::PRIMARY_ALIAS;
@@ -71,7 +71,7 @@ impl Router {
         let map = self.lock().map.clone();
         if ranges.iter().all(|(key, range_end)| map.covers(key, range_end)) {
             match request(map).await {
-                Err(ClientError::Refused(reason)) if reason.contains(NO_NAMESPACE_PREFIX) => {}
+                Err(error @ ClientError::Refused(_)) if error.quotes(&[Cause::UnknownNamespace]) => {}
                 result => return result,
             }
         }

@@ -1,7 +1,7 @@
 //! Splits a keyspace's transaction into one part per shard, and merges the parts' reads.
 
 use super::router::{Router, refused, split};
-use crate::error::APPLIED_PREFIX;
+use crate::legacy::texts::{APPLIED_PREFIX, Cause};
 use crate::store::MISMATCHED_REPLY;
 use crate::{ClientError, Transaction, TransactionOutcome};
 use bytes::Bytes;
@@ -133,11 +133,10 @@ fn bounds(op: &Op) -> (&Bytes, &Bytes) {
 
 /// Gives the limits of a part the remedies that a keyspace has.
 fn explain_limit(error: ClientError) -> ClientError {
-    match error.reason() {
-        reason if reason.ends_with(&CrossError::TooManyDeletes.to_string()) => {
-            refused(format!("{reason}, or delete per shard (--per-shard)"))
-        }
-        reason if reason.ends_with(&CrossError::LeasedKey.to_string()) => refused(
+    let reason = error.reason();
+    match Cause::of_message(&reason) {
+        Cause::TooManyDeletes => refused(format!("{reason}, or delete per shard (--per-shard)")),
+        Cause::LeasedKey => refused(
             "an atomic request across shards may touch leased keys only in the shard of its first put; read without --atomic, or delete with --per-shard",
         ),
         _ => error,

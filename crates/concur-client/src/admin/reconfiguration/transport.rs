@@ -2,20 +2,17 @@
 
 use super::group_view::GroupView;
 use crate::admin::connection::{Connection, client};
-use crate::error::{lacks_admin_service, rejection_reason};
+use crate::error::rejection_reason;
+use crate::legacy::{self, lacks_admin_service};
 use concur::membership::{Change, ChangeError, Configuration, Newcomer, Outcome};
 use concur_core::Wire;
 use concur_directory::proto::{change_reason, configuration_from_proto, url_of};
 use concur_proto::concur::admin::v1 as pb;
-use concur_proto::concur::v1::ChangeRequest;
-use concur_proto::concur::v1::concur_client::ConcurClient;
+use concur_proto::concur::v1::ChangeReply;
 use pb::admin_client::AdminClient;
 use pb::quorums::Rule;
 use pb::rejection::Reason;
 use tonic::{Request, Response, Status};
-
-/// The server's deadline, in tenths of the client's timeout, so that the server responds before the client gives up.
-const SERVER_TIMEOUT_TENTHS: u32 = 9;
 
 /// The next configuration, or the reason and the message of a rejection.
 type ChangeOutcome = Result<Configuration, (Reason, String)>;
@@ -24,7 +21,10 @@ type ChangeOutcome = Result<Configuration, (Reason, String)>;
 pub(super) async fn send(connection: &Connection, view: &GroupView, change: &Change, epoch: Option<u64>) -> Result<ChangeOutcome, Status> {
     let response = match connection.attempt(Box::pin(send_typed(connection, view, change, epoch))).await {
         Ok(response) => response.into_inner(),
-        Err(status) if lacks_admin_service(&status) => return connection.attempt(send_encoded(connection, view, change, epoch)).await,
+        Err(status) if lacks_admin_service(&status) => {
+            let reply = legacy::change::send(connection, &view.group.namespace, change, epoch).await?;
+            return decode_outcome(&reply, view, change);
+        }
         Err(status) => return rejection_reason(&status).map(|reason| Err((reason, status.message().into()))).ok_or(status),
     };
     Ok(match (response.unchanged, change) {
@@ -81,10 +81,7 @@ async fn send_typed(
     }
 }
 
-async fn send_encoded(connection: &Connection, view: &GroupView, change: &Change, epoch: Option<u64>) -> Result<ChangeOutcome, Status> {
-    let deadline_ms = u32::try_from((connection.timeout * SERVER_TIMEOUT_TENTHS / 10).as_millis()).unwrap_or(u32::MAX);
-    let request = ChangeRequest { namespace: view.group.namespace.clone(), change: change.to_bytes(), deadline_ms, epoch };
-    let reply = client!(ConcurClient, connection).change(request).await?.into_inner();
+fn decode_outcome(reply: &ChangeReply, view: &GroupView, change: &Change) -> Result<ChangeOutcome, Status> {
     // The reply lacks this flag, as a status does.
     let quorums_by_region = if let Change::Quorums { by_region, .. } = change { *by_region } else { view.group.quorums_by_region };
     Ok(match Outcome::from_bytes(&reply.outcome).map_err(|_| undecodable())? {

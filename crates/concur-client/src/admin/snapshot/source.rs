@@ -6,7 +6,7 @@ use crate::admin::connection::Connection;
 use crate::admin::connector::Connector;
 use crate::admin::error::Error;
 use crate::admin::search::Search;
-use crate::error::is_token_rejection;
+use crate::legacy::texts::Cause;
 
 /// Tries one member after another, until one has a quorum. `allow_stale` applies if none has.
 pub(crate) async fn save_from_any_member(transfer: &Transfer<'_>, allow_stale: bool) -> Result<SavedSnapshot, SaveError> {
@@ -54,7 +54,7 @@ async fn save(
     staleness: Staleness,
 ) -> Result<SavedSnapshot, SaveError> {
     match transfer.save(connection, staleness).await {
-        Err(SaveError::Failed(failure)) if connector.options.login.is_some() && is_token_rejection(&failure.to_string()) => {
+        Err(SaveError::Failed(failure)) if connector.options.login.is_some() && Cause::of_message(&failure.to_string()).needs_login() => {
             transfer.save(&Connector { auth: None, ..connector.clone() }.connect_to(&connection.endpoint).await?, staleness).await
         }
         result => result,

@@ -1,9 +1,8 @@
 //! The login at a server without `Admin.Login`: etcd, a namespace's own port, or an earlier release. It has the same results as that call.
 
 use crate::Login;
-use crate::error::is_token_rejection;
+use crate::legacy::texts::Cause;
 use crate::scope::probe_namespace;
-use concur_kv::KvError;
 use concur_proto::concur::v1::OpenSessionRequest;
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::etcdserverpb::AuthenticateRequest;
@@ -11,7 +10,7 @@ use concur_proto::etcdserverpb::auth_client::AuthClient;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-pub(super) async fn request_token(channel: &Channel, login: &Login, namespace: Option<&str>) -> Result<String, Status> {
+pub(crate) async fn request_token(channel: &Channel, login: &Login, namespace: Option<&str>) -> Result<String, Status> {
     if let Some(name) = namespace {
         if is_open_without_quorum(channel, name).await {
             return Ok(String::new());
@@ -23,7 +22,7 @@ pub(super) async fn request_token(channel: &Channel, login: &Login, namespace: O
         }
     }
     authenticate(channel, login, "").await.map_err(|status| {
-        let lacks_primary = status.code() == Code::Unimplemented || status.message().starts_with("this node does not host");
+        let lacks_primary = status.code() == Code::Unimplemented || Cause::of(&status) == Cause::PrimaryNotHosted;
         if lacks_primary { Status::failed_precondition(status.message()) } else { status }
     })
 }
@@ -34,7 +33,7 @@ async fn authenticate(channel: &Channel, login: &Login, namespace: &str) -> Resu
     request.metadata_mut().insert("concur-namespace", name);
     match AuthClient::new(channel.clone()).authenticate(request).await {
         Ok(response) => Ok(response.into_inner().token),
-        Err(status) if status.message() == KvError::AuthNotEnabled.text() => Ok(String::new()),
+        Err(status) if Cause::of(&status) == Cause::AuthDisabled => Ok(String::new()),
         Err(status) => Err(status),
     }
 }
@@ -43,7 +42,7 @@ async fn authenticate(channel: &Channel, login: &Login, namespace: &str) -> Resu
 async fn is_open_without_quorum(channel: &Channel, namespace: &str) -> bool {
     // The member checks the caller before it rejects the session id 0.
     let request = OpenSessionRequest { namespace: namespace.into(), ..OpenSessionRequest::default() };
-    let is_admitted = |status: Status| status.code() == Code::InvalidArgument && !is_token_rejection(status.message());
+    let is_admitted = |status: Status| status.code() == Code::InvalidArgument && !Cause::of(&status).needs_login();
     probe_namespace(channel, namespace).await.is_ok_and(|probe| probe.has_quorum == Some(false))
         && ConcurClient::new(channel.clone()).open_session(request).await.is_err_and(is_admitted)
 }
