@@ -34,7 +34,6 @@ mod operators;
 mod reconfiguration;
 mod restore;
 mod routing;
-mod search;
 mod shard_messages;
 mod snapshot;
 mod status;

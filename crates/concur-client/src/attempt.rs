@@ -8,6 +8,7 @@ use crate::nearest::{NearestMember, Route};
 use crate::pipeline::Call;
 use crate::retry::{backoff, retry_pushback};
 use crate::scope::{Scope, locate};
+use crate::search::Node;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::v1 as pb;
 use std::collections::BTreeSet;
@@ -19,6 +20,8 @@ use tonic::{Code, Request, Status};
 
 /// The extra time allowed after an attempt's deadline, for the member to report the timeout itself.
 const TIMEOUT_GRACE: Duration = Duration::from_millis(200);
+/// How long a member may reject every call as overloaded before the client leaves it. Leaving at once would spread a burst.
+const OVERLOAD_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The retry state of one request.
 pub(crate) struct RetryState<'s> {
@@ -28,6 +31,8 @@ pub(crate) struct RetryState<'s> {
     /// The generation of the auth token when the current attempt began.
     token_generation: u64,
     has_renewed_token: bool,
+    /// Whether the other candidates have been asked about something that a node did not find.
+    has_checked_absence: bool,
     /// Whether the request has side effects.
     has_effect: bool,
     /// Whether an attempt may have been applied.
@@ -58,6 +63,7 @@ impl<'s> RetryState<'s> {
             deadline,
             token_generation: 0,
             has_renewed_token: false,
+            has_checked_absence: false,
             has_effect,
             may_be_applied: false,
             retry_count: 0,
@@ -81,6 +87,7 @@ impl<'s> RetryState<'s> {
     pub(crate) async fn send_attempt(&mut self, request: impl Fn() -> Request<Call>) -> Result<pb::CallResult, Status> {
         let (node, timeout) = self.begin_attempt();
         let result = with_timeout(timeout, std::pin::pin!(node.call(request, self.retry_count > 0))).await?;
+        node.clear_overload();
         self.client.token_tracker.record_namespace_id(result.namespace_id);
         Ok(result)
     }
@@ -94,11 +101,6 @@ impl<'s> RetryState<'s> {
 
     fn remaining_attempt_time(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now()).min(self.client.options.attempt_time_max)
-    }
-
-    /// Asks a node for the namespace's members; `None` if it has no directory, or the directory has no such namespace.
-    async fn locate(&self, node: &NodeChannel) -> Option<Vec<pb::MemberLocation>> {
-        with_timeout(self.remaining_attempt_time(), locate(&node.anonymous_channel, &self.client.options.namespace)).await.ok()
     }
 
     /// Whether neither the attempt that ended with `status`, nor an earlier one, can have had an effect.
@@ -142,30 +144,15 @@ impl<'s> RetryState<'s> {
     /// Chooses the member of the retry and waits, or returns the final error.
     pub(crate) async fn back_off(&mut self, status: &Status, class: ErrorClass) -> Result<(), ClientError> {
         let node = self.record_failure(status);
-        // The namespace may be elsewhere, may be leaving this node, or may be too new for it.
-        let may_be_elsewhere = status.source().is_none()
-            && (class == ErrorClass::WrongMember || matches!(status.code(), Code::Unavailable | Code::NotFound))
-            // Any node serves an operator, unless it refers to the primary namespace.
-            && (node.scope != Scope::Cluster || class == ErrorClass::WrongMember)
-            && rejection_reason(status) != Some(Reason::NamespaceReplaced);
-        let members = if may_be_elsewhere { self.locate(&node).await } else { None };
-        if members.is_none() {
-            if class == ErrorClass::WrongMember {
-                self.redirecting_addresses.insert(node.address.clone());
-            }
-            let have_all_members_redirected =
-                self.client.members.candidates().iter().all(|node| self.redirecting_addresses.contains(&node.address));
-            if matches!(class, ErrorClass::Permanent | ErrorClass::NoSession | ErrorClass::HistoryMismatch) || have_all_members_redirected {
-                // This attempt was rejected, but an earlier one may still be applied.
-                return Err(if self.may_be_applied { self.final_error() } else { ClientError::Refused(root_cause_message(status)) });
-            }
+        let members = self.locate_after(status, class, &node).await;
+        if members.is_none() && self.is_final(status, class, &node).await {
+            // This attempt was rejected, but an earlier one may still be applied.
+            return Err(if self.may_be_applied { self.final_error() } else { ClientError::Refused(root_cause_message(status)) });
         }
-        if let Some(members) = &members {
-            self.client.members.set_members(members, &self.client.options);
+        if class != ErrorClass::Busy || node.record_overload() >= OVERLOAD_TIME_MAX {
+            self.leave(&node, class, members).await;
         }
-        if class != ErrorClass::Busy {
-            self.client.fail_over(&node);
-        }
+
         let delay = backoff(self.retry_count, self.client.options.backoff_min, self.client.options.backoff_max);
         let delay = retry_pushback(status).map_or(delay, |pushback| pushback.max(delay));
         self.retry_count += 1;
@@ -174,6 +161,64 @@ impl<'s> RetryState<'s> {
         }
         tokio::time::sleep(delay).await;
         Ok(())
+    }
+
+    /// Asks a node for the namespace's members, if its rejection suggests that they have changed. `None` also if it knows none.
+    async fn locate_after(&self, status: &Status, class: ErrorClass, node: &NodeChannel) -> Option<Vec<pb::MemberLocation>> {
+        // The namespace may be elsewhere, may be leaving this node, or may be too new for it.
+        let may_be_elsewhere = status.source().is_none()
+            && (class == ErrorClass::WrongMember || matches!(status.code(), Code::Unavailable | Code::NotFound))
+            // Any node serves an operator, unless it refers to the primary namespace.
+            && (node.scope != Scope::Cluster || class == ErrorClass::WrongMember)
+            && rejection_reason(status) != Some(Reason::NamespaceReplaced);
+        if !may_be_elsewhere {
+            return None;
+        }
+        with_timeout(self.remaining_attempt_time(), locate(&node.anonymous_channel, &self.client.options.namespace)).await.ok()
+    }
+
+    /// Whether every candidate would repeat a rejection by a node that names no members.
+    async fn is_final(&mut self, status: &Status, class: ErrorClass, node: &NodeChannel) -> bool {
+        if class == ErrorClass::WrongMember {
+            self.redirecting_addresses.insert(node.address.clone());
+        }
+        // A node that is cut off does not know the newest namespaces.
+        let is_absence = status.code() == Code::NotFound && rejection_reason(status) != Some(Reason::NamespaceReplaced);
+        if is_absence && !std::mem::replace(&mut self.has_checked_absence, true) {
+            let better_node = self.search(Route::Quorum).await.filter(|found| found.is_preferred && found.endpoint != node.address);
+            let Some(better_node) = better_node else { return true };
+            self.client.members.switch_to(&better_node.endpoint, &self.client.options);
+            return false;
+        }
+        matches!(class, ErrorClass::Permanent | ErrorClass::NoSession | ErrorClass::HistoryMismatch)
+            || self.client.members.candidates().iter().all(|node| self.redirecting_addresses.contains(&node.address))
+    }
+
+    /// Sends this and later requests to another node.
+    async fn leave(&self, node: &Arc<NodeChannel>, class: ErrorClass, members: Option<Vec<pb::MemberLocation>>) {
+        let (channels, options) = (&self.client.members, &self.client.options);
+        // Of the requests that fail together, only the first searches.
+        let should_search = class.is_node_failure() && Arc::ptr_eq(&channels.current(), node);
+        if class.is_node_failure() {
+            channels.check.failures.record(&node.address);
+        }
+        if let Some(members) = members {
+            channels.set_members(&members, options);
+        }
+        self.client.fail_over(node);
+
+        if should_search && let Some(found) = self.search(self.route).await {
+            channels.switch_to(&found.endpoint, options);
+        }
+    }
+
+    /// The best candidate that responds within the time of one attempt. The retry keeps at least half of the remaining time.
+    async fn search(&self, route: Route) -> Option<Node> {
+        let mut search = self.client.members.search(&self.client.options)?;
+        let time_max = self.remaining_attempt_time().min(self.deadline.saturating_duration_since(Instant::now()) / 2);
+        let found = async { if route == Route::Member { search.next_responding().await } else { search.next().await } };
+        let result = tokio::time::timeout(time_max, found).await;
+        result.unwrap_or_else(|_| search.take_deferred())
     }
 
     fn final_error(&self) -> ClientError {

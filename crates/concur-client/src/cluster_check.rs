@@ -7,6 +7,7 @@
 use crate::Options;
 use crate::connections::ConnectionPool;
 use crate::error::root_cause_message;
+use crate::failures::RecentFailures;
 use concur_core::Wire;
 use concur_core::internal::root_cause;
 use concur_directory::{ClusterIdentity, PRIMARY_ALIAS};
@@ -26,15 +27,22 @@ use tonic::codegen::Service;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+/// The interval and the timeout of HTTP/2 pings. etcd closes a connection that pings more often than every five seconds.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT_MESSAGE: &str = "the server did not respond within --timeout";
+
 #[derive(Debug)]
 pub(crate) struct ClusterCheck {
     endpoints: Vec<String>,
     dialer: Dialer,
     timeout: Duration,
+    /// The user gave credentials and only TLS endpoints, so no address that the cluster names may be dialled in plaintext.
+    requires_tls: bool,
     /// The identity that an endpoint last showed.
     identity: watch::Sender<Option<ClusterIdentity>>,
     /// The connections that this check guards. All clients with this check share them.
     pub(crate) connections: ConnectionPool,
+    pub(crate) failures: Arc<RecentFailures>,
 }
 
 /// Connects to one address, and checks it first.
@@ -47,32 +55,52 @@ pub(crate) struct CheckedConnector {
 
 impl ClusterCheck {
     pub(crate) fn new(options: &Options) -> Arc<Self> {
-        let endpoints = options.endpoints.iter().map(|endpoint| concur_tls::address(endpoint)).collect();
+        let endpoints: Vec<_> = options.endpoints.iter().map(|endpoint| concur_tls::address(endpoint)).collect();
+        let has_credentials = options.login.is_some() || !options.token.is_empty();
         Arc::new(Self {
+            requires_tls: has_credentials && endpoints.iter().all(|endpoint| concur_tls::is_tls(endpoint)),
             endpoints,
             dialer: options.dialer.clone(),
             timeout: options.attempt_time_max,
             identity: watch::Sender::new(None),
             connections: ConnectionPool::default(),
+            failures: Arc::default(),
         })
     }
 
     /// A check that admits only one cluster, even at the endpoints.
     #[cfg(feature = "admin")]
     pub(crate) fn pinned_to(&self, identity: ClusterIdentity) -> Arc<Self> {
-        Arc::new(Self {
-            endpoints: Vec::new(),
-            dialer: self.dialer.clone(),
-            timeout: self.timeout,
-            identity: watch::Sender::new(Some(identity)),
-            connections: ConnectionPool::default(),
-        })
+        Arc::new(Self { endpoints: Vec::new(), identity: watch::Sender::new(Some(identity)), ..self.without_connections() })
     }
 
     /// The same check, for a client that must not queue behind the requests of the others.
     pub(crate) fn with_own_connections(&self) -> Arc<Self> {
-        let (endpoints, dialer, identity) = (self.endpoints.clone(), self.dialer.clone(), self.identity.clone());
-        Arc::new(Self { endpoints, dialer, timeout: self.timeout, identity, connections: ConnectionPool::default() })
+        Arc::new(self.without_connections())
+    }
+
+    fn without_connections(&self) -> Self {
+        Self {
+            endpoints: self.endpoints.clone(),
+            dialer: self.dialer.clone(),
+            timeout: self.timeout,
+            requires_tls: self.requires_tls,
+            identity: self.identity.clone(),
+            connections: ConnectionPool::default(),
+            failures: self.failures.clone(),
+        }
+    }
+
+    /// Opens a connection that no client shares.
+    pub(crate) async fn connect(self: &Arc<Self>, address: &str, timeout: Duration) -> Result<Channel, String> {
+        if self.requires_tls && !concur_tls::is_tls(address) {
+            return Err("it has no TLS, and the credentials are sent in plaintext only if an endpoint is plaintext".into());
+        }
+        let endpoint = Endpoint::from_shared(concur_tls::url(address)).map_err(|error| error.to_string())?;
+        let endpoint =
+            endpoint.connect_timeout(timeout).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL.max(timeout));
+        let channel = tokio::time::timeout(timeout, endpoint.connect_with_connector(self.connector(address))).await;
+        channel.map_err(|_| TIMEOUT_MESSAGE)?.map_err(|error| root_cause(&error))
     }
 
     pub(crate) fn connector(self: &Arc<Self>, address: &str) -> CheckedConnector {

@@ -106,6 +106,13 @@ pub(crate) enum ErrorClass {
     Permanent,
 }
 
+impl ErrorClass {
+    /// Whether the node is at fault, rather than the request or the client's knowledge of the members.
+    pub(crate) fn is_node_failure(self) -> bool {
+        matches!(self, Self::Busy | Self::Unavailable)
+    }
+}
+
 pub(crate) fn classify(status: &Status) -> ErrorClass {
     match status.code() {
         Code::ResourceExhausted => ErrorClass::Busy,

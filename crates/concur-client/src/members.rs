@@ -1,7 +1,8 @@
 //! The client's connections, and the choice of the current member.
 //!
 //! The client rotates through its *candidates*: the members that the cluster's directory last named, and then the other configured
-//! endpoints. The endpoints always stay candidates, so an outdated answer of the directory cannot cut the client off.
+//! endpoints. The endpoints always stay candidates, so an outdated answer of the directory cannot cut the client off. After a failure, a
+//! [`Search`] skips the candidates that are silent or have no quorum.
 
 use crate::auth_state::AuthState;
 use crate::cluster_check::ClusterCheck;
@@ -9,6 +10,7 @@ use crate::connections::{CONNECTION_WINDOW_BYTES, ConnectionKey, STREAM_WINDOW_B
 use crate::headers::RequestHeaders;
 use crate::pipeline::Call;
 use crate::scope::Scope;
+use crate::search::Search;
 use crate::{ClientError, Options};
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::txn::v1::transactions_client::TransactionsClient;
@@ -19,7 +21,7 @@ use concur_proto::etcdserverpb::lease_client::LeaseClient;
 use concur_proto::metadata::{NAMESPACE_ID, NOT_APPLIED};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::service::interceptor::InterceptedService;
@@ -54,6 +56,8 @@ pub(crate) struct NodeChannel {
     pub(crate) scope: Scope,
     /// The connection's `connect_count` when the node confirmed that it is within the scope, or [`UNCONFIRMED`] if it has failed since.
     confirmed_connection: AtomicU64,
+    /// Since when the node has rejected every call as overloaded.
+    busy_since: Mutex<Option<Instant>>,
     pub(crate) anonymous_channel: Channel,
     connection: Arc<SharedConnection>,
     endpoint: Endpoint,
@@ -84,6 +88,7 @@ impl NodeChannel {
             marks_outcomes: AtomicBool::new(false),
             scope: scope.clone(),
             confirmed_connection: AtomicU64::new(UNCONFIRMED),
+            busy_since: Mutex::default(),
             anonymous_channel: connection.channel.clone(),
             connection,
             endpoint,
@@ -168,6 +173,15 @@ impl NodeChannel {
 
     pub(crate) async fn directory_client(&self) -> Result<DirectoryClient<AuthenticatedChannel>, Status> {
         Ok(DirectoryClient::new(self.namespace_channel().await?).max_decoding_message_size(self.response_bytes_max))
+    }
+
+    /// Records a rejection for overload, and returns for how long the node has accepted no call.
+    pub(crate) fn record_overload(&self) -> Duration {
+        self.busy_since.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(Instant::now).elapsed()
+    }
+
+    pub(crate) fn clear_overload(&self) {
+        *self.busy_since.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     fn is_within_scope(&self) -> bool {
@@ -261,9 +275,29 @@ impl MemberChannels {
     pub(crate) fn fail_over(&self, node: &Arc<NodeChannel>) {
         node.confirmed_connection.store(UNCONFIRMED, Ordering::Relaxed);
         node.connection.pipeline.retire_stream();
+        node.clear_overload();
         let mut rotation = self.lock();
         if Arc::ptr_eq(&rotation.candidates[rotation.current], node) {
             rotation.current = (rotation.current + 1) % rotation.candidates.len();
+        }
+    }
+
+    /// A search among the candidates, from the current one; `None` if there is no other.
+    pub(crate) fn search<'a>(&'a self, options: &'a Options) -> Option<Search<'a>> {
+        let rotation = self.lock();
+        let mut channels: Vec<_> = rotation.candidates.iter().map(|node| (node.address.clone(), node.anonymous_channel.clone())).collect();
+        channels.rotate_left(rotation.current);
+        (channels.len() > 1).then(|| Search::among(channels, &self.scope, options, &self.check))
+    }
+
+    /// Makes the node at an address the current one, and a candidate if it is none.
+    pub(crate) fn switch_to(&self, address: &str, options: &Options) {
+        let mut rotation = self.lock();
+        if let Some(index) = rotation.candidates.iter().position(|node| node.address == address) {
+            rotation.current = index;
+        } else if let Ok(node) = NodeChannel::new(address, &self.scope, &self.interceptor, &self.check, options) {
+            rotation.current = rotation.candidates.len();
+            rotation.candidates.push(node);
         }
     }
 
@@ -284,6 +318,7 @@ impl MemberChannels {
         if concur_directory::keyspace_of_shard(&options.namespace).is_some() {
             self.spread_load(&mut candidates, members);
         }
+        candidates.sort_by_cached_key(|node| self.check.failures.failed_at(&node.address));
         candidates.extend(other_endpoints);
         *rotation = Rotation { candidates, current: 0, located_addresses: addresses };
     }

@@ -8,6 +8,7 @@ use crate::legacy::lacks_admin_service;
 use crate::legacy::texts::Cause;
 use concur_directory::PRIMARY_ALIAS;
 use concur_directory::alarms::{DIVERGED_METADATA_KEY, INCONSISTENT_METADATA_KEY};
+use concur_proto::concur::admin::v1::{self as admin_pb, admin_client::AdminClient};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
 use concur_proto::concur::v1::{LocateRequest, MemberLocation, ReadRequest};
@@ -30,7 +31,6 @@ pub(crate) enum Scope {
 
 /// The response of a node within a scope.
 #[derive(Debug, Default)]
-#[cfg_attr(not(feature = "admin"), allow(dead_code))]
 pub(crate) struct Probe {
     /// Whether the member has a quorum and is caught up, if it reports that.
     pub(crate) has_quorum: Option<bool>,
@@ -102,6 +102,14 @@ pub(crate) async fn probe_namespace(channel: &Channel, name: &str) -> Result<Pro
         Err(status) if status.code() == Code::Unimplemented || lacks_admin_service(&status) => Ok(Probe::default()),
         Err(status) => Err(status),
     }
+}
+
+/// Whether a node has a quorum of the primary namespace; `None` if it is not a member, or cannot tell.
+pub(crate) async fn probe_primary_quorum(channel: &Channel) -> Option<bool> {
+    // A probe accepts no alias.
+    let request = admin_pb::LocateRequest { namespace: PRIMARY_ALIAS.into() };
+    let name = AdminClient::new(channel.clone()).locate(request).await.ok()?.into_inner().namespace;
+    probe_namespace(channel, &name).await.ok()?.has_quorum
 }
 
 async fn probe_primary(channel: &Channel, address: &str) -> Result<Probe, Status> {

@@ -1,11 +1,12 @@
 //! [`Connection`] makes single calls to one server, and diagnoses their failures.
 
-use super::error::{Error, ErrorKind, Result};
+use super::connector::Connector;
+use super::error::{DIAGNOSIS_TIMEOUT, Error, ErrorKind, Result};
 use crate::auth_state::AuthState;
-use crate::error::{is_grpc_response, root_cause_message};
+use crate::error::{classify, is_grpc_response, proves_not_applied, root_cause_message};
 use crate::headers::RequestHeaders;
 use crate::legacy::texts::Cause;
-use crate::scope::{Scope, probe_namespace};
+use crate::scope::probe_namespace;
 use concur_directory::PRIMARY_ALIAS;
 use concur_proto::concur::admin::v1::LocateRequest;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
@@ -23,17 +24,17 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-/// The timeout for checking whether a server has a leader, after a request has failed.
-pub(super) const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A connection to one server, with a login. It never repeats a call, because etcd's API would apply a write twice.
+/// A connection to one server, with a login. It never repeats a write that may have arrived, because etcd's API would apply it twice.
 #[derive(Debug, Clone)]
 pub struct Connection {
     pub(crate) anonymous_channel: Channel,
     pub(crate) headers: RequestHeaders,
     pub(crate) auth: Arc<AuthState>,
-    pub(crate) scope: Scope,
+    /// The connector that opened it.
+    pub(crate) connector: Arc<Connector>,
     pub(crate) endpoint: String,
+    /// See [`Node::is_preferred`](crate::search::Node::is_preferred).
+    pub(crate) is_preferred: bool,
     /// The addresses of the scope's voters, as far as they are known.
     pub(crate) voters: Vec<String>,
     pub(crate) timeout: Duration,
@@ -88,8 +89,40 @@ impl Connection {
         }
     }
 
-    /// Converts the status of a failed request into an error. If there was no response, asks the server whether it has a quorum.
+    /// Like [`call_with_metadata`](Self::call_with_metadata), for a call that any member can serve. If this server is silent, overloaded or
+    /// unavailable, `call` is made once more, on a connection to a member that has a quorum. A write is repeated only if the server has
+    /// confirmed that it had no effect, or it was never sent.
+    ///
+    /// # Errors
+    ///
+    /// The [diagnosis](Self::diagnose) of the last attempt's status.
+    pub async fn call_with_failover<T, F>(&self, kind: RequestKind, call: impl Fn(Self) -> F) -> Result<Response<T>>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let status = match self.attempt(call(self.clone())).await {
+            Ok(response) => return Ok(response),
+            Err(status) => status,
+        };
+        let failure = self.diagnose(kind, &status).await;
+
+        let is_repeatable = kind == RequestKind::Read || proves_not_applied(&status, true);
+        let has_choice = self.connector.options.endpoints.iter().any(|endpoint| *endpoint != self.endpoint);
+        if !is_repeatable || !has_choice || !classify(&status).is_node_failure() {
+            return Err(failure);
+        }
+        match self.connector.connect().await {
+            Ok(other) if other.is_preferred && other.endpoint != self.endpoint => other.call_with_metadata(kind, call(other.clone())).await,
+            _ => Err(failure),
+        }
+    }
+
+    /// Converts the status of a failed request into an error. If there was no response, asks the server whether it has a quorum. Later
+    /// connections of the same [`Admin`](super::Admin) prefer other servers to one that was silent, overloaded or unavailable.
     pub async fn diagnose(&self, kind: RequestKind, status: &Status) -> Error {
+        if classify(status).is_node_failure() {
+            self.record_failure();
+        }
         match ErrorKind::of_code(status.code()) {
             ErrorKind::Unreachable => self.diagnose_no_response(kind, status).await,
             _ if status.source().is_some() => self.diagnose_no_response(kind, status).await,
@@ -105,6 +138,11 @@ impl Connection {
     /// Like [`diagnose`](Self::diagnose), but missing credentials are a refusal, as in the requests to the directory.
     pub(crate) async fn diagnose_operation(&self, kind: RequestKind, status: &Status) -> Error {
         if Cause::of(status).needs_login() { Error::failed(status.message()) } else { self.diagnose(kind, status).await }
+    }
+
+    /// Makes this server the last choice of later connections.
+    pub(crate) fn record_failure(&self) {
+        self.connector.check.failures.record(&self.endpoint);
     }
 
     pub(crate) fn has_token(&self) -> bool {
@@ -132,7 +170,7 @@ impl Connection {
 
     /// Whether the server reports no leader, which in a leaderless strategy means no quorum.
     async fn is_leaderless(&self) -> bool {
-        if let Some(name) = self.scope.namespace() {
+        if let Some(name) = self.connector.scope.namespace() {
             match tokio::time::timeout(DIAGNOSIS_TIMEOUT, probe_namespace(&self.anonymous_channel, name)).await {
                 Ok(Ok(probe)) if probe.has_quorum.is_none() => {}
                 result => return matches!(result, Ok(Ok(probe)) if probe.has_quorum == Some(false)),
@@ -166,7 +204,7 @@ impl Connection {
 
     /// This server's warnings about the connection's namespace; `None` if it reports none to this user, or has only etcd's API.
     pub async fn warnings(&self) -> Option<Vec<String>> {
-        let name = if let Some(name) = self.scope.namespace() {
+        let name = if let Some(name) = self.connector.scope.namespace() {
             name.to_owned()
         } else {
             let request = LocateRequest { namespace: PRIMARY_ALIAS.into() };

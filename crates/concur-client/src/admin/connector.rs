@@ -2,24 +2,21 @@
 
 use super::connection::{Connection, RequestKind};
 use super::error::{Error, ErrorKind, Result};
-use super::search::Search;
 use crate::auth_state::AuthState;
-use crate::cluster_check::{ClusterCheck, fetch_identity};
+use crate::cluster_check::{ClusterCheck, TIMEOUT_MESSAGE, fetch_identity};
+use crate::directory::DirectoryError;
 use crate::headers::RequestHeaders;
 use crate::login::request_token;
 use crate::scope::{Scope, locate};
+use crate::search::Search;
 use crate::{Client, Login, Options};
-use concur_core::internal::root_cause;
 use concur_directory::{ClusterIdentity, PRIMARY_ALIAS};
 use concur_proto::concur::v1::StatusReply;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
-/// The interval and the timeout of HTTP/2 pings. etcd closes a connection that pings more often than every five seconds.
-const PING_INTERVAL: Duration = Duration::from_secs(10);
-pub(super) const TIMEOUT_MESSAGE: &str = "the server did not respond within --timeout";
 /// The maximum timeout for one member's status request.
 pub(crate) const MEMBER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -41,8 +38,6 @@ pub enum Notice<'a> {
 pub(crate) struct Connector {
     /// With a login, their token is a tree's digest.
     pub(crate) options: Options,
-    /// The user gave credentials and only TLS endpoints, so no address that the cluster names may be dialled in plaintext.
-    pub(crate) requires_tls: bool,
     /// The token that replaces the login, once a node has issued it. The clients of this connector renew it.
     pub(crate) auth: Option<Arc<AuthState>>,
     pub(crate) check: Arc<ClusterCheck>,
@@ -66,11 +61,6 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    /// The kind of error if all endpoints respond, but none leads to a member.
-    pub(super) fn wrong_endpoint_kind(self) -> ErrorKind {
-        if self.uses_store() { ErrorKind::Unreachable } else { ErrorKind::InvalidInput }
-    }
-
     /// Whether etcd's calls address the namespace, instead of the primary one.
     fn uses_store(self) -> bool {
         matches!(self, Self::Data | Self::Root)
@@ -111,7 +101,7 @@ impl Connector {
         Self { auth: Some(Arc::default()), ..self.clone() }
     }
 
-    pub(super) fn namespace_label(&self) -> String {
+    fn namespace_label(&self) -> String {
         self.scope.namespace().map_or("the primary namespace".into(), |name| format!("namespace {name}"))
     }
 
@@ -126,11 +116,6 @@ impl Connector {
         let (preferred, others): (Vec<_>, Vec<_>) = self.endpoints().into_iter().partition(|endpoint| addresses.contains(endpoint));
         addresses.retain(|address| !preferred.contains(address));
         self.with_endpoints([preferred, addresses, others].concat())
-    }
-
-    /// This connector with a failed endpoint last.
-    pub(crate) fn avoiding(&self, failed_endpoint: &str) -> Self {
-        self.preferring(self.endpoints().into_iter().filter(|endpoint| endpoint != failed_endpoint))
     }
 
     /// This connector with a new token, if it has one that may have expired and a login succeeds.
@@ -159,12 +144,13 @@ impl Connector {
     }
 
     /// Like [`logged_in`](Self::logged_in), for a client that retries by itself: an outage is an error only if it prevents the login. The
-    /// first node that responds stays first without a quorum too, because it can serve weak reads.
+    /// first member of a namespace that responds stays first without a quorum too, because it can serve weak reads.
     pub(crate) async fn for_client(&self) -> Result<Self> {
         let searcher = if self.needs_login() { self.clone() } else { self.clone().with_status_timeout() };
-        let mut search = Search::new(&searcher);
-        let Some(node) = search.next_responding().await else {
-            return if self.needs_login() { Err(search.error()) } else { Ok(self.clone()) };
+        let mut search = searcher.search();
+        let node = if self.scope == Scope::Cluster { search.next().await } else { search.next_responding().await };
+        let Some(node) = node else {
+            return if self.needs_login() { Err(self.search_error(&search)) } else { Ok(self.clone()) };
         };
         let located = self.starting_at(&node.endpoint, &search.voters);
         match self.scope {
@@ -176,11 +162,12 @@ impl Connector {
 
     /// This connector, confined to the cluster of the first endpoint that responds, and that cluster's identity.
     pub(crate) async fn pinned(&self) -> Result<(Self, Option<ClusterIdentity>)> {
-        let connection = self.anonymous().connect().await?;
-        let identity = tokio::time::timeout(self.options.timeout, fetch_identity(connection.anonymous_channel)).await;
+        let mut search = self.search();
+        let node = search.next_responding().await.ok_or_else(|| self.search_error(&search))?;
+        let identity = tokio::time::timeout(self.options.timeout, fetch_identity(node.channel)).await;
         let identity = identity.map_err(|_| Error::unreachable(TIMEOUT_MESSAGE))?.map_err(|error| Error::unreachable(error.to_string()))?;
         let check = identity.clone().map_or_else(|| self.check.clone(), |identity| self.check.pinned_to(identity));
-        Ok((Self { check, ..self.starting_at(&connection.endpoint, &[]) }, identity))
+        Ok((Self { check, ..self.starting_at(&node.endpoint, &[]) }, identity))
     }
 
     /// A client of this scope, which shares the token.
@@ -218,9 +205,10 @@ impl Connector {
 
     /// Tries one node after another. A wrong password is final, since the other nodes would reject it too.
     async fn connect_as_user_of(&self, namespace: Option<&str>) -> Result<Connection> {
-        let (mut search, mut outage, mut unverified) = (Search::new(self), None::<Error>, None);
+        let (mut search, mut outage, mut unverified) = (self.search(), None::<Error>, None);
         while let Some(node) = search.next().await {
-            let connection = Connection { voters: search.voters.clone(), ..self.connection(node.endpoint, node.channel)? };
+            let (voters, is_preferred) = (search.voters.clone(), node.is_preferred);
+            let connection = Connection { voters, is_preferred, ..self.connection(node.endpoint, node.channel)? };
             match self.log_in(&connection, namespace).await {
                 Ok(true) => return Ok(connection),
                 Ok(false) if self.scope == Scope::Cluster => {
@@ -229,7 +217,7 @@ impl Connector {
                 }
                 Ok(false) => drop(unverified.get_or_insert(connection)),
                 // The search returns the members that have a quorum first.
-                Err(failure) if failure.is(ErrorKind::NoQuorum) && namespace.is_some() && !node.is_preferred => return Err(failure),
+                Err(failure) if failure.is(ErrorKind::NoQuorum) && namespace.is_some() && !is_preferred => return Err(failure),
                 Err(failure) if failure.is_transient() => outage = outage.filter(|first| first.is(ErrorKind::NoQuorum)).or(Some(failure)),
                 Err(failure) => return Err(failure),
             }
@@ -238,7 +226,7 @@ impl Connector {
         if let (Some(name), Some(_), None) = (namespace, &unverified, &outage) {
             self.warn(&format!("no member of {name} knows --user as an operator, so the request is anonymous"));
         }
-        outage.map_or_else(|| unverified.ok_or_else(|| search.error()), Err)
+        outage.map_or_else(|| unverified.ok_or_else(|| self.search_error(&search)), Err)
     }
 
     /// Connects to one server, which gets credentials only if it is within the scope.
@@ -258,18 +246,34 @@ impl Connector {
     }
 
     pub(crate) async fn open_channel(&self, endpoint: &str) -> Result<Channel> {
-        if self.requires_tls && !concur_tls::is_tls(endpoint) {
-            return Err(Error::unreachable("it has no TLS, and the credentials are sent in plaintext only if an endpoint is plaintext"));
+        self.check.connect(endpoint, self.options.timeout).await.map_err(Error::unreachable)
+    }
+
+    pub(super) fn search(&self) -> Search<'_> {
+        Search::new(&self.scope, &self.options, &self.check)
+    }
+
+    /// Why a search has found no node.
+    pub(super) fn search_error(&self, search: &Search<'_>) -> Error {
+        let (endpoints, name) = (self.endpoints().join(", "), self.namespace_label());
+        let cause = search.failure.as_deref().unwrap_or_default();
+        match &search.rejection {
+            None => {
+                Error::unreachable(format!("cannot connect to {endpoints}: {cause}. Check that the cluster is running, or set --endpoints"))
+            }
+            Some(status) if search.is_unknown_namespace() => {
+                Error::caused_by(ErrorKind::InvalidInput, DirectoryError::NotFound(status.message().into()))
+            }
+            Some(status) if cause.is_empty() => {
+                let is_wrong_input = search.voters.is_empty() && !self.purpose.uses_store();
+                let kind = if is_wrong_input { ErrorKind::InvalidInput } else { ErrorKind::Unreachable };
+                Error::new(kind, format!("no member of {name} was found through --endpoints: {}", status.message()))
+            }
+            Some(_) => {
+                let addresses = if search.voters.is_empty() { endpoints } else { search.voters.join(", ") };
+                Error::unreachable(format!("no member of {name} responds at {addresses}: {cause}. Check that its nodes are running"))
+            }
         }
-        let tonic_endpoint = Endpoint::from_shared(concur_tls::url(endpoint)).map_err(|error| Error::unreachable(error.to_string()))?;
-        let tonic_endpoint = tonic_endpoint
-            .connect_timeout(self.options.timeout)
-            .http2_keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_INTERVAL.max(self.options.timeout));
-        let channel = tokio::time::timeout(self.options.timeout, tonic_endpoint.connect_with_connector(self.check.connector(endpoint)))
-            .await
-            .map_err(|_| Error::unreachable(TIMEOUT_MESSAGE))?;
-        channel.map_err(|error| Error::unreachable(root_cause(&error)))
     }
 
     pub(super) fn connection(&self, endpoint: String, anonymous_channel: Channel) -> Result<Connection> {
@@ -278,8 +282,9 @@ impl Connector {
             anonymous_channel,
             headers: RequestHeaders::new(&self.options, auth.clone(), namespace)?,
             auth,
-            scope: self.scope.clone(),
+            connector: Arc::new(self.clone()),
             endpoint,
+            is_preferred: true,
             voters: Vec::new(),
             timeout: self.options.timeout,
             response_bytes_max: self.options.answer_bytes_max,

@@ -109,11 +109,10 @@ impl Member {
     async fn call(&mut self, request: CutBackupRequest) -> Option<CrossReply> {
         let step = request.step();
         if step == Step::Reserve && self.error.is_some() {
-            self.connector = self.connector.avoiding(&self.connection.endpoint);
             self.connection = self.connector.connect().await.ok()?;
         } else if step == Step::Renew {
-            // The token may have expired.
-            self.connection = self.connector.preferring(std::iter::once(self.connection.endpoint.clone())).connect().await.ok()?;
+            // The token may have expired. Only this member has the cut.
+            self.connection = self.connector.with_endpoints(vec![self.connection.endpoint.clone()]).connect().await.ok()?;
         }
         let result = self.connection.call(RequestKind::Read, client!(AdminClient, self.connection).cut_backup(request)).await;
         if matches!(step, Step::Reserve | Step::Pin) {

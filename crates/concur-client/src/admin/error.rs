@@ -1,6 +1,5 @@
 //! The error of an operation, and its classification.
 
-use super::connection::DIAGNOSIS_TIMEOUT;
 use crate::directory::{AdminError, DirectoryError};
 use crate::members::NodeChannel;
 use crate::scope::probe_namespace;
@@ -10,8 +9,12 @@ use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::v1::StatusRequest;
 use std::any::Any;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinSet;
 use tonic::Code;
+
+/// The timeout for checking whether a server has a leader, after a request has failed.
+pub(super) const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of an operation.
 pub type Result<T = (), E = Error> = std::result::Result<T, E>;

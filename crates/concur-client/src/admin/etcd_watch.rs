@@ -81,6 +81,7 @@ impl EtcdWatch {
             () = self.probe_until_failure(&stream.connection, &stream.requests) => None,
         };
         let Some(response) = response else {
+            stream.connection.record_failure();
             let (endpoint, revision) = (&stream.connection.endpoint, self.request.start_revision);
             self.connector.note(&format!("lost the connection to {endpoint}; resuming the watch at revision {revision}"));
             sleep(RETRY_DELAY).await;
@@ -102,9 +103,12 @@ impl EtcdWatch {
         let mut failure_count = 0;
         loop {
             let failure = match self.connector.connect().await {
-                Ok(connection) => match self.open(connection).await {
+                Ok(connection) => match self.open(connection.clone()).await {
                     Ok(stream) => return Ok(stream),
-                    Err(failure) => failure,
+                    Err(failure) => {
+                        connection.record_failure();
+                        failure
+                    }
                 },
                 Err(failure) if self.history.is_none() => return Err(failure),
                 Err(failure) => failure,
@@ -128,7 +132,6 @@ impl EtcdWatch {
         if !self.connector.endpoints().contains(&connection.endpoint) {
             self.connector = self.connector.preferring(connection.voters.iter().cloned());
         }
-        self.connector = self.connector.avoiding(&connection.endpoint);
         let (requests, later_requests) = mpsc::channel(1);
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(self.request.clone())) };
         let mut request = Request::new(tokio_stream::once(create).chain(ReceiverStream::new(later_requests)));

@@ -48,18 +48,8 @@ impl Admin {
             return Err(Error::invalid("`endpoints` must name a node, and `timeout` must be above zero and at most one day"));
         }
         options.endpoints.iter_mut().for_each(|endpoint| *endpoint = concur_tls::address(endpoint));
-        let has_credentials = options.login.is_some() || !options.token.is_empty();
-        let requires_tls = has_credentials && options.endpoints.iter().all(|endpoint| concur_tls::is_tls(endpoint));
         let (scope, purpose) = (Scope::Cluster, Purpose::Operator);
-        Ok(Self::new(Connector {
-            check: ClusterCheck::new(&options),
-            options,
-            requires_tls,
-            auth: None,
-            scope,
-            purpose,
-            listener: Arc::new(|_| {}),
-        }))
+        Ok(Self::new(Connector { check: ClusterCheck::new(&options), options, auth: None, scope, purpose, listener: Arc::new(|_| {}) }))
     }
 
     /// This client, with a callback for the progress and the warnings of its operations. Without one, they are discarded.

@@ -47,7 +47,8 @@ impl Admin {
             match fetch_survey(&connection, request.clone()).await {
                 // The node may be unable to verify the user.
                 Err(failure) if failure.is(ErrorKind::Unreachable) && retries_left > 0 => {
-                    connector = connector.avoiding(&connection.endpoint).within(Scope::Primary, Purpose::Operator);
+                    connection.record_failure();
+                    connector = connector.within(Scope::Primary, Purpose::Operator);
                     retries_left -= 1;
                 }
                 result => {

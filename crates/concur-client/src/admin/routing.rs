@@ -82,7 +82,7 @@ impl Admin {
     ///
     /// Fails if the options are invalid.
     pub fn keep_alive_etcd(&self, connection: &Connection, id: LeaseId) -> Result<KeepAlive> {
-        let mut connector = self.connector.within(connection.scope.clone(), Purpose::Data).following(connection);
+        let mut connector = self.connector.within(connection.connector.scope.clone(), Purpose::Data).following(connection);
         connector.options.prefer_nearest = false;
         Ok(KeepAlive::through_etcd_api(Store::of(connector.open_client()?), id))
     }

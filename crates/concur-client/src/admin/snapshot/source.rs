@@ -5,13 +5,12 @@ use super::transfer::{SavedSnapshot, Staleness, Transfer};
 use crate::admin::connection::Connection;
 use crate::admin::connector::Connector;
 use crate::admin::error::Error;
-use crate::admin::search::Search;
 use crate::legacy::texts::Cause;
 
 /// Tries one member after another, until one has a quorum. `allow_stale` applies if none has.
 pub(crate) async fn save_from_any_member(transfer: &Transfer<'_>, allow_stale: bool) -> Result<SavedSnapshot, SaveError> {
     let connector = transfer.member_connector().logged_in().await.map_err(Error::not_found_as_failure)?;
-    let (mut search, mut stale_member, mut first_failure) = (Search::new(&connector), None, None);
+    let (mut search, mut stale_member, mut first_failure) = (connector.search(), None, None);
     while let Some(node) = search.next().await {
         let connection = connector.connection(node.endpoint, node.channel)?;
         match save(transfer, &connector, &connection, Staleness::Rejected).await {
@@ -42,7 +41,7 @@ pub(crate) async fn save_from_any_member(transfer: &Transfer<'_>, allow_stale: b
             Ok(saved)
         }
         Some(_) => Err(SaveError::Stale),
-        None => Err(first_failure.unwrap_or_else(|| search.error()).into()),
+        None => Err(first_failure.unwrap_or_else(|| connector.search_error(&search)).into()),
     }
 }
 

@@ -1,0 +1,229 @@
+//! `Search` chooses a node of a scope: for each administrative call, and for a client whose member has failed.
+//!
+//! It probes one candidate at a time, beginning with the endpoints and following the directory. Nodes that have failed recently come last.
+//! A paused node still accepts connections, so once a probe is late, it probes all others together. It tries each candidate once, so a
+//! cluster that is down fails an operation at once. Probes carry no credentials.
+
+use crate::Options;
+use crate::cluster_check::{ClusterCheck, TIMEOUT_MESSAGE};
+use crate::error::root_cause_message;
+use crate::scope::{Probe, Scope, locate, probe_primary_quorum};
+use concur_directory::PRIMARY_ALIAS;
+use concur_proto::concur::v1::MemberLocation;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+/// How long a probe may take before the other candidates are probed too.
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
+/// How long silent candidates may delay a result that is already known, unless they have failed before.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(1500);
+
+pub(crate) struct Search<'a> {
+    scope: &'a Scope,
+    options: &'a Options,
+    check: &'a Arc<ClusterCheck>,
+    queue: VecDeque<String>,
+    /// The candidates to which the caller has a channel already.
+    open_channels: BTreeMap<String, Channel>,
+    probed: BTreeSet<String>,
+    /// The candidates whose probe is in flight.
+    pending: BTreeSet<String>,
+    probes: JoinSet<(String, Result<Finding, String>)>,
+    /// The nodes that have responded, but are not preferred.
+    deferred: VecDeque<Node>,
+    /// Whether a node has reported that it has no quorum.
+    has_seen_outage: bool,
+    /// The addresses of the voters, if a directory has named them.
+    pub(crate) voters: Vec<String>,
+    /// The last failure of a voter, or else of any candidate.
+    pub(crate) failure: Option<String>,
+    /// The response of a node outside the scope.
+    pub(crate) rejection: Option<Status>,
+}
+
+/// A node within the scope.
+#[cfg_attr(not(feature = "admin"), allow(dead_code))]
+pub(crate) struct Node {
+    pub(crate) endpoint: String,
+    pub(crate) channel: Channel,
+    /// False for an observer, a diverged member, and a member without a quorum.
+    pub(crate) is_preferred: bool,
+    /// See [`Probe::is_disputed`].
+    pub(crate) is_disputed: bool,
+}
+
+enum Finding {
+    Inside(Channel, Probe),
+    Outside(Status, Vec<MemberLocation>),
+}
+
+impl<'a> Search<'a> {
+    /// A search that begins with the endpoints of `options`.
+    #[cfg(feature = "admin")]
+    pub(crate) fn new(scope: &'a Scope, options: &'a Options, check: &'a Arc<ClusterCheck>) -> Self {
+        let mut search = Self::among(Vec::new(), scope, options, check);
+        search.extend(options.endpoints.iter().cloned());
+        search
+    }
+
+    /// A search that begins with these addresses, and uses their channels.
+    pub(crate) fn among(channels: Vec<(String, Channel)>, scope: &'a Scope, options: &'a Options, check: &'a Arc<ClusterCheck>) -> Self {
+        Self {
+            scope,
+            options,
+            check,
+            queue: channels.iter().map(|(address, _)| address.clone()).collect(),
+            open_channels: channels.into_iter().collect(),
+            probed: BTreeSet::new(),
+            pending: BTreeSet::new(),
+            probes: JoinSet::new(),
+            deferred: VecDeque::new(),
+            has_seen_outage: false,
+            voters: Vec::new(),
+            failure: None,
+            rejection: None,
+        }
+    }
+
+    #[cfg(feature = "admin")]
+    pub(crate) fn extend(&mut self, urls: impl Iterator<Item = String>) {
+        self.queue.extend(urls.map(|url| concur_tls::address(&url)));
+    }
+
+    /// The next node. Voters with a quorum come first.
+    pub(crate) async fn next(&mut self) -> Option<Node> {
+        while let Some(node) = self.next_responding().await {
+            if node.is_preferred {
+                return Some(node);
+            }
+            self.deferred.push_back(node);
+        }
+        self.take_deferred()
+    }
+
+    /// The first node that [`next`](Self::next) has passed over.
+    pub(crate) fn take_deferred(&mut self) -> Option<Node> {
+        self.deferred.pop_front()
+    }
+
+    /// The next node, whatever its role and its state are.
+    pub(crate) async fn next_responding(&mut self) -> Option<Node> {
+        loop {
+            let (endpoint, finding) = self.next_finding().await?;
+            self.pending.remove(&endpoint);
+            match finding {
+                Ok(Finding::Inside(channel, probe)) => {
+                    self.add_voters(&probe.members);
+                    self.has_seen_outage |= probe.has_quorum == Some(false);
+                    let is_preferred = self.is_preferred(&endpoint, &probe);
+                    return Some(Node { endpoint, channel, is_preferred, is_disputed: probe.is_disputed });
+                }
+                Ok(Finding::Outside(status, members)) => {
+                    self.add_voters(&members);
+                    self.rejection = Some(status);
+                }
+                Err(failure) if self.failure.is_none() || self.voters.is_empty() || self.voters.contains(&endpoint) => {
+                    self.failure = Some(failure);
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Whether a node has denied that the namespace exists, and none has named its voters.
+    pub(crate) fn is_unknown_namespace(&self) -> bool {
+        self.voters.is_empty() && self.rejection.as_ref().is_some_and(|status| status.code() == Code::NotFound)
+    }
+
+    /// Starts a probe, and returns the first that ends.
+    async fn next_finding(&mut self) -> Option<(String, Result<Finding, String>)> {
+        self.start_probe();
+        if let Ok(result) = timeout(HEDGE_DELAY, self.probes.join_next()).await {
+            return result?.ok();
+        }
+        while self.start_probe() {}
+
+        let has_result = !self.deferred.is_empty() || self.is_unknown_namespace();
+        let have_all_failed = self.pending.iter().all(|address| self.check.failures.failed_at(address).is_some());
+        let patience = match (has_result, have_all_failed) {
+            (false, _) => Duration::MAX,
+            (true, false) => STRAGGLER_TIMEOUT,
+            (true, true) => HEDGE_DELAY,
+        };
+        let Ok(result) = timeout(patience, self.probes.join_next()).await else {
+            self.pending.iter().for_each(|address| self.check.failures.record(address));
+            return None;
+        };
+        result?.ok()
+    }
+
+    fn is_preferred(&self, endpoint: &str, probe: &Probe) -> bool {
+        // A node that cannot tell is no better than a member that reports the outage.
+        let has_quorum = probe.has_quorum.unwrap_or(!self.has_seen_outage);
+        // The caller of etcd's API may have chosen an observer of the primary namespace for its local reads.
+        let is_observer = self.scope.namespace().is_some()
+            && probe.members.iter().any(|member| !member.is_voter && concur_tls::address(&member.client_url) == endpoint);
+        has_quorum && !is_observer && !probe.is_diverged
+    }
+
+    fn add_voters(&mut self, members: &[MemberLocation]) {
+        let urls = members.iter().filter(|member| member.is_voter).map(|member| &member.client_url);
+        for address in urls.filter(|url| self.options.may_dial(url)).map(|url| concur_tls::address(url)) {
+            if !self.voters.contains(&address) {
+                self.voters.push(address.clone());
+                self.queue.push_back(address);
+            }
+        }
+    }
+
+    /// Returns whether a candidate was left. Among those that have not failed, voters come first, and endpoints keep their order.
+    fn start_probe(&mut self) -> bool {
+        let candidates = self.queue.iter().filter(|address| !self.probed.contains(*address));
+        let rank = |address: &&String| (self.check.failures.failed_at(address), !self.voters.contains(address));
+        let Some(endpoint) = candidates.min_by_key(rank).cloned() else { return false };
+        self.probed.insert(endpoint.clone());
+        self.pending.insert(endpoint.clone());
+
+        let (scope, check, probe_timeout) = (self.scope.clone(), self.check.clone(), self.options.timeout);
+        let open_channel = self.open_channels.remove(&endpoint);
+        let has_choice = self.options.endpoints.len() > 1;
+        self.probes.spawn(async move {
+            let probe = async {
+                let channel = match open_channel {
+                    Some(channel) => channel,
+                    None => check.connect(&endpoint, probe_timeout).await?,
+                };
+                examine(&scope, channel, &endpoint, has_choice).await
+            };
+            let finding = timeout(probe_timeout, probe).await.unwrap_or_else(|_| Err(TIMEOUT_MESSAGE.into()));
+            (endpoint, finding)
+        });
+        true
+    }
+}
+
+/// Probes one node. The primary namespace's quorum costs another round trip, so it is checked only if there is a choice of endpoints.
+async fn examine(scope: &Scope, channel: Channel, endpoint: &str, has_choice: bool) -> Result<Finding, String> {
+    let primary_quorum = async { if has_choice && scope.namespace().is_none() { probe_primary_quorum(&channel).await } else { None } };
+    let (probe, primary_quorum) = tokio::join!(scope.probe(&channel, endpoint), primary_quorum);
+
+    let namespace = scope.namespace().unwrap_or(PRIMARY_ALIAS);
+    match probe {
+        Ok(mut probe) => {
+            if probe.has_quorum == Some(false) || probe.is_diverged {
+                probe.members = locate(&channel, namespace).await.unwrap_or_default();
+            }
+            probe.has_quorum = probe.has_quorum.or(primary_quorum);
+            Ok(Finding::Inside(channel, probe))
+        }
+        Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {
+            Ok(Finding::Outside(status, locate(&channel, namespace).await.unwrap_or_default()))
+        }
+        Err(status) => Err(root_cause_message(&status)),
+    }
+}
