@@ -5,7 +5,7 @@ use crate::admin::error::{Error, ErrorKind};
 use concur_core::Wire;
 use std::collections::BTreeSet;
 use tonic::metadata::MetadataValue;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 /// The request's header with the region, which the response repeats.
 const REGION_HEADER: &str = "concur-backup-region-bin";
@@ -42,6 +42,8 @@ pub(crate) enum SaveError {
     Refused(String),
     /// The member has no quorum.
     Stale,
+    /// The member is sending another snapshot.
+    Busy(Error),
     Failed(Error),
 }
 
@@ -59,7 +61,7 @@ impl From<SaveError> for Error {
                 ErrorKind::NoQuorum,
                 "no reachable member has a quorum. Start the other voters, or pass --allow-stale to save a state that may lack the latest writes",
             ),
-            SaveError::Failed(failure) => failure,
+            SaveError::Busy(failure) | SaveError::Failed(failure) => failure,
         }
     }
 }
@@ -86,6 +88,9 @@ impl Destination<'_> {
         let response = match connection.attempt(call).await {
             Ok(response) => response,
             Err(status) if status.metadata().contains_key(REFUSAL_HEADER) => return Err(SaveError::Refused(status.message().into())),
+            Err(status) if status.code() == Code::ResourceExhausted => {
+                return Err(SaveError::Busy(connection.diagnose(RequestKind::Read, &status).await));
+            }
             Err(status) => return Err(connection.diagnose(RequestKind::Read, &status).await.into()),
         };
         if matches!(self, Self::Region(_)) && response.metadata().get_bin(REGION_HEADER).is_none() {

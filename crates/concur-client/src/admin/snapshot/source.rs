@@ -6,24 +6,79 @@ use crate::admin::connection::Connection;
 use crate::admin::connector::Connector;
 use crate::admin::error::Error;
 use crate::legacy::texts::Cause;
+use crate::retry::backoff;
+use std::time::{Duration, Instant};
 
-/// Tries one member after another, until one has a quorum. `allow_stale` applies if none has.
+/// How long a snapshot waits for members that are sending other snapshots, unless the timeout is longer.
+const BUSY_WAIT_TIME: Duration = Duration::from_secs(60);
+/// The first and the longest pause between two attempts of that wait.
+const BUSY_BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BUSY_BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// The number of pauses after which the wait is reported. A member needs a moment to notice that its last transfer has ended.
+const QUIET_RETRIES_MAX: u32 = 4;
+
+/// The result of asking the members for a current snapshot.
+enum Source {
+    Current(Box<SavedSnapshot>),
+    /// No member has a quorum, and this one responds.
+    Stale(Box<Connection>),
+}
+
+/// Tries one member after another, until one has a quorum and is idle. `allow_stale` applies if none has a quorum.
 pub(crate) async fn save_from_any_member(transfer: &Transfer<'_>, allow_stale: bool) -> Result<SavedSnapshot, SaveError> {
-    let connector = transfer.member_connector().logged_in().await.map_err(Error::not_found_as_failure)?;
-    let (mut search, mut stale_member, mut first_failure) = (connector.search(), None, None);
+    let connector = &transfer.member_connector().logged_in().await.map_err(Error::not_found_as_failure)?;
+    let connection = &match retry_while_busy(connector, || save_current(transfer, connector)).await? {
+        Source::Current(saved) => return Ok(*saved),
+        Source::Stale(connection) if allow_stale => *connection,
+        Source::Stale(_) => return Err(SaveError::Stale),
+    };
+
+    let saved = retry_while_busy(connector, || save(transfer, connector, connection, Staleness::Allowed)).await?;
+    let consequence = "the snapshot contains this member's applied state, and may lack the latest writes";
+    let namespace = if transfer.namespace.is_empty() { "the primary namespace" } else { transfer.namespace };
+    connector.note(&format!("{} could not reach a quorum of {namespace}: {consequence}", connection.endpoint));
+    Ok(saved)
+}
+
+async fn retry_while_busy<T, F>(connector: &Connector, attempt: impl Fn() -> F) -> Result<T, SaveError>
+where
+    F: Future<Output = Result<T, SaveError>>,
+{
+    let deadline = Instant::now() + BUSY_WAIT_TIME.max(connector.options.timeout);
+    let mut retry_count = 0;
+    loop {
+        let rejection = match attempt().await {
+            Err(SaveError::Busy(rejection)) if Instant::now() < deadline => rejection,
+            result => return result,
+        };
+        if retry_count == QUIET_RETRIES_MAX {
+            connector.note(&format!("waiting for a member: {rejection}"));
+        }
+        tokio::time::sleep(backoff(retry_count, BUSY_BACKOFF_MIN, BUSY_BACKOFF_MAX)).await;
+        retry_count += 1;
+    }
+}
+
+/// Asks each member once.
+async fn save_current(transfer: &Transfer<'_>, connector: &Connector) -> Result<Source, SaveError> {
+    let mut search = connector.search();
+    let (mut stale_member, mut busy_rejection, mut first_failure) = (None, None, None);
     while let Some(node) = search.next().await {
         let connection = connector.connection(node.endpoint, node.channel)?;
-        match save(transfer, &connector, &connection, Staleness::Rejected).await {
+        match save(transfer, connector, &connection, Staleness::Rejected).await {
             Ok(saved) => {
                 if node.is_disputed {
                     let (name, endpoint) = (transfer.namespace, &connection.endpoint);
                     connector.warn(&format!("the members of {name} differ, and this is the state of {endpoint}; see `concur status`"));
                 }
-                return Ok(saved);
+                return Ok(Source::Current(Box::new(saved)));
             }
             Err(SaveError::Stale) => drop(stale_member.get_or_insert(connection.clone())),
+            Err(SaveError::Busy(rejection)) => busy_rejection = Some(rejection),
             // A later member may also fail because it cannot verify the token.
-            Err(SaveError::Failed(failure)) if failure.is_transient() || stale_member.is_some() || first_failure.is_some() => {
+            Err(SaveError::Failed(failure))
+                if failure.is_transient() || stale_member.is_some() || busy_rejection.is_some() || first_failure.is_some() =>
+            {
                 first_failure.get_or_insert(failure);
             }
             Err(error) => return Err(error),
@@ -32,16 +87,12 @@ pub(crate) async fn save_from_any_member(transfer: &Transfer<'_>, allow_stale: b
             search.extend(connection.list_members().await.unwrap_or_default().into_iter().flat_map(|member| member.client_ur_ls));
         }
     }
-    match stale_member {
-        Some(connection) if allow_stale => {
-            let saved = save(transfer, &connector, &connection, Staleness::Allowed).await?;
-            let consequence = "the snapshot contains this member's applied state, and may lack the latest writes";
-            let namespace = if transfer.namespace.is_empty() { "the primary namespace" } else { transfer.namespace };
-            connector.note(&format!("{} could not reach a quorum of {namespace}: {consequence}", connection.endpoint));
-            Ok(saved)
-        }
-        Some(_) => Err(SaveError::Stale),
-        None => Err(first_failure.unwrap_or_else(|| connector.search_error(&search)).into()),
+
+    // A busy member may have a quorum, or be the only one that has the cut.
+    match (busy_rejection, stale_member) {
+        (Some(rejection), _) => Err(SaveError::Busy(rejection)),
+        (None, Some(connection)) => Ok(Source::Stale(Box::new(connection))),
+        (None, None) => Err(first_failure.unwrap_or_else(|| connector.search_error(&search)).into()),
     }
 }
 

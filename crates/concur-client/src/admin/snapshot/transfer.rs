@@ -17,13 +17,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 /// The maximum number of received chunks that are waiting to be written.
 const BUFFERED_CHUNKS_MAX: usize = 4;
-/// How a request is repeated while the member is sending another snapshot.
-const BUSY_RETRIES_MAX: usize = 10;
-const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -99,24 +96,11 @@ impl Transfer<'_> {
 
     async fn open_concur(&self, connection: &Connection) -> Result<(Streaming<SnapshotPart>, SnapshotOrigin), SaveError> {
         let mut client = client!(ConcurClient, connection);
-        let request = || {
-            let mut request = self.destination.request(SnapshotRequest { namespace: self.namespace.into() });
-            if let Some(cut) = self.cut.and_then(|cut| cut.metadata().parse().ok()) {
-                request.metadata_mut().insert(concur_proto::metadata::CUT, cut);
-            }
-            request
-        };
-        let call = async {
-            // A member sends one snapshot at a time, and may not have noticed yet that this client abandoned a stale one.
-            for _ in 0..BUSY_RETRIES_MAX {
-                match client.snapshot(request()).await {
-                    Err(status) if status.code() == Code::ResourceExhausted => tokio::time::sleep(BUSY_RETRY_INTERVAL).await,
-                    result => return result,
-                }
-            }
-            client.snapshot(request()).await
-        };
-        self.destination.open(connection, call).await
+        let mut request = self.destination.request(SnapshotRequest { namespace: self.namespace.into() });
+        if let Some(cut) = self.cut.and_then(|cut| cut.metadata().parse().ok()) {
+            request.metadata_mut().insert(concur_proto::metadata::CUT, cut);
+        }
+        self.destination.open(connection, client.snapshot(request)).await
     }
 
     async fn open_etcd(
