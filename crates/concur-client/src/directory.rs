@@ -1,5 +1,6 @@
 //! A client of the cluster's directory, which lists and changes regions, nodes and namespaces.
 
+mod quorum;
 pub(crate) mod transport;
 
 use crate::attempt::{RetryState, with_timeout};
@@ -11,6 +12,7 @@ use crate::scope::Scope;
 use crate::{Client, ClientError, Options};
 use concur_directory::{AdminRequest, NamespaceChange, PRIMARY_ALIAS};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use transport::{AttemptError, DirectoryReply};
 
 pub use concur_directory::{
@@ -23,6 +25,9 @@ pub use concur_directory::{
 
 #[doc(hidden)]
 pub type Stay = HoldingPeriod;
+
+/// How long the other nodes may take to contradict a node that reaches no quorum.
+const QUORUM_SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// A client of the cluster's directory. If the primary namespace has auth enabled, the user must be its `root`.
 ///
@@ -135,11 +140,32 @@ impl Directory {
                 result => Ok(Some(result?.into_inner())),
             }
         };
-        self.retry(has_effect, attempt).await
+        self.retry(has_effect, self.client.deadline(), attempt).await
     }
 
+    /// Sends a request. A response that only reflects the node's lack of a quorum counts once no other node has one.
     async fn administer(&self, request: AdminRequest, dry_run: bool) -> Result<DirectoryReply, AdminError> {
-        let request = &request;
+        let deadline = self.client.deadline();
+        let result = self.send_until(&request, dry_run, deadline).await;
+        let stale_view = match &result {
+            Ok(reply) => reply.view.is_stale.then(|| reply.view.clone()),
+            Err(AdminError::Rejected(DirectoryError::NotReady(_))) => {
+                let listing = self.send_until(&AdminRequest::List, false, deadline).await;
+                listing.ok().map(|reply| reply.view).filter(|view| view.is_stale)
+            }
+            Err(_) => None,
+        };
+
+        let time_max = QUORUM_SEARCH_TIME_MAX.min(deadline.saturating_duration_since(Instant::now()));
+        if let Some(view) = stale_view
+            && self.switch_to_quorum(&view, time_max).await
+        {
+            return self.send_until(&request, dry_run, deadline).await;
+        }
+        result
+    }
+
+    async fn send_until(&self, request: &AdminRequest, dry_run: bool, deadline: Instant) -> Result<DirectoryReply, AdminError> {
         let is_removal = matches!(transport::split_id(request).0, AdminRequest::RemoveNamespace { .. } | AdminRequest::RemoveNode { .. });
         let attempt = |node: Arc<NodeChannel>, may_be_applied| async move {
             match transport::send(&node, request, dry_run).await {
@@ -150,15 +176,15 @@ impl Directory {
                 result => result,
             }
         };
-        self.retry(!dry_run && !request.is_read_only(), attempt).await
+        self.retry(!dry_run && !request.is_read_only(), deadline, attempt).await
     }
 
     /// Runs the attempts of a request. Each gets a node, and whether an earlier attempt may have been applied.
-    async fn retry<T, F>(&self, has_effect: bool, attempt: impl Fn(Arc<NodeChannel>, bool) -> F) -> Result<T, AdminError>
+    async fn retry<T, F>(&self, has_effect: bool, deadline: Instant, attempt: impl Fn(Arc<NodeChannel>, bool) -> F) -> Result<T, AdminError>
     where
         F: Future<Output = Result<T, AttemptError>>,
     {
-        let mut retry_state = RetryState::start(&self.client, self.client.deadline(), has_effect).await?;
+        let mut retry_state = RetryState::start(&self.client, deadline, has_effect).await?;
         loop {
             let (node, timeout) = retry_state.begin_attempt();
             let attempt = Box::pin(attempt(node, retry_state.may_be_applied));

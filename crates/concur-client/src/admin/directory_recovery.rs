@@ -36,13 +36,23 @@ impl Admin {
     }
 
     /// A handle with a long timeout, which prefers the reachable nodes. A cluster that does not respond fails within the usual timeout.
+    ///
+    /// If any node has a quorum, the handle uses only that node, because a node that is cut off would recover a healthy directory.
     async fn for_all_nodes(&self) -> Result<Self> {
-        let view = self.directory().await?.list().await?;
+        let session = self.directory().await?;
+        let view = session.list().await?;
         if !view.has_directory {
             return Err(Error::failed("this cluster has no directory"));
         }
-        let reachable = view.nodes.into_iter().filter(|node| node.is_reachable && !node.client.is_empty());
-        let mut connector = self.connector.preferring(reachable.map(|node| node.client));
+
+        // A listing waits only briefly for the other nodes.
+        let has_quorum = !view.is_stale || session.directory.switch_to_quorum(&view, self.connector.options.timeout).await;
+        let mut connector = if has_quorum {
+            self.connector.with_endpoints(vec![session.directory.client.inner.members.current().address.clone()])
+        } else {
+            let reachable = view.nodes.into_iter().filter(|node| node.is_reachable && !node.client.is_empty());
+            self.connector.preferring(reachable.map(|node| node.client))
+        };
         connector.options.timeout = connector.options.timeout.max(TIMEOUT_MIN);
         Ok(Self::new(connector))
     }

@@ -158,7 +158,10 @@ impl Client {
     /// Fails if `result` is an error.
     pub async fn diagnose<T>(&self, result: Result<T, ClientError>) -> Result<T> {
         match result {
-            Err(error) if error.is_transient() && self.is_leaderless().await => Err(Error::caused_by(ErrorKind::NoQuorum, error)),
+            Err(error) if error.is_transient() && self.is_leaderless().await => {
+                let message = format!("{error}; no member that responds has a leader or a quorum");
+                Err(Error { message, ..Error::caused_by(ErrorKind::NoQuorum, error) })
+            }
             result => Ok(result?),
         }
     }
