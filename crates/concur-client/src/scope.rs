@@ -4,6 +4,7 @@
 //! therefore asks the node itself, anonymously and over the connection that would carry them.
 
 use crate::ClientError;
+use crate::error::is_grpc_response;
 use crate::legacy::lacks_admin_service;
 use crate::legacy::texts::Cause;
 use concur_directory::PRIMARY_ALIAS;
@@ -67,7 +68,7 @@ impl Scope {
         match self {
             // Every server rejects this at once: Concur for its level, and etcd for its method.
             Self::Cluster => match ConcurClient::new(channel.clone()).read(ReadRequest { level: -1, ..ReadRequest::default() }).await {
-                Err(status) if status.source().is_some() => Err(status),
+                Err(status) if is_unreachable(&status) => Err(status),
                 _ => Ok(Probe::default()),
             },
             Self::Primary => probe_primary(channel, address).await,
@@ -117,7 +118,7 @@ async fn probe_primary(channel: &Channel, address: &str) -> Result<Probe, Status
     let is_diverged = result.as_ref().map_or_else(Status::metadata, Response::metadata).contains_key(DIVERGED_METADATA_KEY);
     let members = match result {
         Ok(response) => response.into_inner().members,
-        Err(status) if status.source().is_some() => return Err(status),
+        Err(status) if is_unreachable(&status) => return Err(status),
         // Only a directory places the primary namespace elsewhere.
         Err(_) => return Ok(Probe { is_diverged, ..Probe::default() }),
     };
@@ -125,6 +126,11 @@ async fn probe_primary(channel: &Channel, address: &str) -> Result<Probe, Status
         return Ok(Probe { is_diverged, members, ..Probe::default() });
     }
     Err(Status::failed_precondition("this node is not a member of the primary namespace"))
+}
+
+/// Whether a call has reached no server. A proxy reports that with an HTTP error.
+fn is_unreachable(status: &Status) -> bool {
+    status.source().is_some() || (status.code() == Code::Unavailable && !is_grpc_response(status))
 }
 
 /// Whether a node is in its own list of the primary namespace's members. Only a member asks for credentials instead.
