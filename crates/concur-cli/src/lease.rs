@@ -1,6 +1,6 @@
 //! `concur lease`: grant, revoke, keep-alive, timetolive, list.
 
-use crate::connection::{ConnectArgs, block_on, client, parse_seconds};
+use crate::connection::{ConnectArgs, block_on, call_any_member, client, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, escape_bytes};
 use crate::store::{format_lease_id, parse_lease_id};
@@ -79,7 +79,7 @@ impl GrantArgs {
     async fn run(self) -> CliResult {
         let connection = self.target.connect().await?;
         let request = pb::LeaseGrantRequest { ttl: self.seconds, id: self.id.unwrap_or(0) };
-        let response = connection.call(RequestKind::Write, client!(LeaseClient, connection).lease_grant(request)).await?;
+        let response = call_any_member!(connection, Write, LeaseClient.lease_grant(request)).await?.into_inner();
         let value = json!({ "id": format_lease_id(response.id), "seconds": response.ttl });
         self.output.print(&value, |_| format!("{}  {} seconds\n", format_lease_id(response.id), response.ttl))
     }
@@ -100,7 +100,7 @@ pub(crate) struct RevokeArgs {
 impl RevokeArgs {
     async fn run(self) -> CliResult {
         let connection = self.target.connect().await?;
-        connection.call(RequestKind::Write, client!(LeaseClient, connection).lease_revoke(pb::LeaseRevokeRequest { id: self.id })).await?;
+        call_any_member!(connection, Write, LeaseClient.lease_revoke(pb::LeaseRevokeRequest { id: self.id })).await?;
         self.output.print(&json!({ "revoked": format_lease_id(self.id) }), |_| format!("revoked {}\n", format_lease_id(self.id)))
     }
 }
@@ -189,7 +189,7 @@ impl TimeToLiveArgs {
     async fn run(self) -> CliResult {
         let connection = self.target.connect().await?;
         let request = pb::LeaseTimeToLiveRequest { id: self.id, keys: self.keys };
-        let response = connection.call(RequestKind::Read, client!(LeaseClient, connection).lease_time_to_live(request)).await?;
+        let response = call_any_member!(connection, Read, LeaseClient.lease_time_to_live(request)).await?.into_inner();
         if response.ttl < 0 {
             return Err(missing_lease(self.id));
         }
@@ -216,7 +216,7 @@ pub(crate) struct ListArgs {
 impl ListArgs {
     async fn run(self) -> CliResult {
         let connection = self.target.connect().await?;
-        let response = connection.call(RequestKind::Read, client!(LeaseClient, connection).lease_leases(pb::LeaseLeasesRequest {})).await?;
+        let response = call_any_member!(connection, Read, LeaseClient.lease_leases(pb::LeaseLeasesRequest {})).await?.into_inner();
         let ids: Vec<String> = response.leases.iter().map(|lease| format_lease_id(lease.id)).collect();
         let value = Value::Array(ids.iter().map(|id| json!({ "id": id })).collect());
         self.output.print(&value, |_| {

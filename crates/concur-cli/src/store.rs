@@ -2,12 +2,12 @@
 //!
 //! Both paths use the native requests and replies. Each response comes with a *stamp*: metadata about how it was served.
 
-use crate::connection::{ConnectArgs, client};
+use crate::connection::{ConnectArgs, call_any_member};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{Format, OutputArgs, insert_bytes};
 use clap::Args;
 use clap::builder::{PossibleValue, TypedValueParser};
-use concur_client::admin::etcd::{Connection, RequestKind};
+use concur_client::admin::etcd::Connection;
 use concur_client::kv::{Command, DeleteRange, DeleteReply, KeyValue, LeaseId, Put, PutReply, RangeAnswer, RangeQuery, Reply, Revision};
 use concur_client::{ClientError, Keyspace, ReadOptions, Store, admin};
 use concur_core::internal::prefix_end;
@@ -184,8 +184,7 @@ impl StoreClient {
                 let RangeQuery { key, range_end, revision: Revision(revision), limit, keys_only, count_only, .. } = query;
                 let (level, serializable) = (level.unwrap_or(Freshness::Strong), level == Some(Freshness::Eventual));
                 let range = pb::RangeRequest { key, range_end, revision, limit, keys_only, count_only, serializable, ..Default::default() };
-                let request = with_token(range, Some(level), token);
-                let response = connection.call_with_metadata(RequestKind::Read, client!(KvClient, connection).range(request)).await?;
+                let response = call_any_member!(connection, Read, KvClient.range(with_token(range.clone(), Some(level), token))).await?;
                 let (range, stamp) = stamp_etcd_response(level, response, |value| value.header.as_ref());
                 let kvs = range.kvs.iter().map(from_etcd).collect();
                 Ok((RangeAnswer { revision: Revision(stamp.revision), kvs, more: range.more, count: range.count.unsigned_abs() }, stamp))
@@ -204,8 +203,8 @@ impl StoreClient {
             }
             Self::Etcd(connection) => {
                 let put = pb::PutRequest { key: put.key, value: put.value, lease: put.lease.0, prev_kv: put.prev_kv, ..Default::default() };
-                let request = with_token(put, None, &ReadToken::default());
-                let response = connection.call_with_metadata(RequestKind::Write, client!(KvClient, connection).put(request)).await?;
+                let request = || with_token(put.clone(), None, &ReadToken::default());
+                let response = call_any_member!(connection, Write, KvClient.put(request())).await?;
                 let (reply, stamp) = stamp_etcd_response(Freshness::Strong, response, |value| value.header.as_ref());
                 Ok((PutReply { revision: Revision(stamp.revision), prev_kv: reply.prev_kv.as_ref().map(from_etcd) }, stamp))
             }
@@ -223,9 +222,9 @@ impl StoreClient {
             }
             Self::Etcd(connection) => {
                 let DeleteRange { key, range_end, prev_kv } = delete;
-                let request = with_token(pb::DeleteRangeRequest { key, range_end, prev_kv }, None, &ReadToken::default());
-                let response =
-                    connection.call_with_metadata(RequestKind::Write, client!(KvClient, connection).delete_range(request)).await?;
+                let delete = pb::DeleteRangeRequest { key, range_end, prev_kv };
+                let request = || with_token(delete.clone(), None, &ReadToken::default());
+                let response = call_any_member!(connection, Write, KvClient.delete_range(request())).await?;
                 let (reply, stamp) = stamp_etcd_response(Freshness::Strong, response, |value| value.header.as_ref());
                 let prev_kvs = reply.prev_kvs.iter().map(from_etcd).collect();
                 Ok((DeleteReply { revision: Revision(stamp.revision), deleted: reply.deleted.unsigned_abs(), prev_kvs }, stamp))

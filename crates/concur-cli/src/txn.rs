@@ -4,12 +4,11 @@ mod across;
 mod parts;
 mod syntax;
 
-use crate::connection::{ConnectArgs, block_on, client};
+use crate::connection::{ConnectArgs, block_on, call_any_member};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, escape_bytes};
 use crate::store::{Stamp, StoreClient, from_etcd, key_value_json, stamp_etcd_response};
 use clap::Args;
-use concur_client::admin::etcd::RequestKind;
 use concur_core::Freshness;
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_client::KvClient;
@@ -87,7 +86,7 @@ impl TxnArgs {
         block_on(async {
             let connection = self.connect_args.connect(self.namespace.as_deref()).await?;
             let request = pb::TxnRequest { compare: items(self.conditions), success: items(self.success), failure: items(self.failure) };
-            let response = connection.call_with_metadata(RequestKind::Write, client!(KvClient, connection).txn(request)).await?;
+            let response = call_any_member!(connection, Write, KvClient.txn(request.clone())).await?;
             let (txn_response, stamp) = stamp_etcd_response(Freshness::Strong, response, |response| response.header.as_ref());
             let stamp = StoreClient::Etcd(connection.into()).stamp_for_output(&self.output, stamp).await;
             let value = json!({
