@@ -41,6 +41,8 @@ type Cluster struct {
 	mutex       sync.Mutex
 	connections map[string]*grpc.ClientConn
 	failedAt    map[string]time.Time
+	// probes maps an endpoint to its *nodeProbe in flight.
+	probes sync.Map
 }
 
 // Connect waits until one of the endpoints accepts a connection. They may be any nodes of the cluster.
