@@ -11,6 +11,7 @@ mod bench_regions;
 mod client_commands;
 mod console;
 mod crashes;
+mod cut_off_endpoint;
 #[cfg(target_os = "linux")]
 mod demo;
 mod directory;

@@ -2,6 +2,7 @@
 
 mod admin;
 mod auth;
+mod bad_endpoints;
 mod cache;
 mod cluster;
 mod conflicting_metadata;
