@@ -34,7 +34,7 @@ pub(crate) struct Search<'a> {
     /// The candidates whose probe is in flight.
     pending: BTreeSet<String>,
     probes: JoinSet<(String, Result<Finding, String>)>,
-    /// The nodes that have responded, but are not preferred.
+    /// The nodes that have responded, but were passed over.
     deferred: VecDeque<Node>,
     /// Whether a node has reported that it has no quorum.
     has_seen_outage: bool,
@@ -98,10 +98,13 @@ impl<'a> Search<'a> {
     /// The next node. Voters with a quorum come first.
     pub(crate) async fn next(&mut self) -> Option<Node> {
         while let Some(node) = self.next_responding().await {
-            if node.is_preferred {
-                return Some(node);
+            // A node that rejects calls may still answer probes, and sooner than a healthy one.
+            let is_overtaking = self.has_failed(&node.endpoint) && !self.pending.iter().all(|address| self.has_failed(address));
+            match (node.is_preferred, is_overtaking) {
+                (true, false) => return Some(node),
+                (true, true) => self.deferred.push_front(node),
+                (false, _) => self.deferred.push_back(node),
             }
-            self.deferred.push_back(node);
         }
         self.take_deferred()
     }
@@ -149,7 +152,7 @@ impl<'a> Search<'a> {
         while self.start_probe() {}
 
         let has_result = !self.deferred.is_empty() || self.is_unknown_namespace();
-        let have_all_failed = self.pending.iter().all(|address| self.check.failures.failed_at(address).is_some());
+        let have_all_failed = self.pending.iter().all(|address| self.has_failed(address));
         let patience = match (has_result, have_all_failed) {
             (false, _) => Duration::MAX,
             (true, false) => STRAGGLER_TIMEOUT,
@@ -160,6 +163,10 @@ impl<'a> Search<'a> {
             return None;
         };
         result?.ok()
+    }
+
+    fn has_failed(&self, address: &str) -> bool {
+        self.check.failures.failed_at(address).is_some()
     }
 
     fn is_preferred(&self, endpoint: &str, probe: &Probe) -> bool {

@@ -88,11 +88,14 @@ fn options(endpoints: &[&str]) -> Options {
 /// The only survivor of three members, once it has noticed that it has no quorum. It does not know the namespace `orders`.
 async fn start_cut_off_node() -> Cluster<Kv> {
     let cluster = start_cluster(3, Vec::new()).await;
-    cluster.members()[1..].iter().for_each(|member| member.request_stop());
+    for member in &cluster.members()[1..] {
+        member.request_stop();
+        member.stopped().await;
+    }
     let store = Store::open(options(&[&endpoint(&cluster, 0)])).unwrap();
-    let has_leader = async || store.client().status().await[0].1.as_ref().is_ok_and(|status| status.groups[0].leader != 0);
+    let is_leaderless = async || store.client().status().await[0].1.as_ref().is_ok_and(|status| status.groups[0].leader == 0);
     let loses_leader = async {
-        while has_leader().await {
+        while !is_leaderless().await {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
