@@ -26,7 +26,7 @@ use tonic::body::Body;
 pub struct Revocation {
     access: Arc<AccessControl>,
     credentials: Credentials,
-    /// Completes at the revocation; `None` unless the credentials name an operator.
+    /// Completes at the revocation; `None` unless the credentials could name an operator.
     signal: Option<BoxFuture<'static, ()>>,
 }
 
@@ -100,16 +100,13 @@ impl std::fmt::Debug for Revocation {
     }
 }
 
-/// Returns a future that completes at the revocation, if the credentials name an operator.
+/// Returns a future that completes at the revocation, if the credentials could name an operator.
 fn revocation_signal(access: &Arc<AccessControl>, credentials: &Credentials) -> Option<BoxFuture<'static, ()>> {
     let mut directory_changes = access.namespaces.directory.subscribe();
     let mut primary_changes = access.primary_store().map(|store| store.serving_state().auth().subscribe_to_administrators());
     let (name, proof) = access.named_operator(credentials)?;
+    // A caller without rights may gain them later, and use them on the same stream.
     let mut rights = access.rights_of(&name, proof);
-    // This node may not know the operator of a signed token yet.
-    if rights.is_none() && !matches!(proof, Proof::SignedToken { .. }) {
-        return None;
-    }
 
     let access = access.clone();
     Some(Box::pin(async move {

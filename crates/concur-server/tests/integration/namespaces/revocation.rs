@@ -135,3 +135,31 @@ async fn user_of_the_primary_namespace_loses_its_watch_with_the_root_role() {
     assert_eq!(next(&mut watch_of_root).await.unwrap().unwrap().events.len(), 1);
     cluster.cluster.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn stream_that_predates_the_root_role_ends_with_it() {
+    let cluster = TestCluster::start(1, Vec::new(), "").await;
+    let root = cluster.protect(0, anonymous("")).await;
+    let mut auth = AuthClient::new(cluster.channel(0));
+    let user = pb::AuthUserAddRequest { name: "alice".into(), password: "pw".into(), ..Default::default() };
+    auth.user_add(bearer(&root).request(user)).await.unwrap();
+    let login = pb::AuthenticateRequest { name: "alice".into(), password: "pw".into() };
+    let alice = auth.authenticate(login).await.unwrap().into_inner().token;
+
+    let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
+    let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let (sender, requests) = tokio::sync::mpsc::channel(1);
+    sender.send(create.clone()).await.unwrap();
+    let requests = bearer(&alice).request(tokio_stream::wrappers::ReceiverStream::new(requests));
+    let mut stream = WatchClient::new(cluster.channel(0)).watch(requests).await.unwrap().into_inner();
+    assert!(next(&mut stream).await.unwrap().unwrap().canceled);
+
+    auth.user_grant_role(bearer(&root).request(pb::AuthUserGrantRoleRequest { user: "alice".into(), role: "root".into() })).await.unwrap();
+    sender.send(create).await.unwrap();
+    assert!(!next(&mut stream).await.unwrap().unwrap().canceled);
+
+    let revocation = pb::AuthUserRevokeRoleRequest { name: "alice".into(), role: "root".into() };
+    auth.user_revoke_role(bearer(&root).request(revocation)).await.unwrap();
+    assert_refused(next(&mut stream).await, REVOKED);
+    cluster.cluster.stop().await.unwrap();
+}
