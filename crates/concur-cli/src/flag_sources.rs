@@ -7,39 +7,19 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use std::collections::BTreeMap;
 
-/// The top-level commands that change no cluster's data, or that run a node.
-const PASSIVE_COMMANDS: &[&str] = &[
-    "audit",
-    "check",
-    "completions",
-    "config",
-    "console",
-    "demo",
-    "explain",
-    "get",
-    "lab",
-    "lab-api",
-    "learn",
-    "man",
-    "serve",
-    "status",
-    "viz",
-    "watch",
-    "where",
-    "zookeeper",
-];
-/// The subcommands that only read.
-const READING_VERBS: &[&str] = &["describe", "get", "list", "show", "stat", "status", "timetolive", "verify", "watch"];
+/// The last words of the commands that destroy data or copies of it.
+const DESTRUCTIVE_VERBS: &[&str] = &["compact", "del", "recover", "remove", "replace", "resolve", "restore", "revoke"];
 
-/// Fails if `CONCUR_DRY_RUN` is set for a command that has no dry run, and would make its change.
+/// Fails if `CONCUR_DRY_RUN` is set for a destructive command that has no dry run. Other commands ignore it, as they did when released.
 pub(crate) fn refuse_ignored_dry_run(matches: &ArgMatches) -> CliResult {
     let is_set = std::env::var_os("CONCUR_DRY_RUN").is_some_and(|value| !["", "false", "0"].iter().any(|off| value == *off));
-    let path = Vec::from_iter(std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand()));
-    let (Some((command, _)), Some((verb, flags))) = (path.first(), path.last()) else { return Ok(()) };
+    let Some((verb, flags)) = std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand()).last() else {
+        return Ok(());
+    };
 
-    let has_dry_run = flags.ids().any(|id| id == "dry_run");
-    let only_advises = *command == "advise" && !flags.get_flag("apply");
-    if !is_set || has_dry_run || only_advises || PASSIVE_COMMANDS.contains(command) || READING_VERBS.contains(verb) {
+    let has_flag = |name: &str| flags.ids().any(|id| id == name);
+    let prunes_backups = verb == "save" && has_flag("keep");
+    if !is_set || has_flag("dry_run") || !(prunes_backups || DESTRUCTIVE_VERBS.contains(&verb)) {
         return Ok(());
     }
     Err(Failure::new(ExitStatus::UsageError, "nothing was changed: CONCUR_DRY_RUN is set, but this command has no dry run; unset it"))

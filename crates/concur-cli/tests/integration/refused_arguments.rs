@@ -32,19 +32,20 @@ fn remote_location_is_not_taken_for_a_local_path() {
 }
 
 #[test]
-fn dry_run_variable_stops_a_command_without_a_dry_run() {
+fn dry_run_variable_stops_a_destructive_command_without_a_dry_run() {
     let dir = TempDir::new("dry-run");
     for line in [
         "namespace restore orders --from saved --yes",
         "recover --force-new-cluster --yes --data-dir data",
         "backup save series --keep 1",
         "member remove n1",
-        "advise --apply",
         "del key",
     ] {
         command(&dir, line).env("CONCUR_DRY_RUN", "true").assert_fails_with(64, &["has no dry run"]);
     }
-    for (line, value) in [("namespace remove orders", "true"), ("member list", "true"), ("get key", "true"), ("del key", "false")] {
+    for (line, value) in
+        [("namespace remove orders", "true"), ("member list", "true"), ("backup save monday", "true"), ("del key", "false")]
+    {
         command(&dir, line).env("CONCUR_DRY_RUN", value).assert_fails_with(2, &[]);
     }
 }
