@@ -177,7 +177,9 @@ fn with_message<T>(request: &Request<pb::EraseRequest>, message: T) -> Request<T
 }
 
 fn reused_id() -> Status {
-    rejection(Reason::AlreadyExists, "an earlier erasure has this `erasure_id`, and did not erase these keys; choose a new random one")
+    let reason = "an earlier erasure has this `erasure_id`, and nothing more was erased. If this call repeats it, the keys in its range were \
+                  written later; for other keys, choose a new random id";
+    rejection(Reason::AlreadyExists, reason)
 }
 
 fn unexpected_reply() -> Status {
