@@ -9,7 +9,6 @@ use crate::legacy::lacks_admin_service;
 use crate::legacy::texts::Cause;
 use concur_directory::PRIMARY_ALIAS;
 use concur_directory::alarms::{DIVERGED_METADATA_KEY, INCONSISTENT_METADATA_KEY};
-use concur_proto::concur::admin::v1::{self as admin_pb, admin_client::AdminClient};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::directory_client::DirectoryClient;
 use concur_proto::concur::v1::{LocateRequest, MemberLocation, ReadRequest};
@@ -105,12 +104,11 @@ pub(crate) async fn probe_namespace(channel: &Channel, name: &str) -> Result<Pro
     }
 }
 
-/// Whether a node has a quorum of the primary namespace; `None` if it is not a member, or cannot tell.
-pub(crate) async fn probe_primary_quorum(channel: &Channel) -> Option<bool> {
-    // A probe accepts no alias.
-    let request = admin_pb::LocateRequest { namespace: PRIMARY_ALIAS.into() };
-    let name = AdminClient::new(channel.clone()).locate(request).await.ok()?.into_inner().namespace;
-    probe_namespace(channel, &name).await.ok()?.has_quorum
+/// Whether a node has a quorum of the namespace `default`; `None` if it is not a member, or cannot tell.
+///
+/// That is normally the primary namespace. A probe accepts no alias, and resolving one would wait for the directory's quorum.
+pub(crate) async fn probe_default_quorum(channel: &Channel) -> Option<bool> {
+    probe_namespace(channel, "default").await.ok()?.has_quorum
 }
 
 async fn probe_primary(channel: &Channel, address: &str) -> Result<Probe, Status> {

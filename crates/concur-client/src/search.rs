@@ -5,9 +5,9 @@
 //! cluster that is down fails an operation at once. Probes carry no credentials.
 
 use crate::Options;
-use crate::cluster_check::{ClusterCheck, TIMEOUT_MESSAGE};
+use crate::cluster_check::{ClusterCheck, TIMEOUT_MESSAGE, fetch_identity};
 use crate::error::root_cause_message;
-use crate::scope::{Probe, Scope, locate, probe_primary_quorum};
+use crate::scope::{Probe, Scope, locate, probe_default_quorum};
 use concur_directory::PRIMARY_ALIAS;
 use concur_proto::concur::v1::MemberLocation;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -98,6 +98,9 @@ impl<'a> Search<'a> {
     /// The next node. Voters with a quorum come first.
     pub(crate) async fn next(&mut self) -> Option<Node> {
         while let Some(node) = self.next_responding().await {
+            if self.is_in_other_cluster(&node).await {
+                continue;
+            }
             // A node that rejects calls may still answer probes, and sooner than a healthy one.
             let is_overtaking = self.has_failed(&node.endpoint) && !self.pending.iter().all(|address| self.has_failed(address));
             match (node.is_preferred, is_overtaking) {
@@ -165,6 +168,17 @@ impl<'a> Search<'a> {
         result?.ok()
     }
 
+    /// Whether a node belongs to another cluster than one that was passed over. That cluster may have taken a lost node's address, and
+    /// would have a primary namespace and a directory too.
+    async fn is_in_other_cluster(&self, node: &Node) -> bool {
+        let Some(earlier) = self.deferred.front().filter(|_| self.scope.namespace().is_none()) else { return false };
+        let identities = async { tokio::join!(fetch_identity(earlier.channel.clone()), fetch_identity(node.channel.clone())) };
+        match timeout(self.options.timeout, identities).await {
+            Ok((Ok(Some(expected)), Ok(Some(actual)))) => !expected.is_same_cluster(&actual),
+            _ => false,
+        }
+    }
+
     fn has_failed(&self, address: &str) -> bool {
         self.check.failures.failed_at(address).is_some()
     }
@@ -216,7 +230,7 @@ impl<'a> Search<'a> {
 
 /// Probes one node. The primary namespace's quorum costs another round trip, so it is checked only if there is a choice of endpoints.
 async fn examine(scope: &Scope, channel: Channel, endpoint: &str, has_choice: bool) -> Result<Finding, String> {
-    let primary_quorum = async { if has_choice && scope.namespace().is_none() { probe_primary_quorum(&channel).await } else { None } };
+    let primary_quorum = async { if has_choice && scope.namespace().is_none() { probe_default_quorum(&channel).await } else { None } };
     let (probe, primary_quorum) = tokio::join!(scope.probe(&channel, endpoint), primary_quorum);
 
     let namespace = scope.namespace().unwrap_or(PRIMARY_ALIAS);

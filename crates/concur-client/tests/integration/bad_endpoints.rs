@@ -7,7 +7,7 @@ use concur_client::kv::Kv;
 use concur_client::{Level, Options, Store};
 use concur_proto::concur::v1::concur_client::ConcurClient;
 use concur_proto::concur::v1::{SnapshotPart, SnapshotRequest};
-use concur_proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
+use concur_proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest, cluster_client::ClusterClient, kv_client::KvClient};
 use concur_testkit::TIMEOUT;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -85,7 +85,7 @@ fn options(endpoints: &[&str]) -> Options {
     Options { timeout: Duration::from_secs(30), ..Options::new(endpoints.iter().copied()) }
 }
 
-/// The only survivor of three members, once it has noticed that it has no quorum. It does not know the namespace `orders`.
+/// The only survivor of three members, once it has noticed that it has no quorum.
 async fn start_cut_off_node() -> Cluster<Kv> {
     let cluster = start_cluster(3, Vec::new()).await;
     for member in &cluster.members()[1..] {
@@ -148,7 +148,6 @@ async fn check_calls(fault: &str, options: Options) {
 #[tokio::test]
 async fn every_kind_of_call_passes_a_bad_first_endpoint() {
     let cluster = start_cluster(1, vec![Namespace::new("orders")]).await;
-    let cut_off_node = start_cut_off_node().await;
     // A socket that never listens refuses connections, and one that never accepts them hangs.
     let dead_socket = tokio::net::TcpSocket::new_v4().unwrap();
     dead_socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -161,10 +160,20 @@ async fn every_kind_of_call_passes_a_bad_first_endpoint() {
         check("hung", hung_socket.local_addr().unwrap().to_string()),
         check("busy", start_mock(OVERLOAD).await),
         check("proxy of a dead node", start_mock(BAD_GATEWAY).await),
-        check("cut off and outdated", endpoint(&cut_off_node, 0)),
     );
     cluster.stop().await.unwrap();
-    cut_off_node.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn lost_quorum_does_not_move_calls_to_another_cluster() {
+    let (survivor, other_cluster) = (start_cut_off_node().await, start_cluster(1, vec![Namespace::new("orders")]).await);
+    let admin = Admin::open(options(&[&endpoint(&survivor, 0), &endpoint(&other_cluster, 0)])).unwrap();
+
+    let mut client = ClusterClient::new(admin.connect(Target::Primary).await.unwrap().channel());
+    assert_eq!(client.member_list(MemberListRequest { linearizable: false }).await.unwrap().into_inner().members.len(), 3);
+    assert!(admin.list().await.unwrap().namespace("orders").is_none());
+    survivor.stop().await.unwrap();
+    other_cluster.stop().await.unwrap();
 }
 
 #[tokio::test]

@@ -88,9 +88,8 @@ impl Destination<'_> {
         let response = match connection.attempt(call).await {
             Ok(response) => response,
             Err(status) if status.metadata().contains_key(REFUSAL_HEADER) => return Err(SaveError::Refused(status.message().into())),
-            Err(status) if status.code() == Code::ResourceExhausted => {
-                return Err(SaveError::Busy(connection.diagnose(RequestKind::Read, &status).await));
-            }
+            // A member that sends another snapshot is healthy, so this is not diagnosed as its failure.
+            Err(status) if status.code() == Code::ResourceExhausted => return Err(SaveError::Busy(Error::failed(status.message()))),
             Err(status) => return Err(connection.diagnose(RequestKind::Read, &status).await.into()),
         };
         if matches!(self, Self::Region(_)) && response.metadata().get_bin(REGION_HEADER).is_none() {
