@@ -1,11 +1,14 @@
 //! Asks a person at a terminal before a command destroys data. A script is never asked.
 
 use crate::exit::{CliResult, ExitStatus, Failure};
+use rustix::process::{getpgrp, getpid};
 use std::io::{self, BufRead, IsTerminal, Write};
 
-/// Whether a person can see a question and answer it.
+/// Whether a person has typed this command, and can answer a question.
+///
+/// A script inherits its terminal. But only an interactive shell makes each command the leader of a process group.
 pub(crate) fn is_interactive() -> bool {
-    io::stdin().is_terminal() && io::stderr().is_terminal()
+    io::stdin().is_terminal() && io::stderr().is_terminal() && getpgrp() == getpid()
 }
 
 /// At a terminal, states the consequence of a command, and fails unless the answer is yes.

@@ -58,3 +58,18 @@ fn rebuild_refuses_the_flags_of_a_new_member() {
     }
     command(&dir, "member replace n1").env("CONCUR_REGION", "paris").assert_fails_with(2, &[]);
 }
+
+#[test]
+#[ignore = "needs util-linux's script: cargo xtask full matrix"]
+fn matrix_only_a_typed_command_asks_for_confirmation() {
+    let run_in_terminal = |line: &str| {
+        let mut terminal = concur_testkit::clean_command("sh", "sh");
+        terminal.args(["-c", r#"echo n | script -qec "$0" /dev/null"#, line]).env("SHELL", "/bin/sh");
+        terminal.env("C", env!("CARGO_BIN_EXE_concur")).env("CONCUR_ENDPOINTS", concur_testkit::free_address());
+        let output = terminal.output().unwrap();
+        (output.status.code(), concur_testkit::text(&output.stdout).contains("Continue?"))
+    };
+    assert_eq!(run_in_terminal(r#"exec "$C" erase key"#), (Some(64), true));
+    assert_eq!(run_in_terminal(r#"exec "$C" erase key --yes"#), (Some(2), false));
+    assert_eq!(run_in_terminal(r#""$C" erase key; exit $?"#), (Some(2), false));
+}
