@@ -7,7 +7,7 @@ use clap::Command;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// Leading words that other tools use, and the commands that do the same. `raft` stands for any strategy.
+/// Leading words that other tools use, and the commands that do the same. `STRATEGY` stands for any strategy.
 pub(super) const EQUIVALENTS: &[(&[&str], &[&str])] = &[
     (&["start", "run", "server", "up", "init"], &["serve", "demo"]),
     (&["ls", "list", "keys", "scan"], &["get --prefix ''", "namespace list"]),
@@ -21,8 +21,11 @@ pub(super) const EQUIVALENTS: &[(&[&str], &[&str])] = &[
     (&["log", "logs", "events"], &["audit list"]),
     (&["simulate", "test"], &["check", "lab"]),
     (&["protocol", "protocols"], &["strategy list"]),
-    (&["strategy raft"], &["explain raft", "strategy switch raft"]),
-    (&["raft", "lab raft", "man raft"], &["explain raft", "learn raft", "demo --strategy raft", "check --strategy raft"]),
+    (&["strategy STRATEGY"], &["explain STRATEGY", "strategy switch STRATEGY"]),
+    (
+        &["STRATEGY", "lab STRATEGY", "man STRATEGY"],
+        &["explain STRATEGY", "learn STRATEGY", "demo --strategy STRATEGY", "check --strategy STRATEGY"],
+    ),
 ];
 
 /// Prints the suggestions after a command has ended. A valid command that has failed for another reason gets none.
@@ -69,11 +72,11 @@ fn put_noun_first(root: &Command, words: &[&str]) -> Option<String> {
 }
 
 fn find_equivalents(words: &[&str]) -> Option<Vec<String>> {
-    let strategy = words.iter().find_map(|word| strategies::find(word)).map_or("raft", |strategy| strategy.traits.name);
+    let strategy = words.iter().find_map(|word| strategies::find(word)).map_or("STRATEGY", |strategy| strategy.traits.name);
     let line = format!("{} ", words.join(" ").to_lowercase());
-    let starts_line = |guess: &&str| line.starts_with(&format!("{} ", guess.replace("raft", strategy)));
+    let starts_line = |guess: &&str| line.starts_with(&format!("{} ", guess.replace("STRATEGY", strategy)));
     let (_, commands) = EQUIVALENTS.iter().find(|(guesses, _)| guesses.iter().any(starts_line))?;
-    Some(commands.iter().map(|command| command.replace("raft", strategy)).collect())
+    Some(commands.iter().map(|command| command.replace("STRATEGY", strategy)).collect())
 }
 
 /// The flag that a word stands for, or whose value it is, after a command that takes only flags.

@@ -157,7 +157,7 @@ fn other_guesses_get_suggestions() {
         assert_eq!(suggest(line), commands, "{line}");
     }
     for command in suggestions::EQUIVALENTS.iter().flat_map(|(_, commands)| *commands) {
-        resolve(command);
+        resolve(&command.replace("STRATEGY", "raft"));
     }
 }
 
