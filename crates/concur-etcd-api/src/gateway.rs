@@ -36,8 +36,8 @@ use tonic::{Code, Status};
 use crate::LargeRange;
 use crate::read_levels;
 use concur_http::overload::{PUSHBACK_HEADER, unread_responses_status};
-use concur_http::scheduling::{mark_bulk, request_task};
-use concur_http::{HttpRules, RequestMemoryBudget, ResponseBudget, ResponseFuture, text_response};
+use concur_http::scheduling::{mark_bulk, request_task, response_budget};
+use concur_http::{HttpRules, RequestMemoryBudget, ResponseFuture, text_response};
 use concur_kv_grpc::not_applied;
 use concur_proto::metadata::{MEMBERS, NAMESPACE, NAMESPACE_ID, NOT_APPLIED, REASON};
 pub use paths::GATEWAY_PATHS;
@@ -245,7 +245,7 @@ async fn message_to_json(descriptor: &MessageDescriptor, message: Bytes) -> Resu
         LARGE_MESSAGE_BYTES..HUGE_MESSAGE_BYTES => &LARGE_CONVERSIONS,
         HUGE_MESSAGE_BYTES.. => &HUGE_CONVERSIONS,
     };
-    let message = ResponseBudget::current().charge(message).ok_or_else(unread_responses_status)?;
+    let message = response_budget().charge(message).ok_or_else(unread_responses_status)?;
     let (permit, descriptor) = (conversions.acquire().await, descriptor.clone());
 
     // The permit covers the text until this task continues. The connection then counts its length, so it keeps no spare capacity.
@@ -412,7 +412,7 @@ mod tests {
             message_to_json(&descriptor, prost::Message::encode_to_vec(&response).into()).await
         };
         let mebibyte = Bytes::from(vec![0; 1 << 20]);
-        let unread_responses = Vec::from_iter((0..1024).map(|_| ResponseBudget::default().charge(mebibyte.clone()).unwrap()));
+        let unread_responses = Vec::from_iter((0..1024).map(|_| concur_http::ResponseBudget::default().charge(mebibyte.clone()).unwrap()));
 
         assert_eq!(convert(3 << 20).await.unwrap_err().message(), unread_responses_status().message());
         assert!(convert(1 << 20).await.is_ok(), "single values are still served");

@@ -72,8 +72,14 @@ pub(super) async fn serve(
     .await?;
     poll_fn(|cx| transport.poll_send(cx)).await?;
     let (mut pinger, mut shedding) = (Pinger::new(connection.ping_pong(), limits), ClientConnection::current().map(Shedding::new));
-    let mut driver =
-        ConnectionDriver { connection, transport: &transport, service, client, budget: ResponseBudget::current(), calls: CallSet::new() };
+    let mut driver = ConnectionDriver {
+        connection,
+        transport: &transport,
+        service,
+        client,
+        budget: crate::scheduling::response_budget(),
+        calls: CallSet::new(),
+    };
     let (mut stop, mut is_stopping) = (pin!(stop), false);
     let duplex_limits = Arc::new(DuplexLimits::new(limits));
     if let Some(connection) = ClientConnection::current() {

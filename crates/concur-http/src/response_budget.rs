@@ -3,7 +3,6 @@
 //! Flow control does not: each of thousands of connections or streams holds at least one whole message. All frontends of a
 //! process share the total.
 
-use crate::scheduling::ClientConnection;
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use std::pin::Pin;
@@ -29,11 +28,6 @@ static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
 pub struct ResponseBudget(Arc<AtomicUsize>);
 
 impl ResponseBudget {
-    /// The budget of the current task's connection, or a new one if it has none.
-    pub fn current() -> Self {
-        ClientConnection::current().map(|connection| connection.response_budget.clone()).unwrap_or_default()
-    }
-
     /// Counts data until it is sent or dropped. `None` if a limit is reached.
     pub fn charge(&self, data: Bytes) -> Option<Bytes> {
         if data.len() <= EXEMPT_BYTES {

@@ -18,10 +18,13 @@ pub(crate) use counters::SliceRequests;
 pub(crate) use fair_queue::Class;
 pub(crate) use read_throttle::RETRY_INTERVAL;
 pub(crate) use scheduler::{ClientConnection, Scheduler};
-pub use write_order::admit_in_order;
 
+use crate::ResponseBudget;
 use scheduler::with_current_task;
+use std::future::poll_fn;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::pin::Pin;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 /// The delay of a repeated rejection, and its delay while tasks wait for the thread.
@@ -55,6 +58,39 @@ pub fn request_task<F: Future>(future: F) -> impl Future<Output = F::Output> {
 /// Like [`request_task`], for a task that produces a long response, such as watch events. It yields to requests.
 pub fn bulk_task<F: Future>(future: F) -> impl Future<Output = F::Output> {
     inherit_connection(Class::Bulk, future)
+}
+
+/// The budget for the responses of the current task's connection, or a new one if it has none.
+pub fn response_budget() -> ResponseBudget {
+    with_current_task(|task| task.connection.response_budget.clone()).unwrap_or_default()
+}
+
+/// Awaits a write's `admission`, and then the current connection's earlier writes to the same queue. The caller must run in the
+/// connection's task, and must queue the write before its next `await`.
+///
+/// `queue_id` is called only if a write has to wait. It names the namespace, so that an outage of one delays no other, or returns `None`
+/// for a request that may overtake others.
+///
+/// # Errors
+///
+/// Returns the error of `admission` at once.
+pub async fn admit_in_order<T, E>(
+    mut admission: Pin<&mut impl Future<Output = Result<T, E>>>,
+    queue_id: impl FnOnce() -> Option<u64>,
+) -> Result<T, E> {
+    let first_poll = poll_fn(|cx| Poll::Ready(admission.as_mut().poll(cx))).await?;
+    let has_waiters = || with_current_task(|task| task.connection.write_order.has_waiters()) == Some(true);
+    let queue_id = (first_poll.is_pending() || has_waiters()).then(queue_id).flatten();
+    let ticket = queue_id.and_then(|queue_id| with_current_task(|task| task.connection.write_order.take_ticket(queue_id)));
+
+    let admitted = match first_poll {
+        Poll::Ready(admitted) => admitted,
+        Poll::Pending => admission.await?,
+    };
+    if let Some(ticket) = &ticket {
+        poll_fn(|cx| ticket.poll_turn(cx)).await;
+    }
+    Ok(admitted)
 }
 
 /// Makes the current task yield to requests from now on, because it sends a long response.

@@ -5,9 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::ROOT;
 use bytes::Bytes;
-use concur_kv::{Auth, AuthRevision};
+use concur_kv::{Auth, AuthRevision, ROOT};
 use tokio::sync::watch;
 
 /// The default lifetime of a simple token after its last use.

@@ -11,12 +11,13 @@ use concur_core::Wire;
 use concur_kv::cross_txn::CrossCommand;
 use concur_kv::{AuthCommand, Command, Query};
 use concur_peers::Change;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 
 use super::NativeFrontend;
 use crate::tree_access::tree_of;
 pub(super) use concur_kv_grpc::is_auth_enabled;
-use concur_kv_grpc::{AdminScope, Protection, QuorumCheck, StoreAccess, TransactionStore};
+use concur_kv_grpc::{AdminScope, Protection, QuorumCheck, StoreAccess, TransactionStore, check_namespace_id};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
@@ -180,4 +181,23 @@ fn reject_tree_request(store: &GroupEntry, body: &Bytes) -> Result<(), Status> {
 
 fn embedded_user_error() -> Status {
     Status::invalid_argument("a client's command or query must not specify its user; send an auth token instead")
+}
+
+/// Rejects a request whose metadata names another id, or another namespace than its message. Only the etcd API selects a namespace that way.
+#[allow(clippy::result_large_err)]
+pub(crate) fn check_namespace_header(metadata: &MetadataMap, group: &GroupEntry) -> Result<(), Status> {
+    if metadata.contains_key("concur-built-in-kind") && store_of(group).is_none() && tree_of(group).is_none() {
+        let reason = format!("the namespace `{}` is a custom state machine, which only its own clients can read and write", group.name);
+        return Err(Status::invalid_argument(reason));
+    }
+    check_namespace_name(metadata, &group.name)?;
+    check_namespace_id(metadata.as_ref(), None, group)
+}
+
+#[allow(clippy::result_large_err)]
+pub(crate) fn check_namespace_name(metadata: &MetadataMap, name: &str) -> Result<(), Status> {
+    if metadata.get_all("concur-namespace").iter().all(|header| header.is_empty() || header == name) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!("the request is for the namespace `{name}`, but concur-namespace names another")))
 }

@@ -52,7 +52,7 @@ pub use service::NativeService;
 pub use snapshot::snapshot_namespace;
 pub use tree_access::{ConfiguredTrees, is_tree_superuser};
 
-use access::{is_auth_enabled, store_of};
+use access::{check_namespace_header, check_namespace_name, is_auth_enabled, store_of};
 use call::{CallContext, ReadResult};
 use frontend::{NativeFrontend, Shared};
 
@@ -509,25 +509,6 @@ fn requested_level(metadata: &MetadataMap, level: Freshness) -> Option<Freshness
     }
     let agrees = named_levels.all(|value| value.to_str().ok().and_then(|text| text.parse().ok()) == Some(level));
     Some(if agrees { level } else { Freshness::Strong })
-}
-
-/// Rejects a request whose metadata names another id, or another namespace than its message. Only the etcd API selects a namespace that way.
-#[allow(clippy::result_large_err)]
-fn check_namespace_header(metadata: &MetadataMap, group: &GroupEntry) -> Result<(), Status> {
-    if metadata.contains_key("concur-built-in-kind") && store_of(group).is_none() && tree_access::tree_of(group).is_none() {
-        let reason = format!("the namespace `{}` is a custom state machine, which only its own clients can read and write", group.name);
-        return Err(Status::invalid_argument(reason));
-    }
-    check_namespace_name(metadata, &group.name)?;
-    check_namespace_id(metadata.as_ref(), None, group)
-}
-
-#[allow(clippy::result_large_err)]
-fn check_namespace_name(metadata: &MetadataMap, name: &str) -> Result<(), Status> {
-    if metadata.get_all("concur-namespace").iter().all(|header| header.is_empty() || header == name) {
-        return Ok(());
-    }
-    Err(Status::invalid_argument(format!("the request is for the namespace `{name}`, but concur-namespace names another")))
 }
 
 /// Parses a request's read token. Empty bytes give an empty token.

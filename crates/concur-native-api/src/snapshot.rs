@@ -76,7 +76,7 @@ impl NativeFrontend {
         let ConfirmBackupRequest { namespace, namespace_id, region, is_stale } = request.get_ref();
         let (group, directory) = (self.find_group(namespace)?, &self.shared.directory);
         check_namespace_id(request.metadata().as_ref(), *namespace_id, &group)?;
-        crate::check_namespace_header(request.metadata(), &group)?;
+        crate::access::check_namespace_header(request.metadata(), &group)?;
         let caller = self.shared.access.authorize_admin(&group, &credentials_of(&request), AdminScope::Backup).await?;
         let is_recorded = match directory.record_backup_end(group.id, region, caller.audit_name()).await {
             Err(AdminError::Rejected(error)) => return Err(directory_error_status(error)),

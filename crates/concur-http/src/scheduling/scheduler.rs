@@ -45,7 +45,7 @@ pub(crate) struct ClientConnection {
     /// Set once the connection uses HTTP/2.
     pub(crate) duplex_limits: std::sync::OnceLock<Arc<crate::duplex_limits::DuplexLimits>>,
     pub(crate) response_budget: ResponseBudget,
-    pub(super) write_order: WriteOrder,
+    pub(super) write_order: Arc<WriteOrder>,
     scheduler: Arc<Scheduler>,
     account: Mutex<Account>,
     counters: Mutex<ConnectionCounters>,
@@ -71,7 +71,7 @@ impl ClientConnection {
             origin: std::sync::OnceLock::new(),
             duplex_limits: std::sync::OnceLock::new(),
             response_budget: ResponseBudget::default(),
-            write_order: WriteOrder::default(),
+            write_order: Arc::default(),
             scheduler,
             account: Mutex::default(),
             counters: Mutex::default(),

@@ -3,10 +3,7 @@
 //! Admission usually completes at once, and the write is queued in the poll that read it. It may also wait: for a quorum to confirm a
 //! token, for the audit log, or for a read token. Later writes are admitted meanwhile, but are queued only after it.
 
-use super::scheduler::{ClientConnection, with_current_task};
 use std::collections::BTreeMap;
-use std::future::poll_fn;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -24,51 +21,29 @@ pub(super) struct WriteOrder {
     next_number: AtomicU64,
 }
 
-/// Awaits a write's `admission`, and then the current connection's earlier writes to the same queue. The caller must run in the
-/// connection's task, and must queue the write before its next `await`.
-///
-/// `queue_id` is called only if a write has to wait. It names the namespace, so that an outage of one delays no other, or returns `None`
-/// for a request that may overtake others.
-///
-/// # Errors
-///
-/// Returns the error of `admission` at once.
-pub async fn admit_in_order<T, E>(
-    mut admission: Pin<&mut impl Future<Output = Result<T, E>>>,
-    queue_id: impl FnOnce() -> Option<u64>,
-) -> Result<T, E> {
-    let first_poll = poll_fn(|cx| Poll::Ready(admission.as_mut().poll(cx))).await?;
-    let has_waiters = || with_current_task(|task| task.connection.write_order.waiter_count.load(Relaxed) > 0) == Some(true);
-    let ticket = (first_poll.is_pending() || has_waiters()).then(queue_id).flatten().and_then(Ticket::take);
-
-    let admitted = match first_poll {
-        Poll::Ready(admitted) => admitted,
-        Poll::Pending => admission.await?,
-    };
-    if let Some(ticket) = &ticket {
-        poll_fn(|cx| ticket.poll_turn(cx)).await;
+impl WriteOrder {
+    pub(super) fn has_waiters(&self) -> bool {
+        self.waiter_count.load(Relaxed) > 0
     }
-    Ok(admitted)
+
+    pub(super) fn take_ticket(self: &Arc<Self>, queue_id: u64) -> Ticket {
+        let position = (queue_id, self.next_number.fetch_add(1, Relaxed));
+        self.waiter_count.fetch_add(1, Relaxed);
+
+        let ticket = Ticket { order: self.clone(), position };
+        ticket.waiters().insert(position, None);
+        ticket
+    }
 }
 
 /// A write's place in its queue. Dropping it lets the next writes proceed.
-struct Ticket {
-    connection: Arc<ClientConnection>,
+pub(super) struct Ticket {
+    order: Arc<WriteOrder>,
     position: Position,
 }
 
 impl Ticket {
-    fn take(queue_id: u64) -> Option<Self> {
-        let connection = ClientConnection::current()?;
-        let position = (queue_id, connection.write_order.next_number.fetch_add(1, Relaxed));
-        connection.write_order.waiter_count.fetch_add(1, Relaxed);
-
-        let ticket = Self { connection, position };
-        ticket.waiters().insert(position, None);
-        Some(ticket)
-    }
-
-    fn poll_turn(&self, cx: &Context<'_>) -> Poll<()> {
+    pub(super) fn poll_turn(&self, cx: &Context<'_>) -> Poll<()> {
         let mut waiters = self.waiters();
         if waiters.range((self.position.0, 0)..self.position).next().is_none() {
             return Poll::Ready(());
@@ -78,7 +53,7 @@ impl Ticket {
     }
 
     fn waiters(&self) -> MutexGuard<'_, BTreeMap<Position, Option<Waker>>> {
-        self.connection.write_order.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.order.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -86,7 +61,7 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         let mut waiters = self.waiters();
         waiters.remove(&self.position);
-        self.connection.write_order.waiter_count.fetch_sub(1, Relaxed);
+        self.order.waiter_count.fetch_sub(1, Relaxed);
 
         // Waking all admitted writes at the front lets the connection queue them in one poll.
         let (queue_id, _) = self.position;
@@ -99,7 +74,7 @@ impl Drop for Ticket {
 mod tests {
     use super::*;
     use crate::call_set::CallSet;
-    use crate::scheduling::Class;
+    use crate::scheduling::{Class, ClientConnection, admit_in_order};
     use std::pin::pin;
     use tokio::sync::oneshot;
 
