@@ -98,9 +98,6 @@ impl<'a> Search<'a> {
     /// The next node. Voters with a quorum come first.
     pub(crate) async fn next(&mut self) -> Option<Node> {
         while let Some(node) = self.next_responding().await {
-            if self.is_in_other_cluster(&node).await {
-                continue;
-            }
             // A node that rejects calls may still answer probes, and sooner than a healthy one.
             let is_overtaking = self.has_failed(&node.endpoint) && !self.pending.iter().all(|address| self.has_failed(address));
             match (node.is_preferred, is_overtaking) {
@@ -123,6 +120,9 @@ impl<'a> Search<'a> {
             let (endpoint, finding) = self.next_finding().await?;
             self.pending.remove(&endpoint);
             match finding {
+                Ok(Finding::Inside(ref channel, ref probe)) if self.is_in_other_cluster(channel, probe).await => {
+                    self.failure.get_or_insert_with(|| format!("the node at {endpoint} belongs to another cluster"));
+                }
                 Ok(Finding::Inside(channel, probe)) => {
                     self.add_voters(&probe.members);
                     self.has_seen_outage |= probe.has_quorum == Some(false);
@@ -168,15 +168,20 @@ impl<'a> Search<'a> {
         result?.ok()
     }
 
-    /// Whether a node belongs to another cluster than one that was passed over. That cluster may have taken a lost node's address, and
-    /// would have a primary namespace and a directory too.
-    async fn is_in_other_cluster(&self, node: &Node) -> bool {
-        let Some(earlier) = self.deferred.front().filter(|_| self.scope.namespace().is_none()) else { return false };
-        let identities = async { tokio::join!(fetch_identity(earlier.channel.clone()), fetch_identity(node.channel.clone())) };
-        match timeout(self.options.timeout, identities).await {
-            Ok((Ok(Some(expected)), Ok(Some(actual)))) => !expected.is_same_cluster(&actual),
-            _ => false,
+    /// Whether a node belongs to another cluster than a survivor without a quorum, and remembers the cluster if it is such a survivor.
+    /// Another cluster may have taken a lost node's address, and would have a primary namespace and a directory too.
+    async fn is_in_other_cluster(&self, channel: &Channel, probe: &Probe) -> bool {
+        let (expected, is_survivor) = (self.check.failures.cluster_in_outage(), probe.has_quorum == Some(false));
+        if self.scope.namespace().is_some() || (expected.is_none() && !is_survivor) {
+            return false;
         }
+        let Ok(Ok(Some(actual))) = timeout(self.options.timeout, fetch_identity(channel.clone())).await else { return false };
+
+        let is_other = expected.is_some_and(|expected| !expected.is_same_cluster(&actual));
+        if is_survivor && !is_other {
+            self.check.failures.record_outage(actual);
+        }
+        is_other
     }
 
     fn has_failed(&self, address: &str) -> bool {

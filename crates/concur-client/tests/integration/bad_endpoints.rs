@@ -169,8 +169,13 @@ async fn lost_quorum_does_not_move_calls_to_another_cluster() {
     let (survivor, other_cluster) = (start_cut_off_node().await, start_cluster(1, vec![Namespace::new("orders")]).await);
     let admin = Admin::open(options(&[&endpoint(&survivor, 0), &endpoint(&other_cluster, 0)])).unwrap();
 
-    let mut client = ClusterClient::new(admin.connect(Target::Primary).await.unwrap().channel());
-    assert_eq!(client.member_list(MemberListRequest { linearizable: false }).await.unwrap().into_inner().members.len(), 3);
+    // After a failed call, the survivor is probed last.
+    for _ in 0..2 {
+        let connection = admin.connect(Target::Primary).await.unwrap();
+        let members = ClusterClient::new(connection.channel()).member_list(MemberListRequest { linearizable: false }).await;
+        assert_eq!(members.unwrap().into_inner().members.len(), 3);
+        connection.diagnose(RequestKind::Read, &tonic::Status::unavailable("no leader")).await;
+    }
     assert!(admin.list().await.unwrap().namespace("orders").is_none());
     survivor.stop().await.unwrap();
     other_cluster.stop().await.unwrap();
