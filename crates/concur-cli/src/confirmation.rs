@@ -1,4 +1,4 @@
-//! Asks a person at a terminal before a command destroys data. A script is never asked.
+//! Asks a person at a terminal before a command destroys data.
 
 use crate::exit::{CliResult, ExitStatus, Failure};
 use rustix::process::{getpgrp, getpid};
@@ -6,7 +6,8 @@ use std::io::{self, BufRead, IsTerminal, Write};
 
 /// Whether a person has typed this command, and can answer a question.
 ///
-/// A script inherits its terminal. But only an interactive shell makes each command the leader of a process group.
+/// A script inherits its terminal, but only an interactive shell makes each command the leader of a process group. A script that replaces
+/// itself with the command, by `exec`, cannot be told from a person.
 pub(crate) fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal() && getpgrp() == getpid()
 }

@@ -32,7 +32,8 @@ pub(super) const EQUIVALENTS: &[(&[&str], &[&str])] = &[
 pub(crate) fn print_tip(arguments: Vec<OsString>, exit_code: ExitCode) {
     let is_wrong_input = [ExitStatus::UsageError, ExitStatus::InvalidInput].map(ExitStatus::to_exit_code).contains(&exit_code);
     // kubectl's `delete namespace orders` succeeds, as the deletion of a range of keys.
-    let is_range_deletion = matches!(&arguments[..], [_, verb, _, end] if verb == "delete" && !end.as_encoded_bytes().starts_with(b"-"));
+    let is_range_deletion =
+        matches!(&arguments[..], [_, verb, _, end, ..] if verb == "delete" && !end.as_encoded_bytes().starts_with(b"-"));
     if is_wrong_input || is_range_deletion {
         let commands: Vec<String> = suggest(arguments).iter().map(|command| format!("`concur {command}`")).collect();
         if !commands.is_empty() {

@@ -40,6 +40,7 @@ fn dry_run_variable_stops_a_destructive_command_without_a_dry_run() {
         "backup save series --keep 1",
         "member remove n1",
         "del key",
+        "txn",
     ] {
         command(&dir, line).env("CONCUR_DRY_RUN", "true").assert_fails_with(64, &["has no dry run"]);
     }
