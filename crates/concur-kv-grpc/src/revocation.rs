@@ -27,7 +27,7 @@ pub struct Revocation {
     access: Arc<AccessControl>,
     credentials: Credentials,
     /// Completes at the revocation; `None` unless the credentials could name an operator.
-    signal: Option<BoxFuture<'static, ()>>,
+    signal: Option<BoxFuture<'static, Status>>,
 }
 
 /// The kinds of credentials that can name an operator.
@@ -79,7 +79,7 @@ impl Revocation {
     ///
     /// # Errors
     ///
-    /// Fails at the revocation, with the status after which clients log in again.
+    /// Fails at the revocation.
     pub async fn unless_revoked<F: Future>(&mut self, work: F) -> Result<F::Output, Status> {
         let mut work = pin!(work);
         poll_fn(|cx| self.check(cx).map_or_else(|status| Poll::Ready(Err(status)), |()| work.as_mut().poll(cx).map(Ok))).await
@@ -87,10 +87,9 @@ impl Revocation {
 
     /// Fails if the operator is revoked, and otherwise wakes the task when it is.
     fn check(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
-        match self.signal.take_if(|signal| signal.poll_unpin(cx).is_ready()) {
-            Some(_) => Err(auth_status(AuthError::InvalidToken)),
-            None => Ok(()),
-        }
+        let Some(Poll::Ready(status)) = self.signal.as_mut().map(|signal| signal.poll_unpin(cx)) else { return Ok(()) };
+        self.signal = None;
+        Err(status)
     }
 }
 
@@ -101,7 +100,7 @@ impl std::fmt::Debug for Revocation {
 }
 
 /// Returns a future that completes at the revocation, if the credentials could name an operator.
-fn revocation_signal(access: &Arc<AccessControl>, credentials: &Credentials) -> Option<BoxFuture<'static, ()>> {
+fn revocation_signal(access: &Arc<AccessControl>, credentials: &Credentials) -> Option<BoxFuture<'static, Status>> {
     let mut directory_changes = access.namespaces.directory.subscribe();
     let mut primary_changes = access.primary_store().map(|store| store.serving_state().auth().subscribe_to_administrators());
     let (name, proof) = access.named_operator(credentials)?;
@@ -122,8 +121,8 @@ fn revocation_signal(access: &Arc<AccessControl>, credentials: &Credentials) -> 
                 continue;
             }
             let current_rights = access.rights_of(&name, proof);
-            if rights.is_some_and(|former| !current_rights.as_ref().is_some_and(|current| current.covers(&former))) {
-                return;
+            if let Some(status) = rights.and_then(|former| former.describe_loss(current_rights.as_ref())) {
+                return status;
             }
             rights = current_rights;
         }
@@ -131,8 +130,12 @@ fn revocation_signal(access: &Arc<AccessControl>, credentials: &Credentials) -> 
 }
 
 impl Rights {
-    fn covers(&self, former: &Self) -> bool {
-        self.role >= former.role && (former.password_hash.is_none() || former.password_hash == self.password_hash)
+    /// The status that ends a call, unless the current rights include these.
+    fn describe_loss(&self, current: Option<&Self>) -> Option<Status> {
+        let Some(current) = current.filter(|current| current.role >= self.role) else { return Some(auth_status(AuthError::InvalidToken)) };
+        let has_new_password = self.password_hash.is_some() && self.password_hash != current.password_hash;
+        // The client may know that password. etcd's clients log in again and resume their streams only after this code.
+        has_new_password.then(|| Status::unavailable("concur: the operator's password has changed; log in again"))
     }
 }
 

@@ -104,10 +104,10 @@ async fn lower_role_and_new_password_end_a_watch() {
     let (cluster, root) = TestCluster::with_tenant().await;
     let demotion = admin::UpdateOperatorRequest { name: "alice".into(), role: admin::OperatorRole::Backup as i32, ..Default::default() };
     let new_password = admin::UpdateOperatorRequest { name: "bob".into(), password: "new".into(), ..Default::default() };
-    for update in [demotion, new_password] {
+    for (update, code) in [(demotion, tonic::Code::Unauthenticated), (new_password, tonic::Code::Unavailable)] {
         let mut watch = cluster.watch(tenant(&cluster.add_admin(&root, &update.name).await)).await;
         cluster.admin(0).update_operator(bearer(&root).request(update)).await.unwrap();
-        assert_refused(next(&mut watch).await, REVOKED);
+        assert_eq!(next(&mut watch).await.unwrap_err().code(), code);
     }
     cluster.cluster.stop().await.unwrap();
 }
