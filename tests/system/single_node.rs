@@ -126,3 +126,11 @@ async fn users_survive_kill_and_must_reauthenticate() {
     assert!(status.enabled && status.auth_revision == 3, "{status:?}");
     client.authenticate(login_request()).await.unwrap();
 }
+
+#[test]
+fn peer_port_refers_clients_to_the_client_port() {
+    let cluster = single_node("peer-port");
+    for line in ["put a 1", "get a -n orders", "status"] {
+        cluster.cli().command(line).env("CONCUR_ENDPOINTS", cluster.peer_address(0)).assert_fails_with(3, &["use its client port"]);
+    }
+}

@@ -81,6 +81,10 @@ impl Service<Request<Incoming>> for Acceptor {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> ResponseFuture {
+        if !request.uri().path().starts_with("/concur.peer.") {
+            let refusal = Status::unimplemented("this port is for a node's peers; use its client port, which is 2379 by default");
+            return Box::pin(std::future::ready(Ok(refusal.into_http())));
+        }
         let progress = ReadProgress::default();
         let mut request = request.map(|body| progress.clone().track(body));
         request.extensions_mut().insert(progress);
