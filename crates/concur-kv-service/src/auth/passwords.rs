@@ -2,10 +2,15 @@
 //!
 //! bcrypt is slow by design, so it runs on blocking threads with bounded concurrency. The queue is bounded too, and requests are rejected
 //! when it is full. Plaintext passwords never leave this module.
+//!
+//! A keyspace's client logs in to each shard, and they all have the same hash. Equal verifications therefore share one result for a minute.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ring::digest::{Digest, SHA256, digest};
 use tokio::sync::Semaphore;
 
 use super::error::AuthError;
@@ -26,6 +31,10 @@ const PASSWORD_BYTES_MAX: usize = 72;
 /// The highest cost that shares the ordinary queue at any node. It takes about a second, and bcrypt's highest takes more than a day.
 const ORDINARY_COST_MAX: u32 = 14;
 
+/// How many verifications are remembered, and for how long.
+const RECENT_COUNT_MAX: usize = 256;
+const RECENT_AGE_MAX: Duration = Duration::from_secs(60);
+
 /// Runs bcrypt off the node's thread.
 #[derive(Debug)]
 pub struct PasswordHasher {
@@ -33,6 +42,18 @@ pub struct PasswordHasher {
     queue: WorkQueue,
     /// A client can supply its own hash, which must not delay other users' logins.
     expensive_queue: WorkQueue,
+    recent: Arc<RecentVerifications>,
+}
+
+/// The latest verifications, oldest first.
+#[derive(Default)]
+struct RecentVerifications(Mutex<VecDeque<Arc<Verification>>>);
+
+struct Verification {
+    started_at: Instant,
+    /// Covers the password and its hash, so a changed password matches no earlier entry.
+    digest: Digest,
+    is_match: OnceLock<bool>,
 }
 
 #[derive(Debug)]
@@ -43,7 +64,7 @@ struct WorkQueue {
 
 impl PasswordHasher {
     pub(super) fn new(cost: u32) -> Self {
-        Self { cost, queue: WorkQueue::new(CONCURRENCY_MAX), expensive_queue: WorkQueue::new(1) }
+        Self { cost, queue: WorkQueue::new(CONCURRENCY_MAX), expensive_queue: WorkQueue::new(1), recent: Arc::default() }
     }
 
     /// Whether verifying a password against this hash takes unusually long.
@@ -65,8 +86,38 @@ impl PasswordHasher {
     /// Whether a password matches a hash. No password matches a malformed hash.
     pub async fn verify_password(&self, password: String, hash: Bytes) -> Result<bool, AuthError> {
         let queue = if self.is_expensive(&hash) { &self.expensive_queue } else { &self.queue };
-        let compare = move || std::str::from_utf8(&hash).is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false));
-        queue.run_blocking(compare).await
+        let recent = self.recent.clone();
+        // A known result waits for a worker too. Otherwise a fast answer would confirm a guess, and guesses would cost no hash.
+        let verify = move || {
+            let compare = || std::str::from_utf8(&hash).is_ok_and(|hash| bcrypt::verify(&password, hash).unwrap_or(false));
+            *recent.entry(&password, &hash, Instant::now()).is_match.get_or_init(compare)
+        };
+        queue.run_blocking(verify).await
+    }
+}
+
+impl RecentVerifications {
+    fn entry(&self, password: &str, hash: &[u8], now: Instant) -> Arc<Verification> {
+        let digest = digest(&SHA256, &[&hash.len().to_le_bytes(), hash, password.as_bytes()].concat());
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.retain(|entry| now.saturating_duration_since(entry.started_at) < RECENT_AGE_MAX);
+        if let Some(entry) = entries.iter().find(|entry| entry.digest.as_ref() == digest.as_ref()) {
+            return entry.clone();
+        }
+
+        if entries.len() == RECENT_COUNT_MAX {
+            entries.pop_front();
+        }
+        let entry = Arc::new(Verification { started_at: now, digest, is_match: OnceLock::new() });
+        entries.push_back(entry.clone());
+        entry
+    }
+}
+
+/// Omits the digests, which are cheaper to attack than bcrypt.
+impl std::fmt::Debug for RecentVerifications {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RecentVerifications").finish_non_exhaustive()
     }
 }
 
@@ -97,6 +148,19 @@ pub fn reproducible_hash(password: &str, seed: u64) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn only_an_equal_and_recent_verification_is_reused() {
+        let (hasher, started_at) = (PasswordHasher::new(4), Instant::now());
+        let hash = hasher.hash("secret".into()).await.unwrap();
+        assert!(hasher.verify_password("secret".into(), hash.clone()).await.unwrap());
+
+        let known_result = |password, hash: &[u8], now| hasher.recent.entry(password, hash, now).is_match.get().copied();
+        assert_eq!(known_result("secret", &hash, started_at), Some(true));
+        assert_eq!(known_result("other", &hash, started_at), None);
+        assert_eq!(known_result("secret", b"other", started_at), None);
+        assert_eq!(known_result("secret", &hash, Instant::now() + RECENT_AGE_MAX), None);
+    }
 
     #[tokio::test]
     async fn expensive_hashes_have_their_own_queue() {
