@@ -1,6 +1,7 @@
 package concur
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"regexp"
@@ -11,7 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-var cursorEntry = regexp.MustCompile(`^([^=]+)=([1-9][0-9]{0,17})(?:\+([0-9]{1,9}))?$`)
+// A 0 before the count marks a named history, which follows unless it is 0. Earlier releases can therefore read most cursors.
+var cursorEntry = regexp.MustCompile(`^([^=]+)=([1-9][0-9]{0,17})(?:\+0([0-9]{1,9})(?:@([0-9]{1,19}))?|\+([0-9]{1,9}))?$`)
 
 // A watchCursor has a watch's position in each shard.
 type watchCursor map[string]position
@@ -22,27 +24,34 @@ type position struct {
 	deliveredCount int
 }
 
-func parseCursor(text string) (watchCursor, error) {
-	cursor := watchCursor{}
+func parseCursor(text string) (watchCursor, *shardHistories, error) {
+	cursor, histories := watchCursor{}, new(shardHistories)
 	if text == "" {
-		return cursor, nil
+		return cursor, histories, nil
 	}
 	for entry := range strings.SplitSeq(text, ",") {
 		match := cursorEntry.FindStringSubmatch(entry)
 		if match == nil || cursor[match[1]].revision != 0 {
-			return nil, rejectf(codes.InvalidArgument, "concur: the cursor is damaged; pass it on unmodified")
+			return nil, nil, rejectf(codes.InvalidArgument, "concur: the cursor is damaged; pass it on unmodified")
 		}
 		revision, _ := strconv.ParseInt(match[2], 10, 64)
-		count, _ := strconv.Atoi(match[3])
+		count, _ := strconv.Atoi(cmp.Or(match[3], match[5]))
 		cursor[match[1]] = position{revision, count}
+		if match[3] != "" {
+			histories.byShard.Store(match[1], cmp.Or(match[4], "0"))
+		}
 	}
-	return cursor, nil
+	return cursor, histories, nil
 }
 
-func (c watchCursor) String() string {
+func (c watchCursor) format(histories *shardHistories) string {
 	entries := slices.Sorted(maps.Keys(c))
 	for index, shard := range entries {
-		entries[index] = strings.TrimSuffix(fmt.Sprintf("%s=%d+%d", shard, c[shard].revision, c[shard].deliveredCount), "+0")
+		suffix := strings.TrimSuffix(fmt.Sprintf("+%d", c[shard].deliveredCount), "+0")
+		if history, isNamed := histories.byShard.Load(shard); isNamed {
+			suffix = strings.TrimSuffix(fmt.Sprintf("+0%d@%s", c[shard].deliveredCount, history), "@0")
+		}
+		entries[index] = fmt.Sprintf("%s=%d%s", shard, c[shard].revision, suffix)
 	}
 	return strings.Join(entries, ",")
 }

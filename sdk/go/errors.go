@@ -58,6 +58,7 @@ func IsOutcomeUnknown(err error) bool {
 }
 
 // IsReadOnly reports whether a shard has refused a write because `concur keyspace copy` has moved its keys away, or is still filling it.
+// Once the keys have moved, it also refuses reads and watches, with a message that names the new keyspace.
 func IsReadOnly(err error) bool {
 	return rejectionOf(err) != nil && CauseOf(err) == causeReadOnlyShard
 }

@@ -2,6 +2,7 @@ package concur
 
 import (
 	"context"
+	"sync"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -10,6 +11,26 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
+
+// shardHistories has the history to which a cursor's revision in each shard belongs. Earlier releases name none.
+type shardHistories struct{ byShard sync.Map }
+
+type historiesKey struct{}
+
+// attach makes the context's calls record their shards' histories. A read that meets another history fails.
+func (h *shardHistories) attach(ctx context.Context) context.Context {
+	return context.WithValue(ctx, historiesKey{}, h)
+}
+
+// record returns false if a response names another history than the shard's first.
+func (h *shardHistories) record(shard string, header metadata.MD) bool {
+	named := header["concur-history"]
+	if h == nil || len(named) == 0 {
+		return true
+	}
+	first, _ := h.byShard.LoadOrStore(shard, named[0])
+	return first == named[0]
+}
 
 // checkHistory fails if the namespace has been restored since the first check. It waits through outages.
 //

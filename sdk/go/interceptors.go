@@ -41,7 +41,7 @@ func (r *namespaceRouter) interceptCall(ctx context.Context, method string, requ
 	}
 	var header, trailer metadata.MD
 	options = append(options, grpc.Trailer(&trailer))
-	if read.token != nil {
+	if read.token != nil || read.histories != nil {
 		// The response extends the caller's token, not a folded copy.
 		read.token = token
 		options = append(options, grpc.Header(&header))
@@ -69,6 +69,9 @@ func (r *namespaceRouter) interceptCall(ctx context.Context, method string, requ
 		}
 		if err == nil {
 			read.recordResponse(header)
+			if !read.histories.record(r.name, header) && !mayWrite(request) && !isTransactionStep(method) {
+				return replacedError(r.name)
+			}
 			return nil
 		}
 		err = r.handleFailure(ctx, err)

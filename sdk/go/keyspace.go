@@ -28,7 +28,7 @@ var ErrNoRoute = rejectf(codes.InvalidArgument, "concur: no route of the keyspac
 type Keyspace struct {
 	cluster *Cluster
 	name    string
-	routes  atomic.Pointer[routeMap]
+	routes  atomic.Pointer[versionedRoutes]
 	// shards maps a name to its *shardSlot.
 	shards sync.Map
 }
@@ -93,7 +93,7 @@ func (k *Keyspace) Delete(ctx context.Context, key string, options ...clientv3.O
 // DeletePerShard deletes a range of any size, in each shard at its own instant, and returns the number of keys. Repeat it after an error.
 func (k *Keyspace) DeletePerShard(ctx context.Context, key string, options ...clientv3.OpOption) (int64, error) {
 	op := clientv3.OpDelete(key, options...)
-	splits, err := k.split(ctx, spanOf(op))
+	splits, err := k.splitConfirmed(ctx, spanOf(op))
 	if err != nil {
 		return 0, err
 	}
@@ -116,13 +116,35 @@ func (k *Keyspace) DeletePerShard(ctx context.Context, key string, options ...cl
 }
 
 // split returns the shards of each span. It must meet a route, unless it is an empty range.
-func (k *Keyspace) split(ctx context.Context, spans ...span) (splits []map[string]span, err error) {
-	routes := *k.routes.Load()
-	if slices.ContainsFunc(spans, func(s span) bool { return !routes.covers(s) }) {
-		if routes, err = k.refresh(ctx); err != nil {
+func (k *Keyspace) split(ctx context.Context, spans ...span) ([]map[string]span, error) {
+	return k.splitByRoutes(ctx, spans, false)
+}
+
+// splitConfirmed is like split, and omits no route. A span beyond one route needs the directory's quorum.
+func (k *Keyspace) splitConfirmed(ctx context.Context, spans ...span) ([]map[string]span, error) {
+	return k.splitByRoutes(ctx, spans, true)
+}
+
+// isCurrentSplit reports whether the spans still have these shards. A route that was added during a read may have half of a transaction.
+func (k *Keyspace) isCurrentSplit(ctx context.Context, splits []map[string]span, spans ...span) (bool, error) {
+	current, err := k.splitConfirmed(ctx, spans...)
+	return slices.EqualFunc(current, splits, maps.Equal), err
+}
+
+func (k *Keyspace) splitByRoutes(ctx context.Context, spans []span, needsQuorum bool) (splits []map[string]span, err error) {
+	routes := k.routes.Load().routeMap
+	isUncovered := func(s span) bool { return !routes.covers(s) }
+	if slices.ContainsFunc(spans, isUncovered) {
+		var isStale bool
+		routes, isStale, err = k.fetchRoutes(ctx, false)
+		if needsQuorum && isStale && slices.ContainsFunc(spans, isUncovered) {
+			routes, _, err = k.fetchRoutes(ctx, true)
+		}
+		if err != nil {
 			return nil, err
 		}
 	}
+
 	for _, s := range spans {
 		shards := routes.split(s)
 		if len(shards) == 0 && (s.end <= unbounded || s.key < s.end) {
@@ -134,14 +156,33 @@ func (k *Keyspace) split(ctx context.Context, spans ...span) (splits []map[strin
 }
 
 func (k *Keyspace) refresh(ctx context.Context) (routeMap, error) {
+	routes, _, err := k.fetchRoutes(ctx, false)
+	return routes, err
+}
+
+func (k *Keyspace) fetchRoutes(ctx context.Context, needsQuorum bool) (routes routeMap, isStale bool, err error) {
 	for retry := (retryState{cluster: k.cluster, isIdempotent: true}); ; {
-		routes, err := k.cluster.locateKeyspace(ctx, k.name)
+		known := k.routes.Load()
+		fetched, err := k.cluster.locateKeyspace(ctx, k.name, needsQuorum)
 		if err == nil {
-			k.routes.Store(&routes)
-			return routes, nil
+			return k.keepLater(known, fetched), fetched.isStale, nil
 		}
 		if !retry.awaitRetry(ctx, err) {
-			return nil, unsentError(ctx, err)
+			return nil, false, unsentError(ctx, err)
+		}
+	}
+}
+
+// keepLater stores fetched routes, unless they are older. Confirmed ones always replace those that were known before their request,
+// because an offline restore lowers the version.
+func (k *Keyspace) keepLater(known, fetched *versionedRoutes) routeMap {
+	for {
+		current := k.routes.Load()
+		if current != nil && slices.Compare(fetched.version, current.version) < 0 && (fetched.isStale || current != known) {
+			return current.routeMap
+		}
+		if k.routes.CompareAndSwap(current, fetched) {
+			return fetched.routeMap
 		}
 	}
 }

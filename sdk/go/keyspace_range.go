@@ -71,6 +71,7 @@ type Pages struct {
 	query         rangeQuery
 	shards        []*shardPages
 	returnedCount int64
+	histories     *shardHistories
 }
 
 type shardPages struct {
@@ -130,7 +131,7 @@ func (k *Keyspace) readFirstPage(ctx context.Context, op clientv3.Op, pageKeys i
 		return nil, err
 	}
 	clientv3.WithLimit(pageKeys)(&op)
-	p, cursor := &Pages{query: query}, watchCursor{}
+	p, cursor := &Pages{query: query, histories: new(shardHistories)}, watchCursor{}
 	for index, name := range names {
 		p.shards = append(p.shards, &shardPages{client: clients[index], next: splits[0][name].restrict(op), hasMore: true})
 	}
@@ -141,13 +142,13 @@ func (k *Keyspace) readFirstPage(ctx context.Context, op clientv3.Op, pageKeys i
 		p.Count += s.count
 		cursor[names[index]] = position{revision: s.revision + 1}
 	}
-	p.Cursor = cursor.String()
+	p.Cursor = cursor.format(p.histories)
 	return p, nil
 }
 
 // refill reads the shards whose buffers are not full. Refilling only the empty ones would cost a round for each shard.
 func (p *Pages) refill(ctx context.Context) error {
-	return forEach(ctx, len(p.shards), len(p.shards), func(ctx context.Context, index int) error {
+	return forEach(p.histories.attach(ctx), len(p.shards), len(p.shards), func(ctx context.Context, index int) error {
 		s := p.shards[index]
 		if !s.hasMore || int64(len(s.buffer)) >= max(s.next.Limit(), 1) {
 			return nil

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -107,7 +108,7 @@ func TestKeyspaceOnARealCluster(t *testing.T) {
 		watch, err := players.Watch(ctx, "eu/", all)
 		check(t, err)
 		watch.Close()
-		if _, err := players.ResumeWatch(ctx, watch.Cursor()+"0", "eu/", all); !errors.Is(err, concur.ErrNamespaceReplaced) {
+		if _, err := players.ResumeWatch(ctx, strings.Replace(watch.Cursor(), "+", "0+", 1), "eu/", all); !errors.Is(err, concur.ErrNamespaceReplaced) {
 			t.Error(err)
 		}
 		if _, err := players.Watch(ctx, "asia/", all); !errors.Is(err, concur.ErrNoRoute) {
@@ -151,6 +152,15 @@ func TestKeyspaceOnARealCluster(t *testing.T) {
 		_, putError := copied.Put(ctx, "k", "")
 		if _, err := copied.Delete(ctx, "", all); !concur.IsReadOnly(err) || !concur.IsReadOnly(putError) {
 			t.Error(putError, err)
+		}
+
+		_, getError := copied.Get(ctx, "", all)
+		watch, err := copied.Watch(ctx, "", all)
+		if err == nil {
+			_, err = watch.Next(ctx)
+		}
+		if !concur.IsReadOnly(getError) || !concur.IsReadOnly(err) {
+			t.Error(getError, err)
 		}
 	})
 

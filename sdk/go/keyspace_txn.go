@@ -29,7 +29,7 @@ func (k *Keyspace) Txn(ctx context.Context, conditions []clientv3.Cmp, ops ...cl
 	if err != nil {
 		return nil, err
 	}
-	splits, err := k.split(ctx, spans...)
+	splits, err := k.splitConfirmed(ctx, spans...)
 	if err != nil {
 		return nil, err
 	}
@@ -54,9 +54,17 @@ func (k *Keyspace) Txn(ctx context.Context, conditions []clientv3.Cmp, ops ...cl
 	for index, name := range names {
 		parts = append(parts, Part{Store: clients[index], If: partsByShard[name].If, Then: partsByShard[name].Then, IsHome: name == home})
 	}
-	outcome, err := runParts(WithLevel(ctx, Strong), parts)
+	histories := new(shardHistories)
+	outcome, err := runParts(histories.attach(WithLevel(ctx, Strong)), parts)
 	if err != nil {
 		return nil, err
+	}
+	if len(queries) == len(ops) {
+		if isCurrent, err := k.isCurrentSplit(ctx, splits, spans...); err != nil {
+			return nil, err
+		} else if !isCurrent {
+			return k.Txn(ctx, conditions, ops...)
+		}
 	}
 	result, partResults := &KeyspaceTxnResult{Succeeded: outcome.Succeeded}, map[string]*PartResult{}
 	for index, part := range outcome.Parts {
@@ -65,7 +73,7 @@ func (k *Keyspace) Txn(ctx context.Context, conditions []clientv3.Cmp, ops ...cl
 		}
 	}
 	if result.Succeeded {
-		result.Reads = mergeReads(queries, splits, partResults)
+		result.Reads = mergeReads(queries, splits, partResults, histories)
 	}
 	return result, nil
 }
@@ -121,7 +129,7 @@ func runParts(ctx context.Context, parts []Part) (*TransactionResult, error) {
 }
 
 // mergeReads consumes the parts' reads. It returns nil if any is missing.
-func mergeReads(queries []rangeQuery, splits []map[string]span, parts map[string]*PartResult) (results []*RangeResult) {
+func mergeReads(queries []rangeQuery, splits []map[string]span, parts map[string]*PartResult, histories *shardHistories) (results []*RangeResult) {
 	for index, query := range queries {
 		result, cursor := new(RangeResult), watchCursor{}
 		for name := range splits[index] {
@@ -132,7 +140,7 @@ func mergeReads(queries []rangeQuery, splits []map[string]span, parts map[string
 			result.Kvs, result.Count = append(result.Kvs, reads[0].Kvs...), result.Count+reads[0].Count
 			parts[name].Reads, cursor[name] = reads[1:], position{revision: reads[0].Header.GetRevision() + 1}
 		}
-		result.Kvs, result.Cursor = query.sortAndLimit(result.Kvs, 0), cursor.String()
+		result.Kvs, result.Cursor = query.sortAndLimit(result.Kvs, 0), cursor.format(histories)
 		result.More = int64(len(result.Kvs)) < result.Count && !query.CountOnly
 		results = append(results, result)
 	}

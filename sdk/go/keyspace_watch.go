@@ -35,9 +35,10 @@ type KeyspaceWatch struct {
 	ctx  context.Context
 	stop context.CancelCauseFunc
 	// batches has no buffer, so each shard waits for the reader.
-	batches chan eventBatch
-	current eventBatch
-	cursor  watchCursor
+	batches   chan eventBatch
+	current   eventBatch
+	cursor    watchCursor
+	histories *shardHistories
 }
 
 // An eventBatch has a shard's undelivered events before nextRevision.
@@ -49,12 +50,12 @@ type eventBatch struct {
 
 // Watch watches a key or a range from now, including routes that are added later. It ends with the context, or when it is closed.
 func (k *Keyspace) Watch(ctx context.Context, key string, options ...clientv3.OpOption) (*KeyspaceWatch, error) {
-	return k.watch(ctx, watchCursor{}, position{}, key, options)
+	return k.watch(ctx, watchCursor{}, new(shardHistories), position{}, key, options)
 }
 
 // ResumeWatch is like [Keyspace.Watch], from the cursor of a read or a watch of the same keys, in any language.
 func (k *Keyspace) ResumeWatch(ctx context.Context, cursor, key string, options ...clientv3.OpOption) (*KeyspaceWatch, error) {
-	positions, err := parseCursor(strings.TrimSpace(cursor))
+	positions, histories, err := parseCursor(strings.TrimSpace(cursor))
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +66,7 @@ func (k *Keyspace) ResumeWatch(ctx context.Context, cursor, key string, options 
 			}
 		}
 	}
-	return k.watch(ctx, positions, position{revision: 1}, key, options)
+	return k.watch(ctx, positions, histories, position{revision: 1}, key, options)
 }
 
 // Next waits for an event. The end of its own context loses nothing. Other errors, such as rpctypes.ErrCompacted, end the watch.
@@ -96,13 +97,13 @@ func (w *KeyspaceWatch) Next(ctx context.Context) (ShardEvent, error) {
 }
 
 // Cursor returns the position after the last event that Next has returned.
-func (w *KeyspaceWatch) Cursor() string { return w.cursor.String() }
+func (w *KeyspaceWatch) Cursor() string { return w.cursor.format(w.histories) }
 
 // Close ends the watch. Any goroutine may call it.
 func (w *KeyspaceWatch) Close() { w.stop(nil) }
 
 // watch starts the shards that the cursor lacks at defaultStart.
-func (k *Keyspace) watch(ctx context.Context, cursor watchCursor, defaultStart position, key string, options []clientv3.OpOption) (*KeyspaceWatch, error) {
+func (k *Keyspace) watch(ctx context.Context, cursor watchCursor, histories *shardHistories, defaultStart position, key string, options []clientv3.OpOption) (*KeyspaceWatch, error) {
 	op := clientv3.OpWatch(key, options...)
 	if op.Rev() != 0 {
 		return nil, rejectf(codes.InvalidArgument, "concur: a keyspace's shards share no revision; use ResumeWatch instead of WithRev")
@@ -111,8 +112,9 @@ func (k *Keyspace) watch(ctx context.Context, cursor watchCursor, defaultStart p
 	if err != nil {
 		return nil, err
 	}
-	w := &KeyspaceWatch{keyspace: k, op: op, batches: make(chan eventBatch), cursor: watchCursor{}}
-	w.ctx, w.stop = context.WithCancelCause(ctx)
+	w := &KeyspaceWatch{keyspace: k, op: op, batches: make(chan eventBatch), cursor: watchCursor{}, histories: histories}
+	// A read accompanies each new stream, and so checks its history.
+	w.ctx, w.stop = context.WithCancelCause(histories.attach(ctx))
 	var shards []*shardWatch
 	for name, keys := range splits[0] {
 		shards = append(shards, &shardWatch{parent: w, name: name, keys: keys, next: cmp.Or(cursor[name], defaultStart)})
@@ -256,6 +258,9 @@ func (s *shardWatch) receive() (*pb.WatchResponse, error) {
 		err = rpctypes.ErrCompacted
 	} else if response.GetCanceled() {
 		err = cancellationError(response.CancelReason)
+		if CauseOf(err) == causeReadOnlyShard {
+			err = asRejection(err)
+		}
 	}
 	if err != nil {
 		s.closeStream()

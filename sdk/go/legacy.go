@@ -33,6 +33,7 @@ var causesByPrefix = map[string]Cause{
 	"the token belongs to another history":            causeHistoryMismatch,
 	"the sequencer is not that of the current leader": "stale_sequencer",
 	"the shard is read-only":                          causeReadOnlyShard,
+	"the keys have moved":                             causeReadOnlyShard,
 	"too many connections to this server":             causeOverloaded,
 }
 

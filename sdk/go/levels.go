@@ -152,16 +152,18 @@ type readState struct {
 	level     Level
 	token     *ReadToken
 	sentParts []string
+	histories *shardHistories
 }
 
 // prepareRead turns a context's level and token into the metadata of a key-value call.
 func prepareRead(ctx context.Context, method string) (context.Context, readState, error) {
 	level, _ := ctx.Value(levelKey{}).(Level)
 	token, _ := ctx.Value(tokenKey{}).(*ReadToken)
-	if level == "" && token == nil || !strings.HasPrefix(method, "/etcdserverpb.KV/") && !isTransactionStep(method) {
+	histories, _ := ctx.Value(historiesKey{}).(*shardHistories)
+	if level == "" && token == nil && histories == nil || !strings.HasPrefix(method, "/etcdserverpb.KV/") && !isTransactionStep(method) {
 		return ctx, readState{}, nil
 	}
-	read, needsToken := readState{level: level, token: token}, level == Causal || level == Monotonic || level == ReadYourWrites
+	read, needsToken := readState{level: level, token: token, histories: histories}, level == Causal || level == Monotonic || level == ReadYourWrites
 	if token != nil {
 		var isComplete bool
 		// A request without a level would get no first token. Strong satisfies every level, whichever parts are missing.
@@ -177,6 +179,10 @@ func prepareRead(ctx context.Context, method string) (context.Context, readState
 	}
 	for _, part := range read.sentParts {
 		pairs = append(pairs, "concur-token", part)
+	}
+	// Only a response with a token names its history.
+	if len(pairs) == 0 {
+		pairs = append(pairs, "concur-token", "")
 	}
 	return metadata.AppendToOutgoingContext(ctx, pairs...), read, nil
 }

@@ -59,14 +59,19 @@ func (c *Cluster) locate(ctx context.Context, name string, id uint64, endpoints 
 }
 
 // locateKeyspace asks the known nodes in turn, without credentials, until one knows the keyspace.
-func (c *Cluster) locateKeyspace(ctx context.Context, name string) (routeMap, error) {
+func (c *Cluster) locateKeyspace(ctx context.Context, name string, needsQuorum bool) (*versionedRoutes, error) {
+	headers := metadata.MD{}
+	if needsQuorum {
+		headers.Set("concur-level", string(Strong))
+	}
+
 	var failure, refusal error
 	for _, endpoint := range c.healthyFirst(c.knownEndpoints()) {
 		connection, err := c.link(endpoint, 0)
 		if err != nil {
 			return nil, err
 		}
-		callContext, cancel := context.WithTimeout(metadata.NewOutgoingContext(ctx, metadata.MD{}), nodeTimeout)
+		callContext, cancel := context.WithTimeout(metadata.NewOutgoingContext(ctx, headers), nodeTimeout)
 		request := &adminpb.LocateKeyspaceRequest{Keyspace: name}
 		response, err := adminpb.NewAdminClient(connection).LocateKeyspace(callContext, request, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 		cancel()
@@ -78,7 +83,7 @@ func (c *Cluster) locateKeyspace(ctx context.Context, name string) (routeMap, er
 					routes[string(route.Prefix)] = append(routes[string(route.Prefix)], shard.Namespace)
 				}
 			}
-			return routes, nil
+			return &versionedRoutes{routes, []uint64{response.History, response.Version}, response.IsStale}, nil
 		case codes.NotFound, codes.InvalidArgument:
 			refusal = err
 		case codes.Unimplemented:

@@ -15,6 +15,15 @@ const unbounded = "\x00"
 // A routeMap has the shards of each prefix of a keyspace. tests/sdk/routing.json has the vectors that all clients share.
 type routeMap map[string][]string
 
+// versionedRoutes are the routes in one node's copy of the directory.
+type versionedRoutes struct {
+	routeMap
+	// version has the directory's history and its version.
+	version []uint64
+	// isStale is true unless a quorum of the directory has confirmed them.
+	isStale bool
+}
+
 // A span is a range of keys, or one key if its end is empty.
 type span struct{ key, end string }
 

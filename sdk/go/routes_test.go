@@ -35,8 +35,11 @@ func TestRoutingMatchesTheSharedVectors(t *testing.T) {
 }
 
 func TestOnlyIntactCursorsAreParsed(t *testing.T) {
-	for text, isValid := range map[string]bool{"": true, "a=10,b=2+10": true, "a": false, "a=0": false, "a=1,": false, "a=1,a=2": false, "a=1+": false} {
-		if cursor, err := parseCursor(text); (err == nil) != isValid || isValid && cursor.String() != text {
+	for text, isValid := range map[string]bool{
+		"": true, "a=10,b=2+10": true, "a=1+00,b=2+010@70": true,
+		"a": false, "a=0": false, "a=1,": false, "a=1,a=2": false, "a=1+": false, "a=1+0@7": false,
+	} {
+		if cursor, histories, err := parseCursor(text); (err == nil) != isValid || isValid && cursor.format(histories) != text {
 			t.Errorf("%q: %v, %v", text, cursor, err)
 		}
 	}

@@ -58,6 +58,7 @@ impl ClientError {
     }
 
     /// Whether a write was rejected because its keyspace is the unfinished target of a copy, or the source of a finishing or finished one.
+    /// A read or a watch is rejected only once the keys have moved, and the message then names the target.
     pub fn is_read_only(&self) -> bool {
         matches!(self, Self::Refused(reason) if Cause::of_message(reason) == Cause::ReadOnlyShard)
     }

@@ -166,7 +166,11 @@ impl Keyspace {
     ///
     /// As for [`put`](Self::put). Other shards may have deleted their keys, so the failure of one among several is [`ClientError::Unknown`].
     pub async fn delete_range_per_shard(&self, delete: DeleteRange) -> Result<DeleteReply, ClientError> {
-        let ranges = router::split(&*self.router.refresh().await?, &delete.key, &delete.range_end)?;
+        // The request cannot be repeated if a cached route turns out to be removed.
+        self.router.refresh().await?;
+        let map = self.router.with_confirmed_map(&[(&delete.key, &delete.range_end)], |map| async { Ok(map) }).await?;
+        let ranges = router::split(&map, &delete.key, &delete.range_end)?;
+
         let (stores, prev_kv) = (self.router.stores(ranges.iter().map(|range| range.shard.clone()).collect()).await?, delete.prev_kv);
         let has_others = stores.len() > 1;
         let calls = stores.into_iter().zip(ranges).map(|(store, range)| async move {
@@ -210,7 +214,8 @@ impl Keyspace {
     ///
     /// # Errors
     ///
-    /// As for [`watch`](Self::watch), and [`ClientError::Refused`] if the cursor names a shard that the keyspace lacks.
+    /// As for [`watch`](Self::watch), and [`ClientError::Refused`] if the cursor names a shard that the keyspace lacks, or is
+    /// from before a restore.
     pub async fn resume_watch(&self, watch: Watch, cursor: WatchCursor) -> Result<KeyspaceWatcher, ClientError> {
         KeyspaceWatcher::open(self.router.clone(), watch, Some(cursor)).await
     }

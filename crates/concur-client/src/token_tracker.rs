@@ -1,7 +1,7 @@
 //! `TokenTracker` maintains a client's read token, so that later requests are ordered after its earlier reads and writes.
 
 use bytes::Bytes;
-use concur_core::{Freshness, HistoryMismatch, ReadToken, Wire};
+use concur_core::{Epoch, Freshness, GroupId, HistoryMismatch, ReadToken, Wire};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The client's read token, shared between its clones.
@@ -67,6 +67,13 @@ impl TokenTracker {
         self.lock().namespace_ids.map(|(_, latest)| latest)
     }
 
+    /// The history of the namespace that sent the latest response.
+    pub(crate) fn latest_history(&self) -> Option<Epoch> {
+        let state = self.lock();
+        let (_, latest_id) = state.namespace_ids?;
+        ReadToken::from_bytes(&Bytes::copy_from_slice(&state.last_response)).ok()?.history_of(GroupId(latest_id))
+    }
+
     /// Records that a member rejected the token because of a history mismatch.
     pub(crate) fn invalidate(&self) {
         self.lock().is_invalid = true;
@@ -98,7 +105,7 @@ impl TokenTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_core::{Epoch, Frontier, GroupId, Position};
+    use concur_core::{Frontier, Position};
 
     fn token(history: u64, count: u64) -> ReadToken {
         let mut token = ReadToken::default();

@@ -14,7 +14,7 @@ use crate::legacy::texts::{Cause, DecodeCause, message_with_cause};
 use crate::members::{NodeChannel, WatchPermit};
 use crate::retry::backoff;
 use bytes::Bytes;
-use concur_core::{ReadToken, Wire};
+use concur_core::{Epoch, GroupId, ReadToken, Wire};
 use concur_kv::{Answer, Query, RangeQuery, Reply, Revision};
 use concur_proto::concur::v1 as pb;
 use pb::watch_request::Request as WatchRequestKind;
@@ -179,6 +179,11 @@ impl Watcher {
     /// The revision up to which all changes have been returned.
     pub(crate) fn delivered_revision(&self) -> Revision {
         Revision(self.buffered_changes.first().map_or(self.watch.revision, |change| change.revision).saturating_sub(1).cast_signed())
+    }
+
+    /// The history in which the watch began.
+    pub(crate) fn history(&self) -> Option<Epoch> {
+        self.history.history_of(GroupId(self.namespace_id))
     }
 
     /// The next changes from the current stream; `None` once that stream has ended.

@@ -277,13 +277,14 @@ impl Etcd {
         loop {
             let (account, query) = (context.account.clone(), query.clone());
             let serve = move |kv: &concur_kv::Kv| {
+                kv.check_query_not_moved(&account, &query)?;
                 let reservation = awaited_reservation.unwrap_or_else(|| ANSWER_BUDGET.reserve_available(bytes_max));
-                match kv.serve_query_with_limit(&account, &query, reservation.bytes()) {
+                Ok(match kv.serve_query_with_limit(&account, &query, reservation.bytes()) {
                     Ok(answer) => reservation.covers(&answer).then(|| Ok((reservation.shrink_to(&answer), answer))),
                     Err(oversized) => (reservation.bytes() >= bytes_max).then_some(Err(oversized)),
-                }
+                })
             };
-            match self.read(level, footprint(), context, serve).await? {
+            match self.read(level, footprint(), context, serve).await?.map_err(concur_kv_grpc::cross_error_status)? {
                 Some(Ok((_, Answer::Refused(error)))) => return Err(kv_error_status(error)),
                 Some(Ok((reservation, answer))) => {
                     context.hold(reservation);

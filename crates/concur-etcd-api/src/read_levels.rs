@@ -4,6 +4,7 @@
 //! | --- | --- | --- |
 //! | `concur-level` | `bounded=2s`, `causal`, `monotonic`, `read-your-writes`, … | the level served |
 //! | `concur-token` | the token from an earlier response | that token, extended to cover this response |
+//! | `concur-history` | | a number that changes when the namespace is restored or recovered |
 //!
 //! Only the KV service uses these headers. The member waits until its state satisfies the level, reads, and then reports its applied
 //! position. A token may therefore cover slightly more than the response, but never less.
@@ -23,6 +24,7 @@ use tonic::{Response, Status};
 
 pub(crate) const LEVEL_HEADER: &str = "concur-level";
 pub(crate) const TOKEN_HEADER: &str = "concur-token";
+const HISTORY_HEADER: &str = "concur-history";
 
 /// The read level and read token in a request's metadata.
 #[derive(Default)]
@@ -111,6 +113,9 @@ impl Etcd {
             if let Ok(value) = text.parse() {
                 response.metadata_mut().insert(name, value);
             }
+        }
+        if let Some(history) = self.hosting.as_ref().and_then(|hosting| token.history_of(hosting.group.id)) {
+            response.metadata_mut().insert(HISTORY_HEADER, history.0.into());
         }
         Ok(response)
     }

@@ -5,6 +5,7 @@ use crate::namespaces::{Namespaces, location_of};
 use concur_directory::{Directory, keyspace_of_shard};
 use concur_kv::keyspace::{ForeignKey, ShardAssignment};
 use concur_node::GroupEntry;
+use concur_proto::cause::ErrorCause;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::admin::v1::{LocateKeyspaceResponse, LocateResponse, RouteLocation};
 use std::collections::BTreeMap;
@@ -18,9 +19,15 @@ impl Namespaces {
         check(&shard).map_err(|error| rejection(Reason::Invalid, format!("concur: {error}")))
     }
 
-    /// A keyspace's routes. They are current unless the directory has no quorum.
-    pub async fn locate_keyspace(&self, keyspace: &str) -> Result<LocateKeyspaceResponse, Status> {
-        let directory = match self.directory.newest_copy().await {
+    /// A keyspace's routes. If the directory has no quorum, they are stale, or the call fails.
+    pub async fn locate_keyspace(&self, keyspace: &str, needs_quorum: bool) -> Result<LocateKeyspaceResponse, Status> {
+        let current = self.directory.current_copy().await;
+        let is_stale = current.is_none();
+        let directory = match current.or_else(|| self.directory.local_copy()) {
+            Some(_) if is_stale && needs_quorum => {
+                let message = "the request reaches beyond one route, and no quorum of the directory confirms the keyspace's routes";
+                return Err(ErrorCause::NoQuorum.attach(Status::unavailable(message)));
+            }
             None if self.directory.exists().await => {
                 return Err(Status::unavailable("this node has no copy of the directory yet; use another"));
             }
@@ -43,7 +50,8 @@ impl Namespaces {
             .map_err(directory_error_status)?
             .iter()
             .map(|route| RouteLocation { prefix: route.prefix.clone(), shards: route.shard_names(keyspace).map(&mut locate).collect() });
-        Ok(LocateKeyspaceResponse { keyspace: keyspace.into(), routes: routes.collect() })
+        let (history, version) = directory.position();
+        Ok(LocateKeyspaceResponse { keyspace: keyspace.into(), routes: routes.collect(), is_stale, history: history.0, version })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::range_budget::RangeCharge;
 use crate::status::{kv_error_status, oversized_status, rejection_status};
+use crate::transactions::cross_error_status;
 use bytes::Bytes;
 use concur_core::StateMachine;
 use concur_kv::{Account, Kv, LazyRange, RangeQuery, Revision, SortTarget};
@@ -96,6 +97,9 @@ impl RangeReader<'_> {
                 return Err(oversized_status(oversized));
             }
             let range = kv.lazy_range_as(&account, &query, keys_max).map_err(kv_error_status)?;
+            if query.revision <= Revision::CURRENT {
+                kv.check_not_moved().map_err(cross_error_status)?;
+            }
             charge.add(&range);
             charge.check().map(|()| (range, charge))
         };

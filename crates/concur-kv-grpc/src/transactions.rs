@@ -5,7 +5,7 @@ use crate::status::{kv_error_status, rejection_status};
 use bytes::Bytes;
 use concur_core::{Epoch, Wire};
 use concur_directory::{AdminRequest, Directory, StoreFate};
-use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, CrossStatus, Inquiry, InquiryAnswer, STORES_MAX, StoreId};
+use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, CrossStatus, FenceState, Inquiry, InquiryAnswer, STORES_MAX, StoreId};
 use concur_kv::{Account, Kv, KvError};
 use concur_kv_service::StoreHandle;
 use concur_node::handle::{ClientId, Level};
@@ -16,6 +16,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::Status;
+
+/// The feature level from which every member can apply [`FenceState::Moved`].
+const MOVED_FENCE_LEVEL: u32 = 6;
 
 /// One history of a store on this node.
 #[derive(Debug, Clone)]
@@ -42,6 +45,11 @@ impl TransactionStore {
         }
         if self.handle.serving_state().auth().is_enabled() && *account == Account::Nobody {
             return Err(kv_error_status(KvError::UserEmpty));
+        }
+        if matches!(command, CrossCommand::AdvanceFence { state: Some(FenceState::Moved(_)), .. })
+            && self.handle.status().await.map_err(rejection_status)?.feature_level < MOVED_FENCE_LEVEL
+        {
+            return Err(rejection(Reason::NotReady, "marking a shard as moved needs feature level 6; upgrade every member first"));
         }
         let others = match command {
             CrossCommand::Commit { votes, .. } | CrossCommand::Resolve { votes, .. } if votes.len() >= STORES_MAX => {
@@ -123,6 +131,8 @@ pub fn cross_error_status(error: CrossError) -> Status {
         CrossError::Store(error) => kv_error_status(error),
         CrossError::NotInScope | CrossError::NotInDoubt => rejection(Reason::NotReady, error),
         CrossError::ReadOnly => ErrorCause::ReadOnlyShard.attach(rejection(Reason::NotReady, error)),
+        // After the code of `NotReady`, a native client would try the other members.
+        CrossError::Moved(_) => ErrorCause::ReadOnlyShard.attach(rejection(Reason::Invalid, error)),
         CrossError::TooManyDeletes => ErrorCause::TooManyDeletes.attach(rejection(Reason::Invalid, error)),
         CrossError::LeasedKey => ErrorCause::LeasedKey.attach(rejection(Reason::Invalid, error)),
         _ => rejection(Reason::Invalid, error),

@@ -74,7 +74,9 @@ pub(crate) fn urgency_of(command: &CrossCommand) -> Urgency {
 /// The warning of a shard that refuses writes.
 pub(crate) fn fence_warning(kv: &Kv) -> Option<Finding> {
     let (role, copy, advice) = match kv.fence().state {
-        FenceState::Frozen(copy) => ("source", copy, "if the target is read-only too, run that with --finish or --cancel"),
+        FenceState::Frozen(copy) | FenceState::Moved(copy) => {
+            ("source", copy, "if the target is read-only too, run that with --finish or --cancel")
+        }
         FenceState::Importing(copy) => ("unfinished target", copy, "run that with --finish, or remove the target"),
         _ => return None,
     };

@@ -3,6 +3,7 @@
 use crate::auth::{Account, Auth, AuthStatus};
 use crate::budget::{Budget, Oversized};
 use crate::command::{Alarm, AlarmKind, Command, DeleteRange, Put, Query};
+use crate::cross_txn::CrossError;
 use crate::cross_txn::state::CrossState;
 use crate::job::Job;
 use crate::last_erasure::LastErasure;
@@ -118,9 +119,7 @@ impl Kv {
         if self.auth.is_enabled() {
             self.authorise(account, command)?;
         }
-        if self.cross.is_read_only()
-            && (matches!(command, Command::Put(_) | Command::DeleteRange(_)) || matches!(command, Command::Txn(txn) if !txn.is_read_only()))
-        {
+        if self.cross.is_read_only() && self.is_fenced(account, command) {
             return Err(Obstacle::Fence);
         }
         if let Some(keys) = self.cross.blocking_keys(command) {
@@ -128,6 +127,42 @@ impl Kv {
         }
         self.check_admission(command)?;
         Ok(command)
+    }
+
+    /// Whether a read-only store refuses a command.
+    fn is_fenced(&self, account: &Account, command: &Command) -> bool {
+        match command {
+            Command::Put(_) | Command::DeleteRange(_) => true,
+            Command::Txn(txn) => !txn.is_read_only() || self.check_not_moved().is_err(),
+            Command::Read(query) => self.check_query_not_moved(account, query).is_err(),
+            _ => false,
+        }
+    }
+
+    /// Checks that clients may read the store's current keys.
+    ///
+    /// # Errors
+    ///
+    /// [`CrossError::Moved`] if a copy has moved them to another keyspace.
+    pub fn check_not_moved(&self) -> Result<(), CrossError> {
+        self.cross.moved_to().map_or(Ok(()), |target| Err(CrossError::Moved(target)))
+    }
+
+    /// Checks a client's query before it is served. A read at a given revision stays correct after a move.
+    ///
+    /// # Errors
+    ///
+    /// As for [`check_not_moved`](Self::check_not_moved), if the query reads current keys and the account may read them.
+    pub fn check_query_not_moved(&self, account: &Account, query: &Query) -> Result<(), CrossError> {
+        let Err(error) = self.check_not_moved() else { return Ok(()) };
+
+        let reads_current_keys = match query {
+            Query::Range(range) => range.revision <= Revision::CURRENT,
+            Query::Txn(txn) => !txn.compare.is_empty() || !txn.success.is_empty(),
+            _ => false,
+        };
+        let is_permitted = !self.auth.is_enabled() || self.authorise_query(account, query).is_ok();
+        if reads_current_keys && is_permitted { Err(error) } else { Ok(()) }
     }
 
     pub(crate) fn end_command(&mut self, is_read: bool) {

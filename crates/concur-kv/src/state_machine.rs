@@ -149,11 +149,14 @@ impl StateMachine for Kv {
         self.is_summary_dirty = true;
     }
 
-    /// Returns an encoded [`Reply::Read`], as for a replicated read, or an [`Oversized`].
+    /// Returns an encoded [`Reply::Read`], as for a replicated read, an [`Oversized`], or the [`CrossReply`] of a moved store.
     fn query(&self, query: &[u8]) -> Bytes {
         let answer = match Query::from_bytes(&Bytes::copy_from_slice(query)) {
             Ok(query) => {
                 let (account, query) = query.split_account();
+                if let Err(error) = self.check_query_not_moved(account, query) {
+                    return CrossReply::Refused(error).to_bytes();
+                }
                 self.record_work(self.estimate(SLICE_NS, |cost| cost.add_query(query)).ns);
                 self.serve_query_with_limit(account, query, RESPONSE_BYTES_MAX)
             }

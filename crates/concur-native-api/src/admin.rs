@@ -159,7 +159,8 @@ impl Admin for NativeFrontend {
 
     async fn locate_keyspace(&self, request: Request<pb::LocateKeyspaceRequest>) -> CallResult<pb::LocateKeyspaceResponse> {
         let pb::LocateKeyspaceRequest { keyspace } = request.get_ref();
-        self.shared.access.namespaces.locate_keyspace(keyspace).await.map(Response::new)
+        let needs_quorum = request.metadata().get(crate::LEVEL_HEADER).is_some_and(|level| level == "strong");
+        self.shared.access.namespaces.locate_keyspace(keyspace, needs_quorum).await.map(Response::new)
     }
 
     async fn create_keyspace(&self, request: Request<pb::CreateKeyspaceRequest>) -> CallResult<pb::KeyspaceResponse> {

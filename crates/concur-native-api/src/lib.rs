@@ -67,7 +67,7 @@ use concur_proto::cause::ErrorCause;
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, SessionId, Wire};
 use concur_directory::health::{open_cluster_warning, open_namespace_warning};
-use concur_kv::cross_txn::CrossCommand;
+use concur_kv::cross_txn::{CrossCommand, CrossError};
 use concur_kv::{Command, Oversized};
 use concur_node::handle::{ClientId, GroupStatus, MemberStatus, ReadOptions, TokenRequest};
 use concur_node::{GroupEntry, Identity};
@@ -390,6 +390,10 @@ impl NativeFrontend {
                 return Err(paced(status, deadline).await);
             }
         };
+        // Clients of earlier releases cannot decode this refusal, but understand its status.
+        if let Some(error) = store_of(&group).and_then(|_| CrossError::from_reply(&reply.body)) {
+            return Err(concur_kv_grpc::cross_error_status(error));
+        }
         let store = store_of(&group).filter(|_| Oversized::from_reply(&reply.body).is_some());
         if store.is_some() && context.is_pipelined {
             return Ok(None);

@@ -270,7 +270,8 @@ impl Store {
     async fn get_at_level(&self, key: Bytes, level: impl Into<Consistency>) -> Result<Option<Bytes>, StoreError> {
         let footprint = Footprint::read(key.clone());
         let query = RangeQuery { key, ..RangeQuery::default() };
-        let result = self.handle.read_with(level, footprint, self.timeout, move |kv: &Kv| kv.range(&query)).await;
+        let read = move |kv: &Kv| if kv.check_not_moved().is_ok() { kv.range(&query) } else { Err(KvError::PermissionDenied) };
+        let result = self.handle.read_with(level, footprint, self.timeout, read).await;
         let (response, _) = result.map_err(StoreError::Refused)?;
         Ok(response?.kvs.into_iter().next().map(|kv| kv.value))
     }

@@ -8260,7 +8260,12 @@ type LocateKeyspaceResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Keyspace string                 `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
 	// In key order. No prefix begins another.
-	Routes        []*RouteLocation `protobuf:"bytes,2,rep,name=routes,proto3" json:"routes,omitempty"`
+	Routes []*RouteLocation `protobuf:"bytes,2,rep,name=routes,proto3" json:"routes,omitempty"`
+	// No quorum of the directory has confirmed the routes. With the metadata `concur-level: strong`, the call fails instead.
+	IsStale bool `protobuf:"varint,3,opt,name=is_stale,json=isStale,proto3" json:"is_stale,omitempty"`
+	// Later routes have a greater pair of these. An offline restore resets them, so they cannot rule out confirmed routes.
+	History       uint64 `protobuf:"varint,4,opt,name=history,proto3" json:"history,omitempty"`
+	Version       uint64 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8307,6 +8312,27 @@ func (x *LocateKeyspaceResponse) GetRoutes() []*RouteLocation {
 		return x.Routes
 	}
 	return nil
+}
+
+func (x *LocateKeyspaceResponse) GetIsStale() bool {
+	if x != nil {
+		return x.IsStale
+	}
+	return false
+}
+
+func (x *LocateKeyspaceResponse) GetHistory() uint64 {
+	if x != nil {
+		return x.History
+	}
+	return 0
+}
+
+func (x *LocateKeyspaceResponse) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
 }
 
 // The index of a key's shard is the CRC-32 (IEEE) of its tag, or else of the whole key, modulo the number of shards. The tag is the bytes
@@ -9759,10 +9785,13 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x1bConvertRootPasswordResponse\x12\x1c\n" +
 	"\tconverted\x18\x01 \x01(\bR\tconverted\"3\n" +
 	"\x15LocateKeyspaceRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"l\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\xbb\x01\n" +
 	"\x16LocateKeyspaceResponse\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x126\n" +
-	"\x06routes\x18\x02 \x03(\v2\x1e.concur.admin.v1.RouteLocationR\x06routes\"`\n" +
+	"\x06routes\x18\x02 \x03(\v2\x1e.concur.admin.v1.RouteLocationR\x06routes\x12\x19\n" +
+	"\bis_stale\x18\x03 \x01(\bR\aisStale\x12\x18\n" +
+	"\ahistory\x18\x04 \x01(\x04R\ahistory\x12\x18\n" +
+	"\aversion\x18\x05 \x01(\x04R\aversion\"`\n" +
 	"\rRouteLocation\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x127\n" +
 	"\x06shards\x18\x02 \x03(\v2\x1f.concur.admin.v1.LocateResponseR\x06shards\"N\n" +

@@ -46,7 +46,7 @@ async fn ranges_transactions_and_watches_span_shards() {
     let mut events = watch(&before.to_string(), 1);
     let cursor = events[0]["cursor"].as_str().unwrap().to_owned();
     events.extend(watch(&cursor, keys.len() - 1));
-    assert!(cursor.contains('+'), "{cursor}");
+    assert!(cursor.contains("+01"), "{cursor}");
     assert_eq!(Vec::from_iter(BTreeSet::from_iter(events.iter().map(|event| event["key"].as_str().unwrap()))), keys);
 
     let all = RangeQuery { key: "a".into(), range_end: "z".into(), ..RangeQuery::default() };
@@ -104,6 +104,7 @@ async fn manuals_procedure_moves_to_more_shards_without_losing_a_write() {
     assert!(old.txn(puts(&keys, "")).await.unwrap().succeeded);
     let writers = Vec::from_iter(keys.chunks(40).map(|keys| tokio::spawn(write_until_switched([old.clone(), new.clone()], keys.into()))));
 
+    let mut watcher = old.watch(Watch::prefix("us/idle")).await.unwrap();
     let procedure = include_str!("../../../docs/keyspaces.md").split_once("## Move to more shards").unwrap().1;
     for command in procedure.split("```").nth(1).unwrap().lines().filter_map(|line| line.strip_prefix("$ concur ")) {
         if command.ends_with("--finish") {
@@ -121,6 +122,10 @@ async fn manuals_procedure_moves_to_more_shards_without_losing_a_write() {
     assert_eq!(fleet.json("keyspace copy players players2 --finish")["writes"], 0);
     fleet.command("keyspace copy players players2 --cancel").assert_fails_with(1, &["has finished"]);
     fleet.command("del us/00 --keyspace players").assert_fails_with(3, &["read-only"]);
+    for error in [old.get("us/00", Level::Strong).await.unwrap_err(), watcher.next_retrying().await.unwrap_err()] {
+        assert!(error.is_read_only() && error.to_string().contains("moved to the keyspace `players2`"), "{error}");
+    }
+    fleet.run("erase us/00 --keyspace players --dry-run");
     let entries = new.get_prefix("", Level::Strong).await.unwrap().kvs;
     assert_eq!(
         BTreeMap::from_iter(entries.iter().map(|entry| (concur_testkit::text(&entry.key), concur_testkit::text(&entry.value)))),
@@ -169,7 +174,19 @@ async fn matrix_copy_loses_no_keys_leases_or_users_and_can_be_undone() {
     for command in ["user add root:other", "role add root", "user grant-role root root", "auth enable"] {
         fleet.run(&format!("{command} -n {shard_name} {ROOT}"));
     }
+    let change_source = |command: &str| fleet.run(&format!("{command} -n {shard_name} {ROOT}"));
+    for command in ["user add ada:1", "user add bob:1", "user grant-role ada root", "user grant-role bob root"] {
+        change_source(command);
+    }
+    copy(ROOT).assert_success();
+    for command in ["user delete ada", "user delete bob", "user add bob:2", "user grant-role bob root"] {
+        change_source(command);
+    }
     copy(&format!("--finish --skip-leased {ROOT}")).assert_success();
+    for login in ["ada:1", "bob:1"] {
+        fleet.command(&format!("get a3 --keyspace new --user {login}")).assert_fails_with(3, &["authentication failed"]);
+    }
+    fleet.run("get a3 --keyspace new --user bob:2");
     fleet.command("get a3 --keyspace new").assert_fails_with(3, &["user name is empty"]);
     assert_eq!(fleet.json("get a z --keyspace new --user root:other")["count"], 2);
 }

@@ -5,7 +5,8 @@
 //! 1. A run *claims* every target shard, which stops all earlier runs, and then every source shard, which ends their pause.
 //! 2. The [`Mirror`] copies, follows and verifies.
 //! 3. The run freezes the source, and the mirror catches up. After a failure, the run thaws the source.
-//! 4. The run opens the target. Once any shard is open, no claim can succeed, and later runs only open the others.
+//! 4. The run marks the source as moved, so that no read of it can miss a write to the target.
+//! 5. The run opens the target. Once any shard is open, no claim can succeed, and later runs only open the others.
 
 mod mirror;
 mod shard;
@@ -93,7 +94,13 @@ impl Admin {
                     restart_count += 1;
                     own_tokens = Some(run.target_tokens());
                 }
-                result => return Ok(CopyReport { write_count, ..result? }),
+                Ok(report) => {
+                    if report.is_finished && !run.sources.iter().all(Shard::is_moved) {
+                        self.connector.warn(&format!("{from} serves outdated reads; remove it, or upgrade every node and repeat the copy"));
+                    }
+                    return Ok(CopyReport { write_count, ..report });
+                }
+                Err(error) => return Err(error),
             }
         }
     }
@@ -165,7 +172,7 @@ impl Admin {
         run.claim().await?;
         let (source, target) = (self.keyspace_admin(from).await?, self.keyspace_admin(to).await?);
         let copy_users = || Box::pin(target.copy_users_from(&source, options.route.as_ref()));
-        let mut has_other_users = copy_users().await?;
+        copy_users().await?;
         let mut mirror = Box::pin(self.copy_and_verify(run, options)).await?;
         let mut pause = None;
         if options.finish {
@@ -173,13 +180,8 @@ impl Admin {
             if !routes.iter().map(|route| &route.shards).eq(run.routes.iter().map(|route| &route.shards)) {
                 return Err(Error::failed(format!("the routes of {from} have changed during the copy; run it again")));
             }
-            has_other_users = copy_users().await?;
+            copy_users().await?;
             pause = Some(Box::pin(run.finish(&mut mirror, options)).await?);
-        }
-        if has_other_users {
-            self.connector.warn(&format!(
-                "{to} keeps users, passwords or permissions that {from} does not have; see `concur user` and `concur role`"
-            ));
         }
         let key_count = shard::count_keys(&run.targets).await?;
         Ok(CopyReport { key_count, leased_count: mirror.leased_count(), is_finished: options.finish, pause, ..CopyReport::default() })
@@ -230,7 +232,7 @@ impl Run {
         let target_routes = Vec::from_iter(routes.iter().filter_map(|route| view.keyspace(to)?.route(&route.prefix).cloned()));
         let (sources, targets) = (Shard::open_all(&source, &routes).await?, Shard::open_all(&target, &target_routes).await?);
         for (shard, is_source) in sources.iter().map(|shard| (shard, true)).chain(targets.iter().map(|shard| (shard, false))) {
-            if let FenceState::Frozen(other) | FenceState::Importing(other) = &shard.fence.state
+            if let FenceState::Frozen(other) | FenceState::Moved(other) | FenceState::Importing(other) = &shard.fence.state
                 && *other != id
             {
                 return Err(Error::failed(format!(
@@ -299,6 +301,7 @@ impl Run {
                 false => "some shards may stay read-only until the copy is repeated or cancelled",
             }));
         }
+        self.sources = frozen;
         self.open_target().await?;
         Ok(paused_at.elapsed())
     }
@@ -309,6 +312,10 @@ impl Run {
                 "the copy has finished, but the source has since gained a route or been restored; select a route with --route",
             ));
         }
+
+        let result = update_all(&mut self.sources, |shard| shard.mark_moved(self.id.clone())).await;
+        result.map_err(|error| Error::from(error).with_context("some keys may stay unavailable until the copy is repeated"))?;
+
         let result = update_all(&mut self.targets, |shard| shard.set_state(FenceState::Imported(self.id.clone()))).await;
         result.map_err(|error| Error::from(error).with_context("some keys may stay read-only until the copy is repeated"))
     }

@@ -1,9 +1,11 @@
 //! [`Pages`] drives a [`RangeMerge`].
 
-use super::router::{Router, name_shard, refused, split, try_join_all};
+use super::router::{Router, check_history, name_shard, refused, split, try_join_all};
 use crate::{ClientError, Freshness};
+use concur_core::Epoch;
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, WatchCursor};
 use concur_kv::{KeyValue, KvError, RangeAnswer, RangeQuery};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A range of a [`Keyspace`](super::Keyspace) that is read page by page.
@@ -12,6 +14,7 @@ pub struct Pages {
     router: Arc<Router>,
     level: Freshness,
     merge: RangeMerge,
+    histories: BTreeMap<String, Epoch>,
 }
 
 impl Pages {
@@ -19,7 +22,8 @@ impl Pages {
     ///
     /// # Errors
     ///
-    /// As for [`Store::query`](crate::Store::query); calling again retries. [`KvError::Compacted`] if a shard's revision is gone.
+    /// As for [`Store::query`](crate::Store::query); calling again retries. [`KvError::Compacted`] if a shard's revision is gone,
+    /// and [`ClientError::Refused`] if it was restored.
     pub async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, ClientError> {
         loop {
             match self.merge.take_page() {
@@ -32,7 +36,9 @@ impl Pages {
 
     /// The cursor from which a [watch](super::Keyspace::resume_watch) delivers every change after this read.
     pub fn cursor(&self) -> WatchCursor {
-        self.merge.cursor()
+        let mut cursor = self.merge.cursor();
+        self.histories.iter().for_each(|(shard, history)| cursor.set_history(shard, *history));
+        cursor
     }
 
     pub(super) async fn open(
@@ -46,7 +52,8 @@ impl Pages {
         let share = page_keys / split(&map, &range.key, &range.range_end)?.len().max(1);
         // Three standard deviations above a shard's mean share make a second round rare.
         let shard_keys = share.saturating_add(3 * share.isqrt() + 3).min(page_keys).max(1);
-        let mut pages = Self { router: router.clone(), level, merge: RangeMerge::new(&map, range, shard_keys).map_err(refused)? };
+        let merge = RangeMerge::new(&map, range, shard_keys).map_err(refused)?;
+        let mut pages = Self { router: router.clone(), level, merge, histories: BTreeMap::new() };
         pages.fetch().await?;
         Ok(pages)
     }
@@ -68,10 +75,14 @@ impl Pages {
                 Err(ClientError::Store(KvError::FutureRevision)) => store.range(Freshness::Strong, range).await,
                 result => result,
             };
-            Ok((result.map_err(|error| name_shard(&shard, error))?.value, shard))
+            let answer = result.map_err(|error| name_shard(&shard, error))?.value;
+            Ok((shard, answer, store.client().inner.token_tracker.latest_history()))
         });
-        for (answer, shard) in try_join_all(calls.collect()).await? {
+
+        for (shard, answer, history) in try_join_all(calls.collect()).await? {
+            check_history(&shard, self.histories.get(&shard).copied(), history)?;
             self.merge.accept(&shard, answer);
+            self.histories.extend(history.map(|history| (shard, history)));
         }
         Ok(())
     }

@@ -2,6 +2,8 @@
 //!
 //! A key's shard never changes, and no shard's name is reused. The routes are therefore fetched again only for a request that they do
 //! not cover, and when a shard no longer exists.
+//!
+//! A node without the directory's quorum answers from its own copy. Such routes never replace later ones, and serve no atomic request.
 
 use crate::address::is_same_address;
 use crate::attempt::{RetryState, with_timeout};
@@ -9,9 +11,11 @@ use crate::auth_state::AuthState;
 use crate::cluster_check::ClusterCheck;
 use crate::legacy::lacks_admin_service;
 use crate::legacy::texts::Cause;
+use crate::members::LEVEL_METADATA_KEY;
 use crate::scope::Scope;
 use crate::{Client, ClientError, Options, Store};
 use bytes::Bytes;
+use concur_core::Epoch;
 use concur_directory::PRIMARY_ALIAS;
 use concur_kv::KvError;
 use concur_kv::keyspace::{KeyspaceMap, Route, ShardRange};
@@ -21,8 +25,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tokio::task::JoinSet;
+use tonic::Request;
+use tonic::metadata::MetadataValue;
 
-/// Each login costs a member a password hash, so hundreds at once would all time out.
+/// A login may cost a member a password hash, so hundreds at once could all time out.
 const PARALLEL_LOGINS_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -34,11 +40,18 @@ pub(crate) struct Router {
     cache: Mutex<RouteCache>,
     /// When the last successful refresh began. It is locked during a refresh.
     refreshed_at: tokio::sync::Mutex<Option<Instant>>,
+    /// The same for the refreshes that need a quorum, whose retries must not delay the others.
+    quorum_refreshed_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
 #[derive(Debug, Default)]
 struct RouteCache {
     map: Arc<KeyspaceMap>,
+    /// The history and the version of the directory that supplied the map.
+    version: (u64, u64),
+    /// When the map was stored, and when the last request began that a quorum has confirmed.
+    stored_at: Option<Instant>,
+    confirmed_at: Option<Instant>,
     members: BTreeMap<String, Vec<MemberLocation>>,
     clients: BTreeMap<String, Client>,
 }
@@ -47,7 +60,14 @@ impl Router {
     pub(crate) fn new(name: &str, check: Arc<ClusterCheck>, options: Options) -> Result<Arc<Self>, ClientError> {
         let anonymous = Options { namespace: PRIMARY_ALIAS.into(), login: None, prefer_nearest: false, ..options.clone() };
         let locator = Client::open_in(Scope::Cluster, check, anonymous, Arc::default())?;
-        Ok(Arc::new(Self { name: name.into(), options, locator, cache: Mutex::default(), refreshed_at: Default::default() }))
+        Ok(Arc::new(Self {
+            name: name.into(),
+            options,
+            locator,
+            cache: Mutex::default(),
+            refreshed_at: Default::default(),
+            quorum_refreshed_at: Default::default(),
+        }))
     }
 
     /// Runs a request with the client of a key's shard.
@@ -60,7 +80,7 @@ impl Router {
             .await
     }
 
-    /// Runs a request with a map that has every route of these ranges.
+    /// Runs a request with a map that has the routes of these ranges, as far as a reachable node knows them.
     pub(crate) async fn with_map<T, F>(
         &self,
         ranges: &[(&Bytes, &Bytes)],
@@ -69,26 +89,72 @@ impl Router {
     where
         F: Future<Output = Result<T, ClientError>>,
     {
+        self.with_routes(ranges, false, request).await
+    }
+
+    /// Runs a request with a map that has every route of these ranges. A range beyond one route needs the directory's quorum.
+    pub(crate) async fn with_confirmed_map<T, F>(
+        &self,
+        ranges: &[(&Bytes, &Bytes)],
+        request: impl Fn(Arc<KeyspaceMap>) -> F,
+    ) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        self.with_routes(ranges, true, request).await
+    }
+
+    /// Whether a map still has every route of these ranges. A route that was added during a read may have half of a transaction.
+    pub(crate) async fn is_current(&self, map: &KeyspaceMap, ranges: &[(&Bytes, &Bytes)]) -> Result<bool, ClientError> {
+        let compare = |current: Arc<KeyspaceMap>| async move {
+            Ok(ranges.iter().all(|(key, range_end)| current.split(key, range_end) == map.split(key, range_end)))
+        };
+        self.with_confirmed_map(ranges, compare).await
+    }
+
+    async fn with_routes<T, F>(
+        &self,
+        ranges: &[(&Bytes, &Bytes)],
+        needs_quorum: bool,
+        request: impl Fn(Arc<KeyspaceMap>) -> F,
+    ) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let covers_ranges = |map: &KeyspaceMap| ranges.iter().all(|(key, range_end)| map.covers(key, range_end));
         let map = self.lock().map.clone();
-        if ranges.iter().all(|(key, range_end)| map.covers(key, range_end)) {
+        if covers_ranges(&map) {
             match request(map).await {
                 Err(error @ ClientError::Refused(_)) if error.quotes(&[Cause::UnknownNamespace]) => {}
                 result => return result,
             }
         }
-        request(Box::pin(self.refresh()).await?).await
+
+        // Even stale routes may cover the ranges, and then need no quorum.
+        let (mut map, is_confirmed) = Box::pin(self.fetch(false)).await?;
+        if needs_quorum && !is_confirmed && !covers_ranges(&map) {
+            (map, _) = Box::pin(self.fetch(true)).await?;
+        }
+        request(map).await
     }
 
-    /// Fetches the routes. Callers that wait together share one request.
+    /// Fetches the routes from any node.
     pub(crate) async fn refresh(&self) -> Result<Arc<KeyspaceMap>, ClientError> {
+        Ok(self.fetch(false).await?.0)
+    }
+
+    /// Returns the routes, and whether a quorum has confirmed them during this call. Callers that wait together share one request.
+    async fn fetch(&self, needs_quorum: bool) -> Result<(Arc<KeyspaceMap>, bool), ClientError> {
         let (requested_at, deadline) = (Instant::now(), self.locator.deadline());
-        let mut refreshed_at = self.refreshed_at.lock().await;
+        let mut refreshed_at = if needs_quorum { &self.quorum_refreshed_at } else { &self.refreshed_at }.lock().await;
         if *refreshed_at <= Some(requested_at) {
             let started_at = Instant::now();
-            self.set_routes(self.locate(deadline).await?)?;
+            self.set_routes(self.locate(needs_quorum, deadline).await?, started_at)?;
             *refreshed_at = Some(started_at);
         }
-        Ok(self.lock().map.clone())
+
+        let cache = self.lock();
+        Ok((cache.map.clone(), cache.confirmed_at > Some(requested_at)))
     }
 
     pub(crate) fn client(&self, shard: &str) -> Result<Client, ClientError> {
@@ -115,13 +181,18 @@ impl Router {
         Ok(clients.into_iter().map(Store::of).collect())
     }
 
-    async fn locate(&self, deadline: Instant) -> Result<Vec<pb::RouteLocation>, ClientError> {
+    async fn locate(&self, needs_quorum: bool, deadline: Instant) -> Result<pb::LocateKeyspaceResponse, ClientError> {
         let mut retry_state = RetryState::new(&self.locator.inner, deadline, false);
         loop {
             retry_state.attempt_timeout_ms()?;
-            let ((node, timeout), request) = (retry_state.begin_attempt(), pb::LocateKeyspaceRequest { keyspace: self.name.clone() });
+            let mut request = Request::new(pb::LocateKeyspaceRequest { keyspace: self.name.clone() });
+            if needs_quorum {
+                request.metadata_mut().insert(LEVEL_METADATA_KEY, MetadataValue::from_static("strong"));
+            }
+
+            let (node, timeout) = retry_state.begin_attempt();
             match with_timeout(timeout, async { node.admin_client().await?.locate_keyspace(request).await }).await {
-                Ok(response) => return Ok(response.into_inner().routes),
+                Ok(response) => return Ok(response.into_inner()),
                 Err(status) if lacks_admin_service(&status) => {
                     return Err(ClientError::Refused(format!("{} does not support keyspaces; upgrade every node first", node.address)));
                 }
@@ -130,7 +201,8 @@ impl Router {
         }
     }
 
-    fn set_routes(&self, routes: Vec<pb::RouteLocation>) -> Result<(), ClientError> {
+    fn set_routes(&self, response: pb::LocateKeyspaceResponse, requested_at: Instant) -> Result<(), ClientError> {
+        let pb::LocateKeyspaceResponse { routes, is_stale, history, version, keyspace: _ } = response;
         let to_route = |route: &pb::RouteLocation| {
             Route::new(route.prefix.clone(), route.shards.iter().map(|shard| shard.namespace.clone()).collect())
         };
@@ -145,9 +217,18 @@ impl Router {
         if !members.values().flatten().any(|member| is_endpoint(&concur_tls::address(&member.client_url))) {
             members.values_mut().for_each(Vec::clear);
         }
+
         let mut cache = self.lock();
-        cache.clients.retain(|shard, _| members.contains_key(shard));
-        (cache.map, cache.members) = (map.into(), members);
+        // An offline restore lowers the version.
+        let is_later = !is_stale && cache.stored_at <= Some(requested_at);
+        if is_later || (history, version) >= cache.version {
+            cache.clients.retain(|shard, _| members.contains_key(shard));
+            (cache.map, cache.members) = (map.into(), members);
+            (cache.version, cache.stored_at) = ((history, version), Some(Instant::now()));
+        }
+        if !is_stale {
+            cache.confirmed_at = cache.confirmed_at.max(Some(requested_at));
+        }
         Ok(())
     }
 
@@ -171,6 +252,16 @@ pub(crate) fn no_route() -> ClientError {
 
 pub(crate) fn refused(reason: impl ToString) -> ClientError {
     ClientError::Refused(reason.to_string())
+}
+
+/// Fails if a shard has answered from another history than that of a cursor or an earlier page. Earlier releases may name none.
+pub(super) fn check_history(shard: &str, expected: Option<Epoch>, actual: Option<Epoch>) -> Result<(), ClientError> {
+    if expected.zip(actual).is_some_and(|(expected, actual)| expected != actual) {
+        return Err(refused(format!(
+            "the position is from another history: the shard {shard} was restored or recovered; read the keys again"
+        )));
+    }
+    Ok(())
 }
 
 /// Adds the shard's name to the error of an outage.

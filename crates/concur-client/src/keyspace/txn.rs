@@ -38,7 +38,13 @@ pub(super) async fn run(router: &Router, txn: &Txn) -> Result<KeyspaceTxnReply, 
     })?;
     let ranges: Vec<_> =
         txn.compare.iter().map(|compare| (&compare.key, &compare.range_end)).chain(txn.success.iter().map(bounds)).collect();
-    router.with_map(&ranges, |map| commit(router, map, txn)).await
+    loop {
+        let attempt = |map: Arc<KeyspaceMap>| async move { Ok((commit(router, map.clone(), txn).await?, map)) };
+        let (reply, map) = router.with_confirmed_map(&ranges, attempt).await?;
+        if !txn.is_read_only() || router.is_current(&map, &ranges).await? {
+            return Ok(reply);
+        }
+    }
 }
 
 async fn commit(router: &Router, map: Arc<KeyspaceMap>, txn: &Txn) -> Result<KeyspaceTxnReply, ClientError> {

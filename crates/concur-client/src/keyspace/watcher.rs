@@ -1,6 +1,6 @@
 //! [`KeyspaceWatcher`] merges one [`Watcher`] per shard. Each reads one reply ahead, and the cursor advances only on delivery.
 
-use super::router::{Router, name_shard, no_route, refused, try_join_all};
+use super::router::{Router, check_history, name_shard, no_route, refused, try_join_all};
 use crate::{Change, ClientError, Watch, Watcher};
 use concur_kv::Revision;
 use concur_kv::keyspace::{KeyspaceMap, ShardRange, WatchCursor};
@@ -153,6 +153,9 @@ impl KeyspaceWatcher {
     fn add_shards(&mut self, watchers: Vec<(String, Watcher)>) {
         for (shard, watcher) in watchers {
             self.cursor.advance(&shard, watcher.delivered_revision());
+            if let Some(history) = watcher.history() {
+                self.cursor.set_history(&shard, history);
+            }
             self.refusal_count = 0;
             self.shards.insert(shard.clone());
             self.read_ahead(shard, watcher.into(), false);
@@ -204,8 +207,11 @@ async fn open_shards(
     let calls = stores.into_iter().zip(ranges).map(|(store, ShardRange { shard, key, range_end })| {
         let revision = cursor.map_or(0, |cursor| cursor.start_revision(&shard).map_or(1, |revision| revision.0.unsigned_abs()));
         let watch = Watch { key, range_end, revision, previous: watch.previous };
+        let history = cursor.and_then(|cursor| cursor.history(&shard));
         async move {
-            Watcher::reopen(store.client().clone(), watch).await.map_err(|error| name_shard(&shard, error)).map(|watcher| (shard, watcher))
+            let watcher = Watcher::reopen(store.client().clone(), watch).await.map_err(|error| name_shard(&shard, error))?;
+            check_history(&shard, history, watcher.history())?;
+            Ok((shard, watcher))
         }
     });
     try_join_all(calls.collect()).await

@@ -216,6 +216,12 @@ impl WatchHub {
             self.revision = to;
         }
         self.serve_lagging_watchers(kv);
+
+        if let Err(error) = kv.check_not_moved() {
+            // A lagging watcher first gets its remaining changes.
+            let caught_up = Vec::from_iter(self.watchers.keys().copied().filter(|key| !self.lagging_watchers.contains(key)));
+            caught_up.into_iter().for_each(|key| self.end_watch(key, ResponseKind::Aborted(error.to_string())));
+        }
     }
 
     /// Runs periodic work: sends progress notifications, ends streams that require a missing leader, and removes closed streams.

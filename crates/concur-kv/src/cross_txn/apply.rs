@@ -235,8 +235,10 @@ impl Kv {
         Ok(CrossReply::Fence(fence))
     }
 
+    /// Never gives [`CrossError::Moved`], which earlier releases' coordinators cannot decode.
     fn check_fence(&self, part: &Txn) -> Result<(), CrossError> {
-        if self.cross.is_read_only() && !part.is_read_only() { Err(CrossError::ReadOnly) } else { Ok(()) }
+        let is_refused = if part.is_read_only() { self.cross.moved_to().is_some() } else { self.cross.is_read_only() };
+        if is_refused { Err(CrossError::ReadOnly) } else { Ok(()) }
     }
 
     fn check_scope(&self) -> Result<(), CrossError> {

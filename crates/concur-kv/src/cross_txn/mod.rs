@@ -33,7 +33,7 @@ mod table;
 pub use command::{Age, CrossCommand, PartState, StoreId, TxnId, Vote};
 pub use coordinator::{Coordinator, PartResult, Step, TxnOutcome};
 pub use cut::{Cut, CutError, CutStep};
-pub use fence::{Fence, FenceState};
+pub use fence::{CopyTarget, Fence, FenceState};
 pub use locks::{all_keys, all_keys_exclusively};
 pub use part::{PreparedPart, check_part};
 pub use reply::{CrossError, CrossReply, CrossStatus, DELETED_KEYS_MAX, Decision, STORES_MAX};

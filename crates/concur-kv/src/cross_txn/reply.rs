@@ -1,7 +1,7 @@
 //! The replies to [`CrossCommand`](super::CrossCommand)s.
 
 use super::command::{StoreId, TxnId, Vote};
-use super::fence::Fence;
+use super::fence::{CopyTarget, Fence};
 use crate::keyspace::ShardAssignment;
 use crate::{KvError, RESPONSE_BYTES_MAX, RangeAnswer, Reply, Revision};
 use bytes::Bytes;
@@ -122,6 +122,9 @@ pub enum CrossError {
     /// The store's [`Fence`] refuses writes. A plain write gets this reply too.
     #[error("the shard is read-only because of `concur keyspace copy`; `concur status` names its keyspaces and the next step")]
     ReadOnly,
+    /// The store refuses reads too. The message ends as that of [`ReadOnly`](Self::ReadOnly), by which clients recognise a copy.
+    #[error("the keys have moved to the keyspace `{name}`: {cause}", name = .0.as_str(), cause = Self::ReadOnly)]
+    Moved(CopyTarget),
 }
 
 impl CrossError {
@@ -164,6 +167,6 @@ wire_enum!(CrossReply {
 wire_enum!(Decision { 0 => Committed(votes), 1 => ConditionFailed, 2 => Conflict, 3 => Aborted });
 wire_enum!(CrossError {
     0 => Store(error), 1 => NotInScope, 2 => UnsupportedPart, 3 => LeasedKey, 4 => TooManyDeletes, 5 => InvalidParts,
-    6 => ResponseTooLarge, 7 => NotInDoubt, 8 => ReadOnly,
+    6 => ResponseTooLarge, 7 => NotInDoubt, 8 => ReadOnly, 9 => Moved(target),
 });
 wire_struct!(CrossStatus { scope, ticket, version, part_count, outcome_count, reservation_count, unsettled, shard });

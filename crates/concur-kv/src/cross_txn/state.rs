@@ -3,7 +3,7 @@
 //! A home must keep a commit until it is *settled*: every participant has reported that it no longer holds the part.
 
 use super::command::{Age, CrossCommand, PartState, StoreId, TxnId};
-use super::fence::{Fence, FenceState};
+use super::fence::{CopyTarget, Fence};
 use super::locks::{LockIndex, all_keys_exclusively, split_spans};
 use super::part::PreparedPart;
 use super::reply::{CrossStatus, Decision};
@@ -106,7 +106,11 @@ impl CrossState {
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
-        self.fence.get(&()).is_some_and(|fence| matches!(fence.state, FenceState::Frozen(_) | FenceState::Importing(_)))
+        self.fence.get(&()).is_some_and(|fence| fence.state.is_read_only())
+    }
+
+    pub(crate) fn moved_to(&self) -> Option<CopyTarget> {
+        self.fence.get(&())?.state.moved_to()
     }
 
     pub(super) fn summary(&self) -> &Summary {

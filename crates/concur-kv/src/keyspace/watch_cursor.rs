@@ -2,6 +2,7 @@
 
 use super::map::RoutingError;
 use crate::Revision;
+use concur_core::Epoch;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -9,9 +10,13 @@ use std::str::FromStr;
 /// Each shard's first undelivered event. Revisions of different shards do not compare, so a watch resumes each shard from its own.
 ///
 /// Its text is `SHARD=REVISION` for each shard, separated by commas. `+N` follows a revision of which `N` events are delivered.
+///
+/// Revisions compare only within one history, which a restore or a recovery ends. An entry that knows its history has a 0 before `N`, and
+/// then `@HISTORY` unless that is 0. Earlier releases can therefore read the cursors of shards that were never restored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WatchCursor {
     positions: BTreeMap<String, (Revision, u32)>,
+    histories: BTreeMap<String, Epoch>,
 }
 
 impl WatchCursor {
@@ -28,6 +33,16 @@ impl WatchCursor {
     /// Records the delivery of the event with this index in its revision. Returns false if it was delivered before.
     pub fn accept(&mut self, shard: &str, revision: Revision, index: u32) -> bool {
         self.raise(shard, (revision, index.saturating_add(1)))
+    }
+
+    /// The history to which a shard's revision belongs; `None` if a client or a member of an earlier release has supplied it.
+    pub fn history(&self, shard: &str) -> Option<Epoch> {
+        self.histories.get(shard).copied()
+    }
+
+    /// Records the history to which a shard's revision belongs.
+    pub fn set_history(&mut self, shard: &str, history: Epoch) {
+        self.histories.insert(shard.into(), history);
     }
 
     /// The shards that the cursor knows, sorted by name.
@@ -49,8 +64,11 @@ impl fmt::Display for WatchCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, (shard, (Revision(revision), delivered))) in self.positions.iter().enumerate() {
             write!(f, "{}{shard}={revision}", if index == 0 { "" } else { "," })?;
-            if *delivered > 0 {
-                write!(f, "+{delivered}")?;
+            match self.history(shard) {
+                Some(Epoch(0)) => write!(f, "+0{delivered}")?,
+                Some(Epoch(history)) => write!(f, "+0{delivered}@{history}")?,
+                None if *delivered > 0 => write!(f, "+{delivered}")?,
+                None => {}
             }
         }
         Ok(())
@@ -64,7 +82,13 @@ impl FromStr for WatchCursor {
         let mut cursor = Self::default();
         let add_entry = |entry: &str| {
             let (shard, position) = entry.split_once('=').filter(|(shard, _)| !shard.is_empty())?;
-            let (revision, delivered) = position.split_once('+').unwrap_or((position, "0"));
+            let (revision, mut delivered) = position.split_once('+').unwrap_or((position, "0"));
+            if let Some(suffix) = delivered.strip_prefix('0').filter(|suffix| !suffix.is_empty()) {
+                let (count, history) = suffix.split_once('@').unwrap_or((suffix, "0"));
+                cursor.set_history(shard, Epoch(history.parse().ok()?));
+                delivered = count;
+            }
+
             let position = (Revision(revision.parse().ok().filter(|revision| *revision > 0)?), delivered.parse().ok()?);
             cursor.positions.insert(shard.into(), position).is_none().then_some(())
         };

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use concur_core::{ApplyContext, ApplyStep, Epoch, Footprint, GroupId, ReplyNeeds, StateMachine, Time, Wire};
 use concur_kv::cross_txn::CrossCommand::*;
 use concur_kv::cross_txn::*;
-use concur_kv::{Account, Alarm, AlarmKind, AuthCommand, Command, Kv, KvError, LeaseId, Op, Put, Revision, Txn};
+use concur_kv::{Account, Alarm, AlarmKind, AuthCommand, Command, Kv, KvError, LeaseId, Op, Put, Query, RangeQuery, Revision, Txn};
 use std::time::Duration;
 
 const HOME: StoreId = StoreId { group: GroupId(1), history: Epoch(0) };
@@ -227,6 +227,26 @@ fn part_is_in_doubt_only_if_its_decision_may_be_lost() {
         store.send(force);
         assert_eq!((store.kv().get(b"secret").is_some(), store.kv().cross_status().part_count), (is_in_doubt, 0), "{history} {answer:?}");
     }
+}
+
+#[test]
+fn moved_store_reads_only_given_revisions() {
+    let mut store = ScopedStore::new(PARTICIPANT);
+    store.send(AdvanceFence { expected: 0, token: 1, state: Some(FenceState::Moved("old new --route 'a'".into())), part: write("a") });
+    let read = txn_of(vec![Op::Range(range("a", ""))]);
+
+    let error_of = |query: Query| CrossError::from_reply(&store.kv().query(&query.to_bytes()));
+    for query in [Query::Range(range("a", "")), Query::Txn(read.clone())] {
+        assert!(matches!(error_of(query), Some(CrossError::Moved(target)) if target.as_str() == "new"));
+    }
+    for query in [Query::Range(RangeQuery { revision: Revision(2), ..range("a", "") }), Query::Txn(Txn::default()), Query::Status] {
+        assert_eq!(error_of(query), None);
+    }
+
+    for command in [Command::Put(put("a", "1")), Command::Txn(read.clone()), Command::Read(Query::Txn(read.clone()))] {
+        assert_eq!(store.apply(&command.to_bytes()), ApplyStep::done(refused(CrossError::ReadOnly).to_bytes()));
+    }
+    assert_eq!(store.prepare(1, read), refused(CrossError::ReadOnly));
 }
 
 #[test]

@@ -78,10 +78,10 @@ fn shard_finds_a_foreign_key_anywhere_in_a_command() {
 
 #[test]
 fn only_a_valid_cursor_parses() {
-    for text in ["", "a=1", "a=7+2,b=9223372036854775807"] {
+    for text in ["", "a=1", "a=1+00,b=2+010@7", "a=7+2,b=9223372036854775807"] {
         assert_eq!(text.parse::<WatchCursor>().unwrap().to_string(), text);
     }
-    for text in ["7", "=1", "a=", "a=0", "a=-1", "a=1+", "a=1,a=2", "a=1,,b=1"] {
+    for text in ["7", "=1", "a=", "a=0", "a=-1", "a=1+", "a=1@7", "a=1+0@7", "a=1+1@7", "a=1,a=2", "a=1,,b=1"] {
         assert!(text.parse::<WatchCursor>().is_err(), "{text}");
     }
 }

@@ -8,13 +8,15 @@ use crate::NativeFrontend;
 use crate::access::{credentials_of, store_of};
 use crate::tree_access::tree_of;
 use bytes::Bytes;
-use concur_core::{GroupId, Wire};
+use concur_core::{GroupId, Level, Wire};
 use concur_directory::{AdminRequest, AuditEvent, ClusterView};
 use concur_kv::{Answer, Command, KvError, Query, RangeQuery, Reply};
 use concur_kv_grpc::{AdminScope, kv_error_status, namespace_response, rejection};
 use concur_node::GroupEntry;
+use concur_proto::cause::ErrorCause;
 use concur_proto::concur::v1::concur_server::Concur;
 use concur_proto::concur::v1::{ExecuteRequest, ReadRequest};
+use std::time::Instant;
 use tonic::{Request, Response, Status};
 
 impl NativeFrontend {
@@ -86,12 +88,26 @@ impl NativeFrontend {
 
     async fn count_keys(&self, request: &Request<pb::EraseRequest>, namespace: &str, range_end: Bytes) -> Result<u64, Status> {
         let range = RangeQuery { key: request.get_ref().key.clone(), range_end, count_only: true, ..RangeQuery::default() };
-        let read = ReadRequest { namespace: namespace.into(), query: Query::Range(range).to_bytes(), ..Default::default() };
-        match Reply::from_bytes(&self.read(with_message(request, read)).await?.into_inner().answer) {
+        let read = ReadRequest { namespace: namespace.into(), query: Query::Range(range.clone()).to_bytes(), ..Default::default() };
+        let answer = match self.read(with_message(request, read)).await {
+            Err(status) if ErrorCause::attached_to(&status) == Some(ErrorCause::ReadOnlyShard) => {
+                return self.count_moved_keys(namespace, range).await;
+            }
+            response => response?.into_inner().answer,
+        };
+        match Reply::from_bytes(&answer) {
             Ok(Reply::Read(Answer::Range(range))) => Ok(range.count),
             Ok(Reply::Read(Answer::Refused(error)) | Reply::Refused(error)) => Err(kv_error_status(error)),
             _ => Err(unexpected_reply()),
         }
+    }
+
+    /// A moved shard still has keys to erase. Only a user who may read them gets its refusal.
+    async fn count_moved_keys(&self, namespace: &str, range: RangeQuery) -> Result<u64, Status> {
+        let (group, deadline) = (self.find_group(namespace)?, Instant::now() + self.shared.request_timeout);
+        let store = store_of(&group).ok_or_else(unexpected_reply)?;
+        let answer = store.read(Level::Eventual, range.footprint(), deadline, move |kv| kv.range(&range)).await;
+        Ok(answer.map_err(concur_kv_grpc::rejection_status)?.map_err(kv_error_status)?.count)
     }
 
     async fn delete_keys(&self, request: &Request<pb::EraseRequest>) -> Result<Deletion, Status> {

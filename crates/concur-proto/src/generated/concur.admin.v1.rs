@@ -2014,6 +2014,14 @@ pub struct LocateKeyspaceResponse {
     /// In key order. No prefix begins another.
     #[prost(message, repeated, tag = "2")]
     pub routes: ::prost::alloc::vec::Vec<RouteLocation>,
+    /// No quorum of the directory has confirmed the routes. With the metadata `concur-level: strong`, the call fails instead.
+    #[prost(bool, tag = "3")]
+    pub is_stale: bool,
+    /// Later routes have a greater pair of these. An offline restore resets them, so they cannot rule out confirmed routes.
+    #[prost(uint64, tag = "4")]
+    pub history: u64,
+    #[prost(uint64, tag = "5")]
+    pub version: u64,
 }
 /// The index of a key's shard is the CRC-32 (IEEE) of its tag, or else of the whole key, modulo the number of shards. The tag is the bytes
 /// between the first `{` and the next `}`, unless they are empty. A client must clip the bounds of a range to the prefix.

@@ -277,7 +277,7 @@ impl ManifestEntry {
             disks: BTreeSet::new(),
             txn_scope: namespace.txn_scope.clone(),
             cut: None,
-            read_only: matches!(summary.fence(), FenceState::Frozen(_) | FenceState::Importing(_)),
+            read_only: summary.fence().is_read_only(),
             copied_from: if let FenceState::Imported(copy) = summary.fence() { copy.split(' ').next().map(String::from) } else { None },
             route: routes
                 .find(|route| route.shards.contains(&namespace.name))

@@ -138,7 +138,11 @@ def test_copied_keyspace_is_read_only(copied):
         copied.put("k", "")
     with pytest.raises(concurdb.ReadOnly):
         copied.delete_range(prefix="")
-    assert copied.range(prefix="", atomic=True).count == 0
+    with pytest.raises(concurdb.ReadOnly):
+        copied.range(prefix="", atomic=True)
+    for read in (lambda: copied.get("k", level="eventual"), lambda: copied.range("k", atomic=True), lambda: copied.watch(prefix="").next(60)):
+        with pytest.raises(concurdb.ReadOnly, match="moved to the keyspace `copy`"):
+            read()
 
 
 def test_go_keyspaces(writer, copied, node):

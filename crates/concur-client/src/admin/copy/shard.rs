@@ -43,7 +43,11 @@ impl Shard {
     }
 
     pub(super) fn is_frozen(&self) -> bool {
-        matches!(self.fence.state, FenceState::Frozen(_))
+        matches!(self.fence.state, FenceState::Frozen(_) | FenceState::Moved(_))
+    }
+
+    pub(super) fn is_moved(&self) -> bool {
+        matches!(self.fence.state, FenceState::Moved(_))
     }
 
     pub(super) fn is_importing(&self) -> bool {
@@ -100,6 +104,18 @@ impl Shard {
         self.advance(self.next_token(), Some(state), Txn::default()).await
     }
 
+    /// Makes a frozen source refuse reads, unless a member runs an earlier release. The token stays, so that a rival's claim still succeeds.
+    pub(super) async fn mark_moved(self, copy: String) -> Result<Self, ClientError> {
+        let token = self.fence.token;
+        match self
+            .send(CrossCommand::AdvanceFence { expected: token, token, state: Some(FenceState::Moved(copy)), part: Txn::default() })
+            .await
+        {
+            Err(ClientError::Refused(_)) => Ok(self),
+            result => self.with_fence(result?, token),
+        }
+    }
+
     pub(super) async fn open_if_empty(self) -> Result<Self, ClientError> {
         if self.clone().count().await?.count == 0 { self.set_state(FenceState::Open).await } else { Ok(self) }
     }
@@ -124,7 +140,11 @@ impl Shard {
     }
 
     async fn advance(&self, token: u64, state: Option<FenceState>, part: Txn) -> Result<Self, ClientError> {
-        match self.send(CrossCommand::AdvanceFence { expected: self.fence.token, token, state, part }).await? {
+        self.with_fence(self.send(CrossCommand::AdvanceFence { expected: self.fence.token, token, state, part }).await?, token)
+    }
+
+    fn with_fence(&self, fence: Fence, token: u64) -> Result<Self, ClientError> {
+        match fence {
             fence if fence.token == token => Ok(Self { fence, ..self.clone() }),
             _ => Err(refused(format!(
                 "another `concur keyspace copy` has taken over the shard {}, or it was restored; repeat the copy if no other is running",

@@ -12,7 +12,7 @@ use crate::scope::Scope;
 use crate::{ClientError, Store};
 use bytes::Bytes;
 use concur_kv::keyspace::KeyspaceMap;
-use concur_kv::{Access, AuthCommand, Command, KvError, Permission};
+use concur_kv::{Access, AuthCommand, Command, KvError, Permission, ROOT};
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{ExportUsersRequest, ExportUsersResponse, HashPasswordRequest, KeyPermission};
 use std::collections::BTreeSet;
@@ -156,24 +156,32 @@ impl KeyspaceAdmin {
         Ok(())
     }
 
-    /// Adds the users and roles of another keyspace's routes, or of one, to the routes with the same prefixes. Returns whether those have
-    /// others too.
-    pub(crate) async fn copy_users_from(&self, source: &Self, prefix: Option<&Bytes>) -> Result<bool> {
-        let (mut calls, mut has_others) = (Vec::new(), false);
+    /// Gives the users and roles of another keyspace's routes, or of one, to the routes with the same prefixes. If the source requires
+    /// credentials, it also removes all others, which the source may have revoked since an earlier call.
+    pub(crate) async fn copy_users_from(&self, source: &Self, prefix: Option<&Bytes>) -> Result {
+        let (mut calls, mut removed) = (Vec::new(), BTreeSet::new());
         for route in source.map.routes().iter().filter(|route| prefix.is_none_or(|prefix| route.prefix == prefix)) {
             let (wanted, present) = (source.users_of_route(&route.prefix).await?, self.users_of_route(&route.prefix).await?);
             wanted.check().map_err(|error| Error::failed(format!("cannot copy the users of {}: {error}", source.name)))?;
             let wanted = BTreeSet::from_iter(wanted.shards.succeeded.values().flatten());
-            let is_inherited = |entry: &AuthEntry| matches!(entry, AuthEntry::User { password_hash, no_password: false, .. } if !password_hash.starts_with(HASH_PREFIX));
-            for (shard, entries) in present.shards.succeeded {
-                has_others |= entries.iter().any(|entry| !wanted.contains(entry) && !is_inherited(entry));
-                let commands = missing_commands(&wanted, &entries);
+            for (shard, mut entries) in present.shards.succeeded {
+                let mut commands = Vec::new();
+                for (entry, command) in take_revoked(&wanted, &mut entries) {
+                    removed.insert(entry.to_string());
+                    commands.push(command);
+                }
+                commands.extend(missing_commands(&wanted, &entries));
                 if !commands.is_empty() {
                     calls.push((shard.clone(), async move { self.execute(&shard, commands).await }));
                 }
             }
         }
-        run_all(calls).await.check().map(|()| has_others)
+
+        run_all(calls).await.check()?;
+        for entry in removed {
+            self.admin.connector.warn(&format!("{entry} was removed or changed in {}, to match {}", self.name, source.name));
+        }
+        Ok(())
     }
 
     /// Asks no other route, whose users may have to stay in another jurisdiction.
@@ -367,6 +375,35 @@ fn missing_commands(wanted: &BTreeSet<&AuthEntry>, present: &BTreeSet<AuthEntry>
         AuthCommand::UserGrantRole { name, .. } if password_of(wanted.iter().copied(), &name).is_none() => None,
         command => Some(command),
     }))
+}
+
+/// Removes the entries that a protected source lacks, and returns each with the command that revokes it.
+fn take_revoked(wanted: &BTreeSet<&AuthEntry>, present: &mut BTreeSet<AuthEntry>) -> Vec<(AuthEntry, AuthCommand)> {
+    if !wanted.contains(&AuthEntry::Enabled) {
+        return Vec::new();
+    }
+
+    let mut revoked = Vec::new();
+    for entry in present.clone().into_iter().rev().filter(|entry| !wanted.contains(entry)) {
+        let command = match entry.clone() {
+            AuthEntry::Grant { user, role } => AuthCommand::UserRevokeRole { name: user, role },
+            AuthEntry::Permission { role, key, range_end, .. } => AuthCommand::RoleRevokePermission { name: role, key, range_end },
+            AuthEntry::Role(name) if name != ROOT => AuthCommand::RoleDelete { name },
+            // A user with another password is added again, with its roles.
+            AuthEntry::User { name, .. } if name != ROOT => {
+                present.retain(|other| !matches!(other, AuthEntry::Grant { user, .. } if *user == name));
+                AuthCommand::UserDelete { name }
+            }
+            AuthEntry::User { name, password_hash, .. } if password_hash.starts_with(HASH_PREFIX) => {
+                let password = password_of(wanted.iter().copied(), &name).cloned().unwrap_or_default();
+                AuthCommand::UserChangePassword { name, password }
+            }
+            _ => continue,
+        };
+        present.remove(&entry);
+        revoked.push((entry, command));
+    }
+    revoked
 }
 
 fn is_all_keys(key: &[u8], range_end: &[u8]) -> bool {

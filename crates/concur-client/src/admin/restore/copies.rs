@@ -20,7 +20,9 @@ impl Admin {
             let fence = if own_fence.is_some() { own_fence } else { self.read_fence(shard).await };
             let target = target.name.as_str();
             match fence {
-                Some(FenceState::Frozen(copy) | FenceState::Imported(copy)) if copy.split(' ').take(2).eq([source, target]) => {
+                Some(FenceState::Frozen(copy) | FenceState::Moved(copy) | FenceState::Imported(copy))
+                    if copy.split(' ').take(2).eq([source, target]) =>
+                {
                     return Err(Error::failed(format!(
                         "{source} was copied to {target} after the backup, and both would accept writes. To go back, first remove \
                          {target}; to read the saved keys, restore a shard with --as"

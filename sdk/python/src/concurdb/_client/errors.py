@@ -50,7 +50,10 @@ class NamespaceReplaced(Rejected):
 
 
 class ReadOnly(Rejected):
-    """The shard takes no writes, because `concur keyspace copy` has moved its keys away, or is still filling it."""
+    """The shard takes no writes, because `concur keyspace copy` has moved its keys away, or is still filling it.
+
+    Once the keys have moved, it also refuses reads and watches, with a message that names the new keyspace.
+    """
 
 
 class OperationFailed(ConcurError):

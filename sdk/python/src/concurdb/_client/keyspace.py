@@ -64,7 +64,7 @@ class Keyspace:
         With `per_shard`, each shard deletes any number of keys at its own instant. Repeat that after an error.
         """
         if per_shard:
-            [spans] = await self._shards.split([select_span(key, end, prefix)])
+            [spans] = await self._shards.split([select_span(key, end, prefix)], confirmed=True)
             stores = await self._shards.open(spans)
             try:
                 results = await in_parallel(self._shards.context, lambda name: stores[name].delete(*spans[name]), spans)
@@ -126,7 +126,8 @@ class Keyspace:
         """
         txn = Txn(compare, success)
         steps = _check_operations(txn.success)
-        splits = await self._shards.split([_span(step) for step in steps] + [_condition_span(condition) for condition in txn.compare])
+        whole_spans = [_span(step) for step in steps] + [_condition_span(condition) for condition in txn.compare]
+        splits = await self._shards.split(whole_spans, confirmed=True)
         conditions, operations = defaultdict[str, list[Compare]](list), defaultdict[str, list[Operation]](list)
         home = next((min(spans) for step, spans in zip(steps, splits, strict=False) if isinstance(step, Put)), None)
         for condition, [name] in zip(txn.compare, splits[len(steps) :], strict=True):
@@ -137,10 +138,14 @@ class Keyspace:
         stores = await self._shards.open({*conditions, *operations})
         parts = {store: Txn(conditions[name], operations[name]) for name, store in stores.items()}
         result = await transact(parts, home=stores[home] if home else None) if len(parts) > 1 else await _run_in_one_shard(parts)
+        # A route that was added meanwhile may have half of another transaction.
+        if txn.is_read_only() and await self._shards.split(whole_spans, confirmed=True) != splits:
+            return await self.txn(txn.compare, steps)
         if not result or len(result.reads) < len(parts):
             return KeyspaceTxnResult(result.succeeded, None, result.pending)
         queries = [(step, spans) for step, spans in zip(steps, splits, strict=False) if isinstance(step, Range)]
-        return KeyspaceTxnResult(True, [merge_results(query, {name: result.reads[name].pop(0) for name in spans}) for query, spans in queries], result.pending)
+        reads = [merge_results(query, {stores[name]: result.reads[name].pop(0) for name in spans}) for query, spans in queries]
+        return KeyspaceTxnResult(True, reads, result.pending)
 
     async def watch(
         self, key: Data | None = None, end: Data | None = None, *, prefix: Data | None = None, cursor: str | None = None, previous: bool = False

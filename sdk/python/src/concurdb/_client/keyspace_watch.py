@@ -12,7 +12,7 @@ from typing import Self
 from .errors import NamespaceReplaced, PermissionDenied, Unauthenticated, Unavailable
 from .messages import Span, encode_range
 from .parallel import in_parallel
-from .routes import Position, format_cursor
+from .routes import Cursor, Position
 from .runtime import Signal, now
 from .shards import Shards
 from .status import Code
@@ -50,7 +50,7 @@ class KeyspaceWatch(Stream[ShardEvent]):
     @property
     def cursor(self) -> str:
         """The position after the last event that was returned, for a watch of the same keys in any language."""
-        return format_cursor(self._feed.positions.copy())
+        return str(Cursor(self._feed.positions.copy(), self._feed.histories))
 
     async def next(self, timeout: float = math.inf) -> ShardEvent:
         if self._pid != os.getpid():
@@ -59,7 +59,7 @@ class KeyspaceWatch(Stream[ShardEvent]):
         self._feed.acknowledge(event)
         return event
 
-    async def _start(self, cursor: dict[str, Position] | None) -> Self:
+    async def _start(self, cursor: Cursor | None) -> Self:
         await self._feed.start(cursor)
         return self
 
@@ -78,6 +78,7 @@ class _Feed:
         self._shards, self._context, self._span, self._previous = shards, shards.context, span, previous
         self._sources: dict[str, _Source] = {}
         self.positions: dict[str, Position] = {}
+        self.histories: dict[str, int | None] = {}
         self._error: Exception | None = None
         self._arrived, self._stopped = Signal(self._context.runtime), Signal(self._context.runtime)
 
@@ -89,11 +90,13 @@ class _Feed:
         else:
             self.positions[event.shard] = Position(event.revision, count + 1 if event.revision == revision else 1)
 
-    async def start(self, cursor: dict[str, Position] | None) -> None:
-        if cursor and cursor.keys() - self._shards.routes.shards and (missing := cursor.keys() - (await self._shards.refresh()).shards):
+    async def start(self, cursor: Cursor | None) -> None:
+        positions, histories = cursor or Cursor({}, {})
+        if positions.keys() - self._shards.routes.shards and (missing := positions.keys() - (await self._shards.refresh()).shards):
             raise NamespaceReplaced(f"the cursor's shard {min(missing)!r} is not in the keyspace; read the keys again", Code.NOT_FOUND, "NAMESPACE_REPLACED")
         [spans] = await self._shards.split([self._span])
-        self.positions = {name: position for name, position in (cursor or {}).items() if name in spans}
+        self.positions = {name: position for name, position in positions.items() if name in spans}
+        self.histories = dict(histories)
         try:
             await self._add_shards(spans, 0 if cursor is None else 1)
         except BaseException:
@@ -108,10 +111,13 @@ class _Feed:
         async def add(name: str) -> None:
             revision, count = self.positions.get(name, Position(default_revision))
             key, end = spans[name]
-            if revision > 1 and (await stores[name].range(key, key + b"\0" if end else None, count_only=True)).revision < revision - 1:
+            is_ahead = revision > 1 and (await stores[name].range(key, key + b"\0" if end else None, count_only=True)).revision < revision - 1
+            if is_ahead or len({self.histories.get(name), stores[name]._tokens.history} - {None}) > 1:
                 raise NamespaceReplaced(f"the cursor is from another history of the shard {name!r}; read the keys again", Code.NOT_FOUND, "NAMESPACE_REPLACED")
             selection = {**encode_range(key, end, None), "prev_kv": self._previous}
             watch = await Watch(stores[name]._router, stores[name]._tokens, selection, revision)._connect()
+            if (history := stores[name]._tokens.history) is not None:
+                self.histories[name] = history
             self.positions[name], self._sources[name] = Position(watch._next_revision, count), _Source(watch, None, Signal(self._context.runtime))
             self._context.runtime.spawn(self._repeat(partial(self._forward, name)))
 

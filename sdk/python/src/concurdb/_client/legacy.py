@@ -20,6 +20,7 @@ _PREFIXES = {
     "the token belongs to another history": "history_mismatch",
     "the sequencer is not that of the current leader": "stale_sequencer",
     "the shard is read-only": "read_only_shard",
+    "the keys have moved": "read_only_shard",
     "too many connections to this server": "overloaded",
     "Not Found": "unknown_path",
 }

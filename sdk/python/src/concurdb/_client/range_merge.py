@@ -4,10 +4,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Self
 
+from .errors import NamespaceReplaced
 from .messages import KeyValue, Range, RangeResult
 from .parallel import in_parallel
+from .read_tokens import decode_history
 from .router import Context, Effect
-from .routes import Position, format_cursor
+from .routes import Cursor, Position
+from .status import Code
 from .store import Store
 
 
@@ -18,15 +21,24 @@ class KeyspaceRangeResult(RangeResult):
     cursor: str
 
 
-def merge_results(query: Range, results: Mapping[str, RangeResult]) -> KeyspaceRangeResult:
+def merge_results(query: Range, results: Mapping[Store, RangeResult]) -> KeyspaceRangeResult:
     items = sorted((item for result in results.values() for item in result), key=lambda item: item.key, reverse=query.reverse)[: query.limit or None]
-    count, cursor = sum(result.count for result in results.values()), {shard: Position(result.revision + 1) for shard, result in results.items()}
-    return KeyspaceRangeResult(items, count, len(items) < count and not query.count_only, 0, format_cursor(cursor))
+    count = sum(result.count for result in results.values())
+    return KeyspaceRangeResult(items, count, len(items) < count and not query.count_only, 0, cursor_after(results))
+
+
+def cursor_after(results: Mapping[Store, RangeResult]) -> str:
+    positions = {store.name: Position(result.revision + 1) for store, result in results.items()}
+    return str(Cursor(positions, {store.name: store._tokens.history for store in results}))
 
 
 async def read_shards(context: Context, queries: Mapping[Store, Range], level: str) -> dict[Store, RangeResult]:
     async def read(store: Store) -> RangeResult:
-        return queries[store].decode((await store._tokens.call("kv/range", queries[store].encode(), Effect.NONE, level)).message)
+        reply = await store._tokens.call("kv/range", queries[store].encode(), Effect.NONE, level)
+        if decode_history(reply) not in (None, store._tokens.history):
+            store._router.is_replaced = True
+            raise NamespaceReplaced(f"the shard {store.name!r} was restored; read the keys again", Code.NOT_FOUND, "NAMESPACE_REPLACED")
+        return queries[store].decode(reply.message)
 
     return await in_parallel(context, read, queries)
 
@@ -46,7 +58,7 @@ class Pages:
         self._queries = queries
         self._buffers: dict[Store, list[KeyValue]] = {store: [] for store in queries}
         self.count = sum(result.count for result in first_results.values())
-        self.cursor = format_cursor({store.name: Position(result.revision + 1) for store, result in first_results.items()})
+        self.cursor = cursor_after(first_results)
         self._accept(first_results)
 
     def __aiter__(self) -> Self:

@@ -34,6 +34,8 @@ class TokenTracker:
         self._tokens: set[str] = set()
         # A strong read replaces a token from before a restore silently. The first token is always sent, so that the next call fails.
         self._first_token = ""
+        # The history in which the store was first used, if its members name it.
+        self.history: int | None = None
         self._fold_mutex = PerProcess(lambda: router.context.runtime.semaphore(1))
         # The result of the last fold, which covers the calls that had ended at its start.
         self._folded, self._fold_started_at = "", -math.inf
@@ -80,6 +82,8 @@ class TokenTracker:
             # In this order, another thread never sees a set that covers less.
             self._tokens.add(token)
             self._tokens.difference_update(sent - {token})
+        if self.history is None:
+            self.history = decode_history(reply)
         return reply
 
     async def synchronize(self) -> int:
@@ -114,6 +118,10 @@ class TokenTracker:
             combined = await in_parallel(self._router.context, combine, batches)
             tokens = tuple(set(combined.values()))
         return "".join(tokens)
+
+
+def decode_history(reply: Reply) -> int | None:
+    return int(text) if (text := reply.response.metadata(b"history")) else None
 
 
 def _batch_size(tokens: Iterable[str]) -> int:

@@ -7,10 +7,12 @@ from typing import NamedTuple
 
 from .messages import UNBOUNDED, Span, prefix_end
 
+_CURSOR_ENTRY = re.compile(r"([^=]+)=([1-9][0-9]{0,17})(?:\+0([0-9]{1,9})(?:@([0-9]{1,19}))?|\+([0-9]{1,9}))?")
+
 
 class RouteMap:
-    def __init__(self, routes: Mapping[bytes, Sequence[str]]) -> None:
-        self._routes = routes
+    def __init__(self, routes: Mapping[bytes, Sequence[str]], version: tuple[int, int] = (0, 0)) -> None:
+        self._routes, self.version = routes, version
         self.shards = {shard for shards in routes.values() for shard in shards}
 
     def split(self, span: Span) -> dict[str, Span]:
@@ -34,17 +36,34 @@ class Position(NamedTuple):
     delivered_count: int = 0
 
 
-def format_cursor(positions: Mapping[str, Position]) -> str:
-    return ",".join(f"{shard}={revision}" + (f"+{count}" if count else "") for shard, (revision, count) in sorted(positions.items()))
+class Cursor(NamedTuple):
+    """Each shard's position, and the history to which it belongs. Earlier releases name no history.
+
+    A 0 before the count marks a named history, which follows unless it is 0. Those releases can therefore read most cursors.
+    """
+
+    positions: Mapping[str, Position]
+    histories: Mapping[str, int | None]
+
+    def __str__(self) -> str:
+        entries = []
+        for shard, (revision, count) in sorted(self.positions.items()):
+            history = self.histories.get(shard)
+            suffix = f"+{count}".removesuffix("+0") if history is None else f"+0{count}@{history}".removesuffix("@0")
+            entries.append(f"{shard}={revision}{suffix}")
+        return ",".join(entries)
 
 
-def parse_cursor(text: str) -> dict[str, Position]:
+def parse_cursor(text: str) -> Cursor:
     positions: dict[str, Position] = {}
+    histories = {}
     for entry in text.split(",") if text else ():
-        if not (match := re.fullmatch(r"([^=]+)=([1-9][0-9]{0,17})(?:\+([0-9]{1,9}))?", entry)) or match[1] in positions:
+        if not (match := _CURSOR_ENTRY.fullmatch(entry)) or match[1] in positions:
             raise ValueError("the cursor is damaged; pass it on unmodified")
-        positions[match[1]] = Position(int(match[2]), int(match[3] or 0))
-    return positions
+        shard, revision, marked_count, history, count = match.groups()
+        positions[shard] = Position(int(revision), int(marked_count or count or 0))
+        histories[shard] = int(history or 0) if marked_count else None
+    return Cursor(positions, histories)
 
 
 def _clip(span: Span, prefix: bytes) -> Span | None:

@@ -25,15 +25,33 @@ class Shards:
         self._mutex = PerProcess(threading.RLock)
 
     async def refresh(self) -> RouteMap:
-        reply = await self._cluster.call(Request("concur/keyspace/locate", {"keyspace": self.keyspace}, is_anonymous=True, referral_code=Code.NOT_FOUND))
-        listed = reply.message.get("routes", ())
-        self.routes = routes = RouteMap({a2b_base64(route.get("prefix", "")): [shard["namespace"] for shard in route["shards"]] for route in listed})
-        return routes
+        await self._fetch()
+        return self.routes
 
-    async def split(self, spans: Sequence[Span]) -> list[dict[str, Span]]:
-        """Returns the shards of each span. It must meet a route, unless it is an empty range."""
+    async def _fetch(self, headers: str = "") -> bool:
+        """Updates the routes, unless the node's are older. Returns whether a quorum of the directory has confirmed them."""
+        request = Request("concur/keyspace/locate", {"keyspace": self.keyspace}, headers=headers, is_anonymous=True, referral_code=Code.NOT_FOUND)
+        known = self.routes
+        message = (await self._cluster.call(request)).message
+        routes = {a2b_base64(route.get("prefix", "")): [shard["namespace"] for shard in route["shards"]] for route in message.get("routes", ())}
+        version, is_confirmed = (int(message.get("history", 0)), int(message.get("version", 0))), not message.get("is_stale")
+
+        with self._mutex.get():
+            # An offline restore lowers the version.
+            if version >= self.routes.version or (is_confirmed and self.routes is known):
+                self.routes = RouteMap(routes, version)
+        return is_confirmed
+
+    async def split(self, spans: Sequence[Span], *, confirmed: bool = False) -> list[dict[str, Span]]:
+        """Returns the shards of each span. It must meet a route, unless it is an empty range.
+
+        A `confirmed` result omits no route. A span beyond one route then needs the directory's quorum.
+        """
         if not all(map((routes := self.routes).covers, spans)):
-            routes = await self.refresh()
+            is_confirmed = await self._fetch()
+            if confirmed and not is_confirmed and not all(map(self.routes.covers, spans)):
+                await self._fetch("concur-level: strong\r\n")
+            routes = self.routes
             if not all(routes.split(span) or UNBOUNDED < span.end <= span.key for span in spans):
                 raise Rejected(f"no route of the keyspace {self.keyspace!r} has the key's prefix; see `concur keyspace show`", Code.INVALID_ARGUMENT)
         return list(map(routes.split, spans))
