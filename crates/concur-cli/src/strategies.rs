@@ -121,6 +121,9 @@ pub(crate) fn guidance_text(strategy: &Strategy, is_wide: bool) -> String {
     };
     write_line("choose", traits.choose);
     write_line("avoid", traits.avoid);
+    if let Some(variant) = concur::DecisionMaking(*strategy).with_direct_votes().filter(|_| !strategy.has_direct_votes()) {
+        write_line("variant", &format!("{}, if {}", variant.0.traits.name, variant.0.traits.choose));
+    }
     if is_wide {
         write_line("quorums", traits.quorums);
         write_line("delays", traits.delays);
@@ -133,7 +136,7 @@ pub(crate) fn guidance_text(strategy: &Strategy, is_wide: bool) -> String {
 /// Finds a strategy by name or title, ignoring case and separators.
 pub(crate) fn find(name: &str) -> Option<Strategy> {
     let normalize = |text: &str| text.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase();
-    concur::strategies()
+    concur::all_strategies()
         .iter()
         .copied()
         .find(|strategy| [strategy.traits.name, strategy.traits.title].map(normalize).contains(&normalize(name)))

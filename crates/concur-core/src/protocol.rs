@@ -359,6 +359,20 @@ impl Config {
     }
 }
 
+/// The paths around the leader that an epoch allows. All its voters have the same value, and each value includes the earlier ones.
+/// A protocol may ignore it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[non_exhaustive]
+pub enum Shortcuts {
+    /// Some voter may run a release that has none.
+    #[default]
+    None,
+    /// A voter may ask a quorum, besides the leader, for a read's frontier.
+    QuorumReads,
+    /// Voters also send their votes to a batch's origin, which may therefore decide before the leader does.
+    DirectVotes,
+}
+
 /// A protocol's environment during one step: the time, randomness, configuration and effect buffer.
 #[derive(Debug)]
 pub struct Context<P: Protocol> {
@@ -370,6 +384,8 @@ pub struct Context<P: Protocol> {
     pub config: Arc<Config>,
     /// How long data waits on the links to the other replicas.
     pub link_delays: LinkDelays,
+    /// The paths around the leader that this epoch allows. It is set after [`Protocol::recover`], before the first step.
+    pub shortcuts: Shortcuts,
     effects: Vec<Effect<P>>,
     persisted: Ticket,
 }
@@ -377,7 +393,7 @@ pub struct Context<P: Protocol> {
 impl<P: Protocol> Context<P> {
     /// Creates a context for a replica that has persisted nothing since it started.
     pub fn new(now: Time, rng: Rng, config: Arc<Config>) -> Self {
-        Self { now, rng, config, link_delays: LinkDelays::default(), effects: Vec::new(), persisted: Ticket(0) }
+        Self { now, rng, config, link_delays: LinkDelays::default(), shortcuts: Shortcuts::None, effects: Vec::new(), persisted: Ticket(0) }
     }
 
     /// Persists a record and returns its ticket.

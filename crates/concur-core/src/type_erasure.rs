@@ -7,8 +7,8 @@
 use crate::wire::encode_to_bytes;
 use crate::{
     BatchId, Boot, BootCount, Config, Context, Corrupt, Effect, Epoch, Footprint, Frontier, Health, Input, Inspection, Instance,
-    LinkDelays, Mark, Phase, ProposalRouting, Protocol, QuorumSystem, ReadId, Reader, Refusal, ReplicaId, ReplicaSet, Rng, Run, Ticket,
-    Time, Traits, Urgent, Value, Wire,
+    LinkDelays, Mark, Phase, ProposalRouting, Protocol, QuorumSystem, ReadId, Reader, Refusal, ReplicaId, ReplicaSet, Rng, Run, Shortcuts,
+    Ticket, Time, Traits, Urgent, Value, Wire,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +43,16 @@ impl Strategy {
     /// The registry entry of `P`.
     pub const fn of<P: Protocol>() -> Self {
         Self { traits: &P::TRAITS, quorums: P::quorums, prepares_meet: P::PREPARES_MEET, recover: recover::<P>, describe: describe::<P> }
+    }
+
+    /// The name of the protocol, which its variant with direct votes shares.
+    pub fn protocol_name(&self) -> &'static str {
+        self.traits.name.strip_suffix("-direct").unwrap_or(self.traits.name)
+    }
+
+    /// Whether this is the variant of its protocol in which a follower counts the votes for its own writes. Its name ends in `-direct`.
+    pub fn has_direct_votes(&self) -> bool {
+        self.protocol_name() != self.traits.name
     }
 }
 
@@ -216,6 +226,8 @@ pub trait AnyProtocol {
     }
     /// Sets [`Context::link_delays`] for the next steps.
     fn set_link_delays(&mut self, _delays: &LinkDelays) {}
+    /// Sets [`Context::shortcuts`], before the first step.
+    fn set_shortcuts(&mut self, _shortcuts: Shortcuts) {}
     /// Sets [`Config::retained_bytes_max`](crate::Config::retained_bytes_max) for the next steps, and returns whether that has lowered it.
     fn set_retained_bytes_max(&mut self, _bytes_max: usize) -> bool {
         false
@@ -400,6 +412,10 @@ impl<P: Protocol> AnyProtocol for ErasedProtocol<P> {
 
     fn set_link_delays(&mut self, delays: &LinkDelays) {
         self.context.link_delays.clone_from(delays);
+    }
+
+    fn set_shortcuts(&mut self, shortcuts: Shortcuts) {
+        self.context.shortcuts = shortcuts;
     }
 
     fn inspect(&self) -> Inspection {

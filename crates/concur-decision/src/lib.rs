@@ -5,6 +5,7 @@
 //! To add a protocol, implement [`concur_core::Protocol`] in a new module and add one line to the `registry!` list below. Everything else
 //! (configuration keys, the command line, the simulator, the benchmarks, the tables in the docs) iterates over [`registry`] or calls
 //! [`find`]. The same line generates the constants of [`DecisionMaking`] and the family enums, such as [`Leadership`].
+//! Brackets add the protocol's variant with direct votes, with its constant and its title.
 //!
 //! This crate performs no I/O: a replica drives the protocols.
 //!
@@ -30,11 +31,11 @@ registry::registry! {
     /// Protocols in which one leader at a time proposes.
     Leadership {
         /// Raft (Ongaro and Ousterhout 2014).
-        Raft RAFT => raft::Raft,
+        Raft RAFT => raft::Raft [RAFT_DIRECT "Raft with direct votes"],
         /// Multi-Paxos (Lamport 2001), with a stable leader.
-        MultiPaxos MULTI_PAXOS => multipaxos::MultiPaxos,
+        MultiPaxos MULTI_PAXOS => multipaxos::MultiPaxos [MULTI_PAXOS_DIRECT "Multi-Paxos with direct votes"],
         /// ZAB, ZooKeeper's atomic broadcast (Junqueira, Reed and Serafini 2011).
-        Zab ZAB => zab::Zab,
+        Zab ZAB => zab::Zab [ZAB_DIRECT "ZAB with direct votes"],
     }
     /// Protocols in which any replica prepares and proposes for a slot.
     Classic {

@@ -7,6 +7,14 @@ use std::fmt;
 #[derive(Clone, Copy)]
 pub struct DecisionMaking(pub Strategy);
 
+impl DecisionMaking {
+    /// The variant of this protocol in which a follower counts the votes for its own writes, if there is one. Without a leader, every
+    /// member does so already.
+    pub fn with_direct_votes(self) -> Option<Self> {
+        crate::find(&format!("{}-direct", self.0.protocol_name())).map(Self)
+    }
+}
+
 impl fmt::Debug for DecisionMaking {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.0.traits.name)
@@ -26,7 +34,7 @@ impl From<Strategy> for DecisionMaking {
 }
 
 macro_rules! registry {
-    ($($(#[$family_doc:meta])* $family:ident { $($(#[$doc:meta])* $variant:ident $constant:ident => $folder:ident::$protocol:ident),+ $(,)? })+) => {
+    ($($(#[$family_doc:meta])* $family:ident { $($(#[$doc:meta])* $variant:ident $constant:ident => $folder:ident::$protocol:ident $([$direct:ident $title:literal])?),+ $(,)? })+) => {
         $(
             $(#[$family_doc])*
             #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -54,6 +62,20 @@ macro_rules! registry {
             $($(
                 $(#[$doc])*
                 pub const $constant: Self = Self($family::$variant.strategy());
+                $(
+                    #[doc = concat!($title, ": a follower counts the votes for its own writes.")]
+                    pub const $direct: Self = Self(concur_core::Strategy {
+                        traits: &concur_core::Traits {
+                            name: concat!(stringify!($folder), "-direct"),
+                            title: $title,
+                            delays: "2 at the leader, 2 or 3 elsewhere",
+                            choose: "voters in distant regions write, and need a total order",
+                            avoid: "the members are near each other; a forwarded write costs more messages, and strong reads wait for writes in flight",
+                            ..*Self::$constant.0.traits
+                        },
+                        ..Self::$constant.0
+                    });
+                )?
             )+)+
         }
 
@@ -63,9 +85,15 @@ macro_rules! registry {
             ALL
         }
 
-        /// The protocol called `name`.
+        /// Every strategy that has a name: the protocols, each followed by its variant with direct votes if it has one.
+        pub fn all_strategies() -> &'static [concur_core::Strategy] {
+            const ALL: &[concur_core::Strategy] = &[$($(DecisionMaking::$constant.0 $(, DecisionMaking::$direct.0)?),+),+];
+            ALL
+        }
+
+        /// The strategy called `name`.
         pub fn find(name: &str) -> Option<concur_core::Strategy> {
-            registry().iter().copied().find(|strategy| strategy.traits.name == name)
+            all_strategies().iter().copied().find(|strategy| strategy.traits.name == name)
         }
 
         /// Passes the types of all protocols to a macro that needs types instead of registry entries: `each_protocol!(check)` expands to

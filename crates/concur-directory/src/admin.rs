@@ -11,7 +11,7 @@ use crate::{
 use DirectoryError::{AlreadyExists, Impossible, Invalid, NotFound, NotReady};
 use bytes::Bytes;
 use concur_core::{Epoch, Freshness, GroupId, Ordering, ReplicaId, Strategy, wire_enum, wire_struct};
-use concur_peers::{Configuration, Member, Newcomer, Role};
+use concur_peers::{Configuration, Member, Newcomer, Role, SHORTCUT_LEVEL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
@@ -593,6 +593,11 @@ impl Directory {
     ) -> Result<Configuration, DirectoryError> {
         let unknown_strategy = || NotFound(format!("there is no strategy `{strategy_name}`; `concur strategy list` lists them"));
         let strategy = (environment.find_strategy)(strategy_name).ok_or_else(unknown_strategy)?;
+        if strategy.has_direct_votes() && environment.feature_level < SHORTCUT_LEVEL {
+            return Err(NotReady(format!(
+                "the strategy {strategy_name} needs feature level {SHORTCUT_LEVEL}; upgrade and start every node"
+            )));
+        }
         if is_per_key && strategy.traits.order == Ordering::Total {
             return Err(Invalid(format!(
                 "{} orders all commands totally; per-key order needs a strategy such as EPaxos",

@@ -1,6 +1,6 @@
 //! Configuration changes, and the errors that reject them.
 
-use crate::configuration::{DIRECTORY_LEVEL, FOUNDERS_MAX, OPERATOR_CHANGE_LEVEL, REGION_QUORUM_LEVEL, TEXT_BYTES_MAX};
+use crate::configuration::{DIRECTORY_LEVEL, FOUNDERS_MAX, OPERATOR_CHANGE_LEVEL, REGION_QUORUM_LEVEL, SHORTCUT_LEVEL, TEXT_BYTES_MAX};
 use crate::first_strategies::{FIRST_STRATEGIES, LATER_STRATEGY_LEVEL};
 use crate::residency::EXCLUSION_PREFIX;
 use crate::{Configuration, Member, Role};
@@ -326,11 +326,18 @@ impl Configuration {
                 return Err(ChangeError::Same { what: format!("the strategy is already {name}") });
             }
             Change::Switch { strategy: name } => {
+                if self.level < SHORTCUT_LEVEL && strategy(name).is_some_and(|strategy| strategy.has_direct_votes()) {
+                    return Err(upgrade_pending(&format!("the strategy {name}"), SHORTCUT_LEVEL));
+                }
                 if self.level < LATER_STRATEGY_LEVEL && !FIRST_STRATEGIES.contains(&name.as_str()) && strategy(name).is_some() {
                     return Err(upgrade_pending(&format!("the strategy {name}"), LATER_STRATEGY_LEVEL));
                 }
+
                 next.strategy.clone_from(name);
-                next.counts = None;
+                let protocol_of = |name: &str| strategy(name).map(|strategy| strategy.protocol_name());
+                if protocol_of(name) != protocol_of(&self.strategy) {
+                    next.counts = None;
+                }
             }
             Change::Move { id, peer, client } => {
                 check_text("the peer address", peer)?;

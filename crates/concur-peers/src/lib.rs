@@ -33,7 +33,7 @@ mod stale_disk;
 pub use change::{Change, ChangeError, Newcomer, Outcome};
 pub use configuration::{
     Configuration, DIRECTORY_LEVEL, FEATURE_LEVEL, IDENTITY_LEVEL, KIND_LEVEL, Member, OPERATOR_CHANGE_LEVEL, PACKED_FORMAT_LEVEL,
-    REGION_QUORUM_LEVEL, RESTORE_LEVEL, Role, TRANSACTION_LEVEL,
+    REGION_QUORUM_LEVEL, RESTORE_LEVEL, Role, SHORTCUT_LEVEL, TRANSACTION_LEVEL,
 };
 pub use first_strategies::FIRST_STRATEGIES;
 pub use history::clock_epoch;

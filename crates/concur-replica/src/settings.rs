@@ -3,8 +3,8 @@
 use crate::Settings;
 use bytes::Bytes;
 use concur_core::StartContext;
-use concur_core::{AnyBoot, Config, Corrupt, Epoch, Mark, Rng, Strategy, Time};
-use concur_peers::Configuration;
+use concur_core::{AnyBoot, Config, Corrupt, Epoch, Mark, Rng, Shortcuts, Strategy, Time};
+use concur_peers::{Configuration, SHORTCUT_LEVEL};
 use std::sync::Arc;
 
 impl Settings {
@@ -28,6 +28,17 @@ impl Settings {
     /// The strategy called `name`.
     pub(crate) fn find_strategy(&self, name: &str) -> Option<Strategy> {
         Some(self.strategy).filter(|strategy| strategy.traits.name == name).or_else(|| (self.strategy_lookup)(name))
+    }
+
+    /// The shortcuts of this epoch. They follow from its configuration alone, so all voters agree on them.
+    pub(crate) fn shortcuts(&self) -> Shortcuts {
+        if self.configuration.level < SHORTCUT_LEVEL {
+            Shortcuts::None
+        } else if self.strategy.has_direct_votes() {
+            Shortcuts::DirectVotes
+        } else {
+            Shortcuts::QuorumReads
+        }
     }
 
     /// Switches to another configuration.

@@ -140,7 +140,7 @@ impl World<'_> {
     fn switch_change(&self, group: usize, latest: &Configuration, choice: usize) -> Option<Change> {
         let initial_name = (self.schedule.strategies)(self.run.groups[group].spec.strategy.traits.name)?.traits.name;
         let unregistered = concur_decision::find(initial_name).is_none().then_some(initial_name);
-        let names = concur_decision::registry().iter().map(|strategy| strategy.traits.name).chain(unregistered);
+        let names = concur_decision::all_strategies().iter().map(|strategy| strategy.traits.name).chain(unregistered);
         let other_names: Vec<&str> = names.filter(|name| *name != latest.strategy).collect();
         let strategy = other_names.get(choice % other_names.len().max(1))?;
         Some(Change::Switch { strategy: (*strategy).into() })

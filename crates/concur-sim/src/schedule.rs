@@ -243,7 +243,6 @@ impl Schedule {
     /// The group's initial feature level, which is also that of its initial members' release.
     pub fn initial_feature_level(&self) -> u32 {
         let has_upgrade = self.episodes.iter().any(|episode| episode.fault == Fault::Upgrade);
-        // Later levels do not change a replica's behaviour.
         if has_upgrade { Rng::new(self.seed ^ 0x5eed_1e7e_1000).below(u64::from(OPERATOR_CHANGE_LEVEL)) as u32 } else { FEATURE_LEVEL }
     }
 

@@ -125,7 +125,7 @@ impl System {
     fn client_frontend(&self, options: &NodeOptions, listeners: Listeners) -> Result<ClientFrontend, NodeError> {
         let mut frontend = ClientFrontend::new(options, listeners)?;
         (frontend.default_read_levels, frontend.unrestricted_namespaces) = (self.read_levels(), self.unrestricted_namespaces());
-        frontend.strategies = crate::strategies();
+        frontend.strategies = crate::all_strategies();
         frontend.region_catalog.canonical_name = crate::regions::canonical_name;
         frontend.region_catalog.jurisdictions = |name| match crate::regions::ambiguity(name) {
             Some(ambiguity) => Err(ambiguity),

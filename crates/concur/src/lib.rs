@@ -79,7 +79,7 @@ pub use concur_core::{ApplyContext, Change, Consistency, Corrupt, Footprint, Fro
 pub use concur_core::{ApplyStep, Loader, ReplyNeeds, StateLost, StoredState};
 pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
 pub use concur_core::{parse_duration, parse_size};
-pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic, find, registry as strategies};
+pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic, all_strategies, find, registry as strategies};
 #[cfg(feature = "serve")]
 pub use concur_http::{HttpRules, ServeLimits};
 pub use concur_kv as kv;

@@ -1,6 +1,6 @@
 //! Multi-Paxos's messages, records and timers.
 
-use crate::slots::{CatchUp, StoredSlot};
+use crate::slots::{CatchUp, Shortcut, StoredSlot};
 use concur_core::{Ballot, BatchId, ReadId, Urgent, Value, wire_enum, wire_struct};
 
 /// An acceptor's report about one slot in phase 1. It has no vote in slots that it does not report.
@@ -137,6 +137,8 @@ pub enum Message {
     },
     /// A request or response for missed decisions.
     CatchUp(CatchUp),
+    /// A quorum read or a direct vote.
+    Shortcut(Shortcut),
 }
 
 impl Urgent for Message {
@@ -152,6 +154,7 @@ impl Urgent for Message {
             // A `Decided` that overtakes the values that it covers is useless.
             Self::Accept { .. } | Self::Accepted { .. } | Self::Decided { .. } => false,
             Self::ReadIndexRequest { .. } | Self::ReadIndexResponse { .. } | Self::ReadIndexRejected { .. } | Self::CatchUp(_) => false,
+            Self::Shortcut(_) => false,
         }
     }
 }
@@ -222,6 +225,7 @@ wire_enum!(Message {
     12 => ReadIndexResponse { id, ballot, decided_below },
     13 => ReadIndexRejected { id },
     14 => CatchUp(message),
+    15 => Shortcut(message),
 });
 wire_enum!(Record {
     0 => Promised { ballot },

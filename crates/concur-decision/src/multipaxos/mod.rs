@@ -30,6 +30,7 @@
 //! - `commit`: counting votes, learning decisions from the leader, compaction.
 //! - `catch_up`: missed decisions and snapshots.
 //! - `read_index`: when a leader may serve a read; the rest of read index is shared (`slots/read_index`).
+//! - `leader_log`: the votes that a follower may count for its own batches.
 //! - `restart`: recovery from records.
 //! - `state`, `progress`: a replica's state, and the leader's view of each voter.
 //!
@@ -65,6 +66,7 @@
 mod catch_up;
 mod commit;
 mod election;
+mod leader_log;
 mod messages;
 mod prepare;
 pub(super) mod progress;
@@ -77,7 +79,7 @@ mod state;
 pub use messages::{Message, Record, SlotReport, Timer};
 pub use state::MultiPaxos;
 
-use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex};
+use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex, shortcuts};
 use crate::timeouts::STEPPED_DOWN;
 use concur_core::{
     Ballot, Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, REPLICAS_MAX, ReplicaId,
@@ -129,6 +131,8 @@ impl Protocol for MultiPaxos {
             PROPOSAL_LOST,
             READ_SERVED,
             READ_FORWARDED,
+            shortcuts::READ_SERVED_BY_QUORUM,
+            shortcuts::DECIDED_AT_ORIGIN,
             LEADERSHIP_TRANSFERRED,
         ],
     };
@@ -144,7 +148,7 @@ impl Protocol for MultiPaxos {
             Input::Expired(Timer::Election) => self.handle_election_timeout(cx),
             Input::Expired(Timer::Heartbeat) => self.tick_heartbeat(cx),
             Input::Expired(Timer::ReadRetry) => self.retry_forwarded_reads(cx),
-            Input::Read { id, footprint: _ } => self.read(id, cx),
+            Input::Read { id, footprint: _ } => shortcuts::read(self, id, cx),
             Input::Wanted(instance) => self.handle_missing_decision(instance, cx),
             Input::Installed(mark) => self.handle_snapshot_installed(&mark, cx),
             Input::Floor(frontier) => self.compact_log(&frontier, cx),
@@ -152,6 +156,7 @@ impl Protocol for MultiPaxos {
             Input::Peer(id, Health::Down) => self.handle_peer_down(id, cx),
             Input::Leave => self.handle_leave(cx),
         }
+        shortcuts::advance(self, cx);
     }
 
     fn checkpoint(&self) -> Vec<Record> {
@@ -243,6 +248,7 @@ impl MultiPaxos {
             Message::ReadIndexRequest { id } => self.handle_read_index_request(from, id, cx),
             Message::ReadIndexResponse { id, ballot, decided_below } => self.handle_read_index_response(id, ballot, decided_below, cx),
             Message::ReadIndexRejected { id } => self.handle_read_index_rejected(id, cx),
+            Message::Shortcut(message) => shortcuts::receive(self, from, message, cx),
             Message::CatchUp(catch_up) => self.handle_catch_up(from, catch_up, cx),
         }
     }
@@ -286,5 +292,6 @@ fn is_well_formed(from: ReplicaId, me: ReplicaId, message: &Message) -> bool {
         Message::StaleBallot { ballot } => ballot.round <= ROUND_MAX,
         Message::PrePrepareResponse { round, .. } => *round <= ROUND_MAX,
         Message::PrePrepare { .. } | Message::ReadIndexRequest { .. } | Message::ReadIndexRejected { .. } | Message::CatchUp(_) => true,
+        Message::Shortcut(_) => true,
     }
 }

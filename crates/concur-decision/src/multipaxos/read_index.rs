@@ -21,6 +21,14 @@ impl ReadIndex for MultiPaxos {
         self.leader()
     }
 
+    fn decided_length(&self) -> u64 {
+        self.slots.decided_below()
+    }
+
+    fn vote_end(&self) -> u64 {
+        self.slots.stored_below()
+    }
+
     /// The leader must first decide every slot found in phase 1; only then does it know all decisions made before its ballot.
     fn read_index(&self) -> Option<u64> {
         let Role::Leader(leader) = &self.role else { return None };
@@ -60,7 +68,7 @@ impl ReadIndex for MultiPaxos {
 impl MultiPaxos {
     /// Handles the leader's response to a forwarded read, which carries the decided prefix at its ballot.
     pub(super) fn handle_read_index_response(&mut self, id: ReadId, ballot: Ballot, decided_below: u64, cx: &mut Context<Self>) {
-        if self.forwarded_reads.remove(id) {
+        if self.forwarded_reads.record_response(id, cx.now) {
             if ballot == self.promised_ballot {
                 self.learn_decided_prefix(decided_below, u64::MAX, cx);
             }

@@ -2,6 +2,7 @@
 
 use super::messages::Record;
 use super::state::{Follower, MultiPaxos, Role};
+use crate::slots::shortcuts::ShortcutState;
 use crate::slots::{ForwardedReads, PeerTracker, Slot, Slots};
 use crate::timeouts::{random_duration, random_election_timeout};
 use concur_core::{Ballot, Boot, Config, Context, Corrupt, Instance, LaneId, Mark, Phase, ReplicaId, Ticket, Value};
@@ -37,6 +38,7 @@ impl MultiPaxos {
             peers: PeerTracker::new(cx.config.others()),
             local_proposals: BTreeMap::new(),
             forwarded_reads: ForwardedReads::default(),
+            shortcuts: ShortcutState::default(),
         };
         let has_no_records = boot.records.is_empty();
         for record in boot.records {

@@ -2,6 +2,7 @@
 
 use super::messages::LocalProposal;
 use super::progress::Progress;
+use crate::slots::shortcuts::ShortcutState;
 use crate::slots::{ForwardedReads, LeaderReads, PeerTracker, Slots};
 use concur_core::{Ballot, BatchId, ReplicaId, ReplicaSet, Ticket, Time, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,7 @@ pub struct MultiPaxos {
     pub(super) local_proposals: BTreeMap<u64, LocalProposal>,
     /// The reads forwarded to the leader, oldest first.
     pub(super) forwarded_reads: ForwardedReads,
+    pub(super) shortcuts: ShortcutState,
 }
 
 /// A replica's role at its ballot.

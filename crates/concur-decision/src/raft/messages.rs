@@ -1,5 +1,6 @@
 //! Raft's messages, records and timers.
 
+use crate::slots::Shortcut;
 use concur_core::{Malformed, Order, ReadId, Reader, ReplicaId, Urgent, Value, Wire, wire_enum, wire_newtype, wire_struct};
 use std::sync::Arc;
 
@@ -157,6 +158,8 @@ pub enum Message {
         /// The follower's id for the reads.
         id: ReadId,
     },
+    /// A quorum read or a direct vote.
+    Shortcut(Shortcut),
 }
 
 impl Message {
@@ -175,7 +178,7 @@ impl Message {
             | Self::AppendRejected { term, .. }
             | Self::SnapshotRequired { term, .. }
             | Self::HeartbeatResponse { term, .. } => [term; 2],
-            Self::ReadIndexRequest { .. } | Self::ReadIndexRejected { .. } => [Term(0); 2],
+            Self::ReadIndexRequest { .. } | Self::ReadIndexRejected { .. } | Self::Shortcut(_) => [Term(0); 2],
         }
     }
 }
@@ -192,6 +195,7 @@ impl Urgent for Message {
             Self::Append { .. } | Self::AppendResponse { .. } | Self::AppendRejected { .. } | Self::SnapshotRequired { .. } => false,
             // A `Commit` must not overtake the entries that it covers.
             Self::Commit { .. } | Self::ReadIndexRequest { .. } | Self::ReadIndexResponse { .. } | Self::ReadIndexRejected { .. } => false,
+            Self::Shortcut(_) => false,
         }
     }
 }
@@ -260,6 +264,7 @@ wire_enum!(Message {
     13 => ReadIndexRequest { id },
     14 => ReadIndexResponse { id, commit_position },
     15 => ReadIndexRejected { id },
+    16 => Shortcut(message),
 });
 wire_enum!(Record {
     0 => HardState { term, voted_for },

@@ -29,6 +29,7 @@
 //! - `replication`: `Append` and its responses, probing, retransmission, followers that need a snapshot.
 //! - `commit`: counting acknowledgements, learning the commit index, compacting the log.
 //! - `read_index`: when a leader may serve a read; the rest of read index is shared (`slots/read_index`).
+//! - `leader_log`: the votes that a follower may count for its own batches.
 //! - `restart`: recovery from records, and installed snapshots.
 //! - `state`, `progress`: a replica's state, and the leader's view of each follower's log.
 //!
@@ -39,6 +40,7 @@
 
 mod commit;
 mod election;
+mod leader_log;
 mod log;
 mod messages;
 pub(super) mod progress;
@@ -48,7 +50,7 @@ mod replication;
 mod restart;
 pub(super) mod state;
 
-use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex};
+use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex, shortcuts};
 use crate::timeouts::STEPPED_DOWN;
 use concur_core::{
     Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId, ReplicaSet, Traits,
@@ -91,6 +93,8 @@ impl Protocol for Raft {
             SNAPSHOT_FETCHED,
             READ_SERVED,
             READ_FORWARDED,
+            shortcuts::READ_SERVED_BY_QUORUM,
+            shortcuts::DECIDED_AT_ORIGIN,
             LEADERSHIP_TRANSFERRED,
         ],
     };
@@ -106,7 +110,7 @@ impl Protocol for Raft {
             Input::Expired(Timer::Election) => self.handle_election_timeout(cx),
             Input::Expired(Timer::Heartbeat) => self.tick_heartbeat(cx),
             Input::Expired(Timer::ReadRetry) => self.retry_forwarded_reads(cx),
-            Input::Read { id, footprint: _ } => self.read(id, cx),
+            Input::Read { id, footprint: _ } => shortcuts::read(self, id, cx),
             Input::Wanted(instance) => self.handle_missing_decision(instance, cx),
             Input::Installed(mark) => self.handle_snapshot_installed(&mark, cx),
             Input::Floor(frontier) => self.compact_log(&frontier, cx),
@@ -114,6 +118,7 @@ impl Protocol for Raft {
             Input::Peer(id, Health::Down) => self.handle_peer_down(id, cx),
             Input::Leave => self.handle_leave(cx),
         }
+        shortcuts::advance(self, cx);
     }
 
     fn checkpoint(&self) -> Vec<Record> {
@@ -193,6 +198,7 @@ impl Raft {
             Message::ReadIndexRequest { id } => self.handle_read_index_request(from, id, cx),
             Message::ReadIndexResponse { id, commit_position } => self.handle_read_index_response(id, commit_position, cx),
             Message::ReadIndexRejected { id } => self.handle_read_index_rejected(id, cx),
+            Message::Shortcut(message) => shortcuts::receive(self, from, message, cx),
         }
     }
 

@@ -21,6 +21,14 @@ impl ReadIndex for Raft {
         self.leader()
     }
 
+    fn decided_length(&self) -> u64 {
+        self.commit_length
+    }
+
+    fn vote_end(&self) -> u64 {
+        self.log.length()
+    }
+
     /// The leader must first commit an entry of its own term; only then does it know all earlier committed entries.
     fn read_index(&self) -> Option<LogPosition> {
         let Role::Leader(leader) = &self.role else { return None };
@@ -61,7 +69,7 @@ impl ReadIndex for Raft {
 impl Raft {
     /// Handles the leader's response to a forwarded read.
     pub(super) fn handle_read_index_response(&mut self, id: ReadId, commit_position: LogPosition, cx: &mut Context<Self>) {
-        if self.forwarded_reads.remove(id) {
+        if self.forwarded_reads.record_response(id, cx.now) {
             self.learn_commit(commit_position, cx);
             cx.read_at(id, Self::frontier(commit_position, cx));
         }

@@ -5,6 +5,7 @@ use super::log::Log;
 use super::messages::{Entry, LogPosition, Message, Record, Term};
 use super::state::{Follower, Raft, Role};
 use crate::slots::ForwardedReads;
+use crate::slots::shortcuts::ShortcutState;
 use crate::timeouts::{random_duration, random_election_timeout};
 use concur_core::{Boot, Config, Context, Corrupt, Frontier, Instance, LaneId, Mark, Phase, ReplicaId, ReplicaSet, Ticket};
 use std::cmp::Ordering;
@@ -26,6 +27,7 @@ impl Raft {
             needs_snapshot: false,
             role: Role::Follower(Follower { leader: None, last_contact: cx.now, election_timeout: Duration::ZERO, is_leader_down: false }),
             forwarded_reads: ForwardedReads::default(),
+            shortcuts: ShortcutState::default(),
         };
         let has_no_records = boot.records.is_empty();
         for record in boot.records {

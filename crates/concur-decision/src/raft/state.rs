@@ -4,6 +4,7 @@ use super::LogPosition;
 use super::log::Log;
 use super::messages::Term;
 use super::progress::Progress;
+use crate::slots::shortcuts::ShortcutState;
 use crate::slots::{ForwardedReads, LeaderReads};
 use concur_core::{BatchId, ReplicaId, ReplicaSet, Ticket, Time};
 use std::collections::BTreeSet;
@@ -34,6 +35,7 @@ pub struct Raft {
     pub(super) role: Role,
     /// The reads forwarded to the leader, oldest first.
     pub(super) forwarded_reads: ForwardedReads,
+    pub(super) shortcuts: ShortcutState,
 }
 
 /// A replica's role in its term.

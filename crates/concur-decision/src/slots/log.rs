@@ -98,6 +98,11 @@ impl Slots {
         self.known_below
     }
 
+    /// One past the highest slot that has a state here, or is compacted.
+    pub(crate) fn stored_below(&self) -> u64 {
+        self.entries.last_key_value().map_or(self.base, |(slot, _)| slot + 1)
+    }
+
     /// Learns that the slots below `known_below` exist, because some replica has used or is waiting for the last of them.
     pub(crate) fn observe_slots_below(&mut self, known_below: u64) {
         self.known_below = self.known_below.max(known_below);

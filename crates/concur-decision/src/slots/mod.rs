@@ -1,4 +1,5 @@
-//! Building blocks shared by the slot-based protocols: logs with and without holes, flow control, catch-up, quorum reads and read index.
+//! Building blocks shared by the slot-based protocols: logs with and without holes, flow control, catch-up, quorum reads, read index
+//! and shortcuts around a leader.
 //!
 //! This module is protocol-agnostic. Each protocol has its own ballots, quorums and timers, and defines what a vote means and when it
 //! counts.
@@ -12,6 +13,7 @@ mod log;
 mod quorum_read;
 pub(super) mod read_index;
 mod send_window;
+pub(super) mod shortcuts;
 
 pub use catch_up::CatchUp;
 pub(crate) use catch_up::{CatchUpOutcome, PeerTracker};
@@ -21,3 +23,4 @@ pub use log::{StoredSlot, Vote};
 pub(crate) use quorum_read::QuorumReads;
 pub(crate) use read_index::{ForwardedReads, LeaderReads, READ_FORWARDED, READ_SERVED, ReadIndex};
 pub(crate) use send_window::{IN_FLIGHT_MAX, SendWindow};
+pub use shortcuts::Shortcut;

@@ -59,6 +59,11 @@ impl QuorumReads {
         Some((id, known_below))
     }
 
+    /// Abandons the rounds of the reads that no longer wait.
+    pub(crate) fn retain(&mut self, is_waiting: impl Fn(ReadId) -> bool) {
+        self.rounds.retain(|&id, _| is_waiting(id));
+    }
+
     /// Advances one tick. Returns the reads that have expired after `timeout_ticks` ticks, and the reads due for a retry with the voters
     /// that have not responded.
     pub(crate) fn tick(&mut self, timeout_ticks: u32, voters: ReplicaSet) -> (Vec<ReadId>, Vec<(ReadId, ReplicaSet)>) {

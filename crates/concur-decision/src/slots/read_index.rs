@@ -5,17 +5,26 @@
 //! includes every write acknowledged before the read. All waiting reads share one round, and rounds overlap. A follower requests the
 //! frontier from the leader and serves the read itself.
 //!
+//! With direct votes, a follower may acknowledge a write that the leader has not decided yet. A round then also waits until the leader has
+//! decided every proposal that it made before the round. Those left before the heartbeats, so their votes return at about the same time.
+//! The response still names a decided prefix, which followers take as a commit notice.
+//!
 //! Each protocol implements [`ReadIndex`] to define when its leader is up to date and which quorum confirms its leadership.
 
-use concur_core::{Context, Frontier, Protocol, ReadId, Refusal, ReplicaId, ReplicaSet, Ticket, Time};
+use concur_core::{Context, Frontier, Protocol, ReadId, Refusal, ReplicaId, ReplicaSet, Shortcuts, Ticket, Time};
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::hash::Hash;
+use std::time::Duration;
 
 /// The maximum number of unconfirmed rounds; further reads wait for the next round.
-const ROUNDS_MAX: usize = 8;
+const ROUNDS_MAX: usize = 256;
 /// The maximum number of reads waiting for a round, and of forwarded reads. A replica batches all its concurrent reads into one.
 const READS_MAX: usize = 1024;
+/// A leader that responds to a forwarded read within this time is near.
+const NEAR_LATENCY_MAX: Duration = Duration::from_millis(10);
+/// The number of slow responses in a row after which a near leader counts as distant. Fewer are taken for load.
+const SLOW_RESPONSES_MAX: u8 = 8;
 
 pub(crate) const READ_SERVED: &str = "read served by index";
 pub(crate) const READ_FORWARDED: &str = "read forwarded";
@@ -37,6 +46,12 @@ impl<D> Default for LeaderReads<D> {
     }
 }
 
+impl<D> LeaderReads<D> {
+    fn queues(&mut self) -> impl Iterator<Item = &mut Vec<PendingRead>> {
+        self.rounds.iter_mut().map(|round| &mut round.reads).chain([&mut self.waiting_reads])
+    }
+}
+
 /// A read, identified by the replica that serves it and its id there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct PendingRead {
@@ -48,19 +63,47 @@ struct PendingRead {
 struct ReadRound<D> {
     number: u64,
     decided_prefix: D,
+    /// With direct votes, the number of slots that the leader must decide first.
+    proposed_length: Option<u64>,
     reads: Vec<PendingRead>,
 }
 
-/// The reads forwarded to the leader, oldest first.
+/// The reads forwarded to the leader, and how quickly it responds.
 #[derive(Debug, Clone, Hash, Default)]
-pub(crate) struct ForwardedReads(VecDeque<(ReadId, Time)>);
+pub(crate) struct ForwardedReads {
+    /// Oldest first.
+    pending: VecDeque<(ReadId, Time)>,
+    /// The read whose response is being timed, even if a quorum has granted it since.
+    timed_read: Option<(ReadId, Time)>,
+    slow_responses_left: u8,
+}
 
 impl ForwardedReads {
+    /// Whether this leader has recently responded quickly.
+    pub(super) fn is_leader_near(&self) -> bool {
+        self.slow_responses_left > 0
+    }
+
+    fn push(&mut self, id: ReadId, now: Time) {
+        if self.timed_read.take_if(|(_, sent_at)| now.since(*sent_at) > NEAR_LATENCY_MAX).is_some() {
+            self.slow_responses_left = self.slow_responses_left.saturating_sub(1);
+        }
+        self.timed_read.get_or_insert((id, now));
+        self.pending.push_back((id, now));
+    }
+
     /// Removes a read after a response; returns false if it is no longer pending. The response may be to an earlier request, even from an
     /// earlier leader: that leader confirmed its leadership after the read arrived, so the response is valid.
-    pub(crate) fn remove(&mut self, id: ReadId) -> bool {
-        let position = self.0.iter().position(|(forwarded_id, _)| *forwarded_id == id);
-        position.and_then(|index| self.0.remove(index)).is_some()
+    pub(crate) fn record_response(&mut self, id: ReadId, now: Time) -> bool {
+        if self.timed_read.take_if(|(timed_id, sent_at)| *timed_id == id && now.since(*sent_at) <= NEAR_LATENCY_MAX).is_some() {
+            self.slow_responses_left = SLOW_RESPONSES_MAX;
+        }
+        self.remove(id)
+    }
+
+    fn remove(&mut self, id: ReadId) -> bool {
+        let position = self.pending.iter().position(|(forwarded_id, _)| *forwarded_id == id);
+        position.and_then(|index| self.pending.remove(index)).is_some()
     }
 }
 
@@ -77,6 +120,10 @@ pub(crate) trait ReadIndex: Protocol {
     fn forwarded_reads(&mut self) -> &mut ForwardedReads;
     /// The leader, if it is another replica.
     fn remote_leader(&self) -> Option<ReplicaId>;
+    /// The length of the prefix that this replica knows to be decided.
+    fn decided_length(&self) -> u64;
+    /// One past the last slot in which this replica has voted or knows the decision, including compacted slots.
+    fn vote_end(&self) -> u64;
     /// The decided prefix, once this leader knows all decisions made before its term.
     fn read_index(&self) -> Option<Self::DecidedPrefix>;
     /// Whether the voters that acknowledged this round prove that there was no other leader when it began.
@@ -99,14 +146,14 @@ pub(crate) trait ReadIndex: Protocol {
         }
         let Some(leader) = self.remote_leader() else { return cx.refuse_read(id, Refusal::Redirect(None)) };
         let now = cx.now;
-        let forwarded_reads = &mut self.forwarded_reads().0;
-        if forwarded_reads.len() >= READS_MAX {
+        let forwarded_reads = self.forwarded_reads();
+        if forwarded_reads.pending.len() >= READS_MAX {
             return cx.refuse_read(id, Refusal::Busy);
         }
-        if forwarded_reads.is_empty() {
+        if forwarded_reads.pending.is_empty() {
             cx.arm(Self::RETRY_TIMER, cx.config.heartbeat * 2);
         }
-        forwarded_reads.push_back((id, now));
+        forwarded_reads.push(id, now);
         cx.note(READ_FORWARDED, None);
         // A request makes no promise, so it waits for no record.
         cx.send_after(Ticket(0), ReplicaSet::one(leader), Self::read_request(id));
@@ -140,30 +187,58 @@ pub(crate) trait ReadIndex: Protocol {
         if !self.leader_reads().is_some_and(can_begin) {
             return;
         }
+        let proposed_length = (cx.shortcuts >= Shortcuts::DirectVotes).then(|| self.vote_end());
         let (Some(decided_prefix), Some(reads)) = (self.read_index(), self.leader_reads()) else { return };
         reads.round += 1;
-        reads.rounds.push_back(ReadRound { number: reads.round, decided_prefix, reads: std::mem::take(&mut reads.waiting_reads) });
+        reads.rounds.push_back(ReadRound {
+            number: reads.round,
+            decided_prefix,
+            proposed_length,
+            reads: std::mem::take(&mut reads.waiting_reads),
+        });
         self.send_round(cx);
         self.confirm_reads(cx);
     }
 
     /// Grants the reads of every round that a quorum has confirmed.
     fn confirm_reads(&mut self, cx: &mut Context<Self>) {
-        while let Some(number) = self.leader_reads().and_then(|reads| reads.rounds.front()).map(|round| round.number) {
+        while let Some(&ReadRound { number, proposed_length, .. }) = self.leader_reads().and_then(|reads| reads.rounds.front()) {
             if !self.is_leadership_confirmed(number, cx) {
                 return;
             }
+            if proposed_length.is_some_and(|length| length > self.decided_length()) {
+                return;
+            }
+
             let Some(round) = self.leader_reads().and_then(|reads| reads.rounds.pop_front()) else { return };
+            let decided_prefix = proposed_length.and_then(|_| self.read_index()).unwrap_or(round.decided_prefix);
             for PendingRead { origin, id } in round.reads {
                 cx.note(READ_SERVED, None);
                 if origin == cx.config.me {
-                    cx.read_at(id, Self::frontier(round.decided_prefix, cx));
+                    cx.read_at(id, Self::frontier(decided_prefix, cx));
                 } else {
                     // A quorum holds these decisions durably, so they stay decided whatever this replica loses in a crash.
-                    cx.send_after(Ticket(0), ReplicaSet::one(origin), self.read_response(id, round.decided_prefix));
+                    cx.send_after(Ticket(0), ReplicaSet::one(origin), self.read_response(id, decided_prefix));
                 }
             }
             self.begin_read_round(cx);
+        }
+    }
+
+    /// The reads of this replica that wait for a read index.
+    fn waiting_read_ids(&mut self, me: ReplicaId) -> Vec<ReadId> {
+        match self.leader_reads() {
+            Some(reads) => reads.queues().flatten().filter(|read| read.origin == me).map(|read| read.id).collect(),
+            None => self.forwarded_reads().pending.iter().map(|&(id, _)| id).collect(),
+        }
+    }
+
+    /// Removes a read of this replica that no longer needs a read index. Returns false if it was granted or has failed before.
+    fn withdraw_read(&mut self, me: ReplicaId, id: ReadId) -> bool {
+        let withdrawn = PendingRead { origin: me, id };
+        match self.leader_reads() {
+            Some(reads) => reads.queues().any(|queue| queue.extract_if(.., |read| *read == withdrawn).count() > 0),
+            None => self.forwarded_reads().remove(id),
         }
     }
 
@@ -176,14 +251,14 @@ pub(crate) trait ReadIndex: Protocol {
 
     /// Resends the forwarded reads, and fails those that have waited for an election timeout.
     fn retry_forwarded_reads(&mut self, cx: &mut Context<Self>) {
-        while let Some(&(id, forwarded_at)) = self.forwarded_reads().0.front()
+        while let Some(&(id, forwarded_at)) = self.forwarded_reads().pending.front()
             && cx.now.since(forwarded_at) >= cx.config.election
         {
-            self.forwarded_reads().0.pop_front();
+            self.forwarded_reads().pending.pop_front();
             cx.refuse_read(id, Refusal::Lost);
         }
         let leader = self.remote_leader();
-        let forwarded_reads = &self.forwarded_reads().0;
+        let forwarded_reads = &self.forwarded_reads().pending;
         let Some(leader) = leader.filter(|_| !forwarded_reads.is_empty()) else { return };
         for &(id, _) in forwarded_reads {
             // A request makes no promise, so it waits for no record.
@@ -194,7 +269,7 @@ pub(crate) trait ReadIndex: Protocol {
 
     /// Fails the forwarded reads, because their leader is gone.
     fn fail_forwarded_reads(&mut self, cx: &mut Context<Self>) {
-        for (id, _) in self.forwarded_reads().0.drain(..) {
+        for (id, _) in std::mem::take(self.forwarded_reads()).pending {
             cx.refuse_read(id, Refusal::Lost);
         }
     }

@@ -1,5 +1,6 @@
 //! ZAB's messages, records and timers.
 
+use crate::slots::Shortcut;
 use concur_core::{Malformed, Order, ReadId, Reader, ReplicaId, Urgent, Value, Wire, wire_enum, wire_newtype, wire_struct};
 use std::sync::Arc;
 
@@ -195,6 +196,8 @@ pub enum Message {
         /// The follower's id for the reads.
         id: ReadId,
     },
+    /// A quorum read or a direct vote.
+    Shortcut(Shortcut),
 }
 
 impl Message {
@@ -217,9 +220,11 @@ impl Message {
             | Self::Commit { epoch, .. }
             | Self::Heartbeat { epoch, .. }
             | Self::HeartbeatResponse { epoch, .. } => epoch,
-            Self::Notification { .. } | Self::ReadIndexRequest { .. } | Self::ReadIndexResponse { .. } | Self::ReadIndexRejected { .. } => {
-                ZabEpoch(0)
-            }
+            Self::Notification { .. }
+            | Self::ReadIndexRequest { .. }
+            | Self::ReadIndexResponse { .. }
+            | Self::ReadIndexRejected { .. }
+            | Self::Shortcut(_) => ZabEpoch(0),
         }
     }
 }
@@ -238,6 +243,7 @@ impl Urgent for Message {
             // These must not overtake the entries that they cover.
             Self::NewLeader { .. } | Self::Commit { .. } => false,
             Self::ReadIndexRequest { .. } | Self::ReadIndexResponse { .. } | Self::ReadIndexRejected { .. } => false,
+            Self::Shortcut(_) => false,
         }
     }
 }
@@ -321,6 +327,7 @@ wire_enum!(Message {
     17 => ReadIndexRequest { id },
     18 => ReadIndexResponse { id, committed },
     19 => ReadIndexRejected { id },
+    20 => Shortcut(message),
 });
 wire_enum!(Record {
     0 => AcceptedEpoch { epoch, promised_to },

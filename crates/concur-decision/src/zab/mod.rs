@@ -28,6 +28,7 @@
 //! - `heartbeat`: heartbeats, check-quorum, retransmission, lost connections.
 //! - `handover`: leadership transfer.
 //! - `read_index`: when a leader may serve a read; the rest of read index is shared (`slots/read_index`).
+//! - `leader_log`: the votes that a follower may count for its own batches.
 //! - `restart`: recovery from records, and installed snapshots.
 //! - `state`, `history`, `progress`: a replica's state, its history, and the leader's view of each voter.
 //!
@@ -41,6 +42,7 @@ mod election;
 mod handover;
 mod heartbeat;
 mod history;
+mod leader_log;
 mod messages;
 pub(super) mod progress;
 mod read_index;
@@ -48,7 +50,7 @@ mod restart;
 pub(super) mod state;
 mod synchronization;
 
-use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex};
+use crate::slots::{READ_FORWARDED, READ_SERVED, ReadIndex, shortcuts};
 use crate::timeouts::STEPPED_DOWN;
 use concur_core::{
     Boot, CommitPath, Context, Corrupt, Family, Floor, Health, Input, Inspection, Ordering, Protocol, ReplicaId, ReplicaSet, Traits,
@@ -93,6 +95,8 @@ impl Protocol for Zab {
             GAP_DETECTED,
             READ_SERVED,
             READ_FORWARDED,
+            shortcuts::READ_SERVED_BY_QUORUM,
+            shortcuts::DECIDED_AT_ORIGIN,
             LEADERSHIP_TRANSFERRED,
         ],
     };
@@ -108,7 +112,7 @@ impl Protocol for Zab {
             Input::Expired(Timer::Election) => self.handle_election_timeout(cx),
             Input::Expired(Timer::Heartbeat) => self.tick_heartbeat(cx),
             Input::Expired(Timer::ReadRetry) => self.retry_forwarded_reads(cx),
-            Input::Read { id, footprint: _ } => self.read(id, cx),
+            Input::Read { id, footprint: _ } => shortcuts::read(self, id, cx),
             Input::Wanted(instance) => self.handle_missing_decision(instance, cx),
             Input::Installed(mark) => self.handle_snapshot_installed(&mark, cx),
             Input::Floor(frontier) => self.compact_history(&frontier, cx),
@@ -116,6 +120,7 @@ impl Protocol for Zab {
             Input::Peer(id, Health::Down) => self.handle_peer_down(id, cx),
             Input::Leave => self.handle_leave(cx),
         }
+        shortcuts::advance(self, cx);
     }
 
     fn checkpoint(&self) -> Vec<Record> {
@@ -201,6 +206,7 @@ impl Zab {
             Message::ReadIndexRequest { id } => self.handle_read_index_request(from, id, cx),
             Message::ReadIndexResponse { id, committed } => self.handle_read_index_response(id, committed, cx),
             Message::ReadIndexRejected { id } => self.handle_read_index_rejected(id, cx),
+            Message::Shortcut(message) => shortcuts::receive(self, from, message, cx),
         }
     }
 

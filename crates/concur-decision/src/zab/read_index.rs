@@ -21,6 +21,14 @@ impl ReadIndex for Zab {
         self.leader()
     }
 
+    fn decided_length(&self) -> u64 {
+        self.commit_length
+    }
+
+    fn vote_end(&self) -> u64 {
+        self.history.length()
+    }
+
     /// The leader must first commit its initial history, which holds every entry committed in earlier epochs.
     fn read_index(&self) -> Option<Zxid> {
         matches!(&self.role, Role::Leader(leader) if leader.is_established).then(|| self.committed())
@@ -59,7 +67,7 @@ impl ReadIndex for Zab {
 impl Zab {
     /// Handles the leader's response to a forwarded read.
     pub(super) fn handle_read_index_response(&mut self, id: ReadId, committed: Zxid, cx: &mut Context<Self>) {
-        if self.forwarded_reads.remove(id) {
+        if self.forwarded_reads.record_response(id, cx.now) {
             self.learn_commit(committed, cx);
             cx.read_at(id, Self::frontier(committed, cx));
         }

@@ -5,6 +5,7 @@ use super::history::History;
 use super::messages::{Entry, Record, ZabEpoch, Zxid};
 use super::state::{Follower, Role, Zab};
 use crate::slots::ForwardedReads;
+use crate::slots::shortcuts::ShortcutState;
 use crate::timeouts::random_duration;
 use concur_core::{Boot, Config, Context, Corrupt, Frontier, Instance, LaneId, Mark, Phase, ReplicaId, Ticket, Value};
 use std::cmp::Ordering;
@@ -26,6 +27,7 @@ impl Zab {
             needs_snapshot: false,
             role: Role::Follower(Follower::default()),
             forwarded_reads: ForwardedReads::default(),
+            shortcuts: ShortcutState::default(),
         };
         for record in boot.records {
             zab.replay(record)?;

@@ -3,6 +3,7 @@
 use super::history::History;
 use super::messages::{HistoryRank, ZabEpoch, Zxid};
 use super::progress::Progress;
+use crate::slots::shortcuts::ShortcutState;
 use crate::slots::{ForwardedReads, LeaderReads};
 use concur_core::{BatchId, ReplicaId, ReplicaSet, Ticket, Time, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,7 @@ pub struct Zab {
     pub(super) role: Role,
     /// The reads forwarded to the leader, oldest first.
     pub(super) forwarded_reads: ForwardedReads,
+    pub(super) shortcuts: ShortcutState,
 }
 
 impl Zab {

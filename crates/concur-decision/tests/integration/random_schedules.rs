@@ -110,6 +110,7 @@ impl<P: TestProtocol> RandomSchedule<P> {
             key_count: if P::TRAITS.order == Ordering::Partial { rng.below(4) } else { 0 },
             first_leader: rng.chance(300_000).then(|| replica_id(0)),
             is_first_boot: rng.chance(700_000),
+            shortcuts: [Shortcuts::None, Shortcuts::QuorumReads, Shortcuts::DirectVotes][seed as usize % 3],
             ..Setup::with_voters(voter_count)
         };
         // A protocol with its own quorum sizes has no weights.

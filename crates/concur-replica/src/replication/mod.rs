@@ -50,7 +50,9 @@ impl Replication {
     /// Starts the protocol of the current epoch. Its initial effects are queued.
     pub(crate) fn start_protocol(&mut self, boot: AnyBoot, rng: Rng, cx: &mut Context) -> Result<(), Corrupt> {
         let start = StartContext { now: cx.now, rng, config: cx.settings.config.clone() };
-        cx.lifecycle = Lifecycle::Voter((cx.settings.strategy.recover)(boot, start, &mut self.effects)?);
+        let mut protocol = (cx.settings.strategy.recover)(boot, start, &mut self.effects)?;
+        protocol.set_shortcuts(cx.settings.shortcuts());
+        cx.lifecycle = Lifecycle::Voter(protocol);
         self.thrifty.begin_epoch(cx);
         Ok(())
     }

@@ -7,6 +7,7 @@ use crate::plan::Plan;
 use crate::schedule::{Client, Group, NON_EXPIRING_SESSION_TTL, Network, Operation, Options, Schedule, Tuning, accepts_custom_quorums};
 use crate::simulator::Simulator;
 use concur_core::{Family, Phase, ReplicaId, ReplicaSet, Rng, Strategy};
+use concur_decision::DecisionMaking;
 use concur_network::Fanout;
 use std::time::Duration;
 
@@ -81,7 +82,7 @@ impl Schedule {
             tuning.generate_preferred_leaders(&mut Rng::new(seed ^ 0x5eed_1ead_2000), replica_count);
         }
         tuning.generate_pipelining(&mut Rng::new(seed ^ 0x5eed_5bac_1000));
-        let (strategy, strategies) = (options.strategy, options.strategies);
+        let (strategy, strategies) = (generate_variant(options, seed), options.strategies);
         let (spares, planned_changes, has_operator) = (plan.spare_count, plan.changes, !epoch_faults.is_empty());
         tuning.absence_max = tuning.absence_max.filter(|_| has_operator);
         let crashes_during_reconfig = has_operator && epoch_rng.chance(400_000);
@@ -254,6 +255,14 @@ fn generate_quorum_sizes(rng: &mut Rng, strategy: &Strategy, replica_count: usiz
     let accept = rng.between(accept_min.max(voter_count + 1 - prepare), voter_count);
     let fast = rng.between(default_quorums.size(Phase::Fast) as u64, voter_count);
     Some((prepare, accept, fast))
+}
+
+/// The initial strategy. If the run may switch strategies, it often begins with the protocol's variant with direct votes.
+fn generate_variant(options: &Options, seed: u64) -> Strategy {
+    let is_drawn = options.faults.contains(&Fault::Switch) && Rng::new(seed ^ 0x5eed_d12e_c700).chance(400_000);
+    let variant = DecisionMaking(options.strategy).with_direct_votes().filter(|_| is_drawn);
+    // The options may have their own implementation under a registered name.
+    variant.map_or(options.strategy, |variant| Strategy { traits: variant.0.traits, ..options.strategy })
 }
 
 /// Generates `clients_min` to `clients_max` clients, with at least `operations_min` operations in total.

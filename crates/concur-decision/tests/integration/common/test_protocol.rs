@@ -48,6 +48,7 @@ pub(crate) struct Setup {
     pub(crate) first_leader: Option<ReplicaId>,
     /// Whether a replica without records is entering the epoch for the first time.
     pub(crate) is_first_boot: bool,
+    pub(crate) shortcuts: Shortcuts,
 }
 
 impl Setup {
@@ -62,6 +63,7 @@ impl Setup {
             key_count: 0,
             first_leader: None,
             is_first_boot: true,
+            shortcuts: Shortcuts::None,
         }
     }
 

@@ -100,6 +100,7 @@ impl<P: TestProtocol> World<P> {
         let (records, mark) = (node.disk.durable.clone(), node.saved_mark.clone());
         let boot = Boot { records, mark, first: self.setup.first_leader, fresh: is_first_boot, boot: BootCount(self.boot_count) };
         node.protocol = Some(P::recover(boot, &mut node.cx)?);
+        node.cx.shortcuts = self.setup.shortcuts;
         let orders = node.saved_mark.orders.iter().map(|order| order.as_ref().map(Wire::to_bytes)).collect();
         node.sequencer = Sequencer::new(P::TRAITS.order, &Mark { frontier: node.saved_mark.frontier.clone(), orders });
         self.perform_effects(i);

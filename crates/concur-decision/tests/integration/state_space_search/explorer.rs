@@ -8,15 +8,16 @@
 //! times. If a protocol reads the clock, each replica's clock shows when its last timer was due.
 //!
 //! Every state is checked: no replica in any run decides differently, in value or order; of two conflicting decided commands in a graph, at
-//! least one depends on the other; and all of the protocol's assertions hold.
+//! least one depends on the other; a read covers the prefix that was decided before it began; with shortcuts, an accept
+//! quorum durably holds each decided command; and all of the protocol's assertions hold.
 //!
 //! The limits are chosen so that the search terminates, and a truncated search is reported. Random walks cover larger cases. Cases whose
 //! disks drop one kind of record confirm that the search detects bugs.
 
 use bytes::Bytes;
 use concur_core::{
-    Batch, BatchId, Boot, BootCount, Config, Context, Effect, Epoch, Footprint, GroupId, Input, Instance, Mark, Order, Protocol,
-    ReconfigEntry, ReplicaId, ReplicaSet, Rng, Ticket, Time, Value,
+    Batch, BatchId, Boot, BootCount, Config, Context, Effect, Epoch, Footprint, GroupId, Input, Instance, Mark, Order, Phase, Protocol,
+    QuorumRule, QuorumSystem, ReadId, ReconfigEntry, ReplicaId, ReplicaSet, Rng, Shortcuts, Ticket, Time, Value, Wire,
 };
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashSet};
@@ -30,6 +31,11 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(crate) struct SearchCase<P: Protocol> {
     pub(crate) voter_count: usize,
+    /// Replaces the protocol's default quorums.
+    pub(crate) quorum_rule: Option<QuorumRule>,
+    pub(crate) shortcuts: Shortcuts,
+    /// The replicas of which one may begin a read, at any time. The order must be total.
+    pub(crate) readers: ReplicaSet,
     /// Rivals: values that were proposed earlier and whose messages were all lost, so that only their proposer knows them.
     pub(crate) rival_proposals: Vec<(ReplicaId, Value)>,
     /// The values to submit, each with its proposer.
@@ -58,6 +64,9 @@ impl<P: Protocol> Default for SearchCase<P> {
     fn default() -> Self {
         Self {
             voter_count: 3,
+            quorum_rule: None,
+            shortcuts: Shortcuts::None,
+            readers: ReplicaSet::EMPTY,
             rival_proposals: Vec::new(),
             submissions: Vec::new(),
             crashes_max: 0,
@@ -90,6 +99,19 @@ impl<P: Protocol> SearchCase<P> {
         let row = format!("| {protocol} | {name} | {state_count} |");
         let is_documented = include_str!("../../README.md").lines().any(|line| line == row);
         assert!(is_documented, "crates/concur-decision/tests/README.md should contain: {row}");
+    }
+
+    /// Visits every state, and checks that some replica has made each of these transitions.
+    pub(crate) fn check_reaching(self, name: &str, transitions: &[&str]) {
+        let explorer = self.search(&format!("{}: {name}", P::TRAITS.name), state_budget() * 40);
+        for transition in transitions {
+            assert!(explorer.transitions.contains(transition), "no schedule reaches `{transition}`");
+        }
+    }
+
+    fn quorums(&self) -> QuorumSystem {
+        let voters = ReplicaSet::first(self.voter_count);
+        self.quorum_rule.clone().map_or_else(|| P::quorums(voters), |rule| QuorumSystem { voters, rule })
     }
 
     fn search(self, name: &str, states_max: usize) -> Explorer<P> {
@@ -125,6 +147,7 @@ struct Explorer<P: Protocol> {
     sample_record: Option<P::Record>,
     visited_hashes: HashSet<u64>,
     decided_command_count: u64,
+    transitions: HashSet<&'static str>,
     path: Vec<Action<P>>,
     is_truncated: bool,
 }
@@ -134,6 +157,8 @@ struct State<P: Protocol> {
     nodes: Vec<Rc<Node<P>>>,
     in_flight: Vec<Rc<InFlightMessage<P>>>,
     submitted_mask: u8,
+    /// The length of the decided prefix when the read began.
+    read_length_min: Option<u64>,
     remaining_crashes: u8,
     remaining_timer_firings: Vec<u8>,
     decisions: Rc<BTreeMap<Instance, (Value, P::Order)>>,
@@ -161,6 +186,7 @@ struct InFlightMessage<P: Protocol> {
 
 enum Action<P: Protocol> {
     Submit(usize),
+    Read(ReplicaId),
     Deliver(Rc<InFlightMessage<P>>),
     FireTimer(ReplicaId, P::Timer),
     Crash(ReplicaId),
@@ -213,6 +239,7 @@ impl<P: Protocol> Explorer<P> {
             sample_record: None,
             visited_hashes: HashSet::new(),
             decided_command_count: 0,
+            transitions: HashSet::new(),
             path: Vec::new(),
             is_truncated: false,
         }
@@ -227,6 +254,7 @@ impl<P: Protocol> Explorer<P> {
             nodes,
             in_flight: Vec::new(),
             submitted_mask: 0,
+            read_length_min: None,
             remaining_crashes: self.case.crashes_max,
             remaining_timer_firings,
             decisions: Rc::new(BTreeMap::new()),
@@ -297,6 +325,10 @@ impl<P: Protocol> Explorer<P> {
                 let (at, value) = self.case.submissions[*index].clone();
                 (at, Input::Submit(value))
             }
+            Action::Read(at) => {
+                next_state.read_length_min = (0..).find(|&slot| !state.decisions.contains_key(&Instance::slot(slot)));
+                (*at, Input::Read { id: ReadId { boot: BootCount(1), number: 0 }, footprint: Footprint::Everything })
+            }
             Action::Deliver(in_flight) => {
                 let position =
                     next_state.in_flight.iter().position(|other| Rc::ptr_eq(other, in_flight)).expect("a message to deliver is in flight");
@@ -326,7 +358,7 @@ impl<P: Protocol> Explorer<P> {
             group: GroupId(1),
             epoch: Epoch(1),
             me,
-            quorums: P::quorums(ReplicaSet::first(self.case.voter_count)),
+            quorums: self.case.quorums(),
             heartbeat: Duration::from_millis(2),
             election: Duration::from_millis(1), // The election timeout is shorter than a heartbeat, so any suspicion may be wrong.
             window_max: 16,
@@ -334,6 +366,7 @@ impl<P: Protocol> Explorer<P> {
             retained_bytes_max: 1 << 20,
         };
         let mut cx = Context::new(now, Rng::new(1), Arc::new(config));
+        cx.shortcuts = self.case.shortcuts;
         for _ in 0..persisted_count {
             cx.persist(self.sample_record.clone().expect("a sample record was saved when the first record was persisted"));
         }
@@ -415,10 +448,17 @@ impl<P: Protocol> Explorer<P> {
                 Effect::Disarm { timer } => drop(node.armed_timers.remove(&timer)),
                 // A decision takes effect immediately: execution and replies do not wait for further records.
                 Effect::Decide { run, value, order } => {
+                    if self.case.shortcuts > Shortcuts::None && !value.is_noop() && !state.decisions.contains_key(&run.first) {
+                        self.check_durability(state, &value);
+                    }
                     for number in run.first.number..run.first.number + run.count {
                         self.check_decision(state, Instance { number, ..run.first }, &value, &order);
                     }
                 }
+                Effect::ReadAt { frontier, .. } => {
+                    assert!(Some(frontier.count()) >= state.read_length_min, "{at} reads at {frontier:?}, and misses a decision");
+                }
+                Effect::Note { name, .. } => drop(self.transitions.insert(name)),
                 _ => {}
             }
         }
@@ -437,6 +477,14 @@ impl<P: Protocol> Explorer<P> {
                 state.in_flight.insert(position, Rc::new(InFlightMessage { from, to, message: message.clone(), hash }));
             }
         }
+    }
+
+    /// Checks that a newly decided command was on an accept quorum's disks before this step.
+    fn check_durability(&self, state: &State<P>, value: &Value) {
+        let (quorums, encoded_value) = (self.case.quorums(), value.to_bytes());
+        let has_value = |record: &P::Record| record.to_bytes().windows(encoded_value.len()).any(|bytes| bytes == encoded_value);
+        let holders = quorums.voters.iter().filter(|&id| state.node(id).durable_records.iter().any(has_value)).collect();
+        assert!(quorums.is_quorum(Phase::Accept, holders), "{value:?} is decided, but durable only at {holders:?}");
     }
 
     fn check_decision(&mut self, state: &mut State<P>, instance: Instance, value: &Value, order: &P::Order) {
@@ -474,7 +522,8 @@ impl<P: Protocol> State<P> {
     fn state_hash(&self) -> u64 {
         let nodes: Vec<u64> = self.nodes.iter().map(|node| node.hash()).collect();
         let in_flight: Vec<u64> = self.in_flight.iter().map(|in_flight| in_flight.hash).collect();
-        hash_of(&(nodes, in_flight, self.submitted_mask, self.remaining_crashes, &self.remaining_timer_firings, &self.decisions))
+        let requests = (self.submitted_mask, self.read_length_min);
+        hash_of(&(nodes, in_flight, requests, self.remaining_crashes, &self.remaining_timer_firings, &self.decisions))
     }
 
     fn enabled_actions(&self, case: &SearchCase<P>) -> Vec<Action<P>> {
@@ -490,6 +539,9 @@ impl<P: Protocol> State<P> {
             if !is_alive(id) {
                 actions.push(Action::Restart(id));
                 continue;
+            }
+            if self.read_length_min.is_none() && case.readers.contains(id) {
+                actions.push(Action::Read(id));
             }
             if self.remaining_timer_firings[usize::from(id.0)] > 0 {
                 actions.extend(self.node(id).armed_timers.keys().map(|&timer| Action::FireTimer(id, timer)));
@@ -528,6 +580,7 @@ impl<P: Protocol> fmt::Debug for Action<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Submit(index) => write!(f, "submit {index}"),
+            Self::Read(at) => write!(f, "{at} reads"),
             Self::Deliver(in_flight) => write!(f, "{} → {}  {:?}", in_flight.from, in_flight.to, in_flight.message),
             Self::FireTimer(at, timer) => write!(f, "{at} {timer:?}"),
             Self::Crash(at) => write!(f, "{at} crashes"),

@@ -9,4 +9,5 @@ mod mencius;
 mod multipaxos;
 mod paxos;
 mod raft;
+mod shortcuts;
 mod zab;

@@ -1,0 +1,89 @@
+//! State-space search for quorum reads and direct votes together, under each protocol with a leader. r0 leads first, and r1 is the origin of
+//! every write.
+
+use super::explorer::{SearchCase, write_submission};
+use concur_core::{Protocol, QuorumRule, ReplicaId, ReplicaSet, Shortcuts, Urgent, Value};
+
+const DIRECT_DECISION: &str = "decided by direct votes";
+const QUORUM_READ: &str = "read served by a quorum's votes";
+const INDEX_READ: &str = "read served by index";
+
+fn forwarded_write(leader: u8, number: u64) -> (ReplicaId, Value) {
+    (ReplicaId(leader), write_submission(1, number).1)
+}
+
+fn only(id: u8) -> ReplicaSet {
+    ReplicaSet::one(ReplicaId(id))
+}
+
+fn sizes(prepare: usize, accept: usize) -> Option<QuorumRule> {
+    Some(QuorumRule::Counts { prepare, accept, fast: 3 })
+}
+
+fn one_write<P: Protocol>() -> SearchCase<P> {
+    SearchCase {
+        shortcuts: Shortcuts::DirectVotes,
+        submissions: vec![forwarded_write(0, 0)],
+        first_leader: Some(ReplicaId(0)),
+        uses_clock: true,
+        is_irrelevant: Urgent::is_notice,
+        ..SearchCase::default()
+    }
+}
+
+/// The leader's successor is r2.
+fn two_leaders<P: Protocol>() -> SearchCase<P> {
+    let submissions = vec![forwarded_write(0, 0), forwarded_write(2, 1)];
+    SearchCase { submissions, timer_firings_max: vec![0, 0, 1], cut_links: vec![(0, 2)], ..one_write() }
+}
+
+fn search_reads<P: Protocol>() {
+    SearchCase::<P> { readers: only(0), ..one_write() }.check_reaching("the leader reads", &[DIRECT_DECISION, INDEX_READ]);
+
+    // Without heartbeats, only a quorum grants a read.
+    let is_irrelevant = |message: &P::Message| message.is_notice() || message.urgent();
+    let follower_reads = || SearchCase::<P> { readers: only(2), is_irrelevant, ..one_write() };
+    follower_reads().check_reaching("a follower reads", &[DIRECT_DECISION, QUORUM_READ]);
+    SearchCase { quorum_rule: sizes(3, 1), ..follower_reads() }.check_reaching("one voter accepts", &[QUORUM_READ]);
+}
+
+fn search_votes<P: Protocol>() {
+    SearchCase::<P> { crashes_max: 1, ..one_write() }.check_reaching("a crash", &[DIRECT_DECISION]);
+
+    let submissions = vec![forwarded_write(0, 0), forwarded_write(0, 1)];
+    SearchCase::<P> { submissions, quorum_rule: sizes(2, 3), ..one_write() }.check_reaching("all voters accept", &[DIRECT_DECISION]);
+
+    SearchCase::<P> { crashes_max: 1, crashable_replicas: only(2), ..two_leaders() }.check_reaching("two leaders", &[DIRECT_DECISION]);
+}
+
+fn search_reads_anywhere<P: Protocol>() {
+    let (readers, transitions) = (ReplicaSet::first(3), [DIRECT_DECISION, QUORUM_READ, INDEX_READ]);
+    SearchCase::<P> { readers, ..one_write() }.check_reaching("any voter reads", &transitions);
+    SearchCase::<P> { readers, ..two_leaders() }.check_reaching("two leaders, any voter reads", &transitions);
+}
+
+macro_rules! searches {
+    ($($module:ident::$protocol:ident),+) => {$(
+        mod $module {
+            use concur_decision::$module::$protocol;
+
+            #[test]
+            fn read_covers_every_earlier_decision() {
+                super::search_reads::<$protocol>();
+            }
+
+            #[test]
+            fn origin_decides_only_chosen_values() {
+                super::search_votes::<$protocol>();
+            }
+
+            #[test]
+            #[ignore = "cargo xtask full search"]
+            fn exhaustive_reads_at_every_voter() {
+                super::search_reads_anywhere::<$protocol>();
+            }
+        }
+    )+};
+}
+
+searches!(raft::Raft, multipaxos::MultiPaxos, zab::Zab);
