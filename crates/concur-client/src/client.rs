@@ -12,9 +12,9 @@ use crate::retry::RetryBudget;
 use crate::scope::Scope;
 use crate::session::{SequenceGuard, SessionManager};
 use crate::token_tracker::TokenTracker;
+use crate::transaction::Ticket;
 use bytes::Bytes;
 use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
-use concur_kv::cross_txn::TxnId;
 use concur_proto::concur::v1 as pb;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -95,8 +95,8 @@ pub(crate) struct ClientInner {
     pub(crate) token_tracker: TokenTracker,
     pub(crate) retry_budget: RetryBudget,
     in_flight_permits: Semaphore,
-    /// The latest ticket for transactions with this home, as an id, and when it was requested.
-    pub(crate) ticket: Mutex<Option<(TxnId, Instant)>>,
+    /// The latest ticket for transactions.
+    pub(crate) ticket: Mutex<Option<Ticket>>,
 }
 
 impl ClientInner {

@@ -128,7 +128,7 @@ impl Keyspace {
         self.router.with_map(&[(&range.key, &range.range_end)], |map| Pages::open(&self.router, map, level, &range, page_keys)).await
     }
 
-    /// Reads a range at one instant, as a [transaction](Self::txn).
+    /// Reads a range at one instant. It locks the shards only to fix their revisions, and then reads in pages.
     ///
     /// # Errors
     ///
@@ -191,7 +191,7 @@ impl Keyspace {
     /// Runs a strictly serializable transaction: conditions, and in `success` the reads and then the writes.
     ///
     /// Within one shard it is a single command. Across shards it is a [`Transaction`](crate::Transaction), whose home is the shard of the
-    /// first put. It may then span 256 shards, delete 4,096 keys in each, and touch leased keys only in its home.
+    /// first put. It may then span 256 shards and delete 4,096 keys in each. If it writes, only its home may have leased keys.
     ///
     /// # Errors
     ///

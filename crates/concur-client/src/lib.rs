@@ -103,6 +103,6 @@ pub use lock::{FencingToken, Lock, LockError, LockOptions, LockState, ParseFenci
 pub use lock_queue::{LockContender, LockQueue};
 pub use options::{Login, Options};
 pub use store::Store;
-pub use transaction::{Transaction, TransactionOutcome};
+pub use transaction::{Transaction, TransactionOutcome, TransactionView};
 pub use undelete::Undeleted;
 pub use watch::{Change, Watch, Watcher};

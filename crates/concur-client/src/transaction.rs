@@ -1,25 +1,31 @@
-//! [`Transaction`] drives the [`Coordinator`] of a transaction across namespaces.
+//! [`Transaction`] commits hand-written parts. A [transaction function](TransactionView) derives its parts by itself.
 
 mod calls;
+mod driver;
+mod function;
+mod history;
+mod view;
+
+pub(crate) use calls::Ticket;
+pub(crate) use history::read_in_pages;
+pub use view::TransactionView;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::random_nonzero;
+use crate::keyspace::router::check_history;
 use crate::store::Store;
-use concur_kv::Txn;
-use concur_kv::cross_txn::{Coordinator, CrossCommand, CrossError, CrossReply, PartResult, Step, TxnId, TxnOutcome};
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant, UNIX_EPOCH};
-use tokio::task::JoinSet;
-
-const TICKET_REUSE_TIME: Duration = Duration::from_secs(10);
-/// The time that a round has even after the timeout, so that it can release locks.
-const ROUND_TIME_MIN: Duration = Duration::from_secs(1);
+use calls::TICKET_REUSE_TIME;
+use concur_kv::cross_txn::{CrossError, Guard, PartResult, TxnId};
+use concur_kv::{Op, RangeQuery, Txn};
+use driver::{Driver, new_age};
+use futures_util::future::try_join_all;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 /// A strictly serializable transaction across the namespaces of one scope.
 ///
 /// It has one *part* per namespace: conditions, and in `success` the reads and then the writes. A part goes only to its own namespace's
-/// members, with that store's credentials.
+/// members, with that store's credentials. Without writes, it reads a snapshot. To write what depends on a read, prefer [`Store::run`].
 ///
 /// # Examples
 ///
@@ -92,7 +98,7 @@ impl Transaction {
     }
 
     /// Runs the transaction, and retries conflicts until the shortest of the stores' timeouts. Releasing its locks may take a few seconds
-    /// more. If the future is dropped, the cluster completes or aborts the transaction.
+    /// more. Each page of a large snapshot has its own timeout. If the future is dropped, a task completes or aborts the transaction.
     ///
     /// # Errors
     ///
@@ -102,122 +108,73 @@ impl Transaction {
         let is_valid = names.len() == self.parts.len() && self.home.as_deref().is_none_or(|home| names.contains(home));
         let deadline = self.clients.iter().map(Client::deadline).min().filter(|_| is_valid);
         let deadline = deadline.ok_or_else(|| ClientError::Options(CrossError::InvalidParts.to_string()))?;
-        let (started_at, home) = (Instant::now(), self.choose_home(deadline).await?);
-        let (ticket, requested_at) = self.clients[home].ticket(TICKET_REUSE_TIME, deadline).await?;
-        let result = self.coordinate(home, ticket, deadline).await;
-        // A recovery or a restore of the home ends its tickets.
+
+        let started_at = Instant::now();
+        let tickets = self.tickets(deadline).await?;
+        let result = self.coordinate(&tickets, deadline).await;
+        // A recovery or a restore ends a store's tickets.
         if matches!(result, Err(ClientError::Refused(_)))
-            && requested_at < started_at
-            && let Ok((fresh, _)) = self.clients[home].ticket(Duration::ZERO, deadline).await
-            && fresh.home != ticket.home
+            && tickets.iter().any(|ticket| ticket.requested_at < started_at)
+            && let Ok(fresh) = self.tickets(deadline).await
+            && fresh.iter().zip(&tickets).any(|(fresh, old)| fresh.id.home != old.id.home)
         {
-            return self.coordinate(home, fresh, deadline).await;
+            return self.coordinate(&fresh, deadline).await;
         }
         result
     }
 
-    async fn choose_home(&self, deadline: Instant) -> Result<usize, ClientError> {
-        if let Some(home) = self.clients.iter().position(|client| Some(client.namespace()) == self.home.as_deref()) {
-            return Ok(home);
-        }
-        let mut calls = JoinSet::new();
-        for (part, client) in self.clients.clone().into_iter().enumerate() {
-            calls.spawn(async move { client.ticket(Duration::MAX, deadline).await.map(|(ticket, _)| (ticket.home.group, part)) });
-        }
-        let ids: BTreeSet<_> = calls.join_all().await.into_iter().collect::<Result<_, _>>()?;
-        Ok(ids.first().map_or(0, |(_, part)| *part))
+    async fn tickets(&self, deadline: Instant) -> Result<Vec<Ticket>, ClientError> {
+        let calls = self
+            .clients
+            .iter()
+            .map(|client| async move { client.ticket(Duration::MAX, false, deadline).await.map_err(|error| client.with_name(error)) });
+        try_join_all(Vec::from_iter(calls)).await
     }
 
-    async fn coordinate(&self, home: usize, ticket: TxnId, deadline: Instant) -> Result<TransactionOutcome, ClientError> {
-        let (started_at, wall_ms) = (Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
-        let timeout = deadline.saturating_duration_since(started_at);
-        let id = TxnId { nonce: u128::from(random_nonzero()) << 64 | u128::from(random_nonzero()), ..ticket };
-        let mut coordinator = Coordinator::new(self.parts.clone(), home, id, wall_ms, timeout)
-            .map_err(|(part, error)| self.clients[part].rejection(error))?;
-        let mut rounds = Rounds { clients: &self.clients, deadline, errors: BTreeMap::new(), unconfirmed: BTreeSet::new() };
-        let mut step = coordinator.advance(Vec::new(), Duration::ZERO);
-        loop {
-            step = match step {
-                Step::Send(commands) => {
-                    let is_commit = matches!(commands[..], [(_, CrossCommand::Commit { .. })]);
-                    let replies = rounds.send(commands).await;
-                    // An overloaded home still answers `Abort`, so one follows even after the timeout.
-                    let elapsed = if is_commit && replies == [None] { Duration::ZERO } else { started_at.elapsed() };
-                    coordinator.advance(replies, elapsed)
-                }
-                Step::Sleep(delay) => {
-                    tokio::time::sleep(delay).await;
-                    coordinator.advance(Vec::new(), started_at.elapsed())
-                }
-                Step::Done(outcome) => {
-                    if matches!(outcome, TxnOutcome::Unknown { .. }) {
-                        *self.clients[home].cached_ticket() = None;
-                    } else if coordinator.ticket() != ticket.ticket {
-                        *self.clients[home].cached_ticket() = Some((TxnId { ticket: coordinator.ticket(), ..ticket }, started_at));
-                    }
-                    return rounds.finish(outcome);
-                }
+    async fn coordinate(&self, tickets: &[Ticket], deadline: Instant) -> Result<TransactionOutcome, ClientError> {
+        let chosen_home = self.clients.iter().position(|client| Some(client.namespace()) == self.home.as_deref());
+        let home = chosen_home.or_else(|| (0..tickets.len()).min_by_key(|&part| tickets[part].id.home)).unwrap_or(0);
+        let has_snapshots = tickets.iter().all(|ticket| ticket.has_snapshots);
+        let is_snapshot = has_snapshots && self.parts.iter().all(Txn::is_read_only);
+        let ticket = if is_snapshot { tickets[home] } else { self.clients[home].ticket(TICKET_REUSE_TIME, false, deadline).await? };
+
+        let (age, mut guards) = (new_age(), vec![Guard::default(); tickets.len()]);
+        if is_snapshot {
+            guards.iter_mut().zip(tickets).for_each(|(guard, ticket)| guard.store = Some(ticket.id.home));
+        }
+        let driver = Driver::new(self.clients.clone(), age, deadline);
+        let coordinator = driver.coordinator(self.parts.clone(), home, ticket)?;
+        let coordinator = if has_snapshots { coordinator.with_guards(age, guards) } else { coordinator };
+
+        let mut outcome = driver.run(coordinator).await?.result?;
+        if let (true, TransactionOutcome::Committed { parts, .. }) = (is_snapshot, &mut outcome) {
+            let reads = parts.iter_mut().enumerate().map(|(part, result)| self.complete_reads(part, tickets[part], result));
+            try_join_all(Vec::from_iter(reads)).await?;
+        }
+        Ok(outcome)
+    }
+
+    /// Makes the reads that were too large for a snapshot lock's reply.
+    async fn complete_reads(&self, part: usize, ticket: Ticket, result: &mut PartResult) -> Result<(), ClientError> {
+        let (None, Some(revision), client) = (&result.reads, result.revision, &self.clients[part]) else { return Ok(()) };
+        let mut reads = Vec::new();
+        for op in &self.parts[part].success {
+            if let Op::Range(query) = op {
+                reads.push(read_in_pages(&Store::of(client.clone()), RangeQuery { revision, ..query.clone() }).await?);
             }
         }
+
+        result.reads = Some(reads);
+        check_history(client.namespace(), Some(ticket.id.home.history), client.inner.token_tracker.latest_history())
     }
 }
 
-/// Sends a coordinator's rounds, and keeps the details that it has no use for.
-struct Rounds<'a> {
-    clients: &'a [Client],
-    deadline: Instant,
-    /// Each part's first rejection, or else its first failure.
-    errors: BTreeMap<usize, ClientError>,
-    /// The parts with a write that some members have not confirmed under `everywhere`.
-    unconfirmed: BTreeSet<usize>,
-}
-
-impl Rounds<'_> {
-    async fn send(&mut self, commands: Vec<(usize, CrossCommand)>) -> Vec<Option<CrossReply>> {
-        let (mut replies, mut calls, now) = (vec![None; commands.len()], JoinSet::new(), Instant::now());
-        for (index, (part, command)) in commands.into_iter().enumerate() {
-            let client = self.clients[part].clone();
-            // The other namespaces hold locks meanwhile, so a round does not take all the time.
-            let time = self.deadline.saturating_duration_since(now).min(client.inner.options.attempt_time_max.saturating_mul(2));
-            calls.spawn(async move { (index, part, client.execute_cross(&command, now + time.max(ROUND_TIME_MIN)).await) });
-        }
-        for (index, part, result) in calls.join_all().await {
-            replies[index] = match result {
-                Ok((reply, is_confirmed)) => {
-                    self.unconfirmed.extend((!is_confirmed).then_some(part));
-                    Some(reply)
-                }
-                Err(error) => {
-                    let is_rejection = !error.is_transient();
-                    if self.errors.get(&part).is_none_or(|first| first.is_transient() && is_rejection) {
-                        self.errors.insert(part, error);
-                    }
-                    // `finish` replaces the reason.
-                    is_rejection.then_some(CrossReply::Refused(CrossError::InvalidParts))
-                }
-            };
-        }
-        replies
-    }
-
-    fn finish(mut self, outcome: TxnOutcome) -> Result<TransactionOutcome, ClientError> {
-        let name = |part: usize| self.clients[part].namespace().to_owned();
-        match outcome {
-            TxnOutcome::Committed { parts, pending } => {
-                self.unconfirmed.extend(pending);
-                Ok(TransactionOutcome::Committed { parts, pending: self.unconfirmed.into_iter().map(name).collect() })
-            }
-            TxnOutcome::ConditionFailed { part } => Ok(TransactionOutcome::ConditionFailed { namespace: name(part) }),
-            TxnOutcome::Conflict => Ok(TransactionOutcome::Conflict),
-            TxnOutcome::Unknown { id } => Ok(TransactionOutcome::Unknown { id }),
-            TxnOutcome::Refused { part, error } => {
-                Err(self.errors.remove(&part).filter(|error| !error.is_transient()).unwrap_or_else(|| self.clients[part].rejection(error)))
-            }
-            TxnOutcome::Unavailable { part } => {
-                let reason =
-                    self.errors.get(&part).map_or("the transaction was aborted, because it took too long".into(), ClientError::reason);
-                Err(ClientError::NotDone(format!("namespace {}: {reason}", name(part))))
-            }
+impl TransactionOutcome {
+    /// The error of a caller that needs a commit.
+    pub(crate) fn into_error(self) -> ClientError {
+        match self {
+            Self::Unknown { id } => ClientError::Unknown(format!("the home did not report the outcome of the transaction {id}")),
+            _ => ClientError::NotDone("other transactions hold the keys; see `concur txn list`".into()),
         }
     }
 }

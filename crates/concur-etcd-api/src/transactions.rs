@@ -7,7 +7,7 @@ use bytes::Bytes;
 use concur_core::{Footprint, Wire};
 use concur_http::scheduling::{admit_in_order, connection_id};
 use concur_kv::cross_txn::{
-    Age, CrossCommand, CrossError, CrossReply, Decision, Inquiry, PartState, PreparedPart, StoreId, TxnId, Vote, check_part,
+    Age, CrossCommand, CrossError, CrossReply, Decision, Guard, Inquiry, PartState, PreparedPart, StoreId, TxnId, Vote, check_part,
 };
 use concur_kv::{Kv, RangeAnswer, TXN_OPS_MAX, Txn};
 use concur_kv_grpc::{TransactionStore, WriteSummary, cross_error_status, paced};
@@ -19,6 +19,7 @@ use concur_proto::etcdserverpb::{RangeResponse, TxnRequest};
 use pb::Outcome;
 use pb::transactions_server::Transactions;
 use std::pin::pin;
+use std::time::Instant;
 use tonic::{Request, Response, Status};
 
 /// The limits on a part's keys in a listing.
@@ -38,19 +39,26 @@ impl Transactions for Etcd {
         if status.scope.is_none() || self.store.serving_state().leader() == 0 {
             status = store.status(Level::Strong).await?;
         }
-        let scope = status.scope.ok_or_else(|| cross_error_status(CrossError::NotInScope))?;
-        Ok(Response::new(pb::BeginResponse { ticket: ticket_text(store.id, status.ticket), scope, namespace_id: store.id.group.0 }))
+        if status.scope.is_none() && !request.get_ref().any_namespace {
+            return Err(cross_error_status(CrossError::NotInScope));
+        }
+
+        let feature_level = self.store.serving_state().feature_level();
+        let (ticket, scope) = (ticket_text(store.id, status.ticket), status.scope.unwrap_or_default());
+        Ok(Response::new(pb::BeginResponse { ticket, scope, namespace_id: store.id.group.0, feature_level, per_key: self.is_per_key() }))
     }
 
     async fn prepare(&self, request: Request<pb::PrepareRequest>) -> CallResult<pb::PrepareResponse> {
-        let (head, pb::PrepareRequest { id, age, part }) = split_request(request);
-        let command = CrossCommand::Prepare { id: parse_id(&id)?, age: parse_age(age)?, part: self.parse_part(part)? };
+        let (head, pb::PrepareRequest { id, age, part, guard }) = split_request(request);
+        let (id, age, part) = (parse_id(&id)?, parse_age(age)?, self.parse_part(part)?);
+        let command = match guard {
+            None => CrossCommand::Prepare { id, age, part },
+            guard => CrossCommand::PrepareGuarded { id, age, guard: parse_guard(guard, &part)?, part },
+        };
         self.execute_cross(&head, command, |reply| {
             let (outcome, vote, reads) = match reply {
                 CrossReply::Prepared { vote, reads } => (Outcome::Prepared, vote.to_bytes(), reads),
-                CrossReply::ConditionFailed => (Outcome::ConditionFailed, Bytes::new(), None),
-                CrossReply::Conflict => (Outcome::Conflict, Bytes::new(), None),
-                _ => return Err(unexpected_reply()),
+                reply => (failure_outcome(&reply)?, Bytes::new(), None),
             };
             Ok(pb::PrepareResponse { outcome: outcome.into(), vote, reads: self.read_responses(reads) })
         })
@@ -58,8 +66,12 @@ impl Transactions for Etcd {
     }
 
     async fn commit(&self, request: Request<pb::CommitRequest>) -> CallResult<pb::Decision> {
-        let (head, pb::CommitRequest { id, part, votes }) = split_request(request);
-        let command = CrossCommand::Commit { id: parse_id(&id)?, part: self.parse_part(part)?, votes: parse_votes(&votes)? };
+        let (head, pb::CommitRequest { id, part, votes, age, guard }) = split_request(request);
+        let (id, part, votes) = (parse_id(&id)?, self.parse_part(part)?, parse_votes(&votes)?);
+        let command = match (age, guard) {
+            (None, None) => CrossCommand::Commit { id, part, votes },
+            (age, guard) => CrossCommand::CommitGuarded { id, age: parse_age(age)?, guard: parse_guard(guard, &part)?, part, votes },
+        };
         self.execute_cross(&head, command, |reply| self.decision_response(reply)).await
     }
 
@@ -83,6 +95,41 @@ impl Transactions for Etcd {
         self.execute_cross(&head, command, |reply| Ok(pb::ReserveResponse { reserved: reply != CrossReply::Conflict })).await
     }
 
+    async fn await_turn(&self, request: Request<pb::AwaitTurnRequest>) -> CallResult<pb::AwaitTurnResponse> {
+        let (head, pb::AwaitTurnRequest { age, part, wait_ms, checks_conditions }) = split_request(request);
+        let command = CrossCommand::AwaitTurn { age: parse_age(age)?, part: self.parse_part(part)?, wait_ms, checks_conditions };
+        let (context, bytes) = self.admit_cross(&head, &command).await?;
+
+        let timeout = context.deadline.saturating_duration_since(Instant::now());
+        let outcome = match self.transaction_store()?.0.await_turn(&bytes, timeout).await?.ok_or_else(unexpected_reply)? {
+            CrossReply::Done { .. } => Outcome::Prepared,
+            reply => failure_outcome(&reply)?,
+        };
+        Ok(Response::new(pb::AwaitTurnResponse { outcome: outcome.into() }))
+    }
+
+    async fn lock(&self, request: Request<pb::LockRequest>) -> CallResult<pb::LockResponse> {
+        let (head, pb::LockRequest { id, age, part, guard, only_part }) = split_request(request);
+        let (id, age, part) = (parse_id(&id)?, parse_age(age)?, self.parse_part(part)?);
+        let command = CrossCommand::Lock { id, age, guard: parse_guard(guard, &part)?, part, is_only_part: only_part };
+
+        let respond = |reply| match reply {
+            CrossReply::Locked { vote, reads, revision } => {
+                let (outcome, reads) = (Outcome::Prepared.into(), self.read_responses(reads));
+                Ok(pb::LockResponse { outcome, vote: vote.to_bytes(), reads, revision: revision.0 })
+            }
+            reply => Ok(pb::LockResponse { outcome: failure_outcome(&reply)?.into(), ..pb::LockResponse::default() }),
+        };
+        self.execute_cross(&head, command, respond).await
+    }
+
+    async fn unlock(&self, request: Request<pb::UnlockRequest>) -> CallResult<pb::UnlockResponse> {
+        let (head, pb::UnlockRequest { id, vote }) = split_request(request);
+        let vote = if vote.is_empty() { None } else { parse_votes(&[vote])?.pop() };
+        let respond = |reply| Ok(pb::UnlockResponse { held: matches!(reply, CrossReply::Done { .. }) });
+        self.execute_cross(&head, CrossCommand::Unlock { id: parse_id(&id)?, vote }, respond).await
+    }
+
     async fn release(&self, request: Request<pb::ReleaseRequest>) -> CallResult<pb::ReleaseResponse> {
         let (head, pb::ReleaseRequest { age }) = split_request(request);
         self.execute_cross(&head, CrossCommand::Release { age: parse_age(age)? }, |_| Ok(pb::ReleaseResponse {})).await
@@ -95,8 +142,18 @@ impl Transactions for Etcd {
             let home = directory.live_namespaces().find(|(group, _)| group.is_related_to(id.home.group));
             describe_part(id, part, home.map(|(_, home)| home.name.clone()).unwrap_or_default())
         };
-        let parts = self.read_as_root(&context, move |kv| kv.prepared_parts().map(describe).collect()).await?;
-        Ok(Response::new(pb::ListPartsResponse { parts }))
+        let describe_reservation = |(age, user, keys): (Age, &str, &Footprint)| pb::Part {
+            user: user.into(),
+            prepared_ms: age.started_ms,
+            keys: listed_keys(keys),
+            ..pb::Part::default()
+        };
+        let list = move |kv: &Kv| pb::ListPartsResponse {
+            parts: kv.prepared_parts().map(describe).collect(),
+            reservations: kv.reservations().map(describe_reservation).collect(),
+            snapshot_locks: kv.snapshot_locks().map(|(id, lock)| describe_part(id, lock, String::new())).collect(),
+        };
+        Ok(Response::new(self.read_as_root(&context, list).await?))
     }
 
     async fn recover_part(&self, request: Request<pb::RecoverPartRequest>) -> CallResult<pb::RecoverPartResponse> {
@@ -135,6 +192,16 @@ impl Etcd {
         Ok((store, &hosting.access.namespaces.directory))
     }
 
+    async fn admit_cross(&self, head: &Request<()>, command: &CrossCommand) -> Result<(RequestContext, Bytes), Status> {
+        let (context, (store, directory)) = (self.authorize_request(Call::Txn, head).await?, self.transaction_store()?);
+        self.check_shard(|shard| command.check_shard(shard))?;
+        let bytes = store.admit(directory, &context.account, command).await?;
+        if bytes.len() > self.limits.request_bytes_max {
+            return Err(Status::from(errors::REQUEST_TOO_LARGE));
+        }
+        Ok((context, bytes))
+    }
+
     async fn execute_cross<T>(
         &self,
         head: &Request<()>,
@@ -143,14 +210,9 @@ impl Etcd {
     ) -> CallResult<T> {
         let meter = self.meter(head.metadata().as_ref());
         let admission = pin!(async {
-            let (context, (store, directory)) = (self.authorize_request(Call::Txn, head).await?, self.transaction_store()?);
-            self.check_shard(|shard| command.check_shard(shard))?;
-            let bytes = store.admit(directory, &context.account, &command).await?;
-            if bytes.len() > self.limits.request_bytes_max {
-                return Err(Status::from(errors::REQUEST_TOO_LARGE));
-            }
+            let (context, bytes) = self.admit_cross(head, &command).await?;
             let read_metadata = self.wait_for_read_token(head, &context).await?;
-            Ok((context, read_metadata, bytes))
+            Ok::<_, Status>((context, read_metadata, bytes))
         });
         // The commands that release locks may overtake others.
         let queue_id = || command.may_grow_store().then(|| self.write_queue_id());
@@ -214,12 +276,23 @@ fn describe_part(id: TxnId, part: &PreparedPart, home: String) -> pb::Part {
         PartState::Overdue => pb::part::State::Overdue,
         _ => pb::part::State::Prepared,
     };
-    let mut keys = Vec::new();
-    if let Footprint::Spans { reads, writes } = part.txn.footprint() {
-        let spans = writes.iter().chain(reads.iter().filter(|span| !writes.contains(span))).take(LISTED_KEYS_MAX);
-        keys.extend(spans.map(|span| span.start().iter().copied().take(LISTED_KEY_BYTES_MAX).collect::<Bytes>()));
-    }
+    let keys = listed_keys(&part.txn.footprint());
     pb::Part { id: id.to_string(), home, state: state.into(), user: part.owner.clone(), prepared_ms: part.prepared_ms, keys }
+}
+
+fn listed_keys(keys: &Footprint) -> Vec<Bytes> {
+    let Footprint::Spans { reads, writes } = keys else { return Vec::new() };
+    let spans = writes.iter().chain(reads.iter().filter(|span| !writes.contains(span))).take(LISTED_KEYS_MAX);
+    spans.map(|span| span.start().iter().copied().take(LISTED_KEY_BYTES_MAX).collect()).collect()
+}
+
+fn failure_outcome(reply: &CrossReply) -> Result<Outcome, Status> {
+    match reply {
+        CrossReply::ConditionFailed => Ok(Outcome::ConditionFailed),
+        CrossReply::Conflict => Ok(Outcome::Conflict),
+        CrossReply::Refused(error) => Err(cross_error_status(*error)),
+        _ => Err(unexpected_reply()),
+    }
 }
 
 /// The text of an id, without its nonce.
@@ -234,6 +307,20 @@ fn parse_id(text: &str) -> Result<TxnId, Status> {
 fn parse_age(age: Option<pb::Age>) -> Result<Age, Status> {
     let age = age.filter(|age| age.started_ms > 0).ok_or_else(|| Status::invalid_argument("`age.started_ms` must be above 0"))?;
     Ok(Age { started_ms: age.started_ms, nonce: age.nonce.into() })
+}
+
+fn parse_guard(message: Option<pb::Guard>, part: &Txn) -> Result<Guard, Status> {
+    let (pb::Guard { ticket, counts }, mut guard) = (message.unwrap_or_default(), Guard::default());
+    if !ticket.is_empty() {
+        let id = parse_id(&format!("{ticket}-0")).map_err(|_| Status::invalid_argument("`guard.ticket` must be a ticket from Begin"))?;
+        guard.store = Some(id.home);
+    }
+    for pb::KeyCount { condition, count } in counts {
+        if condition as usize >= part.compare.len() || guard.counts.insert(condition, count).is_some() {
+            return Err(Status::invalid_argument("each of `guard.counts` must name another condition of the part"));
+        }
+    }
+    Ok(guard)
 }
 
 fn parse_votes(votes: &[Bytes]) -> Result<Vec<Vote>, Status> {

@@ -76,7 +76,7 @@ fn is_write_path(path: &str) -> bool {
         Some(
             ("etcdserverpb.KV", "Put" | "DeleteRange" | "Txn" | "Compact")
                 | ("etcdserverpb.Lease", "LeaseGrant" | "LeaseRevoke")
-                | ("concur.txn.v1.Transactions", "Prepare" | "Commit" | "Reserve")
+                | ("concur.txn.v1.Transactions", "Prepare" | "Commit" | "Reserve" | "Lock")
         )
     )
 }

@@ -5,7 +5,10 @@ use crate::status::{kv_error_status, rejection_status};
 use bytes::Bytes;
 use concur_core::{Epoch, Wire};
 use concur_directory::{AdminRequest, Directory, StoreFate};
-use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, CrossStatus, FenceState, Inquiry, InquiryAnswer, STORES_MAX, StoreId};
+use concur_kv::cross_txn::{
+    CrossCommand, CrossError, CrossReply, CrossStatus, FenceState, Inquiry, InquiryAnswer, SNAPSHOT_LEVEL, STORES_MAX, StoreId,
+    TURN_WAIT_MAX, Turn,
+};
 use concur_kv::{Account, Kv, KvError};
 use concur_kv_service::StoreHandle;
 use concur_node::handle::{ClientId, Level};
@@ -16,9 +19,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::Status;
-
-/// The feature level from which every member can apply [`FenceState::Moved`].
-const MOVED_FENCE_LEVEL: u32 = 6;
 
 /// One history of a store on this node.
 #[derive(Debug, Clone)]
@@ -46,27 +46,62 @@ impl TransactionStore {
         if self.handle.serving_state().auth().is_enabled() && *account == Account::Nobody {
             return Err(kv_error_status(KvError::UserEmpty));
         }
-        if matches!(command, CrossCommand::AdvanceFence { state: Some(FenceState::Moved(_)), .. })
-            && self.handle.status().await.map_err(rejection_status)?.feature_level < MOVED_FENCE_LEVEL
-        {
-            return Err(rejection(Reason::NotReady, "marking a shard as moved needs feature level 6; upgrade every member first"));
-        }
+        let level = self.required_level(command).await?;
+
         let others = match command {
-            CrossCommand::Commit { votes, .. } | CrossCommand::Resolve { votes, .. } if votes.len() >= STORES_MAX => {
+            CrossCommand::Commit { votes, .. } | CrossCommand::CommitGuarded { votes, .. } | CrossCommand::Resolve { votes, .. }
+                if votes.len() >= STORES_MAX =>
+            {
                 return Err(cross_error_status(CrossError::InvalidParts));
             }
-            CrossCommand::Prepare { id, .. } => vec![id.home],
-            CrossCommand::Commit { votes, .. } => votes.iter().map(|vote| vote.store).collect(),
-            CrossCommand::Reserve { .. } | CrossCommand::ReadFence | CrossCommand::AdvanceFence { .. } => Vec::new(),
-            CrossCommand::Abort { .. } | CrossCommand::Resolve { .. } | CrossCommand::Release { .. } => {
-                return Ok(command.encode(account, self.id));
+            CrossCommand::Prepare { id, .. }
+            | CrossCommand::PrepareGuarded { id, .. }
+            | CrossCommand::Lock { id, is_only_part: false, .. } => vec![id.home],
+            CrossCommand::Commit { votes, .. } | CrossCommand::CommitGuarded { votes, .. } => votes.iter().map(|vote| vote.store).collect(),
+            CrossCommand::Reserve { .. } | CrossCommand::Lock { .. } | CrossCommand::ReadFence | CrossCommand::AdvanceFence { .. } => {
+                Vec::new()
+            }
+            CrossCommand::Abort { .. }
+            | CrossCommand::Resolve { .. }
+            | CrossCommand::Release { .. }
+            | CrossCommand::Unlock { .. }
+            | CrossCommand::AwaitTurn { .. } => {
+                return Ok(command.encode_at_level(account, self.id, level));
             }
             _ => return Err(kv_error_status(KvError::PermissionDenied)),
         };
-        if self.check_scope(directory.local_copy(), &others).is_err() {
+        let needs_scope =
+            level < SNAPSHOT_LEVEL || !others.is_empty() || matches!(command, CrossCommand::ReadFence | CrossCommand::AdvanceFence { .. });
+        if needs_scope && self.check_scope(directory.local_copy(), &others).is_err() {
             self.check_scope(directory.newest_copy().await, &others)?;
         }
-        Ok(command.encode(account, self.id))
+
+        if let CrossCommand::Prepare { id, part, .. } | CrossCommand::PrepareGuarded { id, part, .. } = command
+            && let Account::User { name, .. } = account
+            && part.is_read_only()
+        {
+            self.check_readers_home(directory, name.clone(), id.home).await?;
+        }
+        Ok(command.encode_at_level(account, self.id, level))
+    }
+
+    /// Answers an [admitted](Self::admit) `AwaitTurn`, within half of `timeout`. `None` for any other command.
+    pub async fn await_turn(&self, admitted: &Bytes, timeout: Duration) -> Result<Option<CrossReply>, Status> {
+        let Some((account, _, CrossCommand::AwaitTurn { age, part, wait_ms, checks_conditions })) = CrossCommand::decode(admitted) else {
+            return Ok(None);
+        };
+        let end = tokio::time::Instant::now() + Duration::from_millis(wait_ms.into()).min(TURN_WAIT_MAX).min(timeout / 2);
+        let state = self.handle.serving_state().clone();
+        let begin = move |kv: &Kv| Turn::new(kv, &account, age, part, checks_conditions).map(|turn| state.await_turn(turn, kv));
+
+        let reply = match self.read(Level::Eventual, begin).await? {
+            Ok(receiver) => tokio::time::timeout_at(end, receiver).await.ok().and_then(Result::ok),
+            Err(error) => Some(CrossReply::Refused(error)),
+        };
+        if reply.is_none() {
+            tokio::time::sleep_until(end).await;
+        }
+        Ok(reply.or(Some(CrossReply::Conflict)))
     }
 
     /// Commits a command of the node itself.
@@ -80,10 +115,7 @@ impl TransactionStore {
 
     /// Reads the summary of the store's transactions.
     pub async fn status(&self, level: Level) -> Result<CrossStatus, Status> {
-        self.handle
-            .read(level, self.handle.metadata_footprint(), Instant::now() + self.timeout, Kv::cross_status)
-            .await
-            .map_err(rejection_status)
+        self.read(level, Kv::cross_status).await
     }
 
     /// Asks another store, and commits the consequence here. Returns that command; `None` if either store has not answered.
@@ -108,6 +140,32 @@ impl TransactionStore {
         Ok(self.inquire(directory, inquiry).await)
     }
 
+    async fn read<T: Send + 'static>(&self, level: Level, read: impl FnOnce(&Kv) -> T + Send + 'static) -> Result<T, Status> {
+        self.handle.read(level, self.handle.metadata_footprint(), Instant::now() + self.timeout, read).await.map_err(rejection_status)
+    }
+
+    /// The store's feature level, provided that every member can apply the command.
+    async fn required_level(&self, command: &CrossCommand) -> Result<u32, Status> {
+        let level = || self.handle.serving_state().feature_level();
+        let is_new =
+            command.needs_snapshot_level() || matches!(command, CrossCommand::AdvanceFence { state: Some(FenceState::Moved(_)), .. });
+        // This member may be behind.
+        if is_new && level() < SNAPSHOT_LEVEL && self.status(Level::Strong).await.map(|_| level())? < SNAPSHOT_LEVEL {
+            return Err(rejection(Reason::NotReady, "the request needs feature level 6; upgrade every member first"));
+        }
+        Ok(level())
+    }
+
+    /// Only the home can end an abandoned part, so a user without write permission may not name one that is down.
+    async fn check_readers_home(&self, directory: &DirectoryHandle, user: String, home: StoreId) -> Result<(), Status> {
+        let is_reader = self.read(Level::Eventual, move |kv| kv.auth().is_reader(&user)).await?;
+        let probe = CrossCommand::ListParts { home: self.id.group }.to_bytes();
+        if is_reader && directory.call_group(home.group, probe).await.is_none() {
+            return Err(Status::unavailable("the transaction's home does not answer this namespace"));
+        }
+        Ok(())
+    }
+
     fn check_scope(&self, directory: Option<Arc<Directory>>, others: &[StoreId]) -> Result<(), Status> {
         let no_directory = || format!("{}. A restored cluster regains its scopes once all its nodes have started", CrossError::NotInScope);
         let directory = directory.ok_or_else(|| rejection(Reason::NotReady, no_directory()))?;
@@ -129,7 +187,7 @@ impl TransactionStore {
 pub fn cross_error_status(error: CrossError) -> Status {
     match error {
         CrossError::Store(error) => kv_error_status(error),
-        CrossError::NotInScope | CrossError::NotInDoubt => rejection(Reason::NotReady, error),
+        CrossError::NotInScope | CrossError::NotInDoubt | CrossError::HistoryChanged => rejection(Reason::NotReady, error),
         CrossError::ReadOnly => ErrorCause::ReadOnlyShard.attach(rejection(Reason::NotReady, error)),
         // After the code of `NotReady`, a native client would try the other members.
         CrossError::Moved(_) => ErrorCause::ReadOnlyShard.attach(rejection(Reason::Invalid, error)),

@@ -22,6 +22,7 @@ mod serving_state;
 mod status;
 mod tasks;
 mod transactions;
+mod turn_waiters;
 pub mod watch;
 
 pub use auth_cache::{AuthCache, TOKEN_TTL};

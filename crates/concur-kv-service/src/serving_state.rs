@@ -1,13 +1,16 @@
 //! `ServingState` holds what every request needs without a round trip to the driver: the leader, and whether requests are being served.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use concur_kv::Kv;
+use concur_kv::cross_txn::{CrossReply, Turn};
+use tokio::sync::{oneshot, watch};
 
 use crate::auth_cache::AuthCache;
 use crate::transactions::TransactionDuties;
+use crate::turn_waiters::TurnWaiters;
 use concur_node::Identity;
 use concur_node::handle::MemberState;
 
@@ -20,6 +23,7 @@ pub struct ServingState {
     cluster_id: AtomicU64,
     member_id: AtomicU64,
     history: AtomicU64,
+    feature_level: AtomicU32,
     is_stopping: AtomicBool,
     is_removed: AtomicBool,
     is_diverged: AtomicBool,
@@ -36,6 +40,7 @@ pub struct ServingState {
     is_disk_full: AtomicBool,
     auth: AuthCache,
     transaction_duties: Mutex<TransactionDuties>,
+    turn_waiters: Mutex<TurnWaiters>,
 }
 
 impl ServingState {
@@ -83,6 +88,24 @@ impl ServingState {
     /// The epoch of the namespace's last restore or recovery.
     pub fn history(&self) -> u64 {
         self.history.load(Ordering::Relaxed)
+    }
+
+    /// The feature level of the member's current epoch.
+    pub fn feature_level(&self) -> u32 {
+        self.feature_level.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_feature_level(&self, level: u32) {
+        self.feature_level.store(level, Ordering::Relaxed);
+    }
+
+    /// Returns the channel of a turn's reply, which is closed if too many wait. Call it within a read, so that no change is missed.
+    pub fn await_turn(&self, turn: Turn, kv: &Kv) -> oneshot::Receiver<CrossReply> {
+        self.turn_waiters().add(turn, kv)
+    }
+
+    pub(crate) fn turn_waiters(&self) -> MutexGuard<'_, TurnWaiters> {
+        self.turn_waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set_history(&self, history: u64) {

@@ -194,6 +194,8 @@ impl GroupTasks<Kv> for StoreTasks {
         serving_state.set_leader(local.leader().unwrap_or(0), local.term());
         serving_state.set_identity(local.identity());
         serving_state.set_history(local.replica().settings().configuration.history.0);
+        serving_state.set_feature_level(local.replica().settings().configuration.level);
+        serving_state.turn_waiters().wake(local.replica().machine());
         serving_state.set_removed(local.is_removed());
         serving_state.auth().update_from(local.replica().machine().auth());
         // After the auth cache: frontends trust a member to know whether auth is enabled.
@@ -238,7 +240,7 @@ impl GroupTasks<Kv> for StoreTasks {
             || kv.is_compacting()
             || self.options.watch_hub.has_streams()
             || has_frequent_compaction
-            || (self.is_leader && transactions::has_timers(kv))
+            || (self.is_leader && kv.has_transaction_timers())
     }
 
     fn has_pending_work(&self) -> bool {

@@ -2,7 +2,9 @@
 //! directory or another namespace to the node, as [`TransactionDuties`].
 
 use concur_core::Time;
-use concur_kv::cross_txn::{CrossCommand, CrossStatus, FenceState, Inquiry, PartState, Resolver, ResolverAction, ResolverOptions, StoreId};
+use concur_kv::cross_txn::{
+    CrossCommand, CrossStatus, FenceState, Inquiry, PartState, Resolver, ResolverAction, ResolverOptions, SNAPSHOT_LEVEL, StoreId,
+};
 use concur_kv::{Account, Kv};
 use concur_node::finding::{Cause, Finding, Remedy};
 use concur_node::{LocalReplica, Urgency};
@@ -36,11 +38,13 @@ impl ResolverTask {
         } else if !local.replica().is_applying() {
             let (kv, options) = (local.replica().machine(), self.options);
             let store = StoreId { group: local.id(), history: local.replica().settings().configuration.history };
+            let level = local.replica().settings().configuration.level;
             duties.status = kv.cross_status();
             for action in
                 self.resolver.get_or_insert_with(|| Resolver::new(options)).poll(kv, store, Time::default() + Duration::from_millis(now_ms))
             {
                 match action {
+                    ResolverAction::Propose(command) if command.needs_snapshot_level() && level < SNAPSHOT_LEVEL => {}
                     ResolverAction::Propose(command) => local.propose_urgently(command.encode(&Account::Node, store)),
                     ResolverAction::Ask(inquiry) => duties.inquiries.push(inquiry),
                 }
@@ -54,16 +58,10 @@ impl ResolverTask {
     }
 }
 
-/// Whether the resolver has timers that other requests wait for.
-pub(crate) fn has_timers(kv: &Kv) -> bool {
-    let status = kv.cross_status();
-    status.part_count + status.reservation_count > 0 || !status.unsettled.is_empty()
-}
-
 /// Overload must not keep locks from being released. Only a command that writes keys, or reports such a write, awaits all members.
 pub(crate) fn urgency_of(command: &CrossCommand) -> Urgency {
     match command {
-        CrossCommand::Commit { .. } => Urgency::Normal,
+        CrossCommand::Commit { .. } | CrossCommand::CommitGuarded { .. } => Urgency::Normal,
         CrossCommand::AdvanceFence { .. } if command.may_grow_store() => Urgency::Normal,
         CrossCommand::Abort { .. } | CrossCommand::Resolve { .. } | CrossCommand::ForceResolve { .. } => Urgency::CriticalWrite,
         _ if command.may_grow_store() => Urgency::PromptReply,

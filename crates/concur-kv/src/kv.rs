@@ -167,6 +167,7 @@ impl Kv {
 
     pub(crate) fn end_command(&mut self, is_read: bool) {
         self.store.commit_revision();
+        self.break_snapshot_locks();
         // Replicated reads commute with each other, so they must not change the state.
         if !is_read {
             self.continue_compaction(compaction::CHANGES_PER_COMMAND);

@@ -324,6 +324,12 @@ impl NativeFrontend {
         let queue_id = || (!is_urgent(&group, &request.command)).then_some(group.id.0);
         let command = admit_in_order(pin!(self.authenticated_command(&group, credentials, &request.command)), queue_id).await?;
         drop(request.command);
+        if CrossCommand::is_encoded(&command)
+            && let Some(store) = concur_kv_grpc::TransactionStore::of(&group, timeout)
+            && let Some(reply) = Box::pin(store.await_turn(&command, timeout)).await?
+        {
+            return Ok(pb::CallResult { payload: reply.to_bytes(), namespace_id: Some(group.id.0), ..Default::default() });
+        }
         let operation = TokenRequest::Write { session: session_position, body: command.clone() };
         let handle = handle.for_client(ClientId(connection_id()));
         let result = handle.with_token_confirmed(parse_token(&request.token)?, operation, timeout).await;

@@ -9,6 +9,10 @@ use crate::context::{Context, RETRY_DELAY_MIN};
 use bytes::Bytes;
 use concur_core::{Footprint, KeyLocks, RESERVATION_DELAY, Time, Wire};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The time for a client's retry to arrive, and to wait for [`RESERVATION_DELAY`].
+const RETRY_GRACE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(crate) struct LockWaiters {
@@ -21,6 +25,8 @@ pub(crate) struct LockWaiters {
     reservation: Option<(Bytes, Time)>,
     /// When the reservation may have to change.
     review_at: Option<Time>,
+    /// The reservation outlasts a write that has timed out until then, so that the client's retry keeps its rank.
+    kept_until: Time,
 }
 
 /// The way to try a request again.
@@ -95,6 +101,10 @@ impl LockWaiters {
         self.review_at = (!self.waiters.is_empty()).then(|| cx.now + (RESERVATION_DELAY / 4).min(renewal_interval));
         let mut starved_keys = self.waiters.values().filter(|waiter| waiter.reserve_at <= cx.now).map(|waiter| &waiter.keys);
         let Some(command) = locks.reserve_command(holder, &mut starved_keys) else {
+            if cx.now < self.kept_until {
+                self.review_at.get_or_insert(self.kept_until);
+                return None;
+            }
             return self.reservation.take().map(|_| locks.release_command(holder));
         };
         if self.reservation.as_ref().is_some_and(|(proposed, renew_at)| *proposed == command && cx.now < *renew_at) {
@@ -118,6 +128,9 @@ impl LockWaiters {
         }
         for waiter in out.replies[first_reply..].iter().filter_map(|(request_id, _)| self.waiters.remove(request_id)) {
             self.bytes -= waiter.bytes;
+            if waiter.deadline <= now && matches!(waiter.keys, Footprint::Spans { writes, .. } if !writes.is_empty()) {
+                self.kept_until = now + RETRY_GRACE;
+            }
         }
         if self.waiters.is_empty() {
             self.review_at = self.reservation.as_ref().map(|_| now + RETRY_DELAY_MIN);

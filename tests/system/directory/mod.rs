@@ -34,6 +34,7 @@ mod root_reference;
 mod settings;
 mod shards;
 mod tenants;
+mod transaction_functions;
 mod transactions;
 mod trees;
 mod workload;

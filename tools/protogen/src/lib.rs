@@ -37,7 +37,13 @@ fn generate(into: &Path) {
     set.file.retain(|file| !is_admin(file.name()));
     let admin_builder = keep_traits(tonic_prost_build::configure().generate_default_stubs(true), ".concur.admin.v1.ReplicaStatus");
     admin_builder.bytes(".").out_dir(into).compile_fds(admin_set).expect("the compiled file generates");
-    builder.bytes(".").out_dir(into).compile_fds(set).expect("the compiled files generate");
+    builder.bytes(".").out_dir(into).compile_fds(set.clone()).expect("the compiled files generate");
+
+    // The transaction service grows too. It needs etcd's messages, whose second copy is discarded.
+    let (scratch, name) = (tempfile::tempdir().expect("a temporary directory"), "concur.txn.v1.rs");
+    let txn_builder = tonic_prost_build::configure().generate_default_stubs(true);
+    txn_builder.bytes(".").out_dir(scratch.path()).compile_fds(set).expect("the compiled files generate");
+    fs::copy(scratch.path().join(name), into.join(name)).expect("the generated file is copied");
 }
 
 /// The descriptors of what clients speak: without the peers' streams, and without the comments.

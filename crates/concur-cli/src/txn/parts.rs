@@ -7,12 +7,13 @@ use crate::output::{OutputArgs, records_table};
 use clap::{Args, Subcommand};
 use concur_client::TxnId;
 use concur_client::admin::{Admin, Error, PreparedPart};
+use concur_proto::concur::txn::v1::ListPartsResponse;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum PartsCommand {
-    /// List the prepared parts of transactions across namespaces, which hold locks
+    /// List transactions' prepared parts, snapshot locks and reservations
     List(PartsArgs),
     /// Release a transaction's locks with its home's outcome, or decide one that is in doubt
     Resolve {
@@ -52,24 +53,27 @@ impl PartsCommand {
 
 impl PartsArgs {
     async fn list(self) -> CliResult {
-        let (parts, failures) = self.find_parts(&self.connect_args.admin()?).await?;
-        let records = Vec::from_iter(parts.iter().map(|(namespace, part)| {
-            json!({
-                "namespace": namespace, "id": part.id, "home": part.home, "state": part.state().as_str_name().to_lowercase().replace('_', "-"),
-                "user": part.user, "prepared": timestamp(part.prepared_ms), "keys": Vec::from_iter(part.keys.iter().map(|key| String::from_utf8_lossy(key))),
-            })
-        }));
+        let (listings, failures) = self.find_locks(&self.connect_args.admin()?).await?;
+        let (mut parts, mut snapshot_locks, mut reservations) = (Vec::new(), Vec::new(), Vec::new());
+        for (namespace, listing) in &listings {
+            let state = |part: &PreparedPart| part.state().as_str_name().to_lowercase().replace('_', "-");
+            parts.extend(listing.parts.iter().map(|part| describe(namespace, part, &state(part))));
+            snapshot_locks.extend(listing.snapshot_locks.iter().map(|lock| describe(namespace, lock, "snapshot")));
+            reservations.extend(listing.reservations.iter().map(|reservation| describe(namespace, reservation, "reserved")));
+        }
+
+        let records = [&parts[..], &snapshot_locks, &reservations].concat();
         let text = match records.is_empty() {
             true => "no prepared part was found\n".into(),
             false => records_table(&records, &["namespace", "id", "home", "state", "prepared", "keys"]),
         };
-        self.print(json!({ "parts": records }), text, failures)
+        self.print(json!({ "parts": parts, "snapshot_locks": snapshot_locks, "reservations": reservations }), text, failures)
     }
 
     async fn resolve(self, id: TxnId, commit: Option<bool>) -> CliResult {
         let admin = self.connect_args.admin()?;
-        let ((parts, mut failures), mut records, mut text) = (self.find_parts(&admin).await?, Vec::new(), String::new());
-        for (namespace, _) in parts.into_iter().filter(|(_, part)| part.id == id.to_string()) {
+        let ((listings, mut failures), mut records, mut text) = (self.find_locks(&admin).await?, Vec::new(), String::new());
+        for (namespace, _) in listings.into_iter().filter(|(_, listing)| listing.parts.iter().any(|part| part.id == id.to_string())) {
             match admin.recover_part(&namespace, id, commit).await {
                 Ok(part) => {
                     let (outcome, decider) =
@@ -90,8 +94,8 @@ impl PartsArgs {
         }
     }
 
-    async fn find_parts(&self, admin: &Admin) -> CliResult<(Vec<(String, PreparedPart)>, Failures)> {
-        let (mut names, mut parts, mut failures) = (Vec::from_iter(self.only.namespace.clone()), Vec::new(), Failures::new());
+    async fn find_locks(&self, admin: &Admin) -> CliResult<(Vec<(String, ListPartsResponse)>, Failures)> {
+        let (mut names, mut listings, mut failures) = (Vec::from_iter(self.only.namespace.clone()), Vec::new(), Failures::new());
         if names.is_empty() {
             let view = admin.list().await?;
             let scoped = view.serving_namespaces().filter(|namespace| {
@@ -101,12 +105,12 @@ impl PartsArgs {
             names.extend(scoped.map(|namespace| namespace.name.clone()));
         }
         for name in names {
-            match admin.prepared_parts(&name).await {
-                Ok(found) => parts.extend(found.into_iter().map(|part| (name.clone(), part))),
+            match admin.transaction_locks(&name).await {
+                Ok(listing) => listings.push((name, listing)),
                 Err(error) => drop(failures.insert(name, error)),
             }
         }
-        Ok((parts, failures))
+        Ok((listings, failures))
     }
 
     fn print(&self, mut value: Value, text: String, failures: Failures) -> CliResult {
@@ -115,4 +119,10 @@ impl PartsArgs {
         let message = Vec::from_iter(failures.iter().map(|(name, error)| format!("{name}: {error}"))).join("\n");
         failures.into_values().next().map_or(Ok(()), |first| Err(Failure::from(first).with_message(message)))
     }
+}
+
+fn describe(namespace: &str, part: &PreparedPart, state: &str) -> Value {
+    let keys = Vec::from_iter(part.keys.iter().map(|key| String::from_utf8_lossy(key)));
+    let prepared = (part.prepared_ms > 0).then(|| timestamp(part.prepared_ms));
+    json!({"namespace": namespace, "id": part.id, "home": part.home, "state": state, "user": part.user, "prepared": prepared, "keys": keys})
 }

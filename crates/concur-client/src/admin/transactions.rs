@@ -7,7 +7,7 @@ use super::routing::Target;
 use concur_kv::cross_txn::TxnId;
 pub use concur_proto::concur::txn::v1::part::State as PartState;
 use concur_proto::concur::txn::v1::transactions_client::TransactionsClient;
-use concur_proto::concur::txn::v1::{ListPartsRequest, RecoverPartRequest};
+use concur_proto::concur::txn::v1::{ListPartsRequest, ListPartsResponse, RecoverPartRequest};
 pub use concur_proto::concur::txn::v1::{Part as PreparedPart, RecoverPartResponse as RecoveredPart};
 use std::time::Duration;
 
@@ -21,8 +21,17 @@ impl Admin {
     ///
     /// Fails if the namespace has no quorum, or the user is neither its `root` nor an `admin`.
     pub async fn prepared_parts(&self, namespace: &str) -> Result<Vec<PreparedPart>> {
+        Ok(self.transaction_locks(namespace).await?.parts)
+    }
+
+    /// Lists a namespace's prepared parts, reservations and snapshot locks.
+    ///
+    /// # Errors
+    ///
+    /// As for [`prepared_parts`](Self::prepared_parts).
+    pub async fn transaction_locks(&self, namespace: &str) -> Result<ListPartsResponse> {
         let connection = self.connect(Target::Namespace(namespace)).await?;
-        Ok(connection.call(RequestKind::Read, client!(TransactionsClient, connection).list_parts(ListPartsRequest {})).await?.parts)
+        connection.call(RequestKind::Read, client!(TransactionsClient, connection).list_parts(ListPartsRequest {})).await
     }
 
     /// Resolves a prepared part with its home's outcome, which is to abort unless it has committed. If that outcome is lost, `commit` decides.

@@ -70,6 +70,10 @@ impl Router {
         }))
     }
 
+    pub(crate) fn deadline(&self) -> Instant {
+        self.locator.deadline()
+    }
+
     /// Runs a request with the client of a key's shard.
     pub(crate) async fn with_shard<T, F>(&self, key: &Bytes, request: impl Fn(Client) -> F) -> Result<T, ClientError>
     where
@@ -238,7 +242,7 @@ impl Router {
 }
 
 /// Each shard's share of a range. It must meet a route, unless its bounds are reversed.
-pub(super) fn split(map: &KeyspaceMap, key: &[u8], range_end: &[u8]) -> Result<Vec<ShardRange>, ClientError> {
+pub(crate) fn split(map: &KeyspaceMap, key: &[u8], range_end: &[u8]) -> Result<Vec<ShardRange>, ClientError> {
     match map.split(key, range_end) {
         _ if key.is_empty() => Err(KvError::EmptyKey.into()),
         ranges if ranges.is_empty() && (matches!(range_end, [] | [0]) || key < range_end) => Err(no_route()),
@@ -255,11 +259,9 @@ pub(crate) fn refused(reason: impl ToString) -> ClientError {
 }
 
 /// Fails if a shard has answered from another history than that of a cursor or an earlier page. Earlier releases may name none.
-pub(super) fn check_history(shard: &str, expected: Option<Epoch>, actual: Option<Epoch>) -> Result<(), ClientError> {
+pub(crate) fn check_history(shard: &str, expected: Option<Epoch>, actual: Option<Epoch>) -> Result<(), ClientError> {
     if expected.zip(actual).is_some_and(|(expected, actual)| expected != actual) {
-        return Err(refused(format!(
-            "the position is from another history: the shard {shard} was restored or recovered; read the keys again"
-        )));
+        return Err(refused(format!("the position is from another history: {shard} was restored or recovered; read the keys again")));
     }
     Ok(())
 }

@@ -3,11 +3,12 @@
 use super::router::{Router, refused, split};
 use crate::legacy::texts::{APPLIED_PREFIX, Cause, DecodeCause};
 use crate::store::MISMATCHED_REPLY;
+use crate::transaction::read_in_pages;
 use crate::{ClientError, Transaction, TransactionOutcome};
 use bytes::Bytes;
 use concur_kv::cross_txn::{CrossError, STORES_MAX, check_part};
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardRange};
-use concur_kv::{Compare, DeleteRange, Op, OpReply, RangeAnswer, RangeQuery, SortOrder, TXN_OPS_MAX, Txn};
+use concur_kv::{Compare, DeleteRange, Op, OpReply, RangeAnswer, RangeQuery, Revision, SortOrder, TXN_OPS_MAX, Txn};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -53,7 +54,14 @@ async fn commit(router: &Router, map: Arc<KeyspaceMap>, txn: &Txn) -> Result<Key
     let (reads, pending) = match &stores[..] {
         [] => (Some(Vec::new()), Vec::new()),
         [store] => {
-            let reply = store.txn(parts[0].clone()).await?.value;
+            let reply = match (store.txn(parts[0].clone()).await, &parts[0].compare[..], &parts[0].success[..]) {
+                // The range may be too large for one response.
+                (Err(ClientError::Refused(_)), [], [Op::Range(range)]) => {
+                    let read = RangeAnswer { revision: Revision(0), ..read_in_pages(store, range.clone()).await? };
+                    return Ok(KeyspaceTxnReply { succeeded: true, reads: Some(vec![read]), pending: Vec::new() });
+                }
+                (result, ..) => result?.value,
+            };
             if !reply.succeeded {
                 return Ok(KeyspaceTxnReply::default());
             }
@@ -67,13 +75,7 @@ async fn commit(router: &Router, map: Arc<KeyspaceMap>, txn: &Txn) -> Result<Key
             match transaction.home(home).commit().await.map_err(explain_limit)? {
                 TransactionOutcome::Committed { parts, pending } => (parts.into_iter().map(|part| part.reads).collect(), pending),
                 TransactionOutcome::ConditionFailed { .. } => return Ok(KeyspaceTxnReply::default()),
-                TransactionOutcome::Conflict => {
-                    return Err(ClientError::NotDone("other transactions hold the keys; see `concur txn list`".into()));
-                }
-                TransactionOutcome::Unknown { id } => {
-                    let reason = format!("the home did not report the outcome of the transaction {id}");
-                    return Err(if txn.is_read_only() { ClientError::NotDone(reason) } else { ClientError::Unknown(reason) });
-                }
+                outcome => return Err(outcome.into_error()),
             }
         }
     };
@@ -143,7 +145,7 @@ fn explain_limit(error: ClientError) -> ClientError {
     match Cause::of_message(&reason) {
         Cause::TooManyDeletes => refused(format!("{reason}, or delete per shard (--per-shard)")),
         Cause::LeasedKey => refused(
-            "an atomic request across shards may touch leased keys only in the shard of its first put; read without --atomic, or delete with --per-shard",
+            "an atomic request across shards may touch leased keys only in the shard of its first put; below feature level 6, read without --atomic; or delete with --per-shard",
         ),
         _ => error,
     }

@@ -75,6 +75,23 @@ impl Auth {
         self.check_keys(account, key, range_end, KeyAccess::Read)
     }
 
+    /// Whether auth is enabled, and this user may write no key. The empty name is no user's.
+    pub fn is_reader(&self, name: &str) -> bool {
+        self.lacks_access(name, KeyAccess::Write)
+    }
+
+    pub(crate) fn lacks_permissions(&self, name: &str) -> bool {
+        self.is_reader(name) && self.lacks_access(name, KeyAccess::Read)
+    }
+
+    fn lacks_access(&self, name: &str, access: KeyAccess) -> bool {
+        let has_grant = |user| match access {
+            KeyAccess::Read => self.grants_of(user).can_read_any(),
+            KeyAccess::Write => self.grants_of(user).can_write_any(),
+        };
+        self.is_enabled && !name.is_empty() && !self.users.get(name).is_some_and(|user| user.roles.contains(ROOT) || has_grant(user))
+    }
+
     fn check_node(&self, account: &Account) -> Result<(), KvError> {
         if !self.is_enabled || *account == Account::Node { Ok(()) } else { Err(KvError::PermissionDenied) }
     }

@@ -47,6 +47,14 @@ impl Grants {
         Self { readable_intervals: intervals_for(Access::Read), writable_intervals: intervals_for(Access::Write), size_bytes }
     }
 
+    pub(super) fn can_read_any(&self) -> bool {
+        !self.readable_intervals.is_empty()
+    }
+
+    pub(super) fn can_write_any(&self) -> bool {
+        !self.writable_intervals.is_empty()
+    }
+
     /// Whether all keys of a range may be read.
     pub(super) fn can_read(&self, key: &[u8], range_end: &[u8]) -> bool {
         is_covered(&self.readable_intervals, key, range_end)

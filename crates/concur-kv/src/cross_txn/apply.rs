@@ -1,32 +1,20 @@
 //! Applies [`CrossCommand`]s to a store.
 
-use super::command::{Age, CrossCommand, PartState, StoreId, TxnId, Vote};
+use super::call::Call;
+use super::command::{Age, CrossCommand, PartState, TxnId, Vote};
 use super::fence::{Fence, FenceState};
 use super::locks::split_spans;
-use super::part::{PreparedPart, check_part};
-use super::reply::{CrossError, CrossReply, CrossStatus, DELETED_KEYS_MAX, Decision, STORES_MAX};
+use super::part::{Guard, PreparedPart, check_part};
+use super::reply::{CrossError, CrossReply, CrossStatus, DELETED_KEYS_MAX};
 use crate::budget::Budget;
-use crate::cost::{KEY_NS, RECORD_NS};
+use crate::cost::RECORD_NS;
+use crate::hash::hash;
 use crate::incremental_apply::SLICE_NS;
 use crate::record::RECORD_OVERHEAD_BYTES;
 use crate::{Account, AlarmKind, Kv, KvError, LeaseId, Op, RESPONSE_BYTES_MAX, RangeAnswer, Txn};
 use bytes::Bytes;
 use concur_core::{ApplyStep, KeyLocks, ReplyNeeds, Span, Wire};
 use std::collections::BTreeSet;
-
-/// The circumstances of one command.
-struct Call {
-    account: Account,
-    store: StoreId,
-    time_ms: u64,
-    is_client_waiting: bool,
-}
-
-impl Call {
-    fn user_name(&self) -> &str {
-        if let Account::User { name, .. } = &self.account { name } else { "" }
-    }
-}
 
 impl Kv {
     /// A summary of the store's transactions across stores.
@@ -44,15 +32,22 @@ impl Kv {
         self.cross.parts.iter().map(|(id, part)| (*id, part))
     }
 
+    /// Whether the [`Resolver`](super::Resolver) has timers that other requests wait for.
+    pub fn has_transaction_timers(&self) -> bool {
+        let state = &self.cross;
+        state.has_locks() || !state.reservations.is_empty() || !state.unsettled.is_empty() || !state.paused_readers.is_empty()
+    }
+
     /// Applies an encoded command; `None` if it is malformed, or the group's feature level is too low.
     pub(crate) fn apply_cross(&mut self, encoded: &Bytes, time_ms: u64, needs: ReplyNeeds) -> Option<ApplyStep> {
         let (account, store, command) = CrossCommand::decode(encoded).filter(|_| needs.can_block)?;
-        let call = Call { account, store, time_ms, is_client_waiting: needs.is_client_waiting };
+        let call =
+            Call { account, store, time_ms, is_client_waiting: needs.is_client_waiting, is_legacy: CrossCommand::is_legacy(encoded) };
         let mut reply = self.dispatch_cross(command, &call).unwrap_or_else(CrossReply::Refused);
         self.end_command(false);
         let client_reply = reply.to_bytes();
         // A session keeps no reads, so an erasure has nothing to redact.
-        if let CrossReply::Prepared { reads, .. } | CrossReply::Decided { reads, .. } = &mut reply {
+        if let CrossReply::Prepared { reads, .. } | CrossReply::Locked { reads, .. } | CrossReply::Decided { reads, .. } = &mut reply {
             *reads = None;
         }
         Some(ApplyStep::Done { client_reply, session_reply: needs.session_bytes_max.map_or_else(Bytes::new, |_| reply.to_bytes()) })
@@ -60,23 +55,24 @@ impl Kv {
 
     /// The part of [`check_limits`](Self::check_limits) for these commands.
     pub(crate) fn check_cross_limits(&self, encoded: &Bytes) -> Result<(), KvError> {
-        match CrossCommand::decode(encoded) {
-            Some((
-                account,
-                _,
-                CrossCommand::Prepare { part, .. } | CrossCommand::Commit { part, .. } | CrossCommand::AdvanceFence { part, .. },
-            )) if self.authorise_part(&part, &account).is_ok() => self.check_txn_cost(&part),
-            _ => Ok(()),
-        }
+        let Some((account, _, command)) = CrossCommand::decode(encoded) else { return Ok(()) };
+        let evaluated_part = command.part().filter(|_| !matches!(command, CrossCommand::Reserve { .. }));
+        evaluated_part.filter(|part| self.authorise_part(part, &account).is_ok()).map_or(Ok(()), |part| self.check_txn_cost(part))
     }
 
     fn dispatch_cross(&mut self, command: CrossCommand, call: &Call) -> Result<CrossReply, CrossError> {
         match command {
-            CrossCommand::Prepare { age: Age { started_ms: 0, .. }, .. } | CrossCommand::Reserve { age: Age { started_ms: 0, .. }, .. } => {
+            CrossCommand::Prepare { age: Age { started_ms: 0, .. }, .. }
+            | CrossCommand::PrepareGuarded { age: Age { started_ms: 0, .. }, .. }
+            | CrossCommand::Lock { age: Age { started_ms: 0, .. }, .. }
+            | CrossCommand::Reserve { age: Age { started_ms: 0, .. }, .. }
+            | CrossCommand::AwaitTurn { .. } => {
                 return Err(KvError::Malformed.into());
             }
-            CrossCommand::Prepare { id, age, part } => return self.prepare(id, age, part, call),
-            CrossCommand::Commit { id, part, votes } => return self.commit(id, &part, votes, call),
+            CrossCommand::Prepare { id, age, part } => return self.prepare(id, age, part, &Guard::default(), call),
+            CrossCommand::PrepareGuarded { id, age, part, guard } => return self.prepare(id, age, part, &guard, call),
+            CrossCommand::Commit { id, part, votes } => return self.commit(id, None, &part, &Guard::default(), votes, call),
+            CrossCommand::CommitGuarded { id, age, part, guard, votes } => return self.commit(id, Some(age), &part, &guard, votes, call),
             CrossCommand::Abort { id } => return self.abort(id, call),
             CrossCommand::Resolve { id, votes } => match self.cross.parts.get(&id) {
                 Some(part) => {
@@ -86,13 +82,11 @@ impl Kv {
                 None if !votes.is_empty() && votes.iter().all(|vote| vote.store != call.store) => return Ok(CrossReply::HistoryChanged),
                 None => {}
             },
-            CrossCommand::Reserve { age, part } => {
-                self.authorise_part(&part, &call.account)?;
-                self.check_reservation_owner(age, call)?;
-                if !self.cross.reserve(age, call.user_name(), part.footprint(), call.time_ms) {
-                    return Ok(CrossReply::Conflict);
-                }
+            CrossCommand::Lock { id, age, part, guard, is_only_part } => {
+                return self.lock_snapshot(id, age, part, &guard, is_only_part, call);
             }
+            CrossCommand::Unlock { id, vote } => return self.unlock_snapshot(id, vote, call),
+            CrossCommand::Reserve { age, part } => return self.reserve(age, &part, call),
             CrossCommand::ReserveKeys { nonce, keys } => {
                 self.auth.check_root(&call.account)?;
                 self.check_scope()?;
@@ -120,84 +114,41 @@ impl Kv {
             }
             CrossCommand::Settle { participant, counter, held } => self.cross.settle(participant, counter, &held),
             CrossCommand::Forget { floor } => self.cross.forget(floor),
+            CrossCommand::PauseReader { user, is_paused } => self.cross.pause_reader(user, is_paused),
         }
         Ok(CrossReply::Done { revision: self.store.visible_revision() })
     }
 
-    fn prepare(&mut self, id: TxnId, age: Age, txn: Txn, call: &Call) -> Result<CrossReply, CrossError> {
+    fn prepare(&mut self, id: TxnId, age: Age, txn: Txn, guard: &Guard, call: &Call) -> Result<CrossReply, CrossError> {
         self.authorise_part(&txn, &call.account)?;
+        self.check_scope()?;
         match self.cross.parts.get(&id) {
-            Some(held) if held.txn == txn => return Ok(CrossReply::Prepared { vote: held.vote, reads: self.read_part(&txn, call) }),
+            Some(held) if held.txn == txn => {
+                return Ok(CrossReply::Prepared { vote: held.vote, reads: self.read_part(&txn, RESPONSE_BYTES_MAX, call) });
+            }
             None if id.home.group != call.store.group => {}
             _ => return Err(CrossError::InvalidParts),
         }
         self.check_fence(&txn)?;
-        let keys = txn.footprint();
-        self.record_work(self.cross.comparison_count(&keys) * KEY_NS);
-        if !self.cross.can_prepare(&keys, age) {
-            return Ok(CrossReply::Conflict);
+        guard.check_history(call.store)?;
+
+        if !self.can_lock(&txn.footprint(), age, call) {
+            return Ok(self.conflict_reply(&txn, call));
         }
-        if !self.evaluate_part(&txn)? {
+        if !self.evaluate_part(&txn, guard)? {
             return Ok(CrossReply::ConditionFailed);
         }
         if self.touches_lease(&txn) {
             return Err(CrossError::LeasedKey);
         }
-        let (vote, reads) = (Vote { store: call.store, number: self.cross.summary().counter }, self.read_part(&txn, call));
+
+        // Only the preparing client knows its age's nonce and its part, so another cannot guess the vote.
+        let counter = self.cross.summary().counter;
+        let number = if call.is_legacy { counter } else { hash(&((counter, call.time_ms), age, txn.to_bytes()).to_bytes()) };
+        let (vote, reads) = (Vote { store: call.store, number }, self.read_part(&txn, RESPONSE_BYTES_MAX, call));
         let owner = call.user_name().to_owned();
         self.cross.add_part(id, &PreparedPart { vote, owner, txn, state: PartState::Prepared, prepared_ms: call.time_ms });
         Ok(CrossReply::Prepared { vote, reads })
-    }
-
-    fn commit(&mut self, id: TxnId, part: &Txn, votes: Vec<Vote>, call: &Call) -> Result<CrossReply, CrossError> {
-        if let Some(reply) = self.final_reply(id, call)? {
-            return Ok(reply);
-        }
-        self.authorise_part(part, &call.account)?;
-        self.check_fence(part)?;
-        let group_count = || votes.iter().map(|vote| vote.store.group).chain([call.store.group]).collect::<BTreeSet<_>>().len();
-        if votes.len() >= STORES_MAX || group_count() <= votes.len() {
-            return Err(CrossError::InvalidParts);
-        }
-        if self.cross.is_locked(&part.footprint()) {
-            return Ok(self.decide(id, Decision::Conflict, None));
-        }
-        if !self.evaluate_part(part)? {
-            return Ok(self.decide(id, Decision::ConditionFailed, None));
-        }
-        let reads = self.read_part(part, call);
-        self.write_part(part);
-        Ok(self.decide(id, Decision::Committed(votes), Some(reads.unwrap_or_default())))
-    }
-
-    fn abort(&mut self, id: TxnId, call: &Call) -> Result<CrossReply, CrossError> {
-        // A participant may learn of the home's scope before the home does, so a node's abort is always recorded.
-        if !self.cross.is_used() && call.account != Account::Node {
-            return Err(CrossError::NotInScope);
-        }
-        Ok(self.final_reply(id, call)?.unwrap_or_else(|| self.decide(id, Decision::Aborted, None)))
-    }
-
-    /// The reply for a transaction that this store can no longer decide. Any user who knows the id may have it.
-    fn final_reply(&self, id: TxnId, call: &Call) -> Result<Option<CrossReply>, KvError> {
-        if self.auth.is_enabled() && call.account == Account::Nobody {
-            return Err(KvError::UserEmpty);
-        }
-        let summary = self.cross.summary();
-        Ok(match self.cross.outcomes.get(&id) {
-            Some(outcome) => Some(self.decided_reply(outcome.decision.clone(), None)),
-            None if id.home != call.store => Some(CrossReply::HistoryChanged),
-            None => (!(summary.floor..=summary.counter).contains(&id.ticket)).then_some(CrossReply::Forgotten),
-        })
-    }
-
-    fn decide(&mut self, id: TxnId, decision: Decision, reads: Option<Vec<RangeAnswer>>) -> CrossReply {
-        self.cross.record_decision(id, decision.clone());
-        self.decided_reply(decision, reads)
-    }
-
-    fn decided_reply(&self, decision: Decision, reads: Option<Vec<RangeAnswer>>) -> CrossReply {
-        CrossReply::Decided { decision, reads, revision: self.store.visible_revision(), ticket: self.cross.summary().counter }
     }
 
     fn resolve(&mut self, id: TxnId, is_committed: bool) {
@@ -221,11 +172,12 @@ impl Kv {
     ) -> Result<CrossReply, CrossError> {
         let mut fence = self.read_fence(call)?;
         self.authorise_part(part, &call.account)?;
+        self.check_scope()?;
         if fence.token == expected {
             if self.cross.is_locked(&part.footprint()) {
                 return Ok(CrossReply::Conflict);
             }
-            if !self.evaluate_part(part)? {
+            if !self.evaluate_part(part, &Guard::default())? {
                 return Ok(CrossReply::ConditionFailed);
             }
             self.write_part(part);
@@ -236,33 +188,32 @@ impl Kv {
     }
 
     /// Never gives [`CrossError::Moved`], which earlier releases' coordinators cannot decode.
-    fn check_fence(&self, part: &Txn) -> Result<(), CrossError> {
+    pub(super) fn check_fence(&self, part: &Txn) -> Result<(), CrossError> {
         let is_refused = if part.is_read_only() { self.cross.moved_to().is_some() } else { self.cross.is_read_only() };
         if is_refused { Err(CrossError::ReadOnly) } else { Ok(()) }
     }
 
-    fn check_scope(&self) -> Result<(), CrossError> {
+    pub(super) fn check_scope(&self) -> Result<(), CrossError> {
         if self.cross.summary().scope.is_some() { Ok(()) } else { Err(CrossError::NotInScope) }
     }
 
-    fn authorise_part(&self, part: &Txn, account: &Account) -> Result<(), CrossError> {
+    pub(super) fn authorise_part(&self, part: &Txn, account: &Account) -> Result<(), CrossError> {
         check_part(part, self.config.txn_ops_max)?;
         self.auth.check_user(account)?;
-        self.authorise_txn(account, part, &mut BTreeSet::new())?;
-        self.check_scope()
+        Ok(self.authorise_txn(account, part, &mut BTreeSet::new())?)
     }
 
     /// Compares only the name, so that an owner who has lost a permission can still release locks.
-    fn check_owner(&self, owner: &str, call: &Call) -> Result<(), KvError> {
+    pub(super) fn check_owner(&self, owner: &str, call: &Call) -> Result<(), KvError> {
         if !owner.is_empty() && owner == call.user_name() { Ok(()) } else { self.auth.check_root(&call.account) }
     }
 
-    fn check_reservation_owner(&self, age: Age, call: &Call) -> Result<(), KvError> {
+    pub(super) fn check_reservation_owner(&self, age: Age, call: &Call) -> Result<(), KvError> {
         self.cross.reservations.get(&age).map_or(Ok(()), |reservation| self.check_owner(&reservation.owner, call))
     }
 
     /// Returns whether a part's conditions hold. If they do, its writes cannot fail while its keys stay unchanged.
-    fn evaluate_part(&mut self, part: &Txn) -> Result<bool, CrossError> {
+    pub(super) fn evaluate_part(&mut self, part: &Txn, guard: &Guard) -> Result<bool, CrossError> {
         if self.alarms().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             return Err(KvError::Corrupt.into());
         }
@@ -271,7 +222,12 @@ impl Kv {
             self.check_quota(cost_bytes + RECORD_OVERHEAD_BYTES)?;
         }
         self.record_part_work(part);
-        if self.plan_txn(part)? != [true] {
+        let has_count = |(&index, &count): (&u32, &u64)| {
+            part.compare
+                .get(index as usize)
+                .is_some_and(|range| self.store.range(&range.key, &range.range_end, None).count() as u64 == count)
+        };
+        if !guard.counts.iter().all(has_count) || self.plan_txn(part)? != [true] {
             return Ok(false);
         }
         let deletes = part.success.iter().filter_map(|op| if let Op::DeleteRange(delete) = op { Some(delete) } else { None });
@@ -297,15 +253,15 @@ impl Kv {
             || part.success.iter().any(|op| matches!(op, Op::Put(put) if put.lease != LeaseId::NONE))
     }
 
-    fn read_part(&self, part: &Txn, call: &Call) -> Option<Vec<RangeAnswer>> {
-        let mut budget = call.is_client_waiting.then(|| Budget::new(RESPONSE_BYTES_MAX))?;
+    pub(super) fn read_part(&self, part: &Txn, bytes_max: usize, call: &Call) -> Option<Vec<RangeAnswer>> {
+        let mut budget = call.is_client_waiting.then(|| Budget::new(bytes_max))?;
         self.record_part_work(part);
         let read = |op: &Op| if let Op::Range(range) = op { Some(self.execute_range(range, &mut budget)) } else { None };
         let reads = part.success.iter().map_while(read).collect();
         (!budget.is_exceeded()).then_some(reads)
     }
 
-    fn write_part(&mut self, part: &Txn) {
+    pub(super) fn write_part(&mut self, part: &Txn) {
         for op in &part.success {
             match op {
                 Op::Put(put) => drop(self.apply_put(put, &mut Budget::exhausted())),

@@ -1,6 +1,7 @@
 //! The commands of transactions across stores, and the ids in them.
 
 use super::fence::FenceState;
+use super::part::Guard;
 use crate::command::FORMAT;
 use crate::keyspace::{ForeignKey, ShardAssignment};
 use crate::{Account, Txn};
@@ -12,6 +13,11 @@ use std::str::FromStr;
 
 /// The tag follows those of [`Command`](crate::Command), whose decoder rejects it.
 const HEADER: [u8; 2] = [FORMAT, 17];
+/// The header of a command that is applied by the rules of [`SNAPSHOT_LEVEL`].
+const SNAPSHOT_LEVEL_HEADER: [u8; 2] = [FORMAT, 18];
+
+/// The feature level that adds snapshot locks, turns, guards and the limits on readers.
+pub const SNAPSHOT_LEVEL: u32 = 6;
 
 /// A command of the commit protocol. Each may be repeated or delayed, so none needs a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,6 +129,68 @@ pub enum CrossCommand {
         /// The assignment. With `None`, a shard becomes an ordinary store, and leaves its scope.
         shard: Option<ShardAssignment>,
     },
+    /// `Prepare` with a guard. This and the following commands need [`SNAPSHOT_LEVEL`].
+    PrepareGuarded {
+        /// The transaction.
+        id: TxnId,
+        /// Its rank against reservations.
+        age: Age,
+        /// The part.
+        part: Txn,
+        /// Its further conditions.
+        guard: Guard,
+    },
+    /// `Commit` with a guard. It yields to older reservations, and ends its own if it commits.
+    CommitGuarded {
+        /// The transaction.
+        id: TxnId,
+        /// Its rank against reservations.
+        age: Age,
+        /// The home's part.
+        part: Txn,
+        /// Its further conditions.
+        guard: Guard,
+        /// The vote of every participant.
+        votes: Vec<Vote>,
+    },
+    /// Checks a part without writes and takes a snapshot lock. The reply is `Locked`, `ConditionFailed` or `Conflict`.
+    Lock {
+        /// The transaction. Its home only names the scope.
+        id: TxnId,
+        /// Its rank against reservations.
+        age: Age,
+        /// The part.
+        part: Txn,
+        /// Its further conditions.
+        guard: Guard,
+        /// A transaction's only part is read at one instant, and so takes no lock.
+        is_only_part: bool,
+    },
+    /// Releases a snapshot lock. The reply is `Done` if it has been held since the vote, and otherwise `Conflict`.
+    Unlock {
+        /// The transaction.
+        id: TxnId,
+        /// The vote of `Lock`, unless the attempt has failed.
+        vote: Option<Vote>,
+    },
+    /// Waits for a [`Turn`](super::Turn), without the log. The reply is `Done`, `ConditionFailed`, or after the wait `Conflict`.
+    AwaitTurn {
+        /// The transaction's rank.
+        age: Age,
+        /// The part, whose values may be empty.
+        part: Txn,
+        /// The longest wait.
+        wait_ms: u32,
+        /// Whether a condition that can no longer hold ends the wait.
+        checks_conditions: bool,
+    },
+    /// Starts or ends the pause of a reader. Only a node may send it. The reply is `Done`.
+    PauseReader {
+        /// The hash of the user's name.
+        user: u64,
+        /// Whether the pause starts.
+        is_paused: bool,
+    },
 }
 
 /// One history of a store. A recovery or a restore gives the store another id.
@@ -150,7 +218,7 @@ pub struct TxnId {
 pub struct Vote {
     /// The participant.
     pub store: StoreId,
-    /// Its counter when it prepared the part.
+    /// Distinguishes this preparation of the part from any other.
     pub number: u64,
 }
 
@@ -178,8 +246,13 @@ pub enum PartState {
 impl CrossCommand {
     /// Encodes the command for the log, with its sender and the current id of the store that applies it.
     pub fn encode(&self, account: &Account, store: StoreId) -> Bytes {
+        self.encode_at_level(account, store, 0)
+    }
+
+    /// Like [`encode`](Self::encode), for a group at this feature level. The command keeps that level's meaning in the log.
+    pub fn encode_at_level(&self, account: &Account, store: StoreId, level: u32) -> Bytes {
         encode_to_bytes(|out| {
-            out.extend(HEADER);
+            out.extend(if level >= SNAPSHOT_LEVEL || self.needs_snapshot_level() { SNAPSHOT_LEVEL_HEADER } else { HEADER });
             account.put(out);
             store.put(out);
             self.put(out);
@@ -188,12 +261,48 @@ impl CrossCommand {
 
     /// Whether `bytes` begin like an [encoded](Self::encode) command. They name their own sender, so a frontend must not accept them.
     pub fn is_encoded(bytes: &[u8]) -> bool {
+        bytes.starts_with(&HEADER) || bytes.starts_with(&SNAPSHOT_LEVEL_HEADER)
+    }
+
+    /// Whether an encoded command has the meaning of the levels below [`SNAPSHOT_LEVEL`].
+    pub(super) fn is_legacy(bytes: &[u8]) -> bool {
         bytes.starts_with(&HEADER)
+    }
+
+    /// Whether the command may be proposed only from [`SNAPSHOT_LEVEL`] on.
+    pub fn needs_snapshot_level(&self) -> bool {
+        matches!(
+            self,
+            Self::PrepareGuarded { .. }
+                | Self::CommitGuarded { .. }
+                | Self::Lock { .. }
+                | Self::Unlock { .. }
+                | Self::AwaitTurn { .. }
+                | Self::PauseReader { .. }
+        )
+    }
+
+    /// The command's conditions, reads and writes.
+    pub fn part(&self) -> Option<&Txn> {
+        match self {
+            Self::Prepare { part, .. }
+            | Self::PrepareGuarded { part, .. }
+            | Self::Commit { part, .. }
+            | Self::CommitGuarded { part, .. }
+            | Self::Lock { part, .. }
+            | Self::Reserve { part, .. }
+            | Self::AwaitTurn { part, .. }
+            | Self::AdvanceFence { part, .. } => Some(part),
+            _ => None,
+        }
     }
 
     /// Reverses [`encode`](Self::encode).
     pub fn decode(bytes: &Bytes) -> Option<(Account, StoreId, Self)> {
-        if Self::is_encoded(bytes) { Wire::from_bytes(&bytes.slice(HEADER.len()..)).ok() } else { None }
+        let body = Self::is_encoded(bytes).then(|| bytes.slice(HEADER.len()..))?;
+        let (account, store, command): (_, _, Self) = Wire::from_bytes(&body).ok()?;
+        let is_malformed = Self::is_legacy(bytes) && command.needs_snapshot_level();
+        (!is_malformed).then_some((account, store, command))
     }
 
     /// Checks the command against a shard's assignment.
@@ -202,18 +311,16 @@ impl CrossCommand {
     ///
     /// If a part has a foreign key.
     pub fn check_shard(&self, shard: &ShardAssignment) -> Result<(), ForeignKey> {
-        match self {
-            Self::Prepare { part, .. } | Self::Commit { part, .. } | Self::AdvanceFence { part, .. } | Self::Reserve { part, .. } => {
-                shard.check_txn(part)
-            }
-            _ => Ok(()),
-        }
+        self.part().map_or(Ok(()), |part| shard.check_txn(part))
     }
 
     /// Whether a member may reject the command under overload or on a full disk. The other commands free locks and space.
     pub fn may_grow_store(&self) -> bool {
-        matches!(self, Self::Prepare { .. } | Self::Commit { .. } | Self::Reserve { .. })
-            || matches!(self, Self::AdvanceFence { part, .. } if !part.is_read_only())
+        match self {
+            Self::AdvanceFence { part, .. } => !part.is_read_only(),
+            Self::AwaitTurn { .. } => false,
+            command => command.part().is_some(),
+        }
     }
 }
 
@@ -249,6 +356,9 @@ wire_enum!(CrossCommand {
     4 => Reserve { age, part }, 5 => ReserveKeys { nonce, keys }, 6 => Release { age }, 7 => ForceResolve { id, commit },
     8 => SetScope { scope }, 9 => MarkPart { id, state }, 10 => ListParts { home }, 11 => Settle { participant, counter, held },
     12 => Forget { floor }, 13 => AdvanceFence { expected, token, state, part }, 14 => ReadFence, 15 => SetShard { shard },
+    16 => PrepareGuarded { id, age, part, guard }, 17 => CommitGuarded { id, age, part, guard, votes },
+    18 => Lock { id, age, part, guard, is_only_part }, 19 => Unlock { id, vote },
+    20 => AwaitTurn { age, part, wait_ms, checks_conditions }, 21 => PauseReader { user, is_paused },
 });
 wire_enum!(PartState { 0 => Prepared, 1 => Overdue, 2 => InDoubt });
 wire_struct!(StoreId { group, history });

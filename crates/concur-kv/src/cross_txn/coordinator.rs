@@ -1,18 +1,19 @@
 //! `Coordinator` is the client's side of a transaction, as rounds of commands. It may be dropped at any point.
+//!
+//! It leaves locks behind only if the transaction writes, and its commit may have reached a home that does not answer. The clients for
+//! Python and Go have ports of it, which replay its traces in `tests/sdk/coordinator.txt`.
+
+mod attempt;
+mod retry;
 
 use super::command::{Age, CrossCommand, TxnId, Vote};
-use super::part::check_part;
-use super::reply::{CrossError, CrossReply, Decision, STORES_MAX};
-use crate::{KvError, Op, RangeAnswer, Revision, TXN_OPS_MAX, Txn};
-use concur_core::{RESERVATION_DELAY, Rng};
+use super::part::{Guard, check_part};
+use super::reply::{CrossError, CrossReply, STORES_MAX};
+use crate::{KvError, RangeAnswer, Revision, TXN_OPS_MAX, Txn};
+use concur_core::Rng;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The number of rounds after which unanswered `Resolve`s are left to the participants' resolvers.
-const RESOLVE_ROUNDS_MAX: u32 = 3;
-/// A backoff is random, up to 2 to the power of the number of retries or of this limit, in milliseconds.
-const BACKOFF_DOUBLINGS_MAX: u32 = 5;
-/// The time between renewals of a reservation, which lasts for two election timeouts.
-const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause before a store that gave no answer is tried again.
 const UNAVAILABLE_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -32,8 +33,13 @@ pub struct Coordinator {
     results: Vec<PartResult>,
     /// The participants that may hold this attempt's parts.
     holders: Vec<usize>,
-    /// When the keys were last reserved.
-    reserved_at: Option<Duration>,
+    /// The stores that may hold a reservation, and when it is due for renewal.
+    reserved: BTreeSet<usize>,
+    renew_at: Duration,
+    /// Each part's guard; `None` if a store is below [`SNAPSHOT_LEVEL`](super::SNAPSHOT_LEVEL).
+    guards: Option<Vec<Guard>>,
+    is_function: bool,
+    is_cancelled: bool,
 }
 
 /// The next action of a [`Coordinator`]'s driver.
@@ -86,7 +92,8 @@ pub enum TxnOutcome {
 /// The result of a committed part.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PartResult {
-    /// The result of each read. Only the home's can be `None`: if the transaction writes, and its reply was lost or too large.
+    /// The result of each read. The home's is `None` if the transaction writes, and its reply was lost or too large. A [`Coordinator`]
+    /// also leaves the large reads of a [snapshot](Coordinator::is_snapshot) to its driver.
     pub reads: Option<Vec<RangeAnswer>>,
     /// A revision of the store that includes the part; `None` if it is pending.
     pub revision: Option<Revision>,
@@ -96,10 +103,17 @@ pub struct PartResult {
 #[derive(Debug)]
 enum Phase {
     BeforeAttempt,
+    BeforeQueueing,
     Reserving,
+    AwaitingTurn,
+    /// This store gave no answer. Nothing is locked elsewhere until it gives one.
+    BeforeProbe(usize),
+    Probing(usize),
     Preparing,
-    /// `Commit` or `Abort` was sent. The error is the home's rejection of the former.
-    Deciding(Option<CrossError>),
+    Unlocking,
+    Committing,
+    /// The error is the home's rejection of `Commit`.
+    Aborting(Option<CrossError>),
     BeforeAbort(Option<CrossError>),
     /// The attempt has committed with these votes, or failed. The number counts the rounds.
     Resolving(Result<Vec<Vote>, TxnOutcome>, u32),
@@ -131,8 +145,41 @@ impl Coordinator {
             phase: Phase::BeforeAttempt,
             results: Vec::new(),
             holders: Vec::new(),
-            reserved_at: None,
+            reserved: BTreeSet::new(),
+            renew_at: Duration::ZERO,
+            guards: None,
+            is_function: false,
+            is_cancelled: false,
         })
+    }
+
+    /// Uses snapshots and turns, for which all stores must be at [`SNAPSHOT_LEVEL`](super::SNAPSHOT_LEVEL). A missing guard is empty.
+    #[must_use]
+    pub fn with_guards(self, age: Age, mut guards: Vec<Guard>) -> Self {
+        guards.resize(self.parts.len(), Guard::default());
+        Self { age, guards: Some(guards), ..self }
+    }
+
+    /// Commits one run of a transaction function. After a conflict or a false condition, it waits until it [has its turn](Self::has_turn),
+    /// and stops. `has_turn` is the result of the previous run, which must have had the same age.
+    #[must_use]
+    pub fn for_function(self, has_turn: bool) -> Self {
+        Self { is_function: true, reserved: (0..self.parts.len()).filter(|_| has_turn).collect(), ..self }
+    }
+
+    /// Whether the finished coordinator has left its keys reserved, so that its function should run again.
+    pub fn has_turn(&self) -> bool {
+        !self.reserved.is_empty()
+    }
+
+    /// Whether the transaction only fixes revisions, at which its large reads remain to be made.
+    pub fn is_snapshot(&self) -> bool {
+        self.guards.is_some() && self.is_read_only()
+    }
+
+    /// Makes the remaining steps only release locks, and complete a commit that has been sent.
+    pub fn cancel(&mut self) {
+        (self.is_cancelled, self.timeout) = (true, Duration::ZERO);
     }
 
     /// The id of the current attempt.
@@ -151,24 +198,20 @@ impl Coordinator {
         self.elapsed = elapsed;
         let mut replies = replies.into_iter();
         match std::mem::replace(&mut self.phase, Phase::BeforeAttempt) {
+            Phase::BeforeAttempt if self.is_cancelled => self.finish(TxnOutcome::Conflict),
             Phase::BeforeAttempt => self.prepare(),
-            Phase::Reserving if replies.any(|reply| reply == Some(CrossReply::Conflict)) => self.finish(TxnOutcome::Conflict),
-            Phase::Reserving => self.back_off(),
+            Phase::BeforeQueueing => self.queue(),
+            Phase::Reserving => self.handle_reservations(replies.as_slice()),
+            Phase::AwaitingTurn => self.handle_turns(replies.as_slice()),
+            Phase::BeforeProbe(part) => self.probe(part),
+            Phase::Probing(part) if replies.next().flatten().is_none() || self.is_late() => self.pause_for(part),
+            Phase::Probing(_) => self.prepare(),
             Phase::Preparing => self.handle_votes(replies),
-            Phase::Deciding(error) => self.handle_decision(replies.next().flatten(), error),
-            Phase::BeforeAbort(error) => self.send(Phase::Deciding(error), vec![(self.home, CrossCommand::Abort { id: self.id })]),
-            Phase::Resolving(result, round) => {
-                self.holders.retain(|&part| {
-                    let Some(Some(CrossReply::Done { revision })) = replies.next() else { return true };
-                    self.results[part].revision = Some(revision);
-                    false
-                });
-                if round < RESOLVE_ROUNDS_MAX && elapsed < self.timeout {
-                    self.resolve(result, round + 1)
-                } else {
-                    self.end_attempt(result)
-                }
-            }
+            Phase::Unlocking => self.handle_unlocks(replies),
+            Phase::Committing => self.handle_commit(replies.next().flatten()),
+            Phase::Aborting(error) => self.handle_decision(replies.next().flatten(), error),
+            Phase::BeforeAbort(error) => self.abort(error),
+            Phase::Resolving(result, round) => self.handle_resolutions(replies, result, round),
             Phase::Finishing(outcome) => {
                 self.phase = Phase::Finishing(outcome.clone());
                 Step::Done(outcome)
@@ -181,108 +224,12 @@ impl Coordinator {
         if commands.is_empty() { self.advance(Vec::new(), self.elapsed) } else { Step::Send(commands) }
     }
 
-    fn prepare(&mut self) -> Step<TxnOutcome> {
-        self.results = vec![PartResult::default(); self.parts.len()];
-        self.holders = (0..self.parts.len()).filter(|&part| part != self.home).collect();
-        let prepare = |&part: &usize| (part, CrossCommand::Prepare { id: self.id, age: self.age, part: self.parts[part].clone() });
-        self.send(Phase::Preparing, self.holders.iter().map(prepare).collect())
+    fn is_read_only(&self) -> bool {
+        self.parts.iter().all(Txn::is_read_only)
     }
 
-    fn handle_votes(&mut self, mut replies: impl Iterator<Item = Option<CrossReply>>) -> Step<TxnOutcome> {
-        let (mut votes, mut failures) = (Vec::new(), Vec::new());
-        for part in std::mem::take(&mut self.holders) {
-            let reply = replies.next().flatten();
-            self.holders.extend(matches!(reply, None | Some(CrossReply::Prepared { .. })).then_some(part));
-            failures.push(match reply {
-                Some(CrossReply::Prepared { vote, .. }) if votes.contains(&vote) => {
-                    TxnOutcome::Refused { part, error: CrossError::InvalidParts }
-                }
-                Some(CrossReply::Prepared { reads: None, .. }) => TxnOutcome::Refused { part, error: CrossError::ResponseTooLarge },
-                Some(CrossReply::Prepared { vote, reads }) => {
-                    votes.push(vote);
-                    self.results[part].reads = reads;
-                    continue;
-                }
-                Some(CrossReply::ConditionFailed) => TxnOutcome::ConditionFailed { part },
-                Some(CrossReply::Conflict) => TxnOutcome::Conflict,
-                Some(CrossReply::Refused(error)) => TxnOutcome::Refused { part, error },
-                _ => TxnOutcome::Unavailable { part },
-            });
-        }
-        // Without a `Commit` the attempt cannot take effect, so the home need not know.
-        if let Some(failure) = failures.into_iter().min_by_key(|failure| (failure.is_transient(), *failure == TxnOutcome::Conflict)) {
-            return self.resolve(Err(failure), 1);
-        }
-        let commit = CrossCommand::Commit { id: self.id, part: self.parts[self.home].clone(), votes };
-        self.send(Phase::Deciding(None), vec![(self.home, commit)])
-    }
-
-    fn handle_decision(&mut self, reply: Option<CrossReply>, rejection: Option<CrossError>) -> Step<TxnOutcome> {
-        let (part, is_read_only) = (self.home, self.parts.iter().all(Txn::is_read_only));
-        let failure = rejection.map_or(TxnOutcome::Unavailable { part }, |error| TxnOutcome::Refused { part, error });
-        match reply {
-            Some(CrossReply::Decided { decision, reads, revision, ticket }) => {
-                let has_reads = matches!(self.parts[part].success.first(), Some(Op::Range(_)));
-                let is_oversized = has_reads && reads.as_ref().is_some_and(Vec::is_empty);
-                let reads = reads.filter(|_| !is_oversized);
-                self.ticket = ticket;
-                self.results[part] = PartResult { reads: if has_reads { reads } else { Some(Vec::new()) }, revision: Some(revision) };
-                let result = match decision {
-                    Decision::Committed(_) if is_read_only && is_oversized => {
-                        Err(TxnOutcome::Refused { part, error: CrossError::ResponseTooLarge })
-                    }
-                    Decision::Committed(_) if is_read_only && self.results[part].reads.is_none() => Err(failure),
-                    Decision::Committed(votes) => Ok(votes),
-                    Decision::ConditionFailed => Err(TxnOutcome::ConditionFailed { part }),
-                    Decision::Conflict => Err(TxnOutcome::Conflict),
-                    Decision::Aborted => Err(failure),
-                };
-                self.resolve(result, 1)
-            }
-            // Another copy of the `Commit` may still succeed.
-            Some(CrossReply::Refused(error)) if rejection.is_none() => {
-                self.send(Phase::Deciding(Some(error)), vec![(part, CrossCommand::Abort { id: self.id })])
-            }
-            None if self.elapsed < self.timeout => {
-                self.phase = Phase::BeforeAbort(rejection);
-                Step::Sleep(UNAVAILABLE_BACKOFF)
-            }
-            _ => self.finish(TxnOutcome::Unknown { id: self.id }),
-        }
-    }
-
-    fn resolve(&mut self, result: Result<Vec<Vote>, TxnOutcome>, round: u32) -> Step<TxnOutcome> {
-        let resolve = CrossCommand::Resolve { id: self.id, votes: result.clone().unwrap_or_default() };
-        let mut commands: Vec<_> = self.holders.iter().map(|&part| (part, resolve.clone())).collect();
-        if result.is_ok() {
-            commands.extend(self.take_releases());
-        }
-        self.send(Phase::Resolving(result, round), commands)
-    }
-
-    fn end_attempt(&mut self, result: Result<Vec<Vote>, TxnOutcome>) -> Step<TxnOutcome> {
-        let Err(failure) = result else {
-            let parts = std::mem::take(&mut self.results);
-            return self.finish(TxnOutcome::Committed { parts, pending: self.holders.clone() });
-        };
-        if !failure.is_transient() || self.elapsed >= self.timeout {
-            return self.finish(failure);
-        }
-        self.retry_count += 1;
-        self.id = TxnId { ticket: self.ticket, nonce: self.id.nonce.wrapping_add(1), ..self.id };
-        if failure != TxnOutcome::Conflict {
-            return Step::Sleep(UNAVAILABLE_BACKOFF);
-        }
-        if self.elapsed < self.reserved_at.map_or(RESERVATION_DELAY, |at| at + RENEWAL_INTERVAL) {
-            return self.back_off();
-        }
-        self.reserved_at = Some(self.elapsed);
-        let reserve = |part: &Txn| CrossCommand::Reserve { age: self.age, part: without_values(part.clone()) };
-        self.send(Phase::Reserving, self.parts.iter().map(reserve).enumerate().collect())
-    }
-
-    fn back_off(&mut self) -> Step<TxnOutcome> {
-        Step::Sleep(Duration::from_micros(self.rng.below(1000 << self.retry_count.min(BACKOFF_DOUBLINGS_MAX))))
+    fn is_late(&self) -> bool {
+        self.elapsed >= self.timeout
     }
 
     fn finish(&mut self, outcome: TxnOutcome) -> Step<TxnOutcome> {
@@ -291,8 +238,8 @@ impl Coordinator {
     }
 
     fn take_releases(&mut self) -> Vec<(usize, CrossCommand)> {
-        let count = if self.reserved_at.take().is_some() { self.parts.len() } else { 0 };
-        (0..count).map(|part| (part, CrossCommand::Release { age: self.age })).collect()
+        self.renew_at = Duration::ZERO;
+        std::mem::take(&mut self.reserved).into_iter().map(|part| (part, CrossCommand::Release { age: self.age })).collect()
     }
 }
 
@@ -300,13 +247,4 @@ impl TxnOutcome {
     fn is_transient(&self) -> bool {
         matches!(self, Self::Conflict | Self::Unavailable { .. } | Self::Refused { error: CrossError::Store(KvError::AuthOldRevision), .. })
     }
-}
-
-fn without_values(mut part: Txn) -> Txn {
-    for op in &mut part.success {
-        if let Op::Put(put) = op {
-            put.value.clear();
-        }
-    }
-    part
 }

@@ -26,6 +26,11 @@ pub(super) fn split_spans(keys: &Footprint) -> (&[Span], &[Span]) {
     if let Footprint::Spans { reads, writes } = keys { (reads, writes) } else { (&[], &[]) }
 }
 
+pub(super) fn span_count(keys: &Footprint) -> usize {
+    let (reads, writes) = split_spans(keys);
+    reads.len() + writes.len()
+}
+
 #[derive(Debug, Default)]
 pub(super) struct LockIndex {
     shared: SpanCounts,

@@ -16,26 +16,37 @@
 //! 4. No write passes a conflicting lock, and no `strong` read passes an exclusive one: the replica makes them wait. `Prepare` and `Commit`
 //!    never wait, so nothing deadlocks.
 //!
+//! From [`SNAPSHOT_LEVEL`] on, a transaction without writes needs no decision (`snapshot.rs`), retries queue for a [`Turn`], and users
+//! without write permission are limited (`readers.rs`). A [`TrackedPart`] makes parts from the reads and writes of a function.
+//!
 //! Three procedures without I/O send the [`CrossCommand`]s: a client's [`Coordinator`], a leader's [`Resolver`], and a backup's [`Cut`].
 
 mod apply;
+mod call;
 mod command;
 mod coordinator;
 mod cut;
 mod fence;
+mod home;
 mod locks;
 mod part;
+mod readers;
 mod reply;
 mod resolver;
+mod snapshot;
 pub(crate) mod state;
 mod table;
+mod tracked_part;
+mod turns;
 
-pub use command::{Age, CrossCommand, PartState, StoreId, TxnId, Vote};
+pub use command::{Age, CrossCommand, PartState, SNAPSHOT_LEVEL, StoreId, TxnId, Vote};
 pub use coordinator::{Coordinator, PartResult, Step, TxnOutcome};
 pub use cut::{Cut, CutError, CutStep};
 pub use fence::{CopyTarget, Fence, FenceState};
 pub use locks::{all_keys, all_keys_exclusively};
-pub use part::{PreparedPart, check_part};
+pub use part::{Guard, PreparedPart, check_part};
 pub use reply::{CrossError, CrossReply, CrossStatus, DELETED_KEYS_MAX, Decision, STORES_MAX};
 pub use resolver::{Inquiry, InquiryAnswer, Resolver, ResolverAction, ResolverOptions};
 pub use state::{FENCE_STATE_KEY, SHARD_STATE_KEY, is_omitted_from_export};
+pub use tracked_part::TrackedPart;
+pub use turns::{TURN_WAIT_MAX, Turn};

@@ -55,6 +55,17 @@ pub enum CrossReply {
     Status(CrossStatus),
     /// The fence after the command.
     Fence(Fence),
+    /// The part has a snapshot lock.
+    Locked {
+        /// Identifies the lock.
+        vote: Vote,
+        /// The result of each read; `None` if they are large.
+        reads: Option<Vec<RangeAnswer>>,
+        /// The revision at which to read; 0 with per-key ordering.
+        revision: Revision,
+    },
+    /// No copy of a `Commit` was applied, or ever will be. A driver gives this to its coordinator if it has proof.
+    NotApplied,
 }
 
 /// The outcome that a home records. It never changes.
@@ -125,6 +136,9 @@ pub enum CrossError {
     /// The store refuses reads too. The message ends as that of [`ReadOnly`](Self::ReadOnly), by which clients recognise a copy.
     #[error("the keys have moved to the keyspace `{name}`: {cause}", name = .0.as_str(), cause = Self::ReadOnly)]
     Moved(CopyTarget),
+    /// The part's [`Guard`](super::Guard) names another history of the store.
+    #[error("the namespace has been recovered or restored since the client began to use it; run the transaction again")]
+    HistoryChanged,
 }
 
 impl CrossError {
@@ -162,11 +176,11 @@ impl CrossStatus {
 wire_enum!(CrossReply {
     32 => Refused(error), 33 => Prepared { vote, reads }, 34 => ConditionFailed, 35 => Conflict,
     36 => Decided { decision, reads, revision, ticket }, 37 => Forgotten, 38 => HistoryChanged, 39 => Done { revision },
-    40 => Parts(ids), 41 => Status(status), 42 => Fence(fence),
+    40 => Parts(ids), 41 => Status(status), 42 => Fence(fence), 43 => Locked { vote, reads, revision }, 44 => NotApplied,
 });
 wire_enum!(Decision { 0 => Committed(votes), 1 => ConditionFailed, 2 => Conflict, 3 => Aborted });
 wire_enum!(CrossError {
     0 => Store(error), 1 => NotInScope, 2 => UnsupportedPart, 3 => LeasedKey, 4 => TooManyDeletes, 5 => InvalidParts,
-    6 => ResponseTooLarge, 7 => NotInDoubt, 8 => ReadOnly, 9 => Moved(target),
+    6 => ResponseTooLarge, 7 => NotInDoubt, 8 => ReadOnly, 9 => Moved(target), 10 => HistoryChanged,
 });
 wire_struct!(CrossStatus { scope, ticket, version, part_count, outcome_count, reservation_count, unsettled, shard });

@@ -1,4 +1,5 @@
-//! `Resolver` cleans up after clients: it resolves abandoned parts, ends stale reservations, and settles and forgets outcomes.
+//! `Resolver` cleans up after clients: it resolves abandoned parts, ends stale reservations and snapshot locks, pauses
+//! [readers](super::readers), and settles and forgets outcomes.
 //!
 //! A store's leader runs it. Every action is safe at any time and from any member, so an early timeout or a second leader costs at most a
 //! retry. Only ids, votes and decisions pass between stores.
@@ -6,6 +7,7 @@
 use super::command::{Age, CrossCommand, PartState, StoreId, TxnId};
 use super::part::PreparedPart;
 use super::reply::CrossReply;
+use super::state::user_id;
 use crate::Kv;
 use concur_core::{GroupId, Time};
 use std::collections::{BTreeMap, VecDeque};
@@ -28,7 +30,7 @@ pub struct Resolver {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct ResolverOptions {
-    /// The age at which a part or an unrenewed reservation counts as abandoned. A part is overdue at twice this age.
+    /// The age at which a lock or an unrenewed reservation counts as abandoned. A part is overdue at twice this age.
     pub timeout: Duration,
     /// How long a ticket stays valid.
     pub retention: Duration,
@@ -39,7 +41,7 @@ pub struct ResolverOptions {
 /// An action for the driver, which acts as [`Account::Node`](crate::Account::Node). One that fails is repeated later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ResolverAction {
-    /// Propose a command in this store.
+    /// Propose a command in this store, unless it [needs](CrossCommand::needs_snapshot_level) a higher feature level.
     Propose(CrossCommand),
     /// Ask another store.
     Ask(Inquiry),
@@ -79,6 +81,20 @@ enum Task {
     Part(TxnId),
     Reservation(Age, u64),
     Settlement(StoreId),
+    SnapshotLock(TxnId),
+    BlockingReader(u64),
+    PausedReader(u64),
+    PausedPart(TxnId),
+}
+
+impl Task {
+    fn first_delay(self, timeout: Duration) -> Duration {
+        match self {
+            Self::PausedPart(_) => Duration::ZERO,
+            Self::BlockingReader(_) => timeout / 2,
+            _ => timeout,
+        }
+    }
 }
 
 impl ResolverOptions {
@@ -98,24 +114,24 @@ impl Resolver {
     pub fn poll(&mut self, kv: &Kv, store: StoreId, now: Time) -> Vec<ResolverAction> {
         let (state, timeout, mut actions) = (&kv.cross, self.options.timeout, Vec::new());
         let previous_timers = std::mem::take(&mut self.timers);
-        let mut age_if_due = |task, delay: Duration| {
-            let (seen_at, due_at) = previous_timers.get(&task).copied().unwrap_or((now, now + timeout));
+        let mut age_if_due = |task: Task, delay: Duration| {
+            let (seen_at, due_at) = previous_timers.get(&task).copied().unwrap_or((now, now + task.first_delay(timeout)));
             let is_due = due_at + delay <= now;
             self.timers.insert(task, (seen_at, if is_due { now + timeout / 2 } else { due_at }));
             is_due.then(|| now.since(seen_at))
         };
         for (id, part) in kv.prepared_parts().filter(|(_, part)| part.state != PartState::InDoubt) {
-            let Some(age) = age_if_due(Task::Part(id), Duration::ZERO) else { continue };
-            actions.push(ResolverAction::Ask(Inquiry::for_part(id, part, store)));
-            if age >= timeout * 2 && part.state == PartState::Prepared {
+            let age = age_if_due(Task::Part(id), Duration::ZERO);
+            let is_preempted = state.is_paused(&part.owner) && age_if_due(Task::PausedPart(id), Duration::ZERO).is_some();
+            if age.is_some() || is_preempted {
+                actions.push(ResolverAction::Ask(Inquiry::for_part(id, part, store)));
+            }
+            if age >= Some(timeout * 2) && part.state == PartState::Prepared {
                 actions.push(ResolverAction::Propose(CrossCommand::MarkPart { id, state: PartState::Overdue }));
             }
         }
-        for (&age, reservation) in state.reservations.iter() {
-            actions.extend(
-                age_if_due(Task::Reservation(age, reservation.renewal), Duration::ZERO)
-                    .map(|_| ResolverAction::Propose(CrossCommand::Release { age })),
-            );
+        for (task, command) in local_tasks(kv) {
+            actions.extend(age_if_due(task, Duration::ZERO).map(|_| ResolverAction::Propose(command)));
         }
         for (index, &participant) in (0..).zip(state.unsettled.keys()) {
             // At one pace for all, a keyspace would log two commands per pair of shards and second. Only a departing store is in a hurry.
@@ -140,6 +156,23 @@ impl Resolver {
         let excess_end = if kv.cross.outcomes.len() as u64 > outcomes_max { summary.counter.saturating_sub(outcomes_max) } else { 0 };
         summary.floor.max(self.expired_ticket_end).max(excess_end)
     }
+}
+
+/// The tasks that need no other store, each with the command that it proposes when it is due.
+fn local_tasks(kv: &Kv) -> Vec<(Task, CrossCommand)> {
+    let (state, mut tasks) = (&kv.cross, Vec::new());
+    tasks.extend(state.reservations.iter().map(|(&age, held)| (Task::Reservation(age, held.renewal), CrossCommand::Release { age })));
+    tasks.extend(state.snapshot_locks.keys().map(|&id| (Task::SnapshotLock(id), CrossCommand::Unlock { id, vote: None })));
+
+    for user in kv.blocking_readers() {
+        tasks.push((Task::BlockingReader(user), CrossCommand::PauseReader { user, is_paused: true }));
+    }
+    // The writers get a whole period without the reader's locks.
+    let has_part = |user| state.parts.values().any(|part| part.state == PartState::Prepared && user_id(&part.owner) == Some(user));
+    for &user in state.paused_readers.keys().filter(|&&user| !has_part(user)) {
+        tasks.push((Task::PausedReader(user), CrossCommand::PauseReader { user, is_paused: false }));
+    }
+    tasks
 }
 
 impl Inquiry {

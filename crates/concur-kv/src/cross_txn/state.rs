@@ -1,26 +1,30 @@
-//! `CrossState` is a store's replicated state for transactions. It has no entries until the store joins a scope.
+//! `CrossState` is a store's replicated state for transactions. It has no entries until the store first needs one.
 //!
 //! A home must keep a commit until it is *settled*: every participant has reported that it no longer holds the part.
 
 use super::command::{Age, CrossCommand, PartState, StoreId, TxnId};
 use super::fence::{CopyTarget, Fence};
-use super::locks::{LockIndex, all_keys_exclusively, split_spans};
+use super::locks::{LockIndex, all_keys_exclusively, span_count, split_spans};
 use super::part::PreparedPart;
 use super::reply::{CrossStatus, Decision};
 pub(crate) use super::table::CROSS_PREFIX;
 use super::table::Table;
 use crate::footprint::key_span;
+use crate::hash::hash;
 use crate::keyspace::ShardAssignment;
 use crate::{Account, Command, Ordering, footprint};
 use bytes::Bytes;
-use concur_core::{Change, Corrupt, Epoch, Footprint, GroupId, KeyLocks, Span, wire_struct};
+use concur_core::{Change, Corrupt, Epoch, Footprint, GroupId, KeyLocks, Malformed, Reader, Span, Wire, wire_struct};
 
 const FENCE: u8 = b'f';
+const SNAPSHOT_LOCKS: u8 = b'l';
 const SUMMARY: u8 = b'm';
 const OUTCOMES: u8 = b'o';
 const PARTS: u8 = b'p';
+const PAUSED_READERS: u8 = b'q';
 const RESERVATIONS: u8 = b'r';
 const SHARD: u8 = b's';
+const TICKET_FLOORS: u8 = b't';
 const UNSETTLED: u8 = b'u';
 
 /// The state key of a store's encoded [`Fence`].
@@ -28,7 +32,7 @@ pub const FENCE_STATE_KEY: &[u8] = &[CROSS_PREFIX, FENCE];
 /// The state key of a shard's encoded [`ShardAssignment`].
 pub const SHARD_STATE_KEY: &[u8] = &[CROSS_PREFIX, SHARD];
 
-/// At any of these limits, `Prepare` conflicts.
+/// At any of these limits, `Prepare` and `Lock` conflict.
 const PARTS_MAX: usize = 1024;
 const PARTS_BYTES_MAX: u64 = 64 << 20;
 const LOCKED_RANGES_MAX: usize = 1024;
@@ -50,6 +54,10 @@ pub(crate) struct CrossState {
     pub(super) outcomes: Table<OUTCOMES, TxnId, Outcome>,
     pub(super) parts: Table<PARTS, TxnId, PreparedPart>,
     pub(super) reservations: Table<RESERVATIONS, Age, Reservation>,
+    pub(super) snapshot_locks: Table<SNAPSHOT_LOCKS, TxnId, PreparedPart>,
+    /// The state of [readers](super::readers), by [`user_id`].
+    pub(super) paused_readers: Table<PAUSED_READERS, u64, bool>,
+    pub(super) ticket_floors: Table<TICKET_FLOORS, u64, u64>,
     /// For each participant, the first and the last number of the commits that it may not have resolved.
     pub(super) unsettled: Table<UNSETTLED, StoreId, (u64, u64)>,
     shard: Table<SHARD, (), ShardAssignment>,
@@ -73,19 +81,47 @@ pub(super) struct Summary {
 pub(super) struct Outcome {
     number: u64,
     pub(super) decision: Decision,
+    committer: Option<Committer>,
+}
+
+/// The sender of the `Commit` that succeeded, and the hash of its part and votes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Committer {
+    pub(super) user: Option<u64>,
+    pub(super) request: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct Reservation {
     pub(super) owner: String,
-    keys: Footprint,
+    pub(super) keys: Footprint,
     /// Changes with each renewal. It starts at the logged time, so that a holder's next reservation differs too.
     pub(super) renewal: u64,
 }
 
 wire_struct!(Summary { scope, counter, floor, version });
-wire_struct!(Outcome { number, decision });
+wire_struct!(Committer { user, request });
 wire_struct!(Reservation { owner, keys, renewal });
+
+/// An outcome without a committer keeps the encoding of feature level 5.
+impl Wire for Outcome {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.number.put(out);
+        self.decision.put(out);
+        self.committer.iter().for_each(|committer| committer.put(out));
+    }
+
+    fn get(reader: &mut Reader) -> Result<Self, Malformed> {
+        let (number, decision) = Wire::get(reader)?;
+        let committer = if reader.is_empty() { None } else { Some(Wire::get(reader)?) };
+        Ok(Self { number, decision, committer })
+    }
+}
+
+/// The hash of a user's name, unless that is empty.
+pub(super) fn user_id(name: &str) -> Option<u64> {
+    (!name.is_empty()).then(|| hash(name.as_bytes()))
+}
 
 /// Whether an export to another product skips the entry with this state key.
 ///
@@ -162,9 +198,9 @@ impl CrossState {
         }
     }
 
-    /// The keys for which a plain command must wait, if it meets a lock. No locked key has a lease, so lease commands never wait.
+    /// The keys for which a plain command must wait, if it meets a lock. Lease commands never wait: no prepared key has a lease.
     pub(crate) fn blocking_keys(&self, command: &Command) -> Option<Footprint> {
-        if self.parts.is_empty() {
+        if !self.has_locks() {
             return None;
         }
         let keys = match command {
@@ -174,12 +210,34 @@ impl CrossState {
         self.is_locked(&keys).then_some(keys)
     }
 
-    pub(super) fn can_prepare(&self, keys: &Footprint, age: Age) -> bool {
-        self.parts.len() < PARTS_MAX
-            && self.parts.size_bytes < PARTS_BYTES_MAX
-            && self.locks.range_count() < LOCKED_RANGES_MAX
-            && !self.is_locked(keys)
-            && !self.reservations.range(..age).any(|(_, reservation)| reservation.keys.interferes(keys))
+    pub(super) fn has_locks(&self) -> bool {
+        !self.parts.is_empty() || !self.snapshot_locks.is_empty()
+    }
+
+    /// Whether the locks are below their limits, divided by `divisor`.
+    pub(super) fn has_room(&self, divisor: usize) -> bool {
+        self.parts.len() + self.snapshot_locks.len() < PARTS_MAX / divisor
+            && self.parts.size_bytes + self.snapshot_locks.size_bytes < PARTS_BYTES_MAX / divisor as u64
+            && self.locks.range_count() < LOCKED_RANGES_MAX / divisor
+    }
+
+    /// The youngest reservation that is older than `age`, and conflicts with these keys.
+    pub(super) fn predecessor(&self, keys: &Footprint, age: Age) -> Option<Age> {
+        self.reservations.range(..age).rfind(|(_, reservation)| reservation.keys.interferes(keys)).map(|(age, _)| *age)
+    }
+
+    pub(super) fn add_snapshot_lock(&mut self, id: TxnId, lock: &PreparedPart) {
+        self.update_locks(lock, 1);
+        self.snapshot_locks.insert(id, lock);
+        self.advance(1, 0);
+    }
+
+    pub(super) fn remove_snapshot_lock(&mut self, id: TxnId) {
+        self.snapshot_locks.remove(&id).iter().for_each(|lock| self.release_locks(lock));
+    }
+
+    pub(super) fn remove_snapshot_locks(&mut self, is_removed: impl Fn(&PreparedPart) -> bool) {
+        self.snapshot_locks.remove_where(is_removed).iter().for_each(|lock| self.release_locks(lock));
     }
 
     pub(super) fn add_part(&mut self, id: TxnId, part: &PreparedPart) {
@@ -189,10 +247,12 @@ impl CrossState {
     }
 
     pub(super) fn remove_part(&mut self, id: TxnId) -> Option<PreparedPart> {
-        let part = self.parts.remove(&id)?;
-        self.update_locks(&part, -1);
+        self.parts.remove(&id).inspect(|part| self.release_locks(part))
+    }
+
+    fn release_locks(&mut self, part: &PreparedPart) {
+        self.update_locks(part, -1);
         self.advance(0, 1);
-        Some(part)
     }
 
     pub(super) fn mark_part(&mut self, id: TxnId, state: PartState) {
@@ -219,9 +279,7 @@ impl CrossState {
             return false;
         }
         self.reservations.insert(age, &Reservation { owner: owner.to_owned(), keys, renewal });
-        while (self.reservations.len() > RESERVATIONS_MAX
-            || self.reservations.size_bytes > RESERVATIONS_BYTES_MAX
-            || self.reserved_span_count() > RESERVED_SPANS_MAX)
+        while !self.are_reservations_within_limits(1)
             && let Some((&youngest, _)) = self.reservations.last_key_value()
         {
             self.reservations.remove(&youngest);
@@ -229,31 +287,38 @@ impl CrossState {
         true
     }
 
+    pub(super) fn are_reservations_within_limits(&self, divisor: usize) -> bool {
+        self.reservations.len() <= RESERVATIONS_MAX / divisor
+            && self.reservations.size_bytes <= RESERVATIONS_BYTES_MAX / divisor as u64
+            && self.reserved_span_count() <= RESERVED_SPANS_MAX / divisor
+    }
+
     fn reserved_span_count(&self) -> usize {
         self.reservations.values().map(|reservation| span_count(&reservation.keys)).sum()
     }
 
-    /// An upper bound on the comparisons that [`can_prepare`](Self::can_prepare) makes beyond its lookups.
+    /// An upper bound on the comparisons that a search for conflicts makes beyond its lookups.
     pub(super) fn comparison_count(&self, keys: &Footprint) -> u64 {
         (span_count(keys) * self.reserved_span_count() + self.locks.range_count()) as u64
     }
 
     /// Drops the reservations that conflict with these keys.
     pub(crate) fn drop_reservations(&mut self, keys: &Footprint) {
-        let conflicting = self.reservations.iter().filter(|(_, reservation)| reservation.keys.interferes(keys));
-        for age in conflicting.map(|(age, _)| *age).collect::<Vec<_>>() {
-            self.reservations.remove(&age);
-        }
+        self.reservations.remove_where(|reservation| reservation.keys.interferes(keys));
     }
 
-    pub(super) fn record_decision(&mut self, id: TxnId, decision: Decision) {
+    pub(super) fn committer(&self, id: TxnId) -> Option<Committer> {
+        self.outcomes.get(&id)?.committer
+    }
+
+    pub(super) fn record_decision(&mut self, id: TxnId, decision: Decision, committer: Option<Committer>) {
         let number = self.summary().counter;
         for vote in decision.votes() {
             let first = self.unsettled.get(&vote.store).map_or(number, |(first, _)| *first);
             self.unsettled.insert(vote.store, &(first, number));
         }
         self.advance(1, u64::from(!decision.votes().is_empty()));
-        self.outcomes.insert(id, &Outcome { number, decision });
+        self.outcomes.insert(id, &Outcome { number, decision, committer });
     }
 
     /// Every commit below `counter` was prepared before the participant listed its parts, so it is resolved unless it is `held`.
@@ -276,7 +341,9 @@ impl CrossState {
 
     pub(super) fn forget(&mut self, floor: u64) {
         self.update_summary(|summary| summary.floor = floor.min(summary.counter).max(summary.floor));
-        for id in self.forgettable_ids(self.summary().floor).take(FORGOTTEN_OUTCOMES_MAX).collect::<Vec<_>>() {
+        let floor = self.summary().floor;
+        self.ticket_floors.remove_where(|&ticket_floor| ticket_floor <= floor);
+        for id in self.forgettable_ids(floor).take(FORGOTTEN_OUTCOMES_MAX).collect::<Vec<_>>() {
             self.outcomes.remove(&id);
         }
     }
@@ -289,10 +356,11 @@ impl CrossState {
         self.parts.size_bytes + self.outcomes.size_bytes
     }
 
-    /// The sum of the entries' hashes, which is 0 outside a scope.
+    /// The sum of the entries' hashes, which is 0 without any.
     pub(crate) fn digest(&self) -> u64 {
         let digests = [self.summary.digest, self.outcomes.digest, self.parts.digest, self.reservations.digest, self.unsettled.digest];
-        digests.into_iter().chain([self.shard.digest, self.fence.digest]).fold(0, u64::wrapping_add)
+        let read_digests = [self.snapshot_locks.digest, self.paused_readers.digest, self.ticket_floors.digest];
+        digests.into_iter().chain(read_digests).chain([self.shard.digest, self.fence.digest]).fold(0, u64::wrapping_add)
     }
 
     pub(crate) fn take_changes(&mut self, changes: &mut Vec<Change>) {
@@ -303,12 +371,16 @@ impl CrossState {
         self.reservations.take_changes(changes);
         self.shard.take_changes(changes);
         self.unsettled.take_changes(changes);
+        self.snapshot_locks.take_changes(changes);
+        self.paused_readers.take_changes(changes);
+        self.ticket_floors.take_changes(changes);
     }
 
     pub(crate) fn state_entries(&self) -> Vec<(Bytes, Bytes)> {
         let entries = self.summary.entries().chain(self.outcomes.entries()).chain(self.parts.entries()).chain(self.shard.entries());
         let mut entries: Vec<_> =
             entries.chain(self.reservations.entries()).chain(self.unsettled.entries()).chain(self.fence.entries()).collect();
+        entries.extend(self.snapshot_locks.entries().chain(self.paused_readers.entries()).chain(self.ticket_floors.entries()));
         entries.sort_unstable();
         entries
     }
@@ -321,6 +393,9 @@ impl CrossState {
             [OUTCOMES, key @ ..] => self.outcomes.load(key, value).map(drop),
             [PARTS, key @ ..] => self.parts.load(key, value).cloned().map(|part| self.update_locks(&part, 1)),
             [RESERVATIONS, key @ ..] => self.reservations.load(key, value).map(drop),
+            [SNAPSHOT_LOCKS, key @ ..] => self.snapshot_locks.load(key, value).cloned().map(|lock| self.update_locks(&lock, 1)),
+            [PAUSED_READERS, key @ ..] => self.paused_readers.load(key, value).map(drop),
+            [TICKET_FLOORS, key @ ..] => self.ticket_floors.load(key, value).map(drop),
             [SHARD] => self.shard.load(&[], value).map(drop),
             [UNSETTLED, key @ ..] => self.unsettled.load(key, value).map(drop),
             _ => return Err(Corrupt::new("stored state: unknown table of transactions")),
@@ -357,11 +432,6 @@ impl KeyLocks for CrossState {
     fn release_command(&self, holder: u64) -> Bytes {
         encode_for_member(&CrossCommand::Release { age: Age::oldest(holder.into()) })
     }
-}
-
-fn span_count(keys: &Footprint) -> usize {
-    let (reads, writes) = split_spans(keys);
-    reads.len() + writes.len()
 }
 
 /// Reservations do not depend on the store's id.

@@ -33,6 +33,11 @@ impl<const TAG: u8, K: Wire + Ord + Copy, V: Wire> Table<TAG, K, V> {
         Some(value)
     }
 
+    pub(super) fn remove_where(&mut self, is_removed: impl Fn(&V) -> bool) -> Vec<V> {
+        let keys: Vec<K> = self.rows.iter().filter(|(_, value)| is_removed(value)).map(|(key, _)| *key).collect();
+        keys.iter().filter_map(|key| self.remove(key)).collect()
+    }
+
     /// Adds a row from a copy of its encoding, so that it does not keep a whole batch or chunk in memory.
     pub(super) fn load(&mut self, key: &[u8], value: &[u8]) -> Result<&V, Malformed> {
         let row = (K::from_bytes(&Bytes::copy_from_slice(key))?, V::from_bytes(&Bytes::copy_from_slice(value))?);

@@ -1,6 +1,7 @@
 //! Integration tests of the key-value state machine.
 
 mod auth;
+mod coordinator_vectors;
 mod cross_txn;
 mod erasure;
 mod etcd_semantics;

@@ -9,18 +9,47 @@ pub struct Age {
     #[prost(uint64, tag = "2")]
     pub nonce: u64,
 }
+/// Conditions that etcd's messages cannot express. Earlier releases ignore them, so send them only if Begin reports feature level 6.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Guard {
+    /// A ticket of this namespace from before the part's keys were read, or empty. The part is refused after a restore or a recovery.
+    #[prost(string, tag = "1")]
+    pub ticket: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub counts: ::prost::alloc::vec::Vec<KeyCount>,
+}
+/// The range of a condition must have this many keys.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BeginRequest {}
+pub struct KeyCount {
+    /// An index into the part's `compare`.
+    #[prost(uint32, tag = "1")]
+    pub condition: u32,
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginRequest {
+    /// Whether to succeed outside a scope. Earlier releases ignore it.
+    #[prost(bool, tag = "1")]
+    pub any_namespace: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BeginResponse {
     /// The id of an attempt is this text, a hyphen and 32 random hexadecimal digits.
     #[prost(string, tag = "1")]
     pub ticket: ::prost::alloc::string::String,
+    /// Empty outside a scope.
     #[prost(string, tag = "2")]
     pub scope: ::prost::alloc::string::String,
     /// The default home is the namespace with the lowest id.
     #[prost(uint64, tag = "3")]
     pub namespace_id: u64,
+    /// The namespace's feature level; 0 from releases that support at most 5.
+    #[prost(uint32, tag = "4")]
+    pub feature_level: u32,
+    /// Whether each key has its own revisions.
+    #[prost(bool, tag = "5")]
+    pub per_key: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PrepareRequest {
@@ -31,6 +60,8 @@ pub struct PrepareRequest {
     /// Conditions, and in `success` the reads and then the writes. It has no failure branch, nesting, past revision or `prev_kv`.
     #[prost(message, optional, tag = "3")]
     pub part: ::core::option::Option<super::super::super::etcdserverpb::TxnRequest>,
+    #[prost(message, optional, tag = "4")]
+    pub guard: ::core::option::Option<Guard>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PrepareResponse {
@@ -54,6 +85,12 @@ pub struct CommitRequest {
     /// The vote of every participant.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub votes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// With an age, older reservations cause a CONFLICT, and a commit ends the transaction's own reservation. It needs feature level 6.
+    #[prost(message, optional, tag = "4")]
+    pub age: ::core::option::Option<Age>,
+    /// It needs `age`.
+    #[prost(message, optional, tag = "5")]
+    pub guard: ::core::option::Option<Guard>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AbortRequest {
@@ -106,6 +143,71 @@ pub struct ReserveResponse {
     #[prost(bool, tag = "1")]
     pub reserved: bool,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AwaitTurnRequest {
+    #[prost(message, optional, tag = "1")]
+    pub age: ::core::option::Option<Age>,
+    /// Its puts need no values.
+    #[prost(message, optional, tag = "2")]
+    pub part: ::core::option::Option<super::super::super::etcdserverpb::TxnRequest>,
+    /// The member waits at most this long, and at most one second.
+    #[prost(uint32, tag = "3")]
+    pub wait_ms: u32,
+    /// Whether to stop once a key has passed the `mod` revision that a condition requires.
+    #[prost(bool, tag = "4")]
+    pub checks_conditions: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitTurnResponse {
+    /// PREPARED if the keys are free, CONFLICT after the wait, or CONDITION_FAILED.
+    #[prost(enumeration = "Outcome", tag = "1")]
+    pub outcome: i32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LockRequest {
+    /// Its ticket may be of any age, and from any namespace of the transaction.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub age: ::core::option::Option<Age>,
+    #[prost(message, optional, tag = "3")]
+    pub part: ::core::option::Option<super::super::super::etcdserverpb::TxnRequest>,
+    #[prost(message, optional, tag = "4")]
+    pub guard: ::core::option::Option<Guard>,
+    /// The only part of a transaction takes no lock, and needs no Unlock.
+    #[prost(bool, tag = "5")]
+    pub only_part: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LockResponse {
+    /// PREPARED, CONDITION_FAILED or CONFLICT.
+    #[prost(enumeration = "Outcome", tag = "1")]
+    pub outcome: i32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub vote: ::prost::bytes::Bytes,
+    /// The result of each read. Empty if they are large: read them at `revision` after Unlock.
+    #[prost(message, repeated, tag = "3")]
+    pub reads: ::prost::alloc::vec::Vec<
+        super::super::super::etcdserverpb::RangeResponse,
+    >,
+    /// 0 in a namespace that is ordered per key. It has no history, and omits `reads` only above the size limit.
+    #[prost(int64, tag = "4")]
+    pub revision: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnlockRequest {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The vote of Lock; empty if the attempt has failed.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub vote: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnlockResponse {
+    /// Whether the keys have been locked without interruption since that vote.
+    #[prost(bool, tag = "1")]
+    pub held: bool,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseRequest {
     #[prost(message, optional, tag = "1")]
@@ -119,6 +221,11 @@ pub struct ListPartsRequest {}
 pub struct ListPartsResponse {
     #[prost(message, repeated, tag = "1")]
     pub parts: ::prost::alloc::vec::Vec<Part>,
+    /// Oldest first. They have only `user`, `keys`, and in `prepared_ms` the start of their transaction, or 0 for a member or a backup.
+    #[prost(message, repeated, tag = "2")]
+    pub reservations: ::prost::alloc::vec::Vec<Part>,
+    #[prost(message, repeated, tag = "3")]
+    pub snapshot_locks: ::prost::alloc::vec::Vec<Part>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Part {
@@ -256,6 +363,9 @@ pub mod transactions_client {
     ///
     /// The metadata `concur-namespace` selects the namespace, and each call carries that namespace's credentials. Any call may be repeated, at
     /// any member. Once it has sent Commit, a client sends Resolve only with the votes of a Decision. After an error, Abort obtains one.
+    ///
+    /// From feature level 6, a transaction without writes needs no decision: Lock and then Unlock all its namespaces. A transaction with one part
+    /// then needs no scope.
     #[derive(Debug, Clone)]
     pub struct TransactionsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -477,6 +587,75 @@ pub mod transactions_client {
                 .insert(GrpcMethod::new("concur.txn.v1.Transactions", "Reserve"));
             self.inner.unary(req, path, codec).await
         }
+        /// Waits until no lock and no older reservation holds a part's keys. It changes nothing, and needs feature level 6.
+        pub async fn await_turn(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AwaitTurnRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitTurnResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.txn.v1.Transactions/AwaitTurn",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.txn.v1.Transactions", "AwaitTurn"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Checks a part without writes, and takes a snapshot lock, which expires after two election timeouts. It needs feature level 6.
+        pub async fn lock(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LockRequest>,
+        ) -> std::result::Result<tonic::Response<super::LockResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.txn.v1.Transactions/Lock",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.txn.v1.Transactions", "Lock"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Releases a snapshot lock. If all locks were taken before the first Unlock, and all were held, their revisions form a snapshot.
+        pub async fn unlock(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UnlockRequest>,
+        ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.txn.v1.Transactions/Unlock",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.txn.v1.Transactions", "Unlock"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Ends a reservation.
         pub async fn release(
             &mut self,
@@ -502,7 +681,7 @@ pub mod transactions_client {
                 .insert(GrpcMethod::new("concur.txn.v1.Transactions", "Release"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the prepared parts. It needs `root`.
+        /// Lists the prepared parts, reservations and snapshot locks. It needs `root`.
         pub async fn list_parts(
             &mut self,
             request: impl tonic::IntoRequest<super::ListPartsRequest>,
@@ -571,45 +750,97 @@ pub mod transactions_server {
         async fn begin(
             &self,
             request: tonic::Request<super::BeginRequest>,
-        ) -> std::result::Result<tonic::Response<super::BeginResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::BeginResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Checks a participant's part and locks its keys. It never waits for a lock.
         async fn prepare(
             &self,
             request: tonic::Request<super::PrepareRequest>,
-        ) -> std::result::Result<tonic::Response<super::PrepareResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PrepareResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Applies the home's part and records the outcome, unless there already is one.
         async fn commit(
             &self,
             request: tonic::Request<super::CommitRequest>,
-        ) -> std::result::Result<tonic::Response<super::Decision>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::Decision>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Returns the home's outcome, which is ABORTED unless there already is one.
         async fn abort(
             &self,
             request: tonic::Request<super::AbortRequest>,
-        ) -> std::result::Result<tonic::Response<super::Decision>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::Decision>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Releases a participant's locks, and applies its part if the request has its vote.
         async fn resolve(
             &self,
             request: tonic::Request<super::ResolveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ResolveResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ResolveResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Refuses younger transactions on a part's keys for two election timeouts. Send it to all namespaces after 100 ms of conflicts.
         async fn reserve(
             &self,
             request: tonic::Request<super::ReserveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReserveResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReserveResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Waits until no lock and no older reservation holds a part's keys. It changes nothing, and needs feature level 6.
+        async fn await_turn(
+            &self,
+            request: tonic::Request<super::AwaitTurnRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitTurnResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Checks a part without writes, and takes a snapshot lock, which expires after two election timeouts. It needs feature level 6.
+        async fn lock(
+            &self,
+            request: tonic::Request<super::LockRequest>,
+        ) -> std::result::Result<tonic::Response<super::LockResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Releases a snapshot lock. If all locks were taken before the first Unlock, and all were held, their revisions form a snapshot.
+        async fn unlock(
+            &self,
+            request: tonic::Request<super::UnlockRequest>,
+        ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Ends a reservation.
         async fn release(
             &self,
             request: tonic::Request<super::ReleaseRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReleaseResponse>, tonic::Status>;
-        /// Lists the prepared parts. It needs `root`.
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Lists the prepared parts, reservations and snapshot locks. It needs `root`.
         async fn list_parts(
             &self,
             request: tonic::Request<super::ListPartsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListPartsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Asks a prepared part's home for the outcome, and resolves the part. It needs `root`.
         async fn recover_part(
             &self,
@@ -617,13 +848,18 @@ pub mod transactions_server {
         ) -> std::result::Result<
             tonic::Response<super::RecoverPartResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Transactions across the namespaces of one scope. The client coordinates them: Begin at the home, Prepare at every other namespace (the
     /// participants), Commit at the home, and Resolve at the participants.
     ///
     /// The metadata `concur-namespace` selects the namespace, and each call carries that namespace's credentials. Any call may be repeated, at
     /// any member. Once it has sent Commit, a client sends Resolve only with the votes of a Decision. After an error, Abort obtains one.
+    ///
+    /// From feature level 6, a transaction without writes needs no decision: Lock and then Unlock all its namespaces. A transaction with one part
+    /// then needs no scope.
     #[derive(Debug)]
     pub struct TransactionsServer<T> {
         inner: Arc<T>,
@@ -953,6 +1189,139 @@ pub mod transactions_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReserveSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.txn.v1.Transactions/AwaitTurn" => {
+                    #[allow(non_camel_case_types)]
+                    struct AwaitTurnSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::AwaitTurnRequest>
+                    for AwaitTurnSvc<T> {
+                        type Response = super::AwaitTurnResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AwaitTurnRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::await_turn(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AwaitTurnSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.txn.v1.Transactions/Lock" => {
+                    #[allow(non_camel_case_types)]
+                    struct LockSvc<T: Transactions>(pub Arc<T>);
+                    impl<T: Transactions> tonic::server::UnaryService<super::LockRequest>
+                    for LockSvc<T> {
+                        type Response = super::LockResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LockRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::lock(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LockSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.txn.v1.Transactions/Unlock" => {
+                    #[allow(non_camel_case_types)]
+                    struct UnlockSvc<T: Transactions>(pub Arc<T>);
+                    impl<
+                        T: Transactions,
+                    > tonic::server::UnaryService<super::UnlockRequest>
+                    for UnlockSvc<T> {
+                        type Response = super::UnlockResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UnlockRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Transactions>::unlock(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UnlockSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -6,8 +6,8 @@ use crate::demo::geography::BANK_REGIONS;
 use crate::demo::nodes::{DemoCluster, own_command};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use concur_client::admin::{self, Admin};
-use concur_client::kv::{Compare, KeyValue, Op, Put, RangeQuery, Relation, Target, Txn};
-use concur_client::{ClientError, Level, Options, Store, Transaction, TransactionOutcome};
+use concur_client::kv::{Op, Put, RangeQuery, Txn};
+use concur_client::{ClientError, Options, Store, Transaction, TransactionOutcome, TransactionView};
 use concur_core::Rng;
 use rustix::process::{Pid, Signal, kill_process};
 use std::cell::{Cell, RefCell};
@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 pub(in crate::demo) const NEXT_STEPS: &str = "concur txn --then 'eu: get account/0' --then 'us: get account/0'";
-/// Each namespace is named after its jurisdiction. The second is the home of all transactions.
+/// Each namespace is named after its jurisdiction. The first has the lower id, and so is the home of all transfers.
 const NAMESPACES: [&str; 2] = ["eu", "us"];
 const ACCOUNTS_PER_NAMESPACE: u64 = 10;
 const OPENING_BALANCE: i64 = 100;
@@ -32,6 +32,7 @@ pub(in crate::demo) async fn run(nodes: &Rc<RefCell<DemoCluster>>) -> CliResult<
     let (mut tour, endpoints) = (Tour::new(nodes), nodes.borrow().endpoints());
     let (admin, bank) = (Admin::open(Options::new(endpoints.split(',')))?, Rc::new(Bank::open(&endpoints)?));
     tour.open_accounts(&bank).await?;
+    print_marked("›", "36", "each transfer is one `run(function)`: get both balances, put both; conflicts queue and run it again")?;
     let tellers = start_tellers(&bank);
     tour.audit_transfers(&bank).await?;
     drop(tellers);
@@ -40,7 +41,7 @@ pub(in crate::demo) async fn run(nodes: &Rc<RefCell<DemoCluster>>) -> CliResult<
     let tellers = start_tellers(&bank);
     tour.audit_transfers(&bank).await?;
     let leader = tour.find_home_leader(&bank).await?;
-    tour.kill_node(leader, "the leader of us, which decides the transfers")?;
+    tour.kill_node(leader, "the leader of eu, which decides the transfers")?;
     tour.audit_transfers(&bank).await?;
     drop(tellers);
     tour.restart_node(leader).await?;
@@ -104,7 +105,7 @@ impl Tour<'_> {
                 let _ = kill_process(pid, signal);
                 pause_or_time_out(deadline, "the client's locks").await?;
             }
-            if !admin.prepared_parts(NAMESPACES[0]).await?.is_empty() {
+            if !admin.prepared_parts(NAMESPACES[1]).await?.is_empty() {
                 break;
             }
         }
@@ -120,9 +121,9 @@ impl Tour<'_> {
         let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
             let groups =
-                bank.stores[1].client().status().await.into_iter().filter_map(|(_, status)| status.ok()).flat_map(|status| status.groups);
+                bank.stores[0].client().status().await.into_iter().filter_map(|(_, status)| status.ok()).flat_map(|status| status.groups);
             let leader = groups
-                .filter(|group| group.namespace == NAMESPACES[1])
+                .filter(|group| group.namespace == NAMESPACES[0])
                 .find_map(|group| group.members.into_iter().find(|member| member.node == group.leader));
             if let Some(index) = leader.and_then(|leader| self.nodes.borrow().index_of(&leader.name)) {
                 return Ok(index);
@@ -143,32 +144,34 @@ impl Bank {
         Ok(Self { stores: [eu?, us?], transfer_count: Cell::new(0) })
     }
 
-    /// Moves a random amount between two random accounts, unless one changes meanwhile.
+    /// Moves a random amount between two random accounts.
     async fn transfer(&self, rng: &mut Rng) -> Result<(), ClientError> {
-        let (mut transaction, amount) =
-            (Transaction::new().home(&self.stores[1]), (1 + rng.below(9) as i64) * [1, -1][rng.below(2) as usize]);
-        for (store, change) in self.stores.iter().zip([-amount, amount]) {
-            let account = rng.below(ACCOUNTS_PER_NAMESPACE);
-            let Some(old) = store.get(format!("account/{account}"), Level::Strong).await?.value else { return Ok(()) };
-            let success = vec![put_balance(account, balance(&old) + change)];
-            let is_unchanged =
-                Compare { key: old.key, range_end: "".into(), relation: Relation::Equal, target: Target::Mod(old.mod_revision) };
-            transaction = transaction.part(store, Txn { compare: vec![is_unchanged], success, failure: Vec::new() });
-        }
-        if let TransactionOutcome::Committed { .. } = transaction.commit().await? {
-            self.transfer_count.set(self.transfer_count.get() + 1);
-        }
+        let amount = (1 + rng.below(9) as i64) * [1, -1][rng.below(2) as usize];
+        let changes = [-amount, amount].map(|change| (rng.below(ACCOUNTS_PER_NAMESPACE), change));
+        let transfer = |txn: TransactionView| async move {
+            for (store, (account, change)) in self.stores.iter().zip(changes) {
+                let (accounts, key) = (txn.store(store), format!("account/{account}"));
+                let old = accounts.get(key.clone()).await?.unwrap_or_default();
+                accounts.put(key, (balance(&old) + change).to_string()).await?;
+            }
+            Ok::<_, ClientError>(())
+        };
+
+        self.stores[0].run(transfer).await?;
+        self.transfer_count.set(self.transfer_count.get() + 1);
         Ok(())
     }
 
-    /// Reads all accounts in one transaction, and returns the sum in each namespace.
+    /// Reads all accounts in one snapshot, and returns the sum in each namespace.
     async fn audit(&self) -> CliResult<[i64; 2]> {
         let read = Op::Range(RangeQuery { key: "account/".into(), range_end: "account0".into(), ..RangeQuery::default() });
         let ([eu, us], part, deadline) = (&self.stores, Txn { success: vec![read], ..Txn::default() }, Instant::now() + STEP_TIMEOUT);
-        let audit = Transaction::new().part(eu, part.clone()).part(us, part).home(us);
+        let audit = Transaction::new().part(eu, part.clone()).part(us, part);
         loop {
             if let Ok(TransactionOutcome::Committed { parts, .. }) = audit.commit().await {
-                return Ok([0, 1].map(|i: usize| parts[i].reads.iter().flatten().flat_map(|read| &read.kvs).map(balance).sum()));
+                return Ok([0, 1].map(|i: usize| {
+                    parts[i].reads.iter().flatten().flat_map(|read| &read.kvs).map(|account| balance(&account.value)).sum()
+                }));
             }
             pause_or_time_out(deadline, "an audit").await?;
         }
@@ -195,7 +198,7 @@ async fn wait_until_unlocked(admin: &Admin) -> CliResult {
     let deadline = Instant::now() + STEP_TIMEOUT;
     loop {
         pause_or_time_out(deadline, "the release of the locks").await?;
-        if admin.prepared_parts(NAMESPACES[0]).await.is_ok_and(|parts| parts.is_empty()) {
+        if admin.prepared_parts(NAMESPACES[1]).await.is_ok_and(|parts| parts.is_empty()) {
             return Ok(());
         }
     }
@@ -211,6 +214,6 @@ fn put_balance(account: u64, balance: i64) -> Op {
     Op::Put(Put { key: format!("account/{account}").into(), value: balance.to_string().into(), ..Put::default() })
 }
 
-fn balance(account: &KeyValue) -> i64 {
-    String::from_utf8_lossy(&account.value).parse().unwrap_or(0)
+fn balance(value: &[u8]) -> i64 {
+    String::from_utf8_lossy(value).parse().unwrap_or(0)
 }

@@ -1,0 +1,194 @@
+//! Runs a transaction function until a commit confirms its reads.
+
+use super::TransactionOutcome;
+use super::calls::{TICKET_REUSE_TIME, Ticket};
+use super::driver::{Completion, Driver, Reservations, new_age};
+use super::view::{RunRecord, Source, TransactionView};
+use crate::keyspace::router::refused;
+use crate::{Client, ClientError, ErrorCause, Keyspace, Store};
+use concur_kv::cross_txn::{Age, Guard, StoreId};
+use concur_kv::{TXN_OPS_MAX, Txn};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+impl Store {
+    /// Runs a function as a strictly serializable transaction, on this store and [others of its scope](TransactionView::store).
+    ///
+    /// After a conflict, the function waits for its turn and runs again, until the timeout. It should therefore have no other effects. A run
+    /// may see data that never coexisted, but its writes, its result and its error are then discarded.
+    ///
+    /// # Errors
+    ///
+    /// The function's error, or a [`ClientError`]. Nothing was written, except possibly after [`ClientError::Unknown`], which is never
+    /// retried. [`ClientError::Refused`] if the function makes more than 128 reads or writes in one store.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use concur_client::{ClientError, Store};
+    /// # async fn example(names: &Store, profiles: &Store) -> Result<(), ClientError> {
+    /// let register = names.run(|txn| async move {
+    ///     let is_free = txn.get("ada").await?.is_none();
+    ///     if is_free {
+    ///         txn.put("ada", "user/7").await?;
+    ///         txn.store(profiles).put("user/7", "ada").await?;
+    ///     }
+    ///     Ok::<_, ClientError>(is_free)
+    /// });
+    /// println!("registered: {}", register.await?);
+    /// # Ok(()) }
+    /// ```
+    pub async fn run<T, E, F>(&self, function: impl FnMut(TransactionView) -> F) -> Result<T, E>
+    where
+        F: Future<Output = Result<T, E>>,
+        E: From<ClientError>,
+    {
+        run(Source::Store(self.client().clone()), self.client().deadline(), function).await?
+    }
+}
+
+impl Keyspace {
+    /// Like [`Store::run`], on the keys of all shards.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Store::run`]. A function that writes is refused if it reads a range beyond one route.
+    pub async fn run<T, E, F>(&self, function: impl FnMut(TransactionView) -> F) -> Result<T, E>
+    where
+        F: Future<Output = Result<T, E>>,
+        E: From<ClientError>,
+    {
+        run(Source::Keyspace(self.router.clone()), self.router.deadline(), function).await?
+    }
+}
+
+async fn run<T, E, F>(
+    source: Source,
+    deadline: Instant,
+    mut function: impl FnMut(TransactionView) -> F,
+) -> Result<Result<T, E>, ClientError>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let mut runner = Runner { age: new_age(), deadline, turn: None, leased_store: None };
+    loop {
+        let view = TransactionView { source: source.clone(), deadline, record: Arc::new(Mutex::new(Some(RunRecord::default()))) };
+        let result = function(view.clone()).await;
+        let record = view.lock().take().unwrap_or_default();
+
+        if Box::pin(runner.confirm(record, result.is_ok())).await? {
+            return Ok(result);
+        }
+        if Instant::now() >= deadline {
+            return Err(TransactionOutcome::Conflict.into_error());
+        }
+    }
+}
+
+/// The state that a transaction keeps across the runs of its function.
+struct Runner {
+    age: Age,
+    deadline: Instant,
+    turn: Option<Reservations>,
+    /// A store that must be the home, because its part has touched leased keys.
+    leased_store: Option<StoreId>,
+}
+
+struct Part {
+    client: Client,
+    ticket: Ticket,
+    txn: Txn,
+    guard: Guard,
+}
+
+impl Runner {
+    /// Commits a run, or only validates its reads. Returns false if the function must run again.
+    async fn confirm(&mut self, record: RunRecord, keeps_writes: bool) -> Result<bool, ClientError> {
+        if let Some(error) = record.error {
+            return Err(error);
+        }
+        let mut parts = Vec::new();
+        for (client, ticket, tracked) in record.parts.into_values() {
+            let (mut txn, guard) = tracked.finish();
+            txn.success.retain(|_| keeps_writes);
+            parts.extend((txn != Txn::default()).then_some(Part { client, ticket, txn, guard }));
+        }
+
+        let has_writes = parts.iter().any(|part| !part.txn.is_read_only());
+        if has_writes && !record.wide_ranges.is_empty() {
+            return Err(refused(
+                "a function that writes cannot read a range beyond one route, because routes may be added; read each route",
+            ));
+        }
+        if (has_writes || record.read_count > 1) && !self.commit(parts).await? {
+            return Ok(false);
+        }
+        for (router, map, key, range_end) in &record.wide_ranges {
+            if !router.is_current(map, &[(key, range_end)]).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn commit(&mut self, mut parts: Vec<Part>) -> Result<bool, ClientError> {
+        parts.iter().try_for_each(Part::check_size)?;
+        parts.sort_by_key(|part| (self.leased_store != Some(part.ticket.id.home), part.txn.is_read_only(), part.ticket.id.home));
+
+        let mut completion = self.coordinate(&parts, 0).await?;
+        if let (Err(error), Some(part)) = (&completion.result, completion.refused_part)
+            && error.error_cause() == ErrorCause::LeasedKey
+        {
+            self.leased_store = Some(parts[part].ticket.id.home);
+            completion = self.coordinate(&parts, part).await?;
+        }
+
+        self.turn = completion.turn;
+        match completion.result {
+            Ok(TransactionOutcome::Committed { .. }) => Ok(true),
+            Ok(_) if self.turn.is_some() => Ok(false),
+            Ok(outcome) => Err(outcome.into_error()),
+            Err(error) if error.error_cause() == ErrorCause::LeasedKey => {
+                Err(refused("a function that writes may touch leased keys in only one namespace or shard"))
+            }
+            Err(ClientError::Refused(_)) if self.has_new_history(&parts).await => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn coordinate(&mut self, parts: &[Part], home: usize) -> Result<Completion, ClientError> {
+        let age_max = if parts.iter().all(|part| part.txn.is_read_only()) { Duration::MAX } else { TICKET_REUSE_TIME };
+        let ticket = parts[home].client.ticket(age_max, true, self.deadline).await?;
+        let driver = Driver::new(parts.iter().map(|part| part.client.clone()).collect(), self.age, self.deadline);
+        let (txns, guards) = parts.iter().map(|part| (part.txn.clone(), part.guard.clone())).unzip();
+        let coordinator = driver.coordinator(txns, home, ticket)?.with_guards(self.age, guards).for_function(self.turn.is_some());
+
+        // The coordinator takes over the reservations in its own stores.
+        if let Some(mut turn) = self.turn.take() {
+            turn.clients.retain(|client| parts.iter().all(|part| part.client.namespace() != client.namespace()));
+        }
+        driver.run(coordinator).await
+    }
+
+    async fn has_new_history(&self, parts: &[Part]) -> bool {
+        for Part { client, ticket, .. } in parts {
+            if client.ticket(Duration::MAX, true, self.deadline).await.is_ok_and(|fresh| fresh.id.home != ticket.id.home) {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+impl Part {
+    fn check_size(&self) -> Result<(), ClientError> {
+        let (name, read_count, write_count) = (self.client.namespace(), self.txn.compare.len(), self.txn.success.len());
+        if read_count.max(write_count) <= TXN_OPS_MAX {
+            return Ok(());
+        }
+        Err(refused(format!(
+            "namespace {name}: the function makes {read_count} reads and {write_count} writes, but the limit is {TXN_OPS_MAX} of each. \
+             A range counts as one read, unless the namespace is ordered per key"
+        )))
+    }
+}

@@ -1,0 +1,24 @@
+//! `Call` has the circumstances in which a store applies a [`CrossCommand`](super::CrossCommand).
+
+use super::command::StoreId;
+use crate::Account;
+
+pub(super) struct Call {
+    pub(super) account: Account,
+    pub(super) store: StoreId,
+    pub(super) time_ms: u64,
+    pub(super) is_client_waiting: bool,
+    /// Whether the command was proposed below [`SNAPSHOT_LEVEL`](super::SNAPSHOT_LEVEL), whose rules then do not apply.
+    pub(super) is_legacy: bool,
+}
+
+impl Call {
+    pub(super) fn user_name(&self) -> &str {
+        user_name(&self.account)
+    }
+}
+
+/// Empty for a node and for an anonymous client.
+pub(super) fn user_name(account: &Account) -> &str {
+    if let Account::User { name, .. } = account { name } else { "" }
+}

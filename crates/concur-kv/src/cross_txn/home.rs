@@ -1,0 +1,111 @@
+//! The home's side of a transaction: it records one decision, and repeats it.
+//!
+//! A user who learns another's id can send a `Commit` first. Its decision lacks the participants' votes, which cannot be guessed, and is
+//! bound to its own part and sender. To the real transaction it is therefore an abort.
+
+use super::call::Call;
+use super::command::{Age, TxnId, Vote};
+use super::part::Guard;
+use super::reply::{CrossError, CrossReply, Decision, STORES_MAX};
+use super::state::{Committer, user_id};
+use crate::hash::hash;
+use crate::{Account, Kv, KvError, RESPONSE_BYTES_MAX, RangeAnswer, Txn};
+use concur_core::{KeyLocks, Wire};
+use std::collections::BTreeSet;
+
+impl Kv {
+    pub(super) fn commit(
+        &mut self,
+        id: TxnId,
+        age: Option<Age>,
+        part: &Txn,
+        guard: &Guard,
+        votes: Vec<Vote>,
+        call: &Call,
+    ) -> Result<CrossReply, CrossError> {
+        let committer = Committer { user: user_id(call.user_name()), request: hash(&part.to_bytes()) ^ hash(&votes.to_bytes()) };
+        if let Some(reply) = self.final_reply(id, call)? {
+            let is_foreign = self.cross.committer(id).is_some_and(|first| first.request != committer.request);
+            return Ok(if is_foreign { self.decided_reply(Decision::Aborted, None) } else { reply });
+        }
+        self.check_commit(part, guard, &votes, call)?;
+        if id.ticket < self.cross.ticket_floor(&call.account) || (self.is_limited_reader(call) && !self.has_room_for_readers()) {
+            return self.abort(id, call);
+        }
+
+        let keys = part.footprint();
+        self.record_comparisons(&keys);
+        if self.cross.is_locked(&keys) || age.is_some_and(|age| self.cross.predecessor(&keys, age).is_some()) {
+            let decision = if self.is_doomed(part, call) { Decision::ConditionFailed } else { Decision::Conflict };
+            return Ok(self.reject(id, decision));
+        }
+        if !self.evaluate_part(part, guard)? {
+            return Ok(self.reject(id, Decision::ConditionFailed));
+        }
+
+        let reads = self.read_part(part, RESPONSE_BYTES_MAX, call);
+        self.write_part(part);
+        if let Some(age) = age.filter(|&age| self.check_reservation_owner(age, call).is_ok()) {
+            self.cross.reservations.remove(&age);
+        }
+        let decision = Decision::Committed(votes);
+        self.cross.record_decision(id, decision.clone(), (!call.is_legacy).then_some(committer));
+        Ok(self.decided_reply(decision, Some(reads.unwrap_or_default())))
+    }
+
+    pub(super) fn abort(&mut self, id: TxnId, call: &Call) -> Result<CrossReply, CrossError> {
+        // A participant may learn of the home's scope before the home does, so a node's abort is always recorded.
+        if call.is_legacy && !self.cross.is_used() && call.account != Account::Node {
+            return Err(CrossError::NotInScope);
+        }
+
+        let users = self.cross.committer(id).and_then(|committer| committer.user).zip(user_id(call.user_name()));
+        Ok(match self.final_reply(id, call)? {
+            // An `Abort` has no part by which to tell whether the other user has committed the same transaction.
+            Some(_) if users.is_some_and(|(committer, sender)| committer != sender) => CrossReply::Forgotten,
+            Some(reply) => reply,
+            None if self.is_limited_reader(call) => {
+                self.cross.raise_ticket_floor(&call.account, id.ticket);
+                self.decided_reply(Decision::Aborted, None)
+            }
+            None => self.reject(id, Decision::Aborted),
+        })
+    }
+
+    fn check_commit(&self, part: &Txn, guard: &Guard, votes: &[Vote], call: &Call) -> Result<(), CrossError> {
+        self.authorise_part(part, &call.account)?;
+        if call.is_legacy || !votes.is_empty() {
+            self.check_scope()?;
+        }
+        if !call.is_legacy && self.auth.lacks_permissions(call.user_name()) {
+            return Err(KvError::PermissionDenied.into());
+        }
+        self.check_fence(part)?;
+        guard.check_history(call.store)?;
+
+        let group_count = || votes.iter().map(|vote| vote.store.group).chain([call.store.group]).collect::<BTreeSet<_>>().len();
+        if votes.len() >= STORES_MAX || group_count() <= votes.len() { Err(CrossError::InvalidParts) } else { Ok(()) }
+    }
+
+    /// The reply for a transaction that this store can no longer decide.
+    fn final_reply(&self, id: TxnId, call: &Call) -> Result<Option<CrossReply>, KvError> {
+        if self.auth.is_enabled() && call.account == Account::Nobody {
+            return Err(KvError::UserEmpty);
+        }
+        let summary = self.cross.summary();
+        Ok(match self.cross.outcomes.get(&id) {
+            Some(outcome) => Some(self.decided_reply(outcome.decision.clone(), None)),
+            None if id.home != call.store => Some(CrossReply::HistoryChanged),
+            None => (!(summary.floor..=summary.counter).contains(&id.ticket)).then_some(CrossReply::Forgotten),
+        })
+    }
+
+    fn reject(&mut self, id: TxnId, decision: Decision) -> CrossReply {
+        self.cross.record_decision(id, decision.clone(), None);
+        self.decided_reply(decision, None)
+    }
+
+    fn decided_reply(&self, decision: Decision, reads: Option<Vec<RangeAnswer>>) -> CrossReply {
+        CrossReply::Decided { decision, reads, revision: self.store.visible_revision(), ticket: self.cross.summary().counter }
+    }
+}

@@ -1,0 +1,87 @@
+//! The limits on a *reader*, a user without any write permission in the store.
+//!
+//! - Readers get no lock or reservation once half of the store's room for them is taken.
+//! - The [`Resolver`](super::Resolver) *pauses* a reader that keeps writers waiting. Its snapshot locks and reservations end, and it gets
+//!   no new ones. Its prepared parts may guard writes in other stores, so only their homes can end them.
+//! - A reader's `Abort` stores no decision, and binds no other user. It only raises the lowest ticket with which that reader may commit.
+
+use super::call::{Call, user_name};
+use super::command::PartState;
+use super::locks::LockIndex;
+use super::state::{CrossState, user_id};
+use crate::{Account, Kv};
+use std::collections::BTreeSet;
+
+/// Readers add no part or decision once those take this fraction of the quota.
+const QUOTA_DIVISOR: u64 = 8;
+
+impl Kv {
+    pub(super) fn is_limited_reader(&self, call: &Call) -> bool {
+        !call.is_legacy && self.auth.is_reader(call.user_name())
+    }
+
+    /// Whether the user is a reader that may not lock or reserve keys now.
+    pub(super) fn refuses_reader(&self, user: &str) -> bool {
+        self.auth.is_reader(user) && (self.cross.is_paused(user) || !self.has_room_for_readers())
+    }
+
+    pub(super) fn has_room_for_readers(&self) -> bool {
+        self.cross.has_room(2)
+            && self.cross.are_reservations_within_limits(2)
+            && self.cross.size_bytes() <= self.config.quota_bytes / QUOTA_DIVISOR
+    }
+
+    /// The readers with a lock, or a reservation at the front of its queue, on keys that a writer has reserved.
+    pub(super) fn blocking_readers(&self) -> BTreeSet<u64> {
+        if !self.auth.is_enabled() || self.cross.reservations.is_empty() {
+            return BTreeSet::new();
+        }
+
+        let (mut wanted_keys, mut held) = (LockIndex::default(), Vec::new());
+        for (_, user, keys) in self.reservations() {
+            if !self.auth.is_reader(user) {
+                wanted_keys.update(keys, 1);
+            } else if !wanted_keys.conflicts_with(keys) {
+                held.push((user, keys.clone()));
+            }
+        }
+        let locks = self.cross.parts.values().chain(self.cross.snapshot_locks.values());
+        let readers_locks = locks.filter(|part| part.state == PartState::Prepared && self.auth.is_reader(&part.owner));
+        held.extend(readers_locks.map(|part| (part.owner.as_str(), part.txn.footprint())));
+
+        held.iter().filter(|(_, keys)| wanted_keys.conflicts_with(keys)).filter_map(|(user, _)| user_id(user)).collect()
+    }
+}
+
+impl CrossState {
+    pub(super) fn is_paused(&self, user: &str) -> bool {
+        user_id(user).is_some_and(|user| self.paused_readers.contains_key(&user))
+    }
+
+    pub(super) fn pause_reader(&mut self, user: u64, is_paused: bool) {
+        if !is_paused {
+            self.paused_readers.remove(&user);
+            return;
+        }
+        self.paused_readers.insert(user, &true);
+        self.remove_snapshot_locks(|lock| user_id(&lock.owner) == Some(user));
+        self.reservations.remove_where(|reservation| user_id(&reservation.owner) == Some(user));
+    }
+
+    /// The lowest ticket with which an account may commit. Once auth is disabled, a late `Commit` may be any reader's.
+    pub(super) fn ticket_floor(&self, account: &Account) -> u64 {
+        let floor = match account {
+            Account::Nobody => self.ticket_floors.values().max(),
+            account => user_id(user_name(account)).and_then(|user| self.ticket_floors.get(&user)),
+        };
+        floor.copied().unwrap_or(0)
+    }
+
+    pub(super) fn raise_ticket_floor(&mut self, account: &Account, aborted_ticket: u64) {
+        let floor = aborted_ticket.saturating_add(1).max(self.ticket_floor(account));
+        self.update_summary(|summary| summary.counter = summary.counter.max(floor));
+        if let Some(user) = user_id(user_name(account)) {
+            self.ticket_floors.insert(user, &floor);
+        }
+    }
+}
