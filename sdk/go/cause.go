@@ -18,6 +18,7 @@ const (
 	causeAuthDisabled     Cause = "auth_disabled"
 	causeHistoryMismatch  Cause = "history_mismatch"
 	causeInvalidToken     Cause = "invalid_token"
+	causeLeasedKey        Cause = "leased_key"
 	causeMissingUser      Cause = "missing_user"
 	causeNoLeader         Cause = "no_leader"
 	causeOverloaded       Cause = "overloaded"

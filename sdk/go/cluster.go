@@ -2,7 +2,7 @@
 //
 // [Connect] returns a [Cluster], which administers the cluster and opens its namespaces. A namespace is an ordinary
 // [clientv3.Client] that follows the namespace from node to node. [WithLevel] selects a read level, and
-// [IsOutcomeUnknown] tells whether a failed write may have been applied. [Transact] spans namespaces, and a [Keyspace] spreads keys over them.
+// [IsOutcomeUnknown] tells whether a failed write may have been applied. [Run] and [Transact] span namespaces, and a [Keyspace] spreads keys over them.
 package concur
 
 import (

@@ -2,19 +2,13 @@ package concur
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"sync"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -22,261 +16,344 @@ import (
 )
 
 const (
-	ticketReuseTime    = 10 * time.Second
-	reservationDelay   = 100 * time.Millisecond
 	unavailableBackoff = 100 * time.Millisecond
+	reservationDelay   = 100 * time.Millisecond
+	turnWaitMax        = time.Second
 	// A reservation lasts two election timeouts. Renewing it at each retry would double the load of contention.
 	reservationRenewalTime = 500 * time.Millisecond
-	// A call outlasts its context by callGraceTime, to release locks. It has a limit, because other namespaces hold locks meanwhile.
-	callGraceTime, callTimeMax = time.Second, 4 * time.Second
-	resolveAttemptsMax         = 3
+	// Later retries also back off, in case the member that grants turns is behind.
+	promptRetriesMax = 2
+	resolveRoundsMax = 3
 )
 
 var (
 	errConditionFailed = errors.New("a condition is false")
+	errHasTurn         = errors.New("the keys are reserved for the function's next run")
+	errUnknownOutcome  = errors.New("is applied completely or not at all")
 	errOversizedReads  = rejectf(codes.ResourceExhausted, "the reads exceed the size limit; read fewer keys")
+	errInterrupted     = rejectf(codes.Unavailable, "the context ended before the commit")
+	errAborted         = rejectf(codes.Unavailable, "the transaction was aborted, because it took too long")
+	errForgotten       = rejectf(codes.Unavailable, "the home no longer knows the outcome")
 )
 
-// A coordinator runs the two-phase commit of txn.proto.
+// A coordinator runs the protocol of txn.proto. It takes the same steps as the Rust coordinator, whose traces are in
+// tests/sdk/coordinator.txt. It leaves locks behind only if it writes, and its commit may have reached a home that does not answer.
 type coordinator struct {
-	parts      []*partState
-	home       *partState
-	age        *txnpb.Age
-	isReadOnly bool
+	driver
+	parts   []*partState
+	home    *partState
+	age     *txnpb.Age
+	timeout time.Duration
+	// isLegacy is true if a store has neither snapshots nor turns.
+	isLegacy bool
+	// isFunction makes a conflict or a false condition end in errHasTurn, instead of another attempt.
+	isFunction bool
+
+	id         string
+	retryCount int
+	// reserved has the parts that may hold a reservation, which is due for renewal at renewAt.
+	reserved []*partState
+	renewAt  time.Duration
 }
 
-// A partState is a part, and its progress in the current attempt.
-type partState struct {
-	Part
-	router      *namespaceRouter
-	namespaceID uint64
-	request     *pb.TxnRequest
-	options     []grpc.CallOption
-	readCount   int
-
-	vote         []byte
-	mayHoldLocks bool
-	result       PartResult
+// A driver performs a coordinator's I/O.
+type driver interface {
+	// send makes the calls in parallel, and stores their results.
+	send(calls ...*call)
+	ticket(home *partState, mustBeRecent bool) (*ticket, error)
+	sleep(delay time.Duration)
+	elapsed() time.Duration
+	isCancelled() bool
 }
 
-type ticket struct {
-	text        string
-	requestedAt time.Time
+// A partFailure is an error, and the part that has caused it.
+type partFailure struct {
+	part *partState
+	err  error
 }
 
-func (c *coordinator) run(ctx context.Context) (*TransactionResult, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, errors.Join(rejectf(codes.Canceled, "concur: the transaction was not sent"), err)
-	}
-	reservesAt, hasReserved := time.Now().Add(reservationDelay), false
-	for retryCount := 1; ; retryCount++ {
-		failed, err := c.attempt(ctx)
-		if err == nil {
-			result := &TransactionResult{Succeeded: true}
-			for _, p := range c.parts {
-				result.Parts = append(result.Parts, p.result)
-			}
-			return result, nil
-		} else if err == errConditionFailed {
-			return &TransactionResult{FailedNamespace: failed.router.name}, nil
-		}
-		delay, shouldRetry := unavailableBackoff, isUnavailable(err)
-		if err == ErrConflict {
-			delay, shouldRetry = rand.N(time.Millisecond<<min(retryCount, 5)), true
-			if time.Now().After(reservesAt) && ctx.Err() == nil {
-				if !hasReserved {
-					defer c.release(ctx)
-				}
-				hasReserved, shouldRetry = true, c.reserve(ctx)
-				reservesAt = time.Now().Add(reservationRenewalTime)
+// run returns nil once the transaction has committed.
+func (c *coordinator) run() *partFailure {
+	for {
+		failure := c.attempt()
+		if failure != nil && !c.isLate() && (isUnavailable(failure.err) || c.shouldQueue(failure)) {
+			if failure = c.awaitRetry(failure); failure == nil {
+				continue
 			}
 		}
-		if !shouldRetry || !sleep(ctx, delay) {
-			c.home.router.ticket.Store(nil)
-			return nil, errors.Join(fmt.Errorf("concur: namespace %q: %w", failed.router.name, err), ctx.Err())
+		if failure == nil || failure.err != errHasTurn {
+			c.send(c.takeReleases()...)
 		}
+		return failure
 	}
 }
 
-// attempt runs the transaction under a new id. With an error, it returns the part that has caused it.
-func (c *coordinator) attempt(ctx context.Context) (*partState, error) {
-	id, err := c.newID(ctx)
+func (c *coordinator) attempt() *partFailure {
+	isSnapshot := c.isSnapshot()
+	ticket, err := c.ticket(c.home, !isSnapshot)
 	if err != nil {
-		return c.home, err
+		return &partFailure{c.home, err}
 	}
-	participants := slices.DeleteFunc(slices.Clone(c.parts), func(p *partState) bool { return p == c.home })
-	failed, err := inParallel(participants, func(p *partState) error { return p.prepare(ctx, id, c.age) })
-	if err == nil && ctx.Err() != nil {
-		failed, err = c.home, rejectf(codes.Unavailable, "the context ended before the commit")
+	c.id = fmt.Sprintf("%s-%016x%016x", ticket.text, rand.Uint64(), rand.Uint64())
+
+	holders, failure := c.prepare(isSnapshot)
+	if failure == nil && isSnapshot {
+		unlocks := callEach(holders, func(p *partState) proto.Message { return &txnpb.UnlockRequest{Id: c.id, Vote: p.vote} })
+		c.send(append(unlocks, c.takeReleases()...)...)
+		return mostSerious(unlocks)
 	}
+
 	// Without a commit the attempt cannot take effect, so the home need not know of its failure.
-	var committedVotes [][]byte
-	if err == nil {
-		var isDecided bool
-		failed = c.home
-		if committedVotes, isDecided, err = c.decide(ctx, id, participants); !isDecided && !c.isReadOnly {
-			// The parts stay locked until the cluster resolves them. Wrapping the cause would make this error a rejection.
-			return failed, fmt.Errorf("the transaction %s is applied completely or not at all: %v", id, err)
+	var votes [][]byte
+	if failure == nil {
+		if votes, err = c.decide(holders); err != nil {
+			failure = &partFailure{c.home, err}
 		}
 	}
-	inParallel(participants, func(p *partState) error { return p.resolve(ctx, id, committedVotes) })
-	return failed, err
-}
-
-func (c *coordinator) newID(ctx context.Context) (string, error) {
-	current := c.home.router.ticket.Load()
-	if current == nil || time.Since(current.requestedAt) >= ticketReuseTime {
-		response, requestedAt := new(txnpb.BeginResponse), time.Now()
-		if _, err := c.home.call(ctx, txnpb.Transactions_Begin_FullMethodName, &txnpb.BeginRequest{}, response); err != nil {
-			return "", err
-		}
-		current = &ticket{response.Ticket, requestedAt}
-		c.home.router.ticket.Store(current)
+	if !errors.Is(err, errUnknownOutcome) {
+		c.resolve(holders, votes, failure)
 	}
-	return fmt.Sprintf("%s-%016x%016x", current.text, rand.Uint64(), rand.Uint64()), nil
+	return failure
 }
 
-// decide obtains the home's outcome. The error is nil only if the transaction has committed.
-func (c *coordinator) decide(ctx context.Context, id string, participants []*partState) (votes [][]byte, isDecided bool, err error) {
-	request, decision, requestedAt := &txnpb.CommitRequest{Id: id, Part: c.home.request}, new(txnpb.Decision), time.Now()
+// prepare takes the locks, and returns the parts that may hold one.
+func (c *coordinator) prepare(isSnapshot bool) (holders []*partState, failure *partFailure) {
+	var calls []*call
+	for _, p := range c.parts {
+		if isSnapshot {
+			calls = append(calls, newCall(p, &txnpb.LockRequest{Id: c.id, Age: c.age, Part: p.request, Guard: p.guard, OnlyPart: len(c.parts) == 1}))
+		} else if p != c.home {
+			calls = append(calls, newCall(p, &txnpb.PrepareRequest{Id: c.id, Age: c.age, Part: p.request, Guard: p.guard}))
+		}
+	}
+	c.send(calls...)
+
+	for _, call := range calls {
+		p, verdict := call.part, call.verdict()
+		switch response := call.response.(type) {
+		case *txnpb.LockResponse:
+			p.vote, p.result = response.Vote, PartResult{Reads: response.Reads, Revision: response.Revision}
+		case *txnpb.PrepareResponse:
+			p.vote, p.result = response.Vote, PartResult{Reads: response.Reads}
+		}
+		if hasHistory := p.result.Revision > 0; verdict == nil && p.lacksReads() && !hasHistory {
+			call.err = errOversizedReads
+		}
+		// After a rejection, an earlier copy of the call may still hold the lock.
+		if len(c.parts) > 1 && verdict != errConditionFailed && verdict != ErrConflict {
+			holders = append(holders, p)
+		}
+	}
+	if failure = mostSerious(calls); failure == nil && c.isCancelled() {
+		failure = &partFailure{c.home, errInterrupted}
+	}
+	return holders, failure
+}
+
+// decide obtains the home's outcome. It returns the votes if the transaction has committed.
+func (c *coordinator) decide(participants []*partState) ([][]byte, error) {
+	request, isReadOnly := &txnpb.CommitRequest{Id: c.id, Part: c.home.request}, isReadOnly(c.parts)
+	if !c.isLegacy {
+		request.Age, request.Guard = c.age, c.home.guard
+	}
 	for _, p := range participants {
 		request.Votes = append(request.Votes, p.vote)
 	}
-	isConfirmed, commitError := c.home.call(ctx, txnpb.Transactions_Commit_FullMethodName, request, decision)
-	// Even after a rejection, another copy of the commit may still succeed.
-	for err = commitError; err != nil; {
-		isConfirmed, err = c.home.call(ctx, txnpb.Transactions_Abort_FullMethodName, &txnpb.AbortRequest{Id: id}, decision)
-		if err != nil && (!isUnavailable(err) || !sleep(ctx, unavailableBackoff)) {
-			return nil, false, err
+	commit := newCall(c.home, request)
+	c.send(commit)
+
+	answer := commit
+	if commit.err != nil {
+		if commit.isUnsent || isReadOnly {
+			return nil, commit.err
 		}
+		// Even after a rejection, another copy of the commit may still succeed.
+		answer = c.abort()
 	}
-	switch decision.Outcome {
-	case txnpb.Outcome_COMMITTED:
-		c.home.result = PartResult{Reads: decision.Reads, Revision: decision.Revision, IsPending: !isConfirmed}
-		if c.isReadOnly && len(decision.Reads) != c.home.readCount {
-			err = cmp.Or(commitError, errOversizedReads)
-		}
-	case txnpb.Outcome_CONDITION_FAILED, txnpb.Outcome_CONFLICT, txnpb.Outcome_ABORTED:
-		if err = outcomeError(decision.Outcome); isUnavailable(err) && commitError != nil {
-			err = commitError
-		}
-	default:
-		c.home.router.ticket.Store(nil)
-		return nil, false, rejectf(codes.Unavailable, "the home no longer knows the outcome")
+
+	decision, verdict := answer.response.(*txnpb.Decision), answer.verdict()
+	c.home.result = PartResult{Reads: decision.Reads, Revision: decision.Revision, IsPending: answer.isUnconfirmed}
+	switch {
+	case verdict == errForgotten && isReadOnly:
+		c.timeout = 0
+		return nil, verdict
+	case verdict == errForgotten || answer.err != nil:
+		// Wrapping the cause would make this error a rejection.
+		return nil, fmt.Errorf("the transaction %s %w: %v", c.id, errUnknownOutcome, verdict)
+	case verdict == errAborted && commit.err != nil:
+		return nil, commit.err
+	case verdict == nil && isReadOnly && c.home.lacksReads():
+		return nil, errOversizedReads
+	case verdict == nil && !c.isLegacy:
+		c.forgetReservation(c.home)
 	}
-	c.home.router.ticket.Store(&ticket{decision.Ticket, requestedAt})
-	return decision.Votes, true, err
+	return decision.Votes, verdict
 }
 
-// reserve returns false if an overdue transaction holds the keys.
-func (c *coordinator) reserve(ctx context.Context) bool {
-	_, err := inParallel(c.parts, func(p *partState) error {
-		request, response := &txnpb.ReserveRequest{Age: c.age, Part: proto.CloneOf(p.request)}, new(txnpb.ReserveResponse)
-		for _, op := range request.Part.Success {
-			if put := op.GetRequestPut(); put != nil {
-				put.Value = nil
+// abort asks at least once after the timeout, because an overloaded home still answers.
+func (c *coordinator) abort() *call {
+	for {
+		abort := newCall(c.home, &txnpb.AbortRequest{Id: c.id})
+		if c.send(abort); !isUnavailable(abort.err) || c.isLate() {
+			return abort
+		}
+		c.sleep(unavailableBackoff)
+	}
+}
+
+// resolve releases the locks. The cluster releases those that remain.
+func (c *coordinator) resolve(holders []*partState, votes [][]byte, failure *partFailure) {
+	var request proto.Message = &txnpb.ResolveRequest{Id: c.id, Votes: votes}
+	if c.isSnapshot() {
+		request = &txnpb.UnlockRequest{Id: c.id}
+	}
+
+	for round := 1; round == 1 || round <= resolveRoundsMax && !c.isLate(); round++ {
+		calls := callEach(holders, func(*partState) proto.Message { return request })
+		if c.shouldQueue(failure) {
+			c.send(calls...)
+		} else {
+			c.send(append(calls, c.takeReleases()...)...)
+		}
+
+		holders = nil
+		for _, call := range calls {
+			response, _ := call.response.(*txnpb.ResolveResponse)
+			call.part.result.Revision, call.part.result.IsPending = response.GetRevision(), call.err != nil || call.isUnconfirmed
+			if isUnavailable(call.err) || call.err != nil && failure == nil {
+				holders = append(holders, call.part)
 			}
 		}
-		if _, err := p.call(ctx, txnpb.Transactions_Reserve_FullMethodName, request, response); err == nil && !response.Reserved {
-			return ErrConflict
+	}
+}
+
+// awaitRetry waits for the transaction's turn after a conflict, and for the store after an outage. It returns nil if an attempt follows.
+func (c *coordinator) awaitRetry(failure *partFailure) *partFailure {
+	c.retryCount++
+	if isUnavailable(failure.err) {
+		return c.awaitStore(failure)
+	}
+	if !c.isLegacy && c.retryCount > promptRetriesMax {
+		c.backOff()
+	}
+
+	for conflict := (&partFailure{failure.part, ErrConflict}); ; {
+		reservations := c.reserve()
+		if len(reservations) > 0 && (c.isLate() || findVerdict(reservations, ErrConflict) != nil) {
+			return conflict
+		} else if outage := findOutage(reservations); outage != nil {
+			return c.awaitStore(outage)
+		}
+		if c.isLegacy {
+			if c.backOff(); c.isCancelled() {
+				return conflict
+			}
+			return nil
+		}
+
+		// A rejection counts as a turn, so that the next attempt reports it.
+		turns := c.awaitTurn()
+		switch doomed, outage := findVerdict(turns, errConditionFailed), findOutage(turns); {
+		case doomed != nil:
+			return doomed
+		case c.isLate():
+			return conflict
+		case outage != nil:
+			return c.awaitStore(outage)
+		case findVerdict(turns, ErrConflict) != nil:
+			continue
+		case c.isFunction:
+			return &partFailure{failure.part, errHasTurn}
 		}
 		return nil
-	})
-	return err == nil
-}
-
-// release ends the reservations. After an error, they expire.
-func (c *coordinator) release(ctx context.Context) {
-	inParallel(c.parts, func(p *partState) error {
-		_, err := p.call(ctx, txnpb.Transactions_Release_FullMethodName, &txnpb.ReleaseRequest{Age: c.age}, new(txnpb.ReleaseResponse))
-		return err
-	})
-}
-
-func (p *partState) prepare(ctx context.Context, id string, age *txnpb.Age) error {
-	response := new(txnpb.PrepareResponse)
-	_, err := p.call(ctx, txnpb.Transactions_Prepare_FullMethodName, &txnpb.PrepareRequest{Id: id, Age: age, Part: p.request}, response)
-	p.vote, p.result = response.Vote, PartResult{Reads: response.Reads}
-	p.mayHoldLocks = isUnavailable(err) || response.Outcome == txnpb.Outcome_PREPARED
-	switch {
-	case err != nil:
-		return err
-	case response.Outcome != txnpb.Outcome_PREPARED:
-		return outcomeError(response.Outcome)
-	case len(response.Reads) != p.readCount:
-		return errOversizedReads
 	}
-	return nil
 }
 
-// resolve releases the part's locks. After an error, the cluster does.
-func (p *partState) resolve(ctx context.Context, id string, votes [][]byte) error {
-	for attempt := 1; p.mayHoldLocks; attempt++ {
-		response := new(txnpb.ResolveResponse)
-		isConfirmed, err := p.call(ctx, txnpb.Transactions_Resolve_FullMethodName, &txnpb.ResolveRequest{Id: id, Votes: votes}, response)
-		p.result.Revision, p.result.IsPending = response.Revision, !isConfirmed
-		if !isUnavailable(err) || attempt == resolveAttemptsMax || ctx.Err() != nil {
-			return err
+// awaitStore locks nothing until a store answers again. Release serves as the probe, because it needs a quorum and leaves nothing behind.
+func (c *coordinator) awaitStore(outage *partFailure) *partFailure {
+	for !c.isLate() {
+		c.sleep(unavailableBackoff)
+		c.forgetReservation(outage.part)
+		probe := newCall(outage.part, &txnpb.ReleaseRequest{Age: c.age})
+		c.send(append([]*call{probe}, c.takeReleases()...)...)
+		if !isUnavailable(probe.err) && !c.isLate() {
+			return nil
+		}
+	}
+	return outage
+}
+
+// reserve takes or renews a place in the queues, if that is due. The winner of a first conflict usually makes a condition false.
+func (c *coordinator) reserve() []*call {
+	needsReservation := c.isFunction || c.elapsed() >= reservationDelay || !c.isLegacy && c.retryCount > 1
+	if !needsReservation || c.elapsed() < c.renewAt {
+		return nil
+	}
+
+	c.reserved, c.renewAt = slices.Clone(c.parts), c.elapsed()+reservationRenewalTime
+	calls := callEach(c.parts, func(p *partState) proto.Message { return &txnpb.ReserveRequest{Age: c.age, Part: p.withoutValues()} })
+	c.send(calls...)
+	return calls
+}
+
+func (c *coordinator) awaitTurn() []*call {
+	wait := turnWaitMax
+	if len(c.reserved) == 0 {
+		wait = reservationDelay
+	}
+	waitMs := uint32(min(wait, c.remaining()).Milliseconds())
+
+	calls := callEach(c.parts, func(p *partState) proto.Message {
+		return &txnpb.AwaitTurnRequest{Age: c.age, Part: p.withoutValues(), WaitMs: waitMs, ChecksConditions: !c.isFunction}
+	})
+	c.send(calls...)
+	return calls
+}
+
+func (c *coordinator) takeReleases() []*call {
+	calls := releaseCalls(c.reserved, c.age)
+	c.reserved, c.renewAt = nil, 0
+	return calls
+}
+
+func (c *coordinator) forgetReservation(part *partState) {
+	c.reserved = slices.DeleteFunc(c.reserved, func(p *partState) bool { return p == part })
+}
+
+func (c *coordinator) shouldQueue(f *partFailure) bool {
+	return f != nil && (f.err == ErrConflict || f.err == errInterrupted || c.isFunction && f.err == errConditionFailed)
+}
+
+func (c *coordinator) remaining() time.Duration {
+	if c.isCancelled() {
+		return 0
+	}
+	return max(c.timeout-c.elapsed(), 0)
+}
+
+func (c *coordinator) isLate() bool     { return c.remaining() == 0 }
+func (c *coordinator) isSnapshot() bool { return !c.isLegacy && isReadOnly(c.parts) }
+func (c *coordinator) backOff()         { c.sleep(rand.N(time.Millisecond << min(c.retryCount, 5))) }
+
+// mostSerious returns the first final failure, or else the first outage, or else a conflict.
+func mostSerious(calls []*call) *partFailure {
+	isFinal := func(err error) bool { return err != nil && err != ErrConflict && !isUnavailable(err) }
+	return cmp.Or(findFailure(calls, isFinal), findOutage(calls), findVerdict(calls, ErrConflict))
+}
+
+func findOutage(calls []*call) *partFailure { return findFailure(calls, isUnavailable) }
+
+func findVerdict(calls []*call, verdict error) *partFailure {
+	return findFailure(calls, func(err error) bool { return err == verdict })
+}
+
+func findFailure(calls []*call, matches func(error) bool) *partFailure {
+	for _, call := range calls {
+		if err := call.verdict(); matches(err) {
+			return &partFailure{call.part, err}
 		}
 	}
 	return nil
-}
-
-// call returns every failure as a rejection, because only the home's decision tells whether the transaction has had an effect.
-func (p *partState) call(ctx context.Context, method string, request, response any) (isConfirmed bool, err error) {
-	if p.Store.Ctx().Err() != nil {
-		return false, rejectf(codes.Canceled, "the client is closed")
-	}
-	callContext, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeMax)
-	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(callGraceTime, cancel) })()
-	var header metadata.MD
-	if err = p.Store.ActiveConnection().Invoke(callContext, method, request, response, append(p.options, grpc.Header(&header))...); err == nil {
-		return len(header["concur-unconfirmed"]) == 0, nil
-	}
-	known := rpctypes.Error(err)
-	switch {
-	case callContext.Err() != nil || status.Code(err) == codes.Unavailable || CauseOf(err) == causeOverloaded:
-		return false, rejectf(codes.Unavailable, "%s", status.Convert(err).Message())
-	case IsOutcomeUnknown(known):
-		return false, asRejection(err)
-	}
-	return false, known
-}
-
-// inParallel runs a step for each part. It returns a permanent error before an outage, and that before a conflict.
-func inParallel(parts []*partState, step func(*partState) error) (failed *partState, err error) {
-	var group sync.WaitGroup
-	results := make([]error, len(parts))
-	for index, p := range parts {
-		group.Go(func() { results[index] = step(p) })
-	}
-	group.Wait()
-	for index, result := range results {
-		if result != nil && (err == nil || err == ErrConflict || isUnavailable(err) && result != ErrConflict) {
-			failed, err = parts[index], result
-		}
-	}
-	return failed, err
-}
-
-func outcomeError(outcome txnpb.Outcome) error {
-	switch outcome {
-	case txnpb.Outcome_CONDITION_FAILED:
-		return errConditionFailed
-	case txnpb.Outcome_CONFLICT:
-		return ErrConflict
-	}
-	return rejectf(codes.Unavailable, "the transaction was aborted, because it took too long")
 }
 
 func isUnavailable(err error) bool { return status.Code(err) == codes.Unavailable }
-
-// sleep returns false if the context ends.
-func sleep(ctx context.Context, delay time.Duration) bool {
-	select {
-	case <-time.After(delay):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
-}

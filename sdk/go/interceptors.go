@@ -57,8 +57,10 @@ func (r *namespaceRouter) interceptCall(ctx context.Context, method string, requ
 	}
 	send := func(ctx context.Context, connection *grpc.ClientConn) error {
 		trailer = nil
-		err := invoke(ctx, method, request, reply, connection, options...)
-		return withRejection(err, trailer)
+		return trackDelivery(ctx, method, func() error {
+			err := invoke(ctx, method, request, reply, connection, options...)
+			return withRejection(err, trailer)
+		})
 	}
 
 	for {

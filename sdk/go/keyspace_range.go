@@ -180,10 +180,15 @@ type rangeQuery struct{ *pb.RangeRequest }
 func newRangeQuery(op clientv3.Op) (rangeQuery, error) {
 	request, _ := recordRequest(Part{Then: []clientv3.Op{op}})
 	q := rangeQuery{request.Success[0].GetRequestRange()}
-	if q.SortTarget != pb.RangeRequest_KEY || q.Revision|q.MinModRevision|q.MaxModRevision|q.MinCreateRevision|q.MaxCreateRevision != 0 {
+	if !q.isInKeyOrder() {
 		return q, rejectf(codes.InvalidArgument, "concur: a keyspace is read in key order and without revisions; use Keyspace.Shard for those")
 	}
 	return q, nil
+}
+
+// isInKeyOrder reports whether the read sorts by key, and names no revision.
+func (q rangeQuery) isInKeyOrder() bool {
+	return q.SortTarget == pb.RangeRequest_KEY && q.Revision|q.MinModRevision|q.MaxModRevision|q.MinCreateRevision|q.MaxCreateRevision == 0
 }
 
 func (q rangeQuery) compare(a, b *mvccpb.KeyValue) int {

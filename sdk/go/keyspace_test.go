@@ -87,6 +87,26 @@ func TestKeyspaceOnARealCluster(t *testing.T) {
 		}
 	})
 
+	t.Run("a function reads ranges across shards", func(t *testing.T) {
+		for _, test := range []struct {
+			prefix     string
+			writeCount int
+			code       codes.Code
+		}{{"eu/", 8, codes.OK}, {"", 0, codes.OK}, {"", 1, codes.InvalidArgument}, {"eu/", 500, codes.InvalidArgument}} {
+			var entries []concur.Entry
+			err := players.Run(ctx, func(tx *concur.Tx) (err error) {
+				for number := range test.writeCount {
+					tx.Put(fmt.Sprintf("eu/%03d", number), "v")
+				}
+				entries, err = tx.Prefix(test.prefix, 2)
+				return err
+			})
+			if status.Code(err) != test.code || fmt.Sprint(entries) != "[{eu/000 v} {eu/001 v}]" {
+				t.Error(test, entries, err)
+			}
+		}
+	})
+
 	t.Run("invalid operations are rejected", func(t *testing.T) {
 		put := clientv3.OpPut("eu/1", "")
 		for _, ops := range [][]clientv3.Op{{{}}, {put, clientv3.OpGet("eu/1")}, {clientv3.OpGet("eu/1", clientv3.WithRev(1))}, {put, clientv3.OpDelete("asia/1")}} {

@@ -20,7 +20,7 @@ type KeyspaceTxnResult struct {
 }
 
 // Txn runs the operations at one instant, if all conditions hold. Across shards it has the cost and the errors of [Transact].
-// The home, which alone may touch leased keys, is the shard of the first put.
+// If it writes, only its home may touch leased keys. That is the shard of the first put.
 //
 // A condition names one key, or a range within one tag. The operations are reads as in [Keyspace.Get], and then writes without WithPrevKV.
 // That also applies within one shard, so that a program does not depend on its keys' hashes.
@@ -115,7 +115,14 @@ func runParts(ctx context.Context, parts []Part) (*TransactionResult, error) {
 		response, err := parts[0].Store.Txn(ctx).If(parts[0].If...).Then(parts[0].Then...).Commit()
 		if err != nil && !hasWrites && IsOutcomeUnknown(err) && retry.awaitRetry(ctx, withStatus(err)) {
 			continue
-		} else if err != nil {
+		}
+		if err != nil && !hasWrites && !isUnavailable(withStatus(err)) {
+			// The reads may be too large for one response.
+			if snapshot, err := Transact(ctx, parts...); err == nil {
+				return snapshot, nil
+			}
+		}
+		if err != nil {
 			return nil, err
 		}
 		var result PartResult

@@ -50,7 +50,7 @@ type namespaceRouter struct {
 	isReplaced atomic.Bool
 	// firstToken is a read token from before the first watch.
 	firstToken atomic.Pointer[string]
-	// ticket is for the transactions that have this home.
+	// ticket is nil until a transaction begins, and after a failed call.
 	ticket atomic.Pointer[ticket]
 
 	// wake asks follow for a lookup.

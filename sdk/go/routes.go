@@ -66,6 +66,13 @@ func (m routeMap) hasShard(name string) bool {
 	return false
 }
 
+func (s span) contains(key string) bool {
+	if s.end == "" {
+		return key == s.key
+	}
+	return s.key <= key && (s.end == unbounded || key < s.end)
+}
+
 func (s span) clip(prefix string) (clipped span, overlaps bool) {
 	if s.end == "" {
 		return s, strings.HasPrefix(s.key, prefix)

@@ -2,6 +2,9 @@ package concur
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -13,11 +16,12 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"concur/txnpb"
 )
 
-const partsMax = 256
+const partsMax, partOpsMax = 256, 128
 
 // ErrConflict matches the error of a transaction whose keys other transactions have held. Nothing was applied.
 var ErrConflict = rejectf(codes.Aborted, "other transactions hold the keys; retry, or see `concur txn list`")
@@ -30,7 +34,7 @@ type Part struct {
 	// Then has the reads and then the writes, without nested transactions, WithRev or WithPrevKV.
 	Then []clientv3.Op
 	// IsHome makes this namespace decide, instead of the one with the lowest id. Choose the most distant.
-	// Only the home's part may touch leased keys.
+	// If the transaction writes, only the home's part may touch leased keys.
 	IsHome bool
 }
 
@@ -53,28 +57,89 @@ type PartResult struct {
 }
 
 // Transact applies parts in several namespaces of one scope at one instant, if all their conditions hold.
+// From feature level 6, a transaction without writes is a snapshot: it locks keys only to fix its revisions, and then reads in pages.
 //
 // It retries conflicts and outages until the context ends, and may then take a few seconds to release its locks.
 // After an error nothing was applied, unless [IsOutcomeUnknown] is true: then all parts are applied, or none.
 func Transact(ctx context.Context, parts ...Part) (*TransactionResult, error) {
-	if len(parts) == 0 || len(parts) > partsMax {
-		return nil, rejectf(codes.InvalidArgument, "concur: a transaction needs 1 to %d parts, but has %d", partsMax, len(parts))
+	states, home, err := checkParts(parts)
+	if err != nil {
+		return nil, err
 	}
-	c := &coordinator{age: &txnpb.Age{StartedMs: uint64(max(time.Now().UnixMilli(), 1)), Nonce: rand.Uint64()}, isReadOnly: true}
+	if err := ctx.Err(); err != nil {
+		return nil, errors.Join(rejectf(codes.Canceled, "concur: the transaction was not sent"), err)
+	}
+	if err := beginAll(ctx, states...); err != nil {
+		return nil, err
+	}
+	if isReadOnly(states) && ctx.Value(historiesKey{}) == nil {
+		ctx = new(shardHistories).attach(ctx)
+	}
+
+	c := newCoordinator(ctx, states, home, newAge())
+	if failure := c.run(); failure != nil && failure.err == errConditionFailed {
+		return &TransactionResult{FailedNamespace: failure.part.router.name}, nil
+	} else if failure != nil {
+		return nil, reportFailure(ctx, states, failure)
+	}
+	if c.isSnapshot() {
+		if err := completeSnapshot(ctx, states); err != nil {
+			return nil, err
+		}
+	}
+
+	result := &TransactionResult{Succeeded: true}
+	for _, p := range states {
+		result.Parts = append(result.Parts, p.result)
+	}
+	return result, nil
+}
+
+func checkParts(parts []Part) (states []*partState, home *partState, _ error) {
+	if err := checkPartCount(len(parts)); err != nil {
+		return nil, nil, err
+	}
 	for _, part := range parts {
 		p, err := newPartState(part)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
-		if slices.ContainsFunc(c.parts, func(other *partState) bool { return other.router.name == p.router.name || other.IsHome && p.IsHome }) {
-			return nil, rejectf(codes.InvalidArgument, "concur: a transaction has one part per namespace, and one home; check %q", p.router.name)
+		if slices.ContainsFunc(states, func(other *partState) bool { return other.router.name == p.router.name || other.IsHome && p.IsHome }) {
+			return nil, nil, rejectf(codes.InvalidArgument, "concur: a transaction has one part per namespace, and one home; check %q", p.router.name)
 		}
-		if c.home == nil || p.IsHome || !c.home.IsHome && p.namespaceID < c.home.namespaceID {
-			c.home = p
+		if home == nil || p.IsHome || !home.IsHome && p.namespaceID < home.namespaceID {
+			home = p
 		}
-		c.parts, c.isReadOnly = append(c.parts, p), c.isReadOnly && p.readCount == len(p.Then)
+		states = append(states, p)
 	}
-	return c.run(ctx)
+	return states, home, nil
+}
+
+func checkPartCount(count int) error {
+	if count == 0 || count > partsMax {
+		return rejectf(codes.InvalidArgument, "concur: a transaction needs 1 to %d parts, but has %d", partsMax, count)
+	}
+	return nil
+}
+
+func newAge() *txnpb.Age {
+	return &txnpb.Age{StartedMs: uint64(max(time.Now().UnixMilli(), 1)), Nonce: rand.Uint64()}
+}
+
+// newCoordinator needs parts that have begun. Only the context limits its time.
+func newCoordinator(ctx context.Context, parts []*partState, home *partState, age *txnpb.Age) *coordinator {
+	isLegacy := slices.ContainsFunc(parts, (*partState).isLegacy)
+	return &coordinator{driver: networkDriver{ctx, time.Now()}, parts: parts, home: home, age: age, timeout: math.MaxInt64, isLegacy: isLegacy}
+}
+
+// reportFailure returns a transaction's error. It drops the tickets after a refusal, which an outdated one may have caused.
+func reportFailure(ctx context.Context, parts []*partState, failure *partFailure) error {
+	if failure.err != ErrConflict && !isUnavailable(failure.err) {
+		for _, p := range parts {
+			p.router.ticket.Store(nil)
+		}
+	}
+	return failure.part.describeError(ctx, failure.err)
 }
 
 func isTransactionStep(method string) bool {
@@ -89,6 +154,23 @@ func routerOf(client *clientv3.Client) (router *namespaceRouter) {
 		router, _ = client.Ctx().Value(routerKey{}).(*namespaceRouter)
 	}
 	return router
+}
+
+// A partState is a part, and its progress in the current attempt.
+type partState struct {
+	Part
+	router      *namespaceRouter
+	namespaceID uint64
+	request     *pb.TxnRequest
+	guard       *txnpb.Guard
+	options     []grpc.CallOption
+	readCount   int
+	firstTicket *ticket
+	// mayLackScope is true for the parts of a function.
+	mayLackScope bool
+
+	vote   []byte
+	result PartResult
 }
 
 func newPartState(part Part) (*partState, error) {
@@ -106,6 +188,26 @@ func newPartState(part Part) (*partState, error) {
 	}
 	p.request, p.options = recordRequest(part)
 	return p, nil
+}
+
+func (p *partState) hasWrites() bool  { return len(p.request.Success) > p.readCount }
+func (p *partState) lacksReads() bool { return len(p.result.Reads) < p.readCount }
+func (p *partState) isLegacy() bool   { return p.firstTicket.isLegacy }
+
+func isReadOnly(parts []*partState) bool { return !slices.ContainsFunc(parts, (*partState).hasWrites) }
+
+func (p *partState) withoutValues() *pb.TxnRequest {
+	request := proto.CloneOf(p.request)
+	for _, op := range request.Success {
+		if put := op.GetRequestPut(); put != nil {
+			put.Value = nil
+		}
+	}
+	return request
+}
+
+func (p *partState) describeError(ctx context.Context, err error) error {
+	return errors.Join(fmt.Errorf("concur: namespace %q: %w", p.router.name, err), ctx.Err())
 }
 
 // recordRequest obtains a part's message and its client's call options, which clientv3 does not export.

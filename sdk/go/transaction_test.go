@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"path"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -36,6 +35,10 @@ func mockParts(t *testing.T, op clientv3.Op, onCall func(string), script ...any)
 		method = path.Base(method)
 		onCall(method)
 		switch method {
+		case "Begin":
+			return stream.SendMsg(&txnpb.BeginResponse{Scope: "bank", FeatureLevel: 6})
+		case "AwaitTurn":
+			return stream.SendMsg(&txnpb.AwaitTurnResponse{Outcome: txnpb.Outcome_PREPARED})
 		case "Prepare":
 			return stream.SendMsg(&txnpb.PrepareResponse{Outcome: txnpb.Outcome_PREPARED, Vote: []byte("vote")})
 		case "Reserve":
@@ -76,24 +79,21 @@ func mockParts(t *testing.T, op clientv3.Op, onCall func(string), script ...any)
 
 func TestOnlyTheHomesDecisionReleasesParts(t *testing.T) {
 	const committed, aborted = txnpb.Outcome_COMMITTED, txnpb.Outcome_ABORTED
-	put, get, denied := clientv3.OpPut("k", "v"), clientv3.OpGet("k"), rpctypes.ErrGRPCPermissionDenied
+	denied := rpctypes.ErrGRPCPermissionDenied
 	for _, test := range []struct {
-		op             clientv3.Op
 		script         []any
 		calls, outcome string
 	}{
-		{put, []any{aborted, txnpb.Outcome_CONFLICT, committed}, "Commit discard Commit discard Commit apply", "true"},
-		{put, []any{txnpb.Outcome_CONDITION_FAILED}, "Commit discard", "false"},
-		{put, []any{denied, committed}, "Commit Abort apply", "true"},
-		{put, []any{denied, aborted}, "Commit Abort discard", "not applied"},
-		{put, []any{denied, denied}, "Commit Abort", "unknown"},
-		{put, []any{txnpb.Outcome_UNKNOWN}, "Commit", "unknown"},
-		{get, []any{denied, denied}, "Commit Abort discard", "not applied"},
-		{get, []any{committed}, "Commit apply", "not applied"},
-		{put, []any{errLostReply, committed}, "Commit Abort apply", "true"},
-		{get, append(slices.Repeat([]any{errLostReply, committed}, 4), txnpb.Outcome_CONDITION_FAILED), strings.Repeat("Commit Abort apply ", 4) + "Commit discard", "false"},
+		{[]any{aborted, txnpb.Outcome_CONFLICT, committed}, "Commit discard Commit discard Commit apply", "true"},
+		{[]any{txnpb.Outcome_CONDITION_FAILED}, "Commit discard", "false"},
+		{[]any{denied, committed}, "Commit Abort apply", "true"},
+		{[]any{denied, aborted}, "Commit Abort discard", "not applied"},
+		{[]any{denied, denied}, "Commit Abort", "unknown"},
+		{[]any{txnpb.Outcome_UNKNOWN}, "Commit", "unknown"},
+		{[]any{errLostReply, committed}, "Commit Abort apply", "true"},
+		{[]any{rpctypes.ErrGRPCNoLeader, committed}, "Commit discard Commit apply", "true"},
 	} {
-		parts, log := mockParts(t, test.op, func(string) {}, test.script...)
+		parts, log := mockParts(t, clientv3.OpPut("k", "v"), func(string) {}, test.script...)
 		result, err := concur.Transact(t.Context(), parts...)
 		outcome := "not applied"
 		if err == nil {
@@ -120,6 +120,50 @@ func TestCancellationBeforeTheCommitReleasesParts(t *testing.T) {
 	}
 }
 
+func TestUnreachableHomeLeavesNoLocks(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	parts, log := mockParts(t, clientv3.OpPut("k", "v"), func(method string) {
+		if method == "Resolve" {
+			cancel()
+		}
+	})
+	home := startNode(t, func(stream grpc.ServerStream, _ int32) error {
+		if method, _ := grpc.MethodFromServerStream(stream); path.Base(method) == "Begin" {
+			return stream.SendMsg(&txnpb.BeginResponse{Scope: "bank", FeatureLevel: 6})
+		}
+		return stream.SendMsg(&txnpb.Decision{Outcome: txnpb.Outcome_COMMITTED})
+	})
+	_, cluster, store := open(t, home)
+	parts[0].Store = store
+	check(t, errorOf(concur.Transact(ctx, parts[0])))
+
+	// The failure of this call shows that the client has noticed the closed connection.
+	home.server.Stop()
+	brief, stop := context.WithTimeout(ctx, 200*time.Millisecond)
+	defer stop()
+	cluster.Namespace(brief, "orders")
+
+	if _, err := concur.Transact(ctx, parts...); err == nil || concur.IsOutcomeUnknown(err) || log() != "discard" {
+		t.Errorf("%v after %s", err, log())
+	}
+}
+
+func TestRunIsNotRepeatedAfterAnUnknownOutcome(t *testing.T) {
+	parts, log := mockParts(t, clientv3.Op{}, func(string) {}, errLostReply, txnpb.Outcome_UNKNOWN)
+	err := concur.Run(t.Context(), parts[0].Store, func(tx *concur.Tx) error { return tx.Put("k", "v") })
+	if !concur.IsOutcomeUnknown(err) || log() != "Commit Abort" {
+		t.Errorf("%v after %s", err, log())
+	}
+}
+
+func TestRunRefusesAStoreWithoutGuards(t *testing.T) {
+	ctx, _, store := open(t, startNode(t, succeed))
+	if err := concur.Run(ctx, store, func(tx *concur.Tx) error { return tx.Put("k", "v") }); status.Code(err) != codes.FailedPrecondition {
+		t.Error(err)
+	}
+}
+
 func TestInvalidPartsAreNotSent(t *testing.T) {
 	valid, _ := mockParts(t, clientv3.OpGet("k"), func(method string) { t.Error(method) })
 	us, eu := valid[0], valid[1]
@@ -131,22 +175,9 @@ func TestInvalidPartsAreNotSent(t *testing.T) {
 }
 
 func TestContendingTransactionsOnARealCluster(t *testing.T) {
-	endpoint := os.Getenv("CONCUR_TEST_BANK")
-	if endpoint == "" {
-		t.Skip("sdk/python/tests/client/test_transactions.py provides the cluster")
-	}
+	ctx, eu, us, asia, _ := openBank(t)
 	var token concur.ReadToken
-	ctx, cancel := context.WithTimeout(concur.WithReadToken(t.Context(), &token), 2*time.Minute)
-	defer cancel()
-	cluster, err := concur.Connect(ctx, clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop()})
-	check(t, err)
-	defer cluster.Close()
-	var stores []*clientv3.Client
-	for _, name := range []string{"eu", "us", "asia"} {
-		store, err := cluster.Namespace(ctx, name)
-		check(t, err)
-		stores = append(stores, store)
-	}
+	ctx, stores := concur.WithReadToken(ctx, &token), []*clientv3.Client{eu, us, asia}
 	inAll := func(home int, ops ...clientv3.Op) (parts []concur.Part) {
 		for index, store := range stores {
 			parts = append(parts, concur.Part{Store: store, Then: ops, IsHome: index == home})

@@ -130,7 +130,7 @@ func (x Part_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Part_State.Descriptor instead.
 func (Part_State) EnumDescriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{16, 0}
+	return file_concur_txn_proto_rawDescGZIP(), []int{24, 0}
 }
 
 // The rank of a transaction, which it keeps across retries. The oldest has priority.
@@ -188,15 +188,125 @@ func (x *Age) GetNonce() uint64 {
 	return 0
 }
 
+// Conditions that etcd's messages cannot express. Earlier releases ignore them, so send them only if Begin reports feature level 6.
+type Guard struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A ticket of this namespace from before the part's keys were read, or empty. The part is refused after a restore or a recovery.
+	Ticket        string      `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	Counts        []*KeyCount `protobuf:"bytes,2,rep,name=counts,proto3" json:"counts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Guard) Reset() {
+	*x = Guard{}
+	mi := &file_concur_txn_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Guard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Guard) ProtoMessage() {}
+
+func (x *Guard) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_txn_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Guard.ProtoReflect.Descriptor instead.
+func (*Guard) Descriptor() ([]byte, []int) {
+	return file_concur_txn_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Guard) GetTicket() string {
+	if x != nil {
+		return x.Ticket
+	}
+	return ""
+}
+
+func (x *Guard) GetCounts() []*KeyCount {
+	if x != nil {
+		return x.Counts
+	}
+	return nil
+}
+
+// The range of a condition must have this many keys.
+type KeyCount struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An index into the part's `compare`.
+	Condition     uint32 `protobuf:"varint,1,opt,name=condition,proto3" json:"condition,omitempty"`
+	Count         uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyCount) Reset() {
+	*x = KeyCount{}
+	mi := &file_concur_txn_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyCount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyCount) ProtoMessage() {}
+
+func (x *KeyCount) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_txn_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyCount.ProtoReflect.Descriptor instead.
+func (*KeyCount) Descriptor() ([]byte, []int) {
+	return file_concur_txn_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *KeyCount) GetCondition() uint32 {
+	if x != nil {
+		return x.Condition
+	}
+	return 0
+}
+
+func (x *KeyCount) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
 type BeginRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether to succeed outside a scope. Earlier releases ignore it.
+	AnyNamespace  bool `protobuf:"varint,1,opt,name=any_namespace,json=anyNamespace,proto3" json:"any_namespace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BeginRequest) Reset() {
 	*x = BeginRequest{}
-	mi := &file_concur_txn_proto_msgTypes[1]
+	mi := &file_concur_txn_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -208,7 +318,7 @@ func (x *BeginRequest) String() string {
 func (*BeginRequest) ProtoMessage() {}
 
 func (x *BeginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[1]
+	mi := &file_concur_txn_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -221,23 +331,35 @@ func (x *BeginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRequest.ProtoReflect.Descriptor instead.
 func (*BeginRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{1}
+	return file_concur_txn_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *BeginRequest) GetAnyNamespace() bool {
+	if x != nil {
+		return x.AnyNamespace
+	}
+	return false
 }
 
 type BeginResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The id of an attempt is this text, a hyphen and 32 random hexadecimal digits.
 	Ticket string `protobuf:"bytes,1,opt,name=ticket,proto3" json:"ticket,omitempty"`
-	Scope  string `protobuf:"bytes,2,opt,name=scope,proto3" json:"scope,omitempty"`
+	// Empty outside a scope.
+	Scope string `protobuf:"bytes,2,opt,name=scope,proto3" json:"scope,omitempty"`
 	// The default home is the namespace with the lowest id.
-	NamespaceId   uint64 `protobuf:"varint,3,opt,name=namespace_id,json=namespaceId,proto3" json:"namespace_id,omitempty"`
+	NamespaceId uint64 `protobuf:"varint,3,opt,name=namespace_id,json=namespaceId,proto3" json:"namespace_id,omitempty"`
+	// The namespace's feature level; 0 from releases that support at most 5.
+	FeatureLevel uint32 `protobuf:"varint,4,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
+	// Whether each key has its own revisions.
+	PerKey        bool `protobuf:"varint,5,opt,name=per_key,json=perKey,proto3" json:"per_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BeginResponse) Reset() {
 	*x = BeginResponse{}
-	mi := &file_concur_txn_proto_msgTypes[2]
+	mi := &file_concur_txn_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -249,7 +371,7 @@ func (x *BeginResponse) String() string {
 func (*BeginResponse) ProtoMessage() {}
 
 func (x *BeginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[2]
+	mi := &file_concur_txn_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -262,7 +384,7 @@ func (x *BeginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginResponse.ProtoReflect.Descriptor instead.
 func (*BeginResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{2}
+	return file_concur_txn_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *BeginResponse) GetTicket() string {
@@ -286,19 +408,34 @@ func (x *BeginResponse) GetNamespaceId() uint64 {
 	return 0
 }
 
+func (x *BeginResponse) GetFeatureLevel() uint32 {
+	if x != nil {
+		return x.FeatureLevel
+	}
+	return 0
+}
+
+func (x *BeginResponse) GetPerKey() bool {
+	if x != nil {
+		return x.PerKey
+	}
+	return false
+}
+
 type PrepareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Age   *Age                   `protobuf:"bytes,2,opt,name=age,proto3" json:"age,omitempty"`
 	// Conditions, and in `success` the reads and then the writes. It has no failure branch, nesting, past revision or `prev_kv`.
 	Part          *etcdserverpb.TxnRequest `protobuf:"bytes,3,opt,name=part,proto3" json:"part,omitempty"`
+	Guard         *Guard                   `protobuf:"bytes,4,opt,name=guard,proto3" json:"guard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PrepareRequest) Reset() {
 	*x = PrepareRequest{}
-	mi := &file_concur_txn_proto_msgTypes[3]
+	mi := &file_concur_txn_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -310,7 +447,7 @@ func (x *PrepareRequest) String() string {
 func (*PrepareRequest) ProtoMessage() {}
 
 func (x *PrepareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[3]
+	mi := &file_concur_txn_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -323,7 +460,7 @@ func (x *PrepareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareRequest.ProtoReflect.Descriptor instead.
 func (*PrepareRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{3}
+	return file_concur_txn_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PrepareRequest) GetId() string {
@@ -347,6 +484,13 @@ func (x *PrepareRequest) GetPart() *etcdserverpb.TxnRequest {
 	return nil
 }
 
+func (x *PrepareRequest) GetGuard() *Guard {
+	if x != nil {
+		return x.Guard
+	}
+	return nil
+}
+
 type PrepareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// PREPARED, CONDITION_FAILED or CONFLICT.
@@ -360,7 +504,7 @@ type PrepareResponse struct {
 
 func (x *PrepareResponse) Reset() {
 	*x = PrepareResponse{}
-	mi := &file_concur_txn_proto_msgTypes[4]
+	mi := &file_concur_txn_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -372,7 +516,7 @@ func (x *PrepareResponse) String() string {
 func (*PrepareResponse) ProtoMessage() {}
 
 func (x *PrepareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[4]
+	mi := &file_concur_txn_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -385,7 +529,7 @@ func (x *PrepareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareResponse.ProtoReflect.Descriptor instead.
 func (*PrepareResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{4}
+	return file_concur_txn_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PrepareResponse) GetOutcome() Outcome {
@@ -414,14 +558,18 @@ type CommitRequest struct {
 	Id    string                   `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Part  *etcdserverpb.TxnRequest `protobuf:"bytes,2,opt,name=part,proto3" json:"part,omitempty"`
 	// The vote of every participant.
-	Votes         [][]byte `protobuf:"bytes,3,rep,name=votes,proto3" json:"votes,omitempty"`
+	Votes [][]byte `protobuf:"bytes,3,rep,name=votes,proto3" json:"votes,omitempty"`
+	// With an age, older reservations cause a CONFLICT, and a commit ends the transaction's own reservation. It needs feature level 6.
+	Age *Age `protobuf:"bytes,4,opt,name=age,proto3" json:"age,omitempty"`
+	// It needs `age`.
+	Guard         *Guard `protobuf:"bytes,5,opt,name=guard,proto3" json:"guard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_concur_txn_proto_msgTypes[5]
+	mi := &file_concur_txn_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -433,7 +581,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[5]
+	mi := &file_concur_txn_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -446,7 +594,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{5}
+	return file_concur_txn_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CommitRequest) GetId() string {
@@ -470,6 +618,20 @@ func (x *CommitRequest) GetVotes() [][]byte {
 	return nil
 }
 
+func (x *CommitRequest) GetAge() *Age {
+	if x != nil {
+		return x.Age
+	}
+	return nil
+}
+
+func (x *CommitRequest) GetGuard() *Guard {
+	if x != nil {
+		return x.Guard
+	}
+	return nil
+}
+
 type AbortRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -479,7 +641,7 @@ type AbortRequest struct {
 
 func (x *AbortRequest) Reset() {
 	*x = AbortRequest{}
-	mi := &file_concur_txn_proto_msgTypes[6]
+	mi := &file_concur_txn_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -491,7 +653,7 @@ func (x *AbortRequest) String() string {
 func (*AbortRequest) ProtoMessage() {}
 
 func (x *AbortRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[6]
+	mi := &file_concur_txn_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -504,7 +666,7 @@ func (x *AbortRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortRequest.ProtoReflect.Descriptor instead.
 func (*AbortRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{6}
+	return file_concur_txn_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AbortRequest) GetId() string {
@@ -531,7 +693,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_concur_txn_proto_msgTypes[7]
+	mi := &file_concur_txn_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -543,7 +705,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[7]
+	mi := &file_concur_txn_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -556,7 +718,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{7}
+	return file_concur_txn_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Decision) GetOutcome() Outcome {
@@ -604,7 +766,7 @@ type ResolveRequest struct {
 
 func (x *ResolveRequest) Reset() {
 	*x = ResolveRequest{}
-	mi := &file_concur_txn_proto_msgTypes[8]
+	mi := &file_concur_txn_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -616,7 +778,7 @@ func (x *ResolveRequest) String() string {
 func (*ResolveRequest) ProtoMessage() {}
 
 func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[8]
+	mi := &file_concur_txn_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -629,7 +791,7 @@ func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveRequest.ProtoReflect.Descriptor instead.
 func (*ResolveRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{8}
+	return file_concur_txn_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ResolveRequest) GetId() string {
@@ -656,7 +818,7 @@ type ResolveResponse struct {
 
 func (x *ResolveResponse) Reset() {
 	*x = ResolveResponse{}
-	mi := &file_concur_txn_proto_msgTypes[9]
+	mi := &file_concur_txn_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +830,7 @@ func (x *ResolveResponse) String() string {
 func (*ResolveResponse) ProtoMessage() {}
 
 func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[9]
+	mi := &file_concur_txn_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +843,7 @@ func (x *ResolveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveResponse.ProtoReflect.Descriptor instead.
 func (*ResolveResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{9}
+	return file_concur_txn_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ResolveResponse) GetRevision() int64 {
@@ -702,7 +864,7 @@ type ReserveRequest struct {
 
 func (x *ReserveRequest) Reset() {
 	*x = ReserveRequest{}
-	mi := &file_concur_txn_proto_msgTypes[10]
+	mi := &file_concur_txn_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -714,7 +876,7 @@ func (x *ReserveRequest) String() string {
 func (*ReserveRequest) ProtoMessage() {}
 
 func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[10]
+	mi := &file_concur_txn_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -727,7 +889,7 @@ func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveRequest.ProtoReflect.Descriptor instead.
 func (*ReserveRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{10}
+	return file_concur_txn_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReserveRequest) GetAge() *Age {
@@ -754,7 +916,7 @@ type ReserveResponse struct {
 
 func (x *ReserveResponse) Reset() {
 	*x = ReserveResponse{}
-	mi := &file_concur_txn_proto_msgTypes[11]
+	mi := &file_concur_txn_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -766,7 +928,7 @@ func (x *ReserveResponse) String() string {
 func (*ReserveResponse) ProtoMessage() {}
 
 func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[11]
+	mi := &file_concur_txn_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -779,12 +941,375 @@ func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveResponse.ProtoReflect.Descriptor instead.
 func (*ReserveResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{11}
+	return file_concur_txn_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ReserveResponse) GetReserved() bool {
 	if x != nil {
 		return x.Reserved
+	}
+	return false
+}
+
+type AwaitTurnRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Age   *Age                   `protobuf:"bytes,1,opt,name=age,proto3" json:"age,omitempty"`
+	// Its puts need no values.
+	Part *etcdserverpb.TxnRequest `protobuf:"bytes,2,opt,name=part,proto3" json:"part,omitempty"`
+	// The member waits at most this long, and at most one second.
+	WaitMs uint32 `protobuf:"varint,3,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	// Whether to stop once a key has passed the `mod` revision that a condition requires.
+	ChecksConditions bool `protobuf:"varint,4,opt,name=checks_conditions,json=checksConditions,proto3" json:"checks_conditions,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *AwaitTurnRequest) Reset() {
+	*x = AwaitTurnRequest{}
+	mi := &file_concur_txn_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AwaitTurnRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AwaitTurnRequest) ProtoMessage() {}
+
+func (x *AwaitTurnRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_txn_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AwaitTurnRequest.ProtoReflect.Descriptor instead.
+func (*AwaitTurnRequest) Descriptor() ([]byte, []int) {
+	return file_concur_txn_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *AwaitTurnRequest) GetAge() *Age {
+	if x != nil {
+		return x.Age
+	}
+	return nil
+}
+
+func (x *AwaitTurnRequest) GetPart() *etcdserverpb.TxnRequest {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+func (x *AwaitTurnRequest) GetWaitMs() uint32 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
+}
+
+func (x *AwaitTurnRequest) GetChecksConditions() bool {
+	if x != nil {
+		return x.ChecksConditions
+	}
+	return false
+}
+
+type AwaitTurnResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// PREPARED if the keys are free, CONFLICT after the wait, or CONDITION_FAILED.
+	Outcome       Outcome `protobuf:"varint,1,opt,name=outcome,proto3,enum=concur.txn.v1.Outcome" json:"outcome,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AwaitTurnResponse) Reset() {
+	*x = AwaitTurnResponse{}
+	mi := &file_concur_txn_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AwaitTurnResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AwaitTurnResponse) ProtoMessage() {}
+
+func (x *AwaitTurnResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_txn_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AwaitTurnResponse.ProtoReflect.Descriptor instead.
+func (*AwaitTurnResponse) Descriptor() ([]byte, []int) {
+	return file_concur_txn_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *AwaitTurnResponse) GetOutcome() Outcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return Outcome_UNKNOWN
+}
+
+type LockRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its ticket may be of any age, and from any namespace of the transaction.
+	Id    string                   `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Age   *Age                     `protobuf:"bytes,2,opt,name=age,proto3" json:"age,omitempty"`
+	Part  *etcdserverpb.TxnRequest `protobuf:"bytes,3,opt,name=part,proto3" json:"part,omitempty"`
+	Guard *Guard                   `protobuf:"bytes,4,opt,name=guard,proto3" json:"guard,omitempty"`
+	// The only part of a transaction takes no lock, and needs no Unlock.
+	OnlyPart      bool `protobuf:"varint,5,opt,name=only_part,json=onlyPart,proto3" json:"only_part,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockRequest) Reset() {
+	*x = LockRequest{}
+	mi := &file_concur_txn_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockRequest) ProtoMessage() {}
+
+func (x *LockRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_txn_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockRequest.ProtoReflect.Descriptor instead.
+func (*LockRequest) Descriptor() ([]byte, []int) {
+	return file_concur_txn_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *LockRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *LockRequest) GetAge() *Age {
+	if x != nil {
+		return x.Age
+	}
+	return nil
+}
+
+func (x *LockRequest) GetPart() *etcdserverpb.TxnRequest {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+func (x *LockRequest) GetGuard() *Guard {
+	if x != nil {
+		return x.Guard
+	}
+	return nil
+}
+
+func (x *LockRequest) GetOnlyPart() bool {
+	if x != nil {
+		return x.OnlyPart
+	}
+	return false
+}
+
+type LockResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// PREPARED, CONDITION_FAILED or CONFLICT.
+	Outcome Outcome `protobuf:"varint,1,opt,name=outcome,proto3,enum=concur.txn.v1.Outcome" json:"outcome,omitempty"`
+	Vote    []byte  `protobuf:"bytes,2,opt,name=vote,proto3" json:"vote,omitempty"`
+	// The result of each read. Empty if they are large: read them at `revision` after Unlock.
+	Reads []*etcdserverpb.RangeResponse `protobuf:"bytes,3,rep,name=reads,proto3" json:"reads,omitempty"`
+	// 0 in a namespace that is ordered per key. It has no history, and omits `reads` only above the size limit.
+	Revision      int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockResponse) Reset() {
+	*x = LockResponse{}
+	mi := &file_concur_txn_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockResponse) ProtoMessage() {}
+
+func (x *LockResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_txn_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockResponse.ProtoReflect.Descriptor instead.
+func (*LockResponse) Descriptor() ([]byte, []int) {
+	return file_concur_txn_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *LockResponse) GetOutcome() Outcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return Outcome_UNKNOWN
+}
+
+func (x *LockResponse) GetVote() []byte {
+	if x != nil {
+		return x.Vote
+	}
+	return nil
+}
+
+func (x *LockResponse) GetReads() []*etcdserverpb.RangeResponse {
+	if x != nil {
+		return x.Reads
+	}
+	return nil
+}
+
+func (x *LockResponse) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type UnlockRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The vote of Lock; empty if the attempt has failed.
+	Vote          []byte `protobuf:"bytes,2,opt,name=vote,proto3" json:"vote,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnlockRequest) Reset() {
+	*x = UnlockRequest{}
+	mi := &file_concur_txn_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnlockRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnlockRequest) ProtoMessage() {}
+
+func (x *UnlockRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_txn_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnlockRequest.ProtoReflect.Descriptor instead.
+func (*UnlockRequest) Descriptor() ([]byte, []int) {
+	return file_concur_txn_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *UnlockRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *UnlockRequest) GetVote() []byte {
+	if x != nil {
+		return x.Vote
+	}
+	return nil
+}
+
+type UnlockResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the keys have been locked without interruption since that vote.
+	Held          bool `protobuf:"varint,1,opt,name=held,proto3" json:"held,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnlockResponse) Reset() {
+	*x = UnlockResponse{}
+	mi := &file_concur_txn_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnlockResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnlockResponse) ProtoMessage() {}
+
+func (x *UnlockResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_txn_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnlockResponse.ProtoReflect.Descriptor instead.
+func (*UnlockResponse) Descriptor() ([]byte, []int) {
+	return file_concur_txn_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *UnlockResponse) GetHeld() bool {
+	if x != nil {
+		return x.Held
 	}
 	return false
 }
@@ -798,7 +1323,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_concur_txn_proto_msgTypes[12]
+	mi := &file_concur_txn_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -810,7 +1335,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[12]
+	mi := &file_concur_txn_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -823,7 +1348,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{12}
+	return file_concur_txn_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ReleaseRequest) GetAge() *Age {
@@ -841,7 +1366,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_concur_txn_proto_msgTypes[13]
+	mi := &file_concur_txn_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -853,7 +1378,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[13]
+	mi := &file_concur_txn_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -866,7 +1391,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{13}
+	return file_concur_txn_proto_rawDescGZIP(), []int{21}
 }
 
 type ListPartsRequest struct {
@@ -877,7 +1402,7 @@ type ListPartsRequest struct {
 
 func (x *ListPartsRequest) Reset() {
 	*x = ListPartsRequest{}
-	mi := &file_concur_txn_proto_msgTypes[14]
+	mi := &file_concur_txn_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -889,7 +1414,7 @@ func (x *ListPartsRequest) String() string {
 func (*ListPartsRequest) ProtoMessage() {}
 
 func (x *ListPartsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[14]
+	mi := &file_concur_txn_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -902,19 +1427,22 @@ func (x *ListPartsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPartsRequest.ProtoReflect.Descriptor instead.
 func (*ListPartsRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{14}
+	return file_concur_txn_proto_rawDescGZIP(), []int{22}
 }
 
 type ListPartsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Parts         []*Part                `protobuf:"bytes,1,rep,name=parts,proto3" json:"parts,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Parts []*Part                `protobuf:"bytes,1,rep,name=parts,proto3" json:"parts,omitempty"`
+	// Oldest first. They have only `user`, `keys`, and in `prepared_ms` the start of their transaction, or 0 for a member or a backup.
+	Reservations  []*Part `protobuf:"bytes,2,rep,name=reservations,proto3" json:"reservations,omitempty"`
+	SnapshotLocks []*Part `protobuf:"bytes,3,rep,name=snapshot_locks,json=snapshotLocks,proto3" json:"snapshot_locks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListPartsResponse) Reset() {
 	*x = ListPartsResponse{}
-	mi := &file_concur_txn_proto_msgTypes[15]
+	mi := &file_concur_txn_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -926,7 +1454,7 @@ func (x *ListPartsResponse) String() string {
 func (*ListPartsResponse) ProtoMessage() {}
 
 func (x *ListPartsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[15]
+	mi := &file_concur_txn_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -939,12 +1467,26 @@ func (x *ListPartsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPartsResponse.ProtoReflect.Descriptor instead.
 func (*ListPartsResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{15}
+	return file_concur_txn_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListPartsResponse) GetParts() []*Part {
 	if x != nil {
 		return x.Parts
+	}
+	return nil
+}
+
+func (x *ListPartsResponse) GetReservations() []*Part {
+	if x != nil {
+		return x.Reservations
+	}
+	return nil
+}
+
+func (x *ListPartsResponse) GetSnapshotLocks() []*Part {
+	if x != nil {
+		return x.SnapshotLocks
 	}
 	return nil
 }
@@ -967,7 +1509,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_concur_txn_proto_msgTypes[16]
+	mi := &file_concur_txn_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -979,7 +1521,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[16]
+	mi := &file_concur_txn_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -992,7 +1534,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{16}
+	return file_concur_txn_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Part) GetId() string {
@@ -1048,7 +1590,7 @@ type RecoverPartRequest struct {
 
 func (x *RecoverPartRequest) Reset() {
 	*x = RecoverPartRequest{}
-	mi := &file_concur_txn_proto_msgTypes[17]
+	mi := &file_concur_txn_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1060,7 +1602,7 @@ func (x *RecoverPartRequest) String() string {
 func (*RecoverPartRequest) ProtoMessage() {}
 
 func (x *RecoverPartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[17]
+	mi := &file_concur_txn_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1073,7 +1615,7 @@ func (x *RecoverPartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverPartRequest.ProtoReflect.Descriptor instead.
 func (*RecoverPartRequest) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{17}
+	return file_concur_txn_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RecoverPartRequest) GetId() string {
@@ -1101,7 +1643,7 @@ type RecoverPartResponse struct {
 
 func (x *RecoverPartResponse) Reset() {
 	*x = RecoverPartResponse{}
-	mi := &file_concur_txn_proto_msgTypes[18]
+	mi := &file_concur_txn_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1113,7 +1655,7 @@ func (x *RecoverPartResponse) String() string {
 func (*RecoverPartResponse) ProtoMessage() {}
 
 func (x *RecoverPartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_txn_proto_msgTypes[18]
+	mi := &file_concur_txn_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1126,7 +1668,7 @@ func (x *RecoverPartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverPartResponse.ProtoReflect.Descriptor instead.
 func (*RecoverPartResponse) Descriptor() ([]byte, []int) {
-	return file_concur_txn_proto_rawDescGZIP(), []int{18}
+	return file_concur_txn_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RecoverPartResponse) GetCommitted() bool {
@@ -1151,24 +1693,36 @@ const file_concur_txn_proto_rawDesc = "" +
 	"\x03Age\x12\x1d\n" +
 	"\n" +
 	"started_ms\x18\x01 \x01(\x04R\tstartedMs\x12\x14\n" +
-	"\x05nonce\x18\x02 \x01(\x04R\x05nonce\"\x0e\n" +
-	"\fBeginRequest\"`\n" +
+	"\x05nonce\x18\x02 \x01(\x04R\x05nonce\"P\n" +
+	"\x05Guard\x12\x16\n" +
+	"\x06ticket\x18\x01 \x01(\tR\x06ticket\x12/\n" +
+	"\x06counts\x18\x02 \x03(\v2\x17.concur.txn.v1.KeyCountR\x06counts\">\n" +
+	"\bKeyCount\x12\x1c\n" +
+	"\tcondition\x18\x01 \x01(\rR\tcondition\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\"3\n" +
+	"\fBeginRequest\x12#\n" +
+	"\rany_namespace\x18\x01 \x01(\bR\fanyNamespace\"\x9e\x01\n" +
 	"\rBeginResponse\x12\x16\n" +
 	"\x06ticket\x18\x01 \x01(\tR\x06ticket\x12\x14\n" +
 	"\x05scope\x18\x02 \x01(\tR\x05scope\x12!\n" +
-	"\fnamespace_id\x18\x03 \x01(\x04R\vnamespaceId\"t\n" +
+	"\fnamespace_id\x18\x03 \x01(\x04R\vnamespaceId\x12#\n" +
+	"\rfeature_level\x18\x04 \x01(\rR\ffeatureLevel\x12\x17\n" +
+	"\aper_key\x18\x05 \x01(\bR\x06perKey\"\xa0\x01\n" +
 	"\x0ePrepareRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12$\n" +
 	"\x03age\x18\x02 \x01(\v2\x12.concur.txn.v1.AgeR\x03age\x12,\n" +
-	"\x04part\x18\x03 \x01(\v2\x18.etcdserverpb.TxnRequestR\x04part\"\x8a\x01\n" +
+	"\x04part\x18\x03 \x01(\v2\x18.etcdserverpb.TxnRequestR\x04part\x12*\n" +
+	"\x05guard\x18\x04 \x01(\v2\x14.concur.txn.v1.GuardR\x05guard\"\x8a\x01\n" +
 	"\x0fPrepareResponse\x120\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x16.concur.txn.v1.OutcomeR\aoutcome\x12\x12\n" +
 	"\x04vote\x18\x02 \x01(\fR\x04vote\x121\n" +
-	"\x05reads\x18\x03 \x03(\v2\x1b.etcdserverpb.RangeResponseR\x05reads\"c\n" +
+	"\x05reads\x18\x03 \x03(\v2\x1b.etcdserverpb.RangeResponseR\x05reads\"\xb5\x01\n" +
 	"\rCommitRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12,\n" +
 	"\x04part\x18\x02 \x01(\v2\x18.etcdserverpb.TxnRequestR\x04part\x12\x14\n" +
-	"\x05votes\x18\x03 \x03(\fR\x05votes\"\x1e\n" +
+	"\x05votes\x18\x03 \x03(\fR\x05votes\x12$\n" +
+	"\x03age\x18\x04 \x01(\v2\x12.concur.txn.v1.AgeR\x03age\x12*\n" +
+	"\x05guard\x18\x05 \x01(\v2\x14.concur.txn.v1.GuardR\x05guard\"\x1e\n" +
 	"\fAbortRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\xb9\x01\n" +
 	"\bDecision\x120\n" +
@@ -1186,13 +1740,38 @@ const file_concur_txn_proto_rawDesc = "" +
 	"\x03age\x18\x01 \x01(\v2\x12.concur.txn.v1.AgeR\x03age\x12,\n" +
 	"\x04part\x18\x02 \x01(\v2\x18.etcdserverpb.TxnRequestR\x04part\"-\n" +
 	"\x0fReserveResponse\x12\x1a\n" +
-	"\breserved\x18\x01 \x01(\bR\breserved\"6\n" +
+	"\breserved\x18\x01 \x01(\bR\breserved\"\xac\x01\n" +
+	"\x10AwaitTurnRequest\x12$\n" +
+	"\x03age\x18\x01 \x01(\v2\x12.concur.txn.v1.AgeR\x03age\x12,\n" +
+	"\x04part\x18\x02 \x01(\v2\x18.etcdserverpb.TxnRequestR\x04part\x12\x17\n" +
+	"\await_ms\x18\x03 \x01(\rR\x06waitMs\x12+\n" +
+	"\x11checks_conditions\x18\x04 \x01(\bR\x10checksConditions\"E\n" +
+	"\x11AwaitTurnResponse\x120\n" +
+	"\aoutcome\x18\x01 \x01(\x0e2\x16.concur.txn.v1.OutcomeR\aoutcome\"\xba\x01\n" +
+	"\vLockRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12$\n" +
+	"\x03age\x18\x02 \x01(\v2\x12.concur.txn.v1.AgeR\x03age\x12,\n" +
+	"\x04part\x18\x03 \x01(\v2\x18.etcdserverpb.TxnRequestR\x04part\x12*\n" +
+	"\x05guard\x18\x04 \x01(\v2\x14.concur.txn.v1.GuardR\x05guard\x12\x1b\n" +
+	"\tonly_part\x18\x05 \x01(\bR\bonlyPart\"\xa3\x01\n" +
+	"\fLockResponse\x120\n" +
+	"\aoutcome\x18\x01 \x01(\x0e2\x16.concur.txn.v1.OutcomeR\aoutcome\x12\x12\n" +
+	"\x04vote\x18\x02 \x01(\fR\x04vote\x121\n" +
+	"\x05reads\x18\x03 \x03(\v2\x1b.etcdserverpb.RangeResponseR\x05reads\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x03R\brevision\"3\n" +
+	"\rUnlockRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04vote\x18\x02 \x01(\fR\x04vote\"$\n" +
+	"\x0eUnlockResponse\x12\x12\n" +
+	"\x04held\x18\x01 \x01(\bR\x04held\"6\n" +
 	"\x0eReleaseRequest\x12$\n" +
 	"\x03age\x18\x01 \x01(\v2\x12.concur.txn.v1.AgeR\x03age\"\x11\n" +
 	"\x0fReleaseResponse\"\x12\n" +
-	"\x10ListPartsRequest\">\n" +
+	"\x10ListPartsRequest\"\xb3\x01\n" +
 	"\x11ListPartsResponse\x12)\n" +
-	"\x05parts\x18\x01 \x03(\v2\x13.concur.txn.v1.PartR\x05parts\"\xd6\x01\n" +
+	"\x05parts\x18\x01 \x03(\v2\x13.concur.txn.v1.PartR\x05parts\x127\n" +
+	"\freservations\x18\x02 \x03(\v2\x13.concur.txn.v1.PartR\freservations\x12:\n" +
+	"\x0esnapshot_locks\x18\x03 \x03(\v2\x13.concur.txn.v1.PartR\rsnapshotLocks\"\xd6\x01\n" +
 	"\x04Part\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04home\x18\x02 \x01(\tR\x04home\x12/\n" +
@@ -1218,14 +1797,17 @@ const file_concur_txn_proto_rawDesc = "" +
 	"\tCOMMITTED\x10\x02\x12\x14\n" +
 	"\x10CONDITION_FAILED\x10\x03\x12\f\n" +
 	"\bCONFLICT\x10\x04\x12\v\n" +
-	"\aABORTED\x10\x052\xa0\x05\n" +
+	"\aABORTED\x10\x052\xf8\x06\n" +
 	"\fTransactions\x12B\n" +
 	"\x05Begin\x12\x1b.concur.txn.v1.BeginRequest\x1a\x1c.concur.txn.v1.BeginResponse\x12H\n" +
 	"\aPrepare\x12\x1d.concur.txn.v1.PrepareRequest\x1a\x1e.concur.txn.v1.PrepareResponse\x12?\n" +
 	"\x06Commit\x12\x1c.concur.txn.v1.CommitRequest\x1a\x17.concur.txn.v1.Decision\x12=\n" +
 	"\x05Abort\x12\x1b.concur.txn.v1.AbortRequest\x1a\x17.concur.txn.v1.Decision\x12H\n" +
 	"\aResolve\x12\x1d.concur.txn.v1.ResolveRequest\x1a\x1e.concur.txn.v1.ResolveResponse\x12H\n" +
-	"\aReserve\x12\x1d.concur.txn.v1.ReserveRequest\x1a\x1e.concur.txn.v1.ReserveResponse\x12H\n" +
+	"\aReserve\x12\x1d.concur.txn.v1.ReserveRequest\x1a\x1e.concur.txn.v1.ReserveResponse\x12N\n" +
+	"\tAwaitTurn\x12\x1f.concur.txn.v1.AwaitTurnRequest\x1a .concur.txn.v1.AwaitTurnResponse\x12?\n" +
+	"\x04Lock\x12\x1a.concur.txn.v1.LockRequest\x1a\x1b.concur.txn.v1.LockResponse\x12E\n" +
+	"\x06Unlock\x12\x1c.concur.txn.v1.UnlockRequest\x1a\x1d.concur.txn.v1.UnlockResponse\x12H\n" +
 	"\aRelease\x12\x1d.concur.txn.v1.ReleaseRequest\x1a\x1e.concur.txn.v1.ReleaseResponse\x12N\n" +
 	"\tListParts\x12\x1f.concur.txn.v1.ListPartsRequest\x1a .concur.txn.v1.ListPartsResponse\x12T\n" +
 	"\vRecoverPart\x12!.concur.txn.v1.RecoverPartRequest\x1a\".concur.txn.v1.RecoverPartResponseb\x06proto3"
@@ -1243,68 +1825,96 @@ func file_concur_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_concur_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_concur_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_concur_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_concur_txn_proto_goTypes = []any{
 	(Outcome)(0),                       // 0: concur.txn.v1.Outcome
 	(Part_State)(0),                    // 1: concur.txn.v1.Part.State
 	(*Age)(nil),                        // 2: concur.txn.v1.Age
-	(*BeginRequest)(nil),               // 3: concur.txn.v1.BeginRequest
-	(*BeginResponse)(nil),              // 4: concur.txn.v1.BeginResponse
-	(*PrepareRequest)(nil),             // 5: concur.txn.v1.PrepareRequest
-	(*PrepareResponse)(nil),            // 6: concur.txn.v1.PrepareResponse
-	(*CommitRequest)(nil),              // 7: concur.txn.v1.CommitRequest
-	(*AbortRequest)(nil),               // 8: concur.txn.v1.AbortRequest
-	(*Decision)(nil),                   // 9: concur.txn.v1.Decision
-	(*ResolveRequest)(nil),             // 10: concur.txn.v1.ResolveRequest
-	(*ResolveResponse)(nil),            // 11: concur.txn.v1.ResolveResponse
-	(*ReserveRequest)(nil),             // 12: concur.txn.v1.ReserveRequest
-	(*ReserveResponse)(nil),            // 13: concur.txn.v1.ReserveResponse
-	(*ReleaseRequest)(nil),             // 14: concur.txn.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),            // 15: concur.txn.v1.ReleaseResponse
-	(*ListPartsRequest)(nil),           // 16: concur.txn.v1.ListPartsRequest
-	(*ListPartsResponse)(nil),          // 17: concur.txn.v1.ListPartsResponse
-	(*Part)(nil),                       // 18: concur.txn.v1.Part
-	(*RecoverPartRequest)(nil),         // 19: concur.txn.v1.RecoverPartRequest
-	(*RecoverPartResponse)(nil),        // 20: concur.txn.v1.RecoverPartResponse
-	(*etcdserverpb.TxnRequest)(nil),    // 21: etcdserverpb.TxnRequest
-	(*etcdserverpb.RangeResponse)(nil), // 22: etcdserverpb.RangeResponse
+	(*Guard)(nil),                      // 3: concur.txn.v1.Guard
+	(*KeyCount)(nil),                   // 4: concur.txn.v1.KeyCount
+	(*BeginRequest)(nil),               // 5: concur.txn.v1.BeginRequest
+	(*BeginResponse)(nil),              // 6: concur.txn.v1.BeginResponse
+	(*PrepareRequest)(nil),             // 7: concur.txn.v1.PrepareRequest
+	(*PrepareResponse)(nil),            // 8: concur.txn.v1.PrepareResponse
+	(*CommitRequest)(nil),              // 9: concur.txn.v1.CommitRequest
+	(*AbortRequest)(nil),               // 10: concur.txn.v1.AbortRequest
+	(*Decision)(nil),                   // 11: concur.txn.v1.Decision
+	(*ResolveRequest)(nil),             // 12: concur.txn.v1.ResolveRequest
+	(*ResolveResponse)(nil),            // 13: concur.txn.v1.ResolveResponse
+	(*ReserveRequest)(nil),             // 14: concur.txn.v1.ReserveRequest
+	(*ReserveResponse)(nil),            // 15: concur.txn.v1.ReserveResponse
+	(*AwaitTurnRequest)(nil),           // 16: concur.txn.v1.AwaitTurnRequest
+	(*AwaitTurnResponse)(nil),          // 17: concur.txn.v1.AwaitTurnResponse
+	(*LockRequest)(nil),                // 18: concur.txn.v1.LockRequest
+	(*LockResponse)(nil),               // 19: concur.txn.v1.LockResponse
+	(*UnlockRequest)(nil),              // 20: concur.txn.v1.UnlockRequest
+	(*UnlockResponse)(nil),             // 21: concur.txn.v1.UnlockResponse
+	(*ReleaseRequest)(nil),             // 22: concur.txn.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),            // 23: concur.txn.v1.ReleaseResponse
+	(*ListPartsRequest)(nil),           // 24: concur.txn.v1.ListPartsRequest
+	(*ListPartsResponse)(nil),          // 25: concur.txn.v1.ListPartsResponse
+	(*Part)(nil),                       // 26: concur.txn.v1.Part
+	(*RecoverPartRequest)(nil),         // 27: concur.txn.v1.RecoverPartRequest
+	(*RecoverPartResponse)(nil),        // 28: concur.txn.v1.RecoverPartResponse
+	(*etcdserverpb.TxnRequest)(nil),    // 29: etcdserverpb.TxnRequest
+	(*etcdserverpb.RangeResponse)(nil), // 30: etcdserverpb.RangeResponse
 }
 var file_concur_txn_proto_depIdxs = []int32{
-	2,  // 0: concur.txn.v1.PrepareRequest.age:type_name -> concur.txn.v1.Age
-	21, // 1: concur.txn.v1.PrepareRequest.part:type_name -> etcdserverpb.TxnRequest
-	0,  // 2: concur.txn.v1.PrepareResponse.outcome:type_name -> concur.txn.v1.Outcome
-	22, // 3: concur.txn.v1.PrepareResponse.reads:type_name -> etcdserverpb.RangeResponse
-	21, // 4: concur.txn.v1.CommitRequest.part:type_name -> etcdserverpb.TxnRequest
-	0,  // 5: concur.txn.v1.Decision.outcome:type_name -> concur.txn.v1.Outcome
-	22, // 6: concur.txn.v1.Decision.reads:type_name -> etcdserverpb.RangeResponse
-	2,  // 7: concur.txn.v1.ReserveRequest.age:type_name -> concur.txn.v1.Age
-	21, // 8: concur.txn.v1.ReserveRequest.part:type_name -> etcdserverpb.TxnRequest
-	2,  // 9: concur.txn.v1.ReleaseRequest.age:type_name -> concur.txn.v1.Age
-	18, // 10: concur.txn.v1.ListPartsResponse.parts:type_name -> concur.txn.v1.Part
-	1,  // 11: concur.txn.v1.Part.state:type_name -> concur.txn.v1.Part.State
-	3,  // 12: concur.txn.v1.Transactions.Begin:input_type -> concur.txn.v1.BeginRequest
-	5,  // 13: concur.txn.v1.Transactions.Prepare:input_type -> concur.txn.v1.PrepareRequest
-	7,  // 14: concur.txn.v1.Transactions.Commit:input_type -> concur.txn.v1.CommitRequest
-	8,  // 15: concur.txn.v1.Transactions.Abort:input_type -> concur.txn.v1.AbortRequest
-	10, // 16: concur.txn.v1.Transactions.Resolve:input_type -> concur.txn.v1.ResolveRequest
-	12, // 17: concur.txn.v1.Transactions.Reserve:input_type -> concur.txn.v1.ReserveRequest
-	14, // 18: concur.txn.v1.Transactions.Release:input_type -> concur.txn.v1.ReleaseRequest
-	16, // 19: concur.txn.v1.Transactions.ListParts:input_type -> concur.txn.v1.ListPartsRequest
-	19, // 20: concur.txn.v1.Transactions.RecoverPart:input_type -> concur.txn.v1.RecoverPartRequest
-	4,  // 21: concur.txn.v1.Transactions.Begin:output_type -> concur.txn.v1.BeginResponse
-	6,  // 22: concur.txn.v1.Transactions.Prepare:output_type -> concur.txn.v1.PrepareResponse
-	9,  // 23: concur.txn.v1.Transactions.Commit:output_type -> concur.txn.v1.Decision
-	9,  // 24: concur.txn.v1.Transactions.Abort:output_type -> concur.txn.v1.Decision
-	11, // 25: concur.txn.v1.Transactions.Resolve:output_type -> concur.txn.v1.ResolveResponse
-	13, // 26: concur.txn.v1.Transactions.Reserve:output_type -> concur.txn.v1.ReserveResponse
-	15, // 27: concur.txn.v1.Transactions.Release:output_type -> concur.txn.v1.ReleaseResponse
-	17, // 28: concur.txn.v1.Transactions.ListParts:output_type -> concur.txn.v1.ListPartsResponse
-	20, // 29: concur.txn.v1.Transactions.RecoverPart:output_type -> concur.txn.v1.RecoverPartResponse
-	21, // [21:30] is the sub-list for method output_type
-	12, // [12:21] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	4,  // 0: concur.txn.v1.Guard.counts:type_name -> concur.txn.v1.KeyCount
+	2,  // 1: concur.txn.v1.PrepareRequest.age:type_name -> concur.txn.v1.Age
+	29, // 2: concur.txn.v1.PrepareRequest.part:type_name -> etcdserverpb.TxnRequest
+	3,  // 3: concur.txn.v1.PrepareRequest.guard:type_name -> concur.txn.v1.Guard
+	0,  // 4: concur.txn.v1.PrepareResponse.outcome:type_name -> concur.txn.v1.Outcome
+	30, // 5: concur.txn.v1.PrepareResponse.reads:type_name -> etcdserverpb.RangeResponse
+	29, // 6: concur.txn.v1.CommitRequest.part:type_name -> etcdserverpb.TxnRequest
+	2,  // 7: concur.txn.v1.CommitRequest.age:type_name -> concur.txn.v1.Age
+	3,  // 8: concur.txn.v1.CommitRequest.guard:type_name -> concur.txn.v1.Guard
+	0,  // 9: concur.txn.v1.Decision.outcome:type_name -> concur.txn.v1.Outcome
+	30, // 10: concur.txn.v1.Decision.reads:type_name -> etcdserverpb.RangeResponse
+	2,  // 11: concur.txn.v1.ReserveRequest.age:type_name -> concur.txn.v1.Age
+	29, // 12: concur.txn.v1.ReserveRequest.part:type_name -> etcdserverpb.TxnRequest
+	2,  // 13: concur.txn.v1.AwaitTurnRequest.age:type_name -> concur.txn.v1.Age
+	29, // 14: concur.txn.v1.AwaitTurnRequest.part:type_name -> etcdserverpb.TxnRequest
+	0,  // 15: concur.txn.v1.AwaitTurnResponse.outcome:type_name -> concur.txn.v1.Outcome
+	2,  // 16: concur.txn.v1.LockRequest.age:type_name -> concur.txn.v1.Age
+	29, // 17: concur.txn.v1.LockRequest.part:type_name -> etcdserverpb.TxnRequest
+	3,  // 18: concur.txn.v1.LockRequest.guard:type_name -> concur.txn.v1.Guard
+	0,  // 19: concur.txn.v1.LockResponse.outcome:type_name -> concur.txn.v1.Outcome
+	30, // 20: concur.txn.v1.LockResponse.reads:type_name -> etcdserverpb.RangeResponse
+	2,  // 21: concur.txn.v1.ReleaseRequest.age:type_name -> concur.txn.v1.Age
+	26, // 22: concur.txn.v1.ListPartsResponse.parts:type_name -> concur.txn.v1.Part
+	26, // 23: concur.txn.v1.ListPartsResponse.reservations:type_name -> concur.txn.v1.Part
+	26, // 24: concur.txn.v1.ListPartsResponse.snapshot_locks:type_name -> concur.txn.v1.Part
+	1,  // 25: concur.txn.v1.Part.state:type_name -> concur.txn.v1.Part.State
+	5,  // 26: concur.txn.v1.Transactions.Begin:input_type -> concur.txn.v1.BeginRequest
+	7,  // 27: concur.txn.v1.Transactions.Prepare:input_type -> concur.txn.v1.PrepareRequest
+	9,  // 28: concur.txn.v1.Transactions.Commit:input_type -> concur.txn.v1.CommitRequest
+	10, // 29: concur.txn.v1.Transactions.Abort:input_type -> concur.txn.v1.AbortRequest
+	12, // 30: concur.txn.v1.Transactions.Resolve:input_type -> concur.txn.v1.ResolveRequest
+	14, // 31: concur.txn.v1.Transactions.Reserve:input_type -> concur.txn.v1.ReserveRequest
+	16, // 32: concur.txn.v1.Transactions.AwaitTurn:input_type -> concur.txn.v1.AwaitTurnRequest
+	18, // 33: concur.txn.v1.Transactions.Lock:input_type -> concur.txn.v1.LockRequest
+	20, // 34: concur.txn.v1.Transactions.Unlock:input_type -> concur.txn.v1.UnlockRequest
+	22, // 35: concur.txn.v1.Transactions.Release:input_type -> concur.txn.v1.ReleaseRequest
+	24, // 36: concur.txn.v1.Transactions.ListParts:input_type -> concur.txn.v1.ListPartsRequest
+	27, // 37: concur.txn.v1.Transactions.RecoverPart:input_type -> concur.txn.v1.RecoverPartRequest
+	6,  // 38: concur.txn.v1.Transactions.Begin:output_type -> concur.txn.v1.BeginResponse
+	8,  // 39: concur.txn.v1.Transactions.Prepare:output_type -> concur.txn.v1.PrepareResponse
+	11, // 40: concur.txn.v1.Transactions.Commit:output_type -> concur.txn.v1.Decision
+	11, // 41: concur.txn.v1.Transactions.Abort:output_type -> concur.txn.v1.Decision
+	13, // 42: concur.txn.v1.Transactions.Resolve:output_type -> concur.txn.v1.ResolveResponse
+	15, // 43: concur.txn.v1.Transactions.Reserve:output_type -> concur.txn.v1.ReserveResponse
+	17, // 44: concur.txn.v1.Transactions.AwaitTurn:output_type -> concur.txn.v1.AwaitTurnResponse
+	19, // 45: concur.txn.v1.Transactions.Lock:output_type -> concur.txn.v1.LockResponse
+	21, // 46: concur.txn.v1.Transactions.Unlock:output_type -> concur.txn.v1.UnlockResponse
+	23, // 47: concur.txn.v1.Transactions.Release:output_type -> concur.txn.v1.ReleaseResponse
+	25, // 48: concur.txn.v1.Transactions.ListParts:output_type -> concur.txn.v1.ListPartsResponse
+	28, // 49: concur.txn.v1.Transactions.RecoverPart:output_type -> concur.txn.v1.RecoverPartResponse
+	38, // [38:50] is the sub-list for method output_type
+	26, // [26:38] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_concur_txn_proto_init() }
@@ -1312,14 +1922,14 @@ func file_concur_txn_proto_init() {
 	if File_concur_txn_proto != nil {
 		return
 	}
-	file_concur_txn_proto_msgTypes[17].OneofWrappers = []any{}
+	file_concur_txn_proto_msgTypes[25].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_concur_txn_proto_rawDesc), len(file_concur_txn_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   19,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

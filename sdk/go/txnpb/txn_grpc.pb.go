@@ -24,6 +24,9 @@ const (
 	Transactions_Abort_FullMethodName       = "/concur.txn.v1.Transactions/Abort"
 	Transactions_Resolve_FullMethodName     = "/concur.txn.v1.Transactions/Resolve"
 	Transactions_Reserve_FullMethodName     = "/concur.txn.v1.Transactions/Reserve"
+	Transactions_AwaitTurn_FullMethodName   = "/concur.txn.v1.Transactions/AwaitTurn"
+	Transactions_Lock_FullMethodName        = "/concur.txn.v1.Transactions/Lock"
+	Transactions_Unlock_FullMethodName      = "/concur.txn.v1.Transactions/Unlock"
 	Transactions_Release_FullMethodName     = "/concur.txn.v1.Transactions/Release"
 	Transactions_ListParts_FullMethodName   = "/concur.txn.v1.Transactions/ListParts"
 	Transactions_RecoverPart_FullMethodName = "/concur.txn.v1.Transactions/RecoverPart"
@@ -38,6 +41,9 @@ const (
 //
 // The metadata `concur-namespace` selects the namespace, and each call carries that namespace's credentials. Any call may be repeated, at
 // any member. Once it has sent Commit, a client sends Resolve only with the votes of a Decision. After an error, Abort obtains one.
+//
+// From feature level 6, a transaction without writes needs no decision: Lock and then Unlock all its namespaces. A transaction with one part
+// then needs no scope.
 type TransactionsClient interface {
 	// Returns a ticket for transactions with this home. It is a local read, and may be reused for ten seconds.
 	Begin(ctx context.Context, in *BeginRequest, opts ...grpc.CallOption) (*BeginResponse, error)
@@ -51,9 +57,15 @@ type TransactionsClient interface {
 	Resolve(ctx context.Context, in *ResolveRequest, opts ...grpc.CallOption) (*ResolveResponse, error)
 	// Refuses younger transactions on a part's keys for two election timeouts. Send it to all namespaces after 100 ms of conflicts.
 	Reserve(ctx context.Context, in *ReserveRequest, opts ...grpc.CallOption) (*ReserveResponse, error)
+	// Waits until no lock and no older reservation holds a part's keys. It changes nothing, and needs feature level 6.
+	AwaitTurn(ctx context.Context, in *AwaitTurnRequest, opts ...grpc.CallOption) (*AwaitTurnResponse, error)
+	// Checks a part without writes, and takes a snapshot lock, which expires after two election timeouts. It needs feature level 6.
+	Lock(ctx context.Context, in *LockRequest, opts ...grpc.CallOption) (*LockResponse, error)
+	// Releases a snapshot lock. If all locks were taken before the first Unlock, and all were held, their revisions form a snapshot.
+	Unlock(ctx context.Context, in *UnlockRequest, opts ...grpc.CallOption) (*UnlockResponse, error)
 	// Ends a reservation.
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
-	// Lists the prepared parts. It needs `root`.
+	// Lists the prepared parts, reservations and snapshot locks. It needs `root`.
 	ListParts(ctx context.Context, in *ListPartsRequest, opts ...grpc.CallOption) (*ListPartsResponse, error)
 	// Asks a prepared part's home for the outcome, and resolves the part. It needs `root`.
 	RecoverPart(ctx context.Context, in *RecoverPartRequest, opts ...grpc.CallOption) (*RecoverPartResponse, error)
@@ -127,6 +139,36 @@ func (c *transactionsClient) Reserve(ctx context.Context, in *ReserveRequest, op
 	return out, nil
 }
 
+func (c *transactionsClient) AwaitTurn(ctx context.Context, in *AwaitTurnRequest, opts ...grpc.CallOption) (*AwaitTurnResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AwaitTurnResponse)
+	err := c.cc.Invoke(ctx, Transactions_AwaitTurn_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *transactionsClient) Lock(ctx context.Context, in *LockRequest, opts ...grpc.CallOption) (*LockResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockResponse)
+	err := c.cc.Invoke(ctx, Transactions_Lock_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *transactionsClient) Unlock(ctx context.Context, in *UnlockRequest, opts ...grpc.CallOption) (*UnlockResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UnlockResponse)
+	err := c.cc.Invoke(ctx, Transactions_Unlock_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *transactionsClient) Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReleaseResponse)
@@ -166,6 +208,9 @@ func (c *transactionsClient) RecoverPart(ctx context.Context, in *RecoverPartReq
 //
 // The metadata `concur-namespace` selects the namespace, and each call carries that namespace's credentials. Any call may be repeated, at
 // any member. Once it has sent Commit, a client sends Resolve only with the votes of a Decision. After an error, Abort obtains one.
+//
+// From feature level 6, a transaction without writes needs no decision: Lock and then Unlock all its namespaces. A transaction with one part
+// then needs no scope.
 type TransactionsServer interface {
 	// Returns a ticket for transactions with this home. It is a local read, and may be reused for ten seconds.
 	Begin(context.Context, *BeginRequest) (*BeginResponse, error)
@@ -179,9 +224,15 @@ type TransactionsServer interface {
 	Resolve(context.Context, *ResolveRequest) (*ResolveResponse, error)
 	// Refuses younger transactions on a part's keys for two election timeouts. Send it to all namespaces after 100 ms of conflicts.
 	Reserve(context.Context, *ReserveRequest) (*ReserveResponse, error)
+	// Waits until no lock and no older reservation holds a part's keys. It changes nothing, and needs feature level 6.
+	AwaitTurn(context.Context, *AwaitTurnRequest) (*AwaitTurnResponse, error)
+	// Checks a part without writes, and takes a snapshot lock, which expires after two election timeouts. It needs feature level 6.
+	Lock(context.Context, *LockRequest) (*LockResponse, error)
+	// Releases a snapshot lock. If all locks were taken before the first Unlock, and all were held, their revisions form a snapshot.
+	Unlock(context.Context, *UnlockRequest) (*UnlockResponse, error)
 	// Ends a reservation.
 	Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error)
-	// Lists the prepared parts. It needs `root`.
+	// Lists the prepared parts, reservations and snapshot locks. It needs `root`.
 	ListParts(context.Context, *ListPartsRequest) (*ListPartsResponse, error)
 	// Asks a prepared part's home for the outcome, and resolves the part. It needs `root`.
 	RecoverPart(context.Context, *RecoverPartRequest) (*RecoverPartResponse, error)
@@ -212,6 +263,15 @@ func (UnimplementedTransactionsServer) Resolve(context.Context, *ResolveRequest)
 }
 func (UnimplementedTransactionsServer) Reserve(context.Context, *ReserveRequest) (*ReserveResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Reserve not implemented")
+}
+func (UnimplementedTransactionsServer) AwaitTurn(context.Context, *AwaitTurnRequest) (*AwaitTurnResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AwaitTurn not implemented")
+}
+func (UnimplementedTransactionsServer) Lock(context.Context, *LockRequest) (*LockResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Lock not implemented")
+}
+func (UnimplementedTransactionsServer) Unlock(context.Context, *UnlockRequest) (*UnlockResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Unlock not implemented")
 }
 func (UnimplementedTransactionsServer) Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Release not implemented")
@@ -351,6 +411,60 @@ func _Transactions_Reserve_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Transactions_AwaitTurn_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AwaitTurnRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TransactionsServer).AwaitTurn(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Transactions_AwaitTurn_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TransactionsServer).AwaitTurn(ctx, req.(*AwaitTurnRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Transactions_Lock_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TransactionsServer).Lock(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Transactions_Lock_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TransactionsServer).Lock(ctx, req.(*LockRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Transactions_Unlock_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UnlockRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TransactionsServer).Unlock(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Transactions_Unlock_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TransactionsServer).Unlock(ctx, req.(*UnlockRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Transactions_Release_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReleaseRequest)
 	if err := dec(in); err != nil {
@@ -435,6 +549,18 @@ var Transactions_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Reserve",
 			Handler:    _Transactions_Reserve_Handler,
+		},
+		{
+			MethodName: "AwaitTurn",
+			Handler:    _Transactions_AwaitTurn_Handler,
+		},
+		{
+			MethodName: "Lock",
+			Handler:    _Transactions_Lock_Handler,
+		},
+		{
+			MethodName: "Unlock",
+			Handler:    _Transactions_Unlock_Handler,
 		},
 		{
 			MethodName: "Release",

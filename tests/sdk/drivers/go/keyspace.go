@@ -3,9 +3,14 @@ package main
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
+	"strconv"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"concur"
 )
 
 func (d *driver) handleKeyspaceRequest(ctx context.Context, r request) (_ reply, err error) {
@@ -33,6 +38,13 @@ func (d *driver) handleKeyspaceRequest(ctx context.Context, r request) (_ reply,
 		}
 		result, err := d.keyspace.Txn(ctx, conditions, puts...)
 		return reply{"succeeded": err == nil && result.Succeeded}, err
+	case "keyspace_run":
+		var found map[string]string
+		err := d.keyspace.Run(ctx, func(tx *concur.Tx) error {
+			found = findAndUpdate(tx, r)
+			return nil
+		})
+		return reply{"found": found}, err
 	case "keyspace_range":
 		kvs, err := d.readRange(ctx, r)
 		keys := []string{}
@@ -55,6 +67,32 @@ func (d *driver) handleKeyspaceRequest(ctx context.Context, r request) (_ reply,
 		return reply{"key": string(event.Kv.Key), "value": string(event.Kv.Value), "cursor": d.keyspaceWatch.Cursor()}, nil
 	}
 	return nil, fmt.Errorf("unknown operation %q", r.Op)
+}
+
+// findAndUpdate leaves the errors to Run, which reports the first.
+func findAndUpdate(tx *concur.Tx, r request) map[string]string {
+	found := map[string]string{}
+	if r.Prefix == "" {
+		found, _ = tx.GetMany(r.Key)
+	} else {
+		entries, _ := tx.Prefix(r.Prefix, 0)
+		for _, entry := range entries {
+			found[entry.Key] = entry.Value
+		}
+	}
+	if len(found) < r.Min || len(found) > r.Max {
+		return found
+	}
+
+	values, _ := tx.GetMany(slices.Collect(maps.Keys(r.Add))...)
+	for key, amount := range r.Add {
+		old, _ := strconv.Atoi(values[key])
+		tx.Put(key, strconv.Itoa(old+amount))
+	}
+	for _, key := range r.Delete {
+		tx.Delete(key)
+	}
+	return found
 }
 
 func (d *driver) readRange(ctx context.Context, r request) (kvs []*mvccpb.KeyValue, err error) {

@@ -24,14 +24,16 @@ import (
 type request struct {
 	Op, Namespace, User, Password, Key, Value, Token, Prefix, Name, Keyspace, End, Cursor string
 
-	Endpoints, Members, Keys []string
-	Atomic                   bool
-	Level                    concur.Level
-	Version, Revision        int64
-	TimeoutMs                int64  `json:"timeout_ms"`
-	CancelMs                 int64  `json:"cancel_ms"`
-	TTLSeconds               int    `json:"ttl_s"`
-	CAFile                   string `json:"ca_file"`
+	Endpoints, Members, Keys, Delete []string
+	Min, Max                         int
+	Add                              map[string]int
+	Atomic                           bool
+	Level                            concur.Level
+	Version, Revision                int64
+	TimeoutMs                        int64  `json:"timeout_ms"`
+	CancelMs                         int64  `json:"cancel_ms"`
+	TTLSeconds                       int    `json:"ttl_s"`
+	CAFile                           string `json:"ca_file"`
 }
 
 type reply = map[string]any
@@ -63,7 +65,7 @@ func main() {
 				result["error"] = "compacted"
 			} else if r.CancelMs > 0 && errors.Is(err, context.Canceled) {
 				result["error"] = "cancelled"
-			} else if (strings.HasSuffix(r.Op, "put") || strings.HasSuffix(r.Op, "swap")) && concur.IsOutcomeUnknown(err) {
+			} else if (strings.HasSuffix(r.Op, "put") || strings.HasSuffix(r.Op, "swap") || r.Op == "keyspace_run") && concur.IsOutcomeUnknown(err) {
 				result["error"] = "unknown"
 			}
 		}

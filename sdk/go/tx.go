@@ -1,0 +1,221 @@
+package concur
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+)
+
+const parallelReadsMax = 64
+
+// A Tx reads and writes for one run of the function of [Run], and fails afterwards. It is safe for concurrent use.
+//
+// Writes are buffered until the commit, and later reads see them. After any method's error nothing commits, and Run returns that error.
+type Tx struct {
+	run      *trackedRun
+	store    *clientv3.Client
+	keyspace *Keyspace
+}
+
+// An Entry is a key and its value.
+type Entry struct{ Key, Value string }
+
+// In returns the same transaction for the keys of another store.
+func (tx *Tx) In(store *clientv3.Client) *Tx { return &Tx{run: tx.run, store: store} }
+
+// Get reads a key.
+func (tx *Tx) Get(key string) (value string, exists bool, err error) {
+	values, err := tx.GetMany(key)
+	value, exists = values[key]
+	return value, exists, err
+}
+
+// GetMany reads keys in parallel, and returns those that exist.
+func (tx *Tx) GetMany(keys ...string) (map[string]string, error) {
+	var spans []span
+	for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
+		spans = append(spans, span{key: key})
+	}
+	return tx.read(spans, 0)
+}
+
+// Range reads the keys from start up to, but without, end, in order. An empty end and a limit of 0 are unbounded.
+func (tx *Tx) Range(start, end string, limit uint) (entries []Entry, _ error) {
+	var spans []span
+	if whole := (span{cmp.Or(start, unbounded), cmp.Or(end, unbounded)}); whole.contains(whole.key) {
+		spans = append(spans, whole)
+	}
+	values, err := tx.read(spans, int64(min(limit, math.MaxInt32)))
+
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		if limit == 0 || uint(len(entries)) < limit {
+			entries = append(entries, Entry{key, values[key]})
+		}
+	}
+	return entries, err
+}
+
+// Prefix is like [Tx.Range], for the keys with a prefix.
+func (tx *Tx) Prefix(prefix string, limit uint) ([]Entry, error) {
+	return tx.Range(prefix, clientv3.GetPrefixRangeEnd(prefix), limit)
+}
+
+// Put writes a key.
+func (tx *Tx) Put(key, value string) error { return tx.PutWithLease(key, value, clientv3.NoLease) }
+
+// PutWithLease attaches the key to a lease of its store. A function that writes may touch leased keys in only one store.
+func (tx *Tx) PutWithLease(key, value string, lease clientv3.LeaseID) error {
+	return tx.write(key, clientv3.OpPut(key, value, clientv3.WithLease(lease)))
+}
+
+// Delete deletes a key, if it exists.
+func (tx *Tx) Delete(key string) error { return tx.write(key, clientv3.OpDelete(key)) }
+
+func (tx *Tx) write(key string, op clientv3.Op) error {
+	return tx.access([]span{{key: key}}, func(targets []partSpan) error {
+		targets[0].part.writes[key] = op
+		return nil
+	})
+}
+
+// read returns at least the first limit keys that the function sees in the spans.
+func (tx *Tx) read(spans []span, limit int64) (map[string]string, error) {
+	visible := map[string]string{}
+	return visible, tx.access(spans, func(targets []partSpan) error {
+		responses := make([]*pb.RangeResponse, len(targets))
+		err := forEach(tx.run.ctx, len(targets), parallelReadsMax, func(ctx context.Context, index int) (err error) {
+			if target := targets[index]; !target.part.knows(target.span) {
+				responses[index], err = target.part.read(ctx, target.part.query(target.span, limit))
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+
+		for index, target := range targets {
+			if responses[index] != nil {
+				tx.run.requestCount++
+			}
+			target.part.record(target.span, responses[index], visible)
+		}
+		return nil
+	})
+}
+
+// access performs one operation at a time, and keeps the first error.
+func (tx *Tx) access(spans []span, operation func([]partSpan) error) error {
+	run := tx.run
+	run.mutex.Lock()
+	defer run.mutex.Unlock()
+	if run.err != nil {
+		return run.err
+	}
+
+	var targets []partSpan
+	if targets, run.err = tx.route(spans); run.err == nil {
+		run.err = operation(targets)
+	}
+	return run.err
+}
+
+// route divides spans among their stores.
+func (tx *Tx) route(spans []span) ([]partSpan, error) {
+	run, k := tx.run, tx.keyspace
+	if k == nil {
+		return run.join(slices.Repeat([]*clientv3.Client{tx.store}, len(spans)), spans)
+	}
+
+	splits, err := k.splitConfirmed(run.ctx, spans...)
+	if err != nil {
+		return nil, err
+	}
+	var names []string
+	var pieces []span
+	for index, shards := range splits {
+		isWide := false
+		for name, clipped := range shards {
+			names, pieces = append(names, name), append(pieces, clipped)
+			isWide = isWide || clipped != spans[index]
+		}
+		if isWide {
+			run.wideSpans, run.wideSplits = append(run.wideSpans, spans[index]), append(run.wideSplits, shards)
+		}
+	}
+
+	stores, err := k.openAll(run.ctx, names)
+	if err != nil {
+		return nil, err
+	}
+	return run.join(stores, pieces)
+}
+
+// A trackedRun has the reads and the writes of one run of a function.
+type trackedRun struct {
+	ctx   context.Context
+	mutex sync.Mutex
+	err   error
+
+	parts        map[string]*trackedPart
+	requestCount int
+	// wideSpans were read from the shards in wideSplits, but extend beyond one route. No condition notices a new route in them.
+	wideSpans  []span
+	wideSplits []map[string]span
+}
+
+type partSpan struct {
+	part *trackedPart
+	span
+}
+
+// join pairs each span with the part of its store. A new part obtains its ticket before its first read.
+func (r *trackedRun) join(stores []*clientv3.Client, spans []span) (targets []partSpan, _ error) {
+	var added []*partState
+	for index, store := range stores {
+		p, err := newPartState(Part{Store: store})
+		if err != nil {
+			return nil, err
+		}
+		name := p.router.name
+		if r.parts[name] == nil {
+			r.parts[name], added = newTrackedPart(p), append(added, p)
+		} else if r.parts[name].Store != store {
+			return nil, rejectf(codes.InvalidArgument, "concur: a transaction must use one client per namespace; check %q", name)
+		}
+		targets = append(targets, partSpan{r.parts[name], spans[index]})
+	}
+
+	if err := beginAll(r.ctx, added...); err != nil {
+		return nil, err
+	}
+	if index := slices.IndexFunc(added, (*partState).isLegacy); index >= 0 {
+		const message = "concur: Run needs feature level %d in namespace %q; upgrade all its members first"
+		return nil, rejectf(codes.FailedPrecondition, message, snapshotLevel, added[index].router.name)
+	}
+	return targets, nil
+}
+
+// end returns the run's parts, by namespace id, or its first error.
+func (r *trackedRun) end(keepsWrites bool) (parts []*partState, _ error) {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	if r.err != nil {
+		return nil, r.err
+	}
+	r.err = rejectf(codes.FailedPrecondition, "concur: the transaction's function has returned; use a Tx only inside it")
+
+	for _, p := range r.parts {
+		if keepsWrites || len(p.If) > 0 {
+			parts = append(parts, p.finish(keepsWrites))
+		}
+	}
+	slices.SortFunc(parts, func(a, b *partState) int { return cmp.Compare(a.namespaceID, b.namespaceID) })
+	return parts, nil
+}
