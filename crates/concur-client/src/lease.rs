@@ -16,6 +16,8 @@ use tokio::task::JoinSet;
 pub struct Lease {
     store: Store,
     id: LeaseId,
+    /// The epoch of the grant's reply. Every command that names the lease is applied in this epoch or a later one.
+    pub(crate) grant_epoch: u64,
     /// When the holder considers the lease expired.
     expiry: watch::Sender<Duration>,
     /// The tasks that move the expiry.
@@ -35,7 +37,8 @@ impl Lease {
         let whole_ttl = Duration::from_secs(u64::try_from(ttl.as_millis().div_ceil(1000).max(1)).unwrap_or(u64::MAX));
         let ttl_s = i64::try_from(whole_ttl.saturating_add(delay).as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let sent_at = now();
-        let Reply::LeaseGranted { id, ttl_s, .. } = store.execute(Command::LeaseGrant { id: LeaseId(0), ttl_s }).await?.value else {
+        let grant = store.execute(Command::LeaseGrant { id: LeaseId(0), ttl_s }).await?;
+        let Reply::LeaseGranted { id, ttl_s, .. } = grant.value else {
             return Err(ClientError::Malformed("the reply does not match the request"));
         };
         let mut keep_alive = KeepAlive::new(store.clone(), id, delay);
@@ -44,7 +47,14 @@ impl Lease {
             // A grant that had to fail over may have used up the TTL. After an error, the background task retries.
             let _ = keep_alive.next().await;
         }
-        let mut lease = Self { store: store.clone(), id, expiry: watch::Sender::default(), tasks: JoinSet::new(), is_revoked: false };
+        let mut lease = Self {
+            store: store.clone(),
+            id,
+            grant_epoch: grant.stamp.epoch,
+            expiry: watch::Sender::default(),
+            tasks: JoinSet::new(),
+            is_revoked: false,
+        };
         lease.start_renewals(keep_alive);
         Ok(lease)
     }

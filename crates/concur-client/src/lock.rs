@@ -4,10 +4,10 @@
 //! the resource remembers the largest token that it has seen, and rejects requests with a smaller one.
 
 use crate::lease::{Lease, send_revoke};
-use crate::{ClientError, KeepAlive, Level, Store, Watch};
+use crate::{ClientError, KeepAlive, Level, Stamped, Store, Watch};
 use bytes::Bytes;
 use concur_kv::lock::{Acquisition, Claim, LockMode, Progress, Sequencer, Wakeup};
-use concur_kv::{KvError, LeaseId, RangeQuery, Revision, Txn};
+use concur_kv::{Answer, KvError, LeaseId, Query, RangeQuery, Revision, Txn};
 use std::fmt;
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -301,13 +301,14 @@ impl Store {
         let name = name.into();
         let deadline = options.wait_time.and_then(|wait_time| Instant::now().checked_add(wait_time));
         let needs_queue = options.needs_queue || options.mode != LockMode::Exclusive;
-        let is_per_key = self.is_ordered_per_key(&name).await?;
+        let grant = || retry_until(deadline, || Lease::grant_with_delay(self, options.ttl, options.lock_delay));
+        // The probe is not retried, so it ends the call if the cluster does not answer.
+        let (is_per_key, mut lease) = tokio::try_join!(self.is_ordered_per_key(&name), grant())?;
         let mut has_queue = !is_per_key;
         if needs_queue && !has_queue {
             return Err(needs_total_order().into());
         }
         loop {
-            let lease = retry_until(deadline, || Lease::grant_with_delay(self, options.ttl, options.lock_delay)).await?;
             let claim = Claim::new(name.clone(), options.mode, lease.id());
             let mut contender = Contender { cleanup: Cleanup { store: self.clone(), lease: lease.id(), txn: claim.cleanup() }, lease };
             let acquisition = match has_queue {
@@ -333,6 +334,8 @@ impl Store {
                     return Err(error);
                 }
             }
+            drop(contender);
+            lease = grant().await?;
         }
     }
 
@@ -382,7 +385,7 @@ impl Store {
     ) -> Result<Sequencer, LockError> {
         loop {
             tokio::select! {
-                result = self.run_acquisition(acquisition.clone(), deadline) => {
+                result = self.run_acquisition(acquisition.clone(), lease.grant_epoch, deadline) => {
                     let sequencer = result?;
                     lease.wait_until_renewed(lock_delay).await;
                     if lease.remaining() > lock_delay {
@@ -401,11 +404,19 @@ impl Store {
         }
     }
 
-    async fn run_acquisition(&self, mut acquisition: Acquisition, deadline: Option<Instant>) -> Result<Sequencer, LockError> {
+    /// `known_epoch` is an epoch that the namespace has already reached.
+    async fn run_acquisition(
+        &self,
+        mut acquisition: Acquisition,
+        mut known_epoch: u64,
+        deadline: Option<Instant>,
+    ) -> Result<Sequencer, LockError> {
         let remaining_time = || deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
         let mut was_accepted = false;
         loop {
-            let reply = match self.txn(acquisition.request()).await {
+            let follow_up = async { self.txn(acquisition.follow_up()?).await.ok().filter(|reply| reply.value.succeeded) };
+            let (result, taken) = tokio::join!(biased; self.txn(acquisition.request()), follow_up);
+            let reply = match taken.map_or(result, Ok) {
                 // An auth token that has ended may be replaced. If it is not, the lease ends the wait.
                 Err(error) if !remaining_time().is_zero() && (error.is_transient() || (was_accepted && error.is_unauthenticated())) => {
                     tokio::time::sleep(POLL_INTERVAL).await;
@@ -414,13 +425,26 @@ impl Store {
                 result => result?,
             };
             was_accepted = true;
-            match acquisition.advance(&reply.value, reply.stamp.epoch) {
+
+            // A retried write is stamped with the epoch of its retry. That is also its own if no epoch has begun since it was first sent.
+            let exact_epoch = (reply.stamp.epoch == known_epoch).then_some(known_epoch);
+            known_epoch = reply.stamp.epoch;
+            match acquisition.advance_in_epoch(&reply.value, exact_epoch) {
                 Progress::Continue => {}
                 Progress::Held(sequencer) => return Ok(sequencer),
                 Progress::LimitConflict(limit) => return Err(LockError::LimitConflict(limit)),
                 Progress::Wait(_) if remaining_time().is_zero() => return Err(LockError::Busy),
-                Progress::Wait(wakeup) => drop(tokio::time::timeout(remaining_time(), wait_for_change(self, wakeup)).await),
+                Progress::Wait(wakeup) => drop(tokio::time::timeout(remaining_time(), self.wait_for_turn(&mut acquisition, wakeup)).await),
             }
+        }
+    }
+
+    /// Waits for a change, and then looks for the claim's turn without a quorum.
+    async fn wait_for_turn(&self, acquisition: &mut Acquisition, wakeup: Wakeup) {
+        wait_for_change(self, wakeup).await;
+        if let Ok(Stamped { value: Answer::Txn(reply), .. }) = self.query(crate::Freshness::Causal, Query::Txn(acquisition.request())).await
+        {
+            acquisition.preview(&reply);
         }
     }
 

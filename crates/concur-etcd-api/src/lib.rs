@@ -211,11 +211,22 @@ impl Etcd {
     }
 
     fn execute(&self, command: Command, context: &RequestContext) -> impl Future<Output = Result<Reply, Status>> + Send {
+        self.execute_and_map(command, context, |reply, _| reply)
+    }
+
+    /// Executes a command, and passes its reply to `map`, with the epoch in which it was applied.
+    fn execute_and_map<T>(
+        &self,
+        command: Command,
+        context: &RequestContext,
+        map: impl FnOnce(Reply, concur_core::Epoch) -> T + Send,
+    ) -> impl Future<Output = Result<T, Status>> + Send {
         // Encode eagerly, so that the future of every call stays small.
         let (bytes, is_auth_command) = (self.encode(&command, context), matches!(command, Command::Auth(_)));
         async move {
             let (bytes, started_at) = (bytes?, Instant::now());
-            let (reply, confirmation) = match self.store.execute(ClientId(connection_id()), bytes, context.deadline).await {
+            let (reply, confirmation, epoch) = match self.store.execute_with_epoch(ClientId(connection_id()), bytes, context.deadline).await
+            {
                 Ok(result) => result,
                 Err(rejection) => return Err(Box::pin(paced(rejection_status(rejection), context.deadline)).await),
             };
@@ -226,7 +237,7 @@ impl Etcd {
             }
             match Reply::from_bytes(&reply) {
                 Ok(Reply::Refused(error)) => Err(kv_error_status(error)),
-                Ok(reply) => Ok(reply),
+                Ok(reply) => Ok(map(reply, epoch)),
                 Err(_) => Err(Oversized::from_reply(&reply)
                     .map(oversized_status)
                     .or_else(|| concur_kv::cross_txn::CrossError::from_reply(&reply).map(concur_kv_grpc::cross_error_status))

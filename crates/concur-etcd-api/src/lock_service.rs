@@ -72,7 +72,8 @@ impl Locks for Etcd {
         let (caller, request) = Caller::split(self, request);
         let claim = parse_claim(request.name, request.lease, request.mode, request.limit)?;
         // A release that names the wrong mode must not succeed and leave the lock held.
-        for claim in caller.find_other_claims(&claim).await?.into_iter().chain([claim]) {
+        let (other_claims, ()) = tokio::try_join!(caller.find_other_claims(&claim), caller.release(&claim))?;
+        for claim in other_claims {
             caller.release(&claim).await?;
         }
         Ok(Response::new(pb::Done {}))
@@ -83,7 +84,7 @@ impl Locks for Etcd {
         let sequencer = parse_sequencer(&request.sequencer)?;
         let _reservation = (request.wait_ms > 0).then(|| self.wait_budget.reserve(&request)).transpose()?;
         let deadline = Instant::now() + Duration::from_millis(request.wait_ms.into());
-        while let Some((change, deletion)) = caller.held_until(&sequencer).await? {
+        while let Some((change, deletion)) = caller.held_until(&sequencer, Level::Strong).await? {
             let remaining_time = deadline.saturating_duration_since(Instant::now());
             if remaining_time.is_zero() {
                 return Ok(Response::new(pb::CheckResponse { held: true }));
@@ -195,14 +196,10 @@ impl Caller {
             Acquisition::new(claim.clone(), request.value)
         };
         let deadline = request.wait_ms.map(|wait_ms| Instant::now() + Duration::from_millis(wait_ms.into()));
-        if let Some(other) = self.find_other_claims(&claim).await?.first() {
-            let mode = other.mode();
-            let message = format!("concur: the session has claimed this lock as {mode}, and would wait for itself; release it first");
-            return Err(Status::failed_precondition(message));
-        }
         let mut guard = CancelGuard { caller: self.clone(), call: AcquireCall::new(acquisition), is_armed: true, is_authorized: false };
         let result = self.run_acquisition(&mut guard, &claim, deadline).await;
-        guard.is_armed = result.as_ref().is_err_and(|status| !keeps_place(status));
+        // After a failed precondition the claim has no entry, and a late withdrawal could remove that of the next call.
+        guard.is_armed = result.as_ref().is_err_and(|status| !keeps_place(status) && status.code() != Code::FailedPrecondition);
         if guard.is_armed && guard.is_authorized {
             // The entry goes before the reply, so that the client's next call does not race with its removal.
             guard.is_armed = self.etcd.withdraw(guard.call.time_out()).await.is_err();
@@ -225,16 +222,17 @@ impl Caller {
     ) -> Result<Option<Sequencer>, Status> {
         let call = &mut guard.call;
         loop {
-            let (reply, epoch) = self.run(claim.name(), call.request()).await?;
+            let (reply, epoch) = self.run_step(call).await?;
             guard.is_authorized = !self.etcd.is_per_key();
-            let Some(progress) = call.advance(&reply, epoch) else {
+            let Some(progress) = call.advance_in_epoch(&reply, Some(epoch)) else {
                 self.require_live_lease(claim.lease()).await?;
                 return Err(Status::aborted("concur: the claim was released while this call waited; acquire again to join the queue"));
             };
             match progress {
                 Progress::Continue => {}
                 Progress::Held(sequencer) => {
-                    let is_held = self.held_until(&sequencer).await?.is_some();
+                    // This member has just applied or read the acquisition, so its own state is recent enough.
+                    let is_held = self.held_until(&sequencer, Level::Eventual).await?.is_some();
                     self.require_live_lease(claim.lease()).await?;
                     if is_held {
                         return Ok(Some(sequencer));
@@ -251,6 +249,9 @@ impl Caller {
                     let remaining_time = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
                     if !remaining_time.is_zero() {
                         self.wait_for_change(wakeup, remaining_time).await;
+                        if let Ok((reply, _)) = self.read(claim.name(), call.request(), Level::Eventual).await {
+                            call.preview(&reply);
+                        }
                     } else if self.run(claim.name(), call.time_out()).await?.0.succeeded {
                         return Ok(None);
                     }
@@ -259,23 +260,44 @@ impl Caller {
         }
     }
 
+    /// Runs a call's next request. Its follow-up is queued right behind it, so that both share a commit.
+    async fn run_step(&self, call: &AcquireCall) -> Result<(TxnReply, u64), Status> {
+        let (claim, name) = (call.claim(), call.claim().name());
+        let follow_up = async { self.run(name, call.follow_up()?).await.ok().filter(|(reply, _)| reply.succeeded) };
+        let (result, taken) = tokio::join!(biased; self.run(name, call.request_as_only_claim()), follow_up);
+        let (reply, epoch) = taken.map_or(result, Ok)?;
+        if reply.succeeded {
+            return Ok((reply, epoch));
+        }
+
+        let claims = ClaimSearch::new(name.clone(), claim.lease()).claims(&reply);
+        let Some(mode) = claims.iter().map(Claim::mode).find(|&mode| mode != claim.mode()) else {
+            return self.run(name, call.request()).await;
+        };
+        let message = format!("concur: the session has claimed this lock as {mode}, and would wait for itself; release it first");
+        Err(Status::failed_precondition(message))
+    }
+
     /// As [`Sequencer::held_until`], from a new read.
-    async fn held_until(&self, sequencer: &Sequencer) -> Result<Option<(Wakeup, Option<Wakeup>)>, Status> {
+    async fn held_until(&self, sequencer: &Sequencer, level: Level) -> Result<Option<(Wakeup, Option<Wakeup>)>, Status> {
         let name = sequencer.claim().name();
-        let (reply, _) = match self.run(name, sequencer.inspect()).await {
-            Err(status) if status.code() == Code::PermissionDenied => self.run(name, sequencer.check()).await?,
+        let (reply, _) = match self.read(name, sequencer.inspect(), level).await {
+            Err(status) if status.code() == Code::PermissionDenied => self.read(name, sequencer.check(), level).await?,
             result => result?,
         };
         Ok(sequencer.held_until(&reply))
     }
 
-    /// A lease that is past its deadline keeps its keys until its expiry is applied.
+    /// A lease that is past its deadline keeps its keys until its expiry is applied. Only a refusal needs a quorum.
     async fn require_live_lease(&self, id: LeaseId) -> Result<(), Status> {
         let query = Query::LeaseTimeToLive { id, keys: false, now_ms: crate::lease::now_ms() };
-        match self.etcd.query(query, Level::Strong, &self.context().await?).await? {
-            Answer::Lease(lease) if lease.ttl_s >= 0 => Ok(()),
-            _ => Err(kv_error_status(KvError::LeaseNotFound)),
+        for level in [Level::Eventual, Level::Strong] {
+            let answer = self.etcd.query(query.clone(), level, &self.context().await?).await?;
+            if matches!(answer, Answer::Lease(lease) if lease.ttl_s >= 0) {
+                return Ok(());
+            }
         }
+        Err(kv_error_status(KvError::LeaseNotFound))
     }
 
     /// The session's claims on the same name in other modes.
@@ -288,18 +310,24 @@ impl Caller {
         Ok(search.claims(&reply).into_iter().filter(|other| other != claim).collect())
     }
 
-    /// Shared and counted locks are released first, because the key of a jointly held lock does not end with a lease.
+    /// The key of a jointly held lock does not end with a lease. So the lease's keys are read through the log, in the revocation's commit.
     async fn close_session(&self, id: LeaseId) -> Result<(), Status> {
+        let context = self.context().await?;
         let query = Query::LeaseTimeToLive { id, keys: true, now_ms: crate::lease::now_ms() };
-        // A failure here must not keep the session open. It can only leave that key behind, as an expiry does.
-        if let Ok(Answer::Lease(lease)) = self.etcd.query(query, Level::Strong, &self.context().await?).await {
+        let execute = |command| self.etcd.execute(command, &context);
+        let (listing, revocation) = tokio::join!(biased; execute(Command::Read(query)), execute(Command::LeaseRevoke { id }));
+
+        // A failure here can only leave that key behind, as an expiry does.
+        if let Ok(Reply::Read(Answer::Lease(lease))) = listing {
             for claim in lease.keys.iter().filter_map(|key| Claim::from_joint_entry(key, id)) {
-                if self.release(&claim).await.is_err() {
+                if let Some(cleanup) = claim.cleanup()
+                    && self.run(claim.name(), cleanup).await.is_err()
+                {
                     break;
                 }
             }
         }
-        match self.etcd.execute(Command::LeaseRevoke { id }, &self.context().await?).await {
+        match revocation {
             Err(status) if ErrorCause::attached_to(&status) != Some(ErrorCause::LeaseNotFound) => Err(status),
             _ => Ok(()),
         }
@@ -337,20 +365,24 @@ impl Caller {
         }
     }
 
-    /// Runs a transaction on the lock `name`. A read also returns the epoch in which it was served.
+    /// Runs a transaction on the lock `name` linearizably, and also returns the epoch in which it was evaluated.
     async fn run(&self, name: &bytes::Bytes, txn: Txn) -> Result<(TxnReply, u64), Status> {
-        let context = self.context().await?;
-        if !txn.is_read_only() {
-            return match self.etcd.execute(Command::Txn(txn), &context).await? {
-                Reply::Txn(reply) => Ok((reply, 0)),
-                _ => Err(unexpected_reply()),
-            };
+        if txn.is_read_only() {
+            return self.read(name, txn, Level::Strong).await;
         }
+        match self.etcd.execute_and_map(Command::Txn(txn), &self.context().await?, |reply, epoch| (reply, epoch)).await? {
+            (Reply::Txn(reply), epoch) => Ok((reply, epoch.0)),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    async fn read(&self, name: &bytes::Bytes, txn: Txn, level: Level) -> Result<(TxnReply, u64), Status> {
+        let context = self.context().await?;
         let footprint = if self.etcd.is_per_key() { Footprint::read(name.clone()) } else { txn.footprint() };
         let (account, query) = (context.account.clone(), Query::Txn(txn));
         self.etcd.check_shard(|shard| shard.check_query(&query))?;
         let read = move |kv: &concur_kv::Kv| kv.serve_query_with_limit(&account, &query, RESPONSE_BYTES_MAX);
-        let (answer, epoch) = self.etcd.store.read_with_epoch(footprint, context.deadline, read).await.map_err(rejection_status)?;
+        let (answer, epoch) = self.etcd.store.read_with_epoch(level, footprint, context.deadline, read).await.map_err(rejection_status)?;
         match answer.map_err(crate::oversized_status)? {
             Answer::Txn(reply) => Ok((reply, epoch.0)),
             Answer::Refused(error) => Err(kv_error_status(error)),

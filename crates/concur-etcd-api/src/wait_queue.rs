@@ -156,13 +156,19 @@ impl Waiter {
         }
     }
 
-    /// Reads the first key of a range. Retries without a leader and under overload, which is safe for a read.
+    /// Reads the first key of a range.
     pub(super) async fn first_key(&self, query: RangeQuery) -> Result<(Option<KeyValue>, ResponseHeader), Status> {
+        self.first_keys([query]).await.map(|([key], header)| (key, header))
+    }
+
+    /// Reads the first key of each range, at one revision. Retries without a leader and under overload, which is safe for a read.
+    async fn first_keys<const N: usize>(&self, queries: [RangeQuery; N]) -> Result<([Option<KeyValue>; N], ResponseHeader), Status> {
+        let query = Query::Txn(Txn { compare: vec![], success: queries.map(Op::Range).into(), failure: vec![] });
         loop {
-            match self.etcd.query(Query::Range(query.clone()), Level::Strong, &self.reauthenticate().await?).await {
-                Ok(Answer::Range(answer)) => {
-                    let header = self.header(answer.revision)?;
-                    return Ok((answer.kvs.into_iter().next(), header));
+            match self.etcd.query(query.clone(), Level::Strong, &self.reauthenticate().await?).await {
+                Ok(Answer::Txn(reply)) => {
+                    let keys = std::array::from_fn(|index| first_result(reply.replies.get(index)).cloned());
+                    return Ok((keys, self.header(reply.revision)?));
                 }
                 Ok(_) => return Err(unexpected_reply()),
                 Err(status) if is_transient(&status) => tokio::time::sleep(RETRY_DELAY).await,
@@ -210,18 +216,14 @@ impl Waiter {
         if entry.is_first {
             return Ok(Some(entry.header));
         }
-        self.wait_for_predecessors(queue, entry.create_revision).await?;
-        let (own_key, header) = self.first_key(key_query(&entry.key)).await?;
-        entry.guard.is_armed = false;
-        Ok(own_key.is_some_and(|key| key.create_revision == entry.create_revision).then_some(header))
-    }
 
-    /// Waits until every key in the queue that was created before this revision is deleted.
-    async fn wait_for_predecessors(&self, queue: &WaitQueue, create_revision: Revision) -> Result<(), Status> {
+        let predecessors = RangeQuery { max_create_revision: Revision(entry.create_revision.0 - 1), ..queue.newest_key_query() };
         loop {
-            let query = RangeQuery { max_create_revision: Revision(create_revision.0 - 1), ..queue.newest_key_query() };
-            let (predecessor, header) = self.first_key(query).await?;
-            let Some(predecessor) = predecessor else { return Ok(()) };
+            let ([predecessor, own_key], header) = self.first_keys([predecessors.clone(), key_query(&entry.key)]).await?;
+            let Some(predecessor) = predecessor else {
+                entry.guard.is_armed = false;
+                return Ok(own_key.is_some_and(|key| key.create_revision == entry.create_revision).then_some(header));
+            };
             match self.wait_for_delete(predecessor.key, Revision(header.revision)).await {
                 // The watch is compacted if this member catches up from a snapshot.
                 Err(status) if ErrorCause::attached_to(&status) == Some(ErrorCause::Compacted) => tokio::time::sleep(RETRY_DELAY).await,

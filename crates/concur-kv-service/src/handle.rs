@@ -102,10 +102,20 @@ impl StoreHandle {
         command: Bytes,
         deadline: Instant,
     ) -> Result<(Bytes, Option<Confirmation>), StoreRequestError> {
+        self.execute_with_epoch(client, command, deadline).await.map(|(reply, confirmation, _)| (reply, confirmation))
+    }
+
+    /// Like [`execute`](Self::execute), and also returns the epoch in which the command was applied.
+    pub async fn execute_with_epoch(
+        &self,
+        client: ClientId,
+        command: Bytes,
+        deadline: Instant,
+    ) -> Result<(Bytes, Option<Confirmation>, Epoch), StoreRequestError> {
         match self.group.execute_as(client, None, command.clone(), deadline).await {
             Err(Refused::Busy) if self.lacks_space_for(&command) => Err(StoreRequestError::NoSpace),
             Err(rejection) => Err(self.to_store_error(rejection)),
-            Ok((reply, confirmation)) => Ok((reply.body, confirmation)),
+            Ok((reply, confirmation)) => Ok((reply.body, confirmation, reply.stamp.epoch)),
         }
     }
 
@@ -130,13 +140,19 @@ impl StoreHandle {
         async { response.await.map(|(value, _)| value).map_err(|rejection| self.to_store_error(rejection)) }
     }
 
-    /// Calls `read_fn` with the state, linearizably, and also returns the epoch in which the read was served.
-    pub async fn read_with_epoch<T, F>(&self, footprint: Footprint, deadline: Instant, read_fn: F) -> Result<(T, Epoch), StoreRequestError>
+    /// Like [`read`](Self::read), and also returns the epoch in which the read was served.
+    pub async fn read_with_epoch<T, F>(
+        &self,
+        level: Level,
+        footprint: Footprint,
+        deadline: Instant,
+        read_fn: F,
+    ) -> Result<(T, Epoch), StoreRequestError>
     where
         T: Send + 'static,
         F: FnOnce(&Kv) -> T + Send + 'static,
     {
-        let result = self.group.start_read(Level::Strong.into(), footprint, deadline, read_fn).await;
+        let result = self.group.start_read(level.into(), footprint, deadline, read_fn).await;
         result.map(|(value, stamp)| (value, stamp.epoch)).map_err(|rejection| self.to_store_error(rejection))
     }
 

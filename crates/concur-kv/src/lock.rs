@@ -7,6 +7,9 @@
 //! is the fencing token's. An exclusive holder attaches `NAME` to its lease. Shared and counted holders hold it *jointly*: it has no
 //! lease, because it must outlive each of them, and the last to leave or the next exclusive holder removes it.
 //!
+//! A free lock takes one commit: the transaction that joins an empty queue also takes the lock, and reads the token. A hand-over takes
+//! two, the release and the successor's write, because a [stale read](Acquisition::preview) suffices to find the successor's turn.
+//!
 //! Every transaction here is idempotent, so it may be repeated after an unknown outcome, or arrive late.
 
 mod service;
@@ -305,20 +308,48 @@ impl Acquisition {
             Phase::Join => {
                 let put = claim.put(entry_key.clone(), self.value.clone());
                 let join = when(vec![compare(&entry_key, Target::Version(0))], vec![put], vec![]);
-                when(vec![], self.reads_after(Some(join)), vec![])
+                self.join(join)
             }
-            Phase::Inspect if self.has_queue => when(vec![], self.reads_after(None), vec![]),
-            Phase::Inspect => when(vec![], vec![read(&claim.name)], vec![]),
-            Phase::Take => self.take(),
+            Phase::Inspect if self.has_queue => when(vec![], self.queue_reads(), vec![]),
+            Phase::Inspect => when(vec![], self.holder_reads(), vec![]),
+            Phase::Take => when(vec![], [vec![Op::Txn(self.take())], self.holder_reads()].concat(), vec![]),
         }
     }
 
-    /// Consumes the reply to the last request, which was served in `epoch`.
-    pub fn advance(&mut self, reply: &TxnReply, epoch: u64) -> Progress {
-        let phase = std::mem::replace(&mut self.phase, Phase::Inspect);
-        if phase == Phase::Take {
-            return Progress::Continue;
+    /// A transaction that may be sent right behind the [`request`](Self::request), to share its commit. If it succeeds, its reply replaces
+    /// the request's. It takes a free shared or counted lock, whose holder writes its entry twice, which one transaction cannot do.
+    pub fn follow_up(&self) -> Option<Txn> {
+        let claim = &self.claim;
+        if self.phase != Phase::Join || claim.mode == LockMode::Exclusive {
+            return None;
         }
+
+        let is_alone = compare_range(queue_range(&claim.name), Target::Lease(claim.lease));
+        let conditions = vec![compare(&claim.entry_key(), Target::Version(1)), compare(&claim.name, Target::Version(0)), is_alone];
+        Some(when(conditions, [self.holder_writes(), self.holder_reads()].concat(), vec![]))
+    }
+
+    /// Consumes a possibly stale reply to a request that only reads. If it shows the claim's turn, the next request takes the lock;
+    /// otherwise nothing changes. Predecessors only ever leave, so a turn that has come never passes.
+    pub fn preview(&mut self, reply: &TxnReply) {
+        let mut next = self.clone();
+        next.advance(reply, 0);
+        if next.phase == Phase::Take {
+            *self = next;
+        }
+    }
+
+    /// Consumes the reply to the last request. `epoch` is the one in which a read was served. A write's epoch is not trusted, so one more
+    /// read follows the write that takes the lock.
+    pub fn advance(&mut self, reply: &TxnReply, epoch: u64) -> Progress {
+        let was_read = self.phase == Phase::Inspect;
+        self.advance_in_epoch(reply, was_read.then_some(epoch))
+    }
+
+    /// Consumes the reply to the last request, with the epoch in which the store evaluated it, if that is known. A session repeats a
+    /// write's stored reply under the epoch of the retry, which must not be passed: its token could exceed that of a later holder.
+    pub fn advance_in_epoch(&mut self, reply: &TxnReply, epoch: Option<u64>) -> Progress {
+        let phase = std::mem::replace(&mut self.phase, Phase::Inspect);
         let ranges: Vec<&RangeAnswer> = ranges(reply).collect();
         let first_key = |index: usize| ranges.get(index).and_then(|range| range.kvs.first());
         let (name, entry) = (first_key(0), first_key(1));
@@ -328,9 +359,13 @@ impl Acquisition {
         };
         if let Some(key) = holding_key {
             // An epoch in which the lock is read as held is at least that of every earlier holder, and at most that of every later one.
-            let sequencer = Sequencer { claim: self.claim.clone(), epoch, revision: key.mod_revision };
-            return if phase == Phase::Inspect { Progress::Held(sequencer) } else { Progress::Continue };
+            let held = |epoch| Progress::Held(Sequencer { claim: self.claim.clone(), epoch, revision: key.mod_revision });
+            return epoch.map_or(Progress::Continue, held);
         }
+        if phase == Phase::Take {
+            return Progress::Continue;
+        }
+
         let wait = |keys| Progress::Wait(Wakeup::after(reply, keys));
         if self.has_queue {
             let (Some(entry), Some(window)) = (entry, ranges.get(2)) else {
@@ -358,11 +393,27 @@ impl Acquisition {
         Progress::Continue
     }
 
+    /// Runs `enter`, which creates the entry, and takes an exclusive lock whose queue was empty: conditions see the state before all writes.
+    fn join(&self, enter: Txn) -> Txn {
+        let mut ops = vec![Op::Txn(enter)];
+        if self.claim.mode == LockMode::Exclusive {
+            ops.push(Op::Txn(self.take_if(vec![compare_range(queue_range(&self.claim.name), Target::Version(0))])));
+        }
+
+        when(vec![], [ops, self.queue_reads()].concat(), vec![])
+    }
+
+    /// Reads `NAME` and the claim's entry, which show whether the claim holds the lock.
+    fn holder_reads(&self) -> Vec<Op> {
+        let entry = self.has_queue.then(|| read(&self.claim.entry_key()));
+        [read(&self.claim.name)].into_iter().chain(entry).collect()
+    }
+
     /// Reads `NAME`, the claim's entry, and the newest keys up to that entry.
-    fn reads_after(&self, write: Option<Txn>) -> Vec<Op> {
+    fn queue_reads(&self) -> Vec<Op> {
         let window =
             RangeQuery { max_create_revision: self.position, ..queue_query(&self.claim.name, SortOrder::Descend, self.window_keys) };
-        write.map(Op::Txn).into_iter().chain([read(&self.claim.name), read(&self.claim.entry_key()), Op::Range(window)]).collect()
+        [self.holder_reads(), vec![Op::Range(window)]].concat()
     }
 
     /// The keys to wait for, or a conflicting limit. Each waiter watches one predecessor, so a release wakes only those that may enter.
@@ -397,19 +448,33 @@ impl Acquisition {
     /// Predecessors only ever leave, so it is still the claim's turn if its entry is unchanged.
     fn take(&self) -> Txn {
         let (claim, entry_key) = (&self.claim, self.claim.entry_key());
-        let is_free = vec![compare(&claim.name, Target::Version(0))];
-        let mut conditions = vec![compare(&entry_key, Target::Create(self.position))];
-        let writes = if claim.mode == LockMode::Exclusive {
-            vec![claim.put(claim.name.clone(), if self.has_queue { QUEUED_VALUE } else { Bytes::new() })]
-        } else {
-            conditions.push(compare(&entry_key, Target::Version(1)));
-            vec![Op::Put(Put { key: claim.name.clone(), value: JOINT_VALUE, ..Put::default() }), claim.put(entry_key, self.value.clone())]
-        };
         if !self.has_queue {
-            return when(is_free, writes, vec![]);
+            return when(vec![compare(&claim.name, Target::Version(0))], self.holder_writes(), vec![]);
         }
-        let take_joint = when(vec![compare(&claim.name, Target::Value(JOINT_VALUE))], writes.clone(), vec![]);
-        when(conditions, vec![Op::Txn(when(is_free, writes, vec![Op::Txn(take_joint)]))], vec![])
+
+        let mut conditions = vec![compare(&entry_key, Target::Create(self.position))];
+        if claim.mode != LockMode::Exclusive {
+            conditions.push(compare(&entry_key, Target::Version(1)));
+        }
+        self.take_if(conditions)
+    }
+
+    /// Takes the lock if the conditions show the claim's turn, and no single-key client holds `NAME`.
+    fn take_if(&self, conditions: Vec<Compare>) -> Txn {
+        let name = &self.claim.name;
+        let take_joint = when(vec![compare(name, Target::Value(JOINT_VALUE))], self.holder_writes(), vec![]);
+        let take_name = when(vec![compare(name, Target::Version(0))], self.holder_writes(), vec![Op::Txn(take_joint)]);
+        when(conditions, vec![Op::Txn(take_name)], vec![])
+    }
+
+    fn holder_writes(&self) -> Vec<Op> {
+        let claim = &self.claim;
+        if claim.mode == LockMode::Exclusive {
+            return vec![claim.put(claim.name.clone(), if self.has_queue { QUEUED_VALUE } else { Bytes::new() })];
+        }
+
+        let joint_name = Put { key: claim.name.clone(), value: JOINT_VALUE, ..Put::default() };
+        vec![Op::Put(joint_name), claim.put(claim.entry_key(), self.value.clone())]
     }
 }
 
@@ -490,6 +555,10 @@ fn when(compare: Vec<Compare>, success: Vec<Op>, failure: Vec<Op>) -> Txn {
 
 fn compare(key: &Bytes, target: Target) -> Compare {
     Compare { key: key.clone(), range_end: Bytes::new(), relation: Relation::Equal, target }
+}
+
+fn compare_range((key, range_end): (Bytes, Bytes), target: Target) -> Compare {
+    Compare { key, range_end, relation: Relation::Equal, target }
 }
 
 fn read(key: &Bytes) -> Op {

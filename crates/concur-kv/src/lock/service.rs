@@ -3,8 +3,8 @@
 //! A client may repeat a call at another member while the first call still runs, for example in a paused member. The repetition writes
 //! the key `NAME/LEASE.repeated`, which is deleted with the entry. While that key exists, a cancelled call leaves the entry alone.
 
-use super::{Acquisition, Claim, LockMode, Phase, Progress, compare, delete, entry_mode, lease_text, ranges, when};
-use crate::{Compare, LeaseId, Op, OpReply, RangeQuery, Revision, Target, Txn, TxnReply};
+use super::{Acquisition, Claim, LockMode, Phase, Progress, compare, compare_range, delete, entry_mode, lease_text, ranges, when};
+use crate::{Compare, LeaseId, Op, OpReply, RangeQuery, Relation, Revision, Target, Txn, TxnReply};
 use bytes::Bytes;
 
 /// An [`Acquisition`] within one call of the lock service. It joins the queue at most once.
@@ -37,17 +37,45 @@ impl AcquireCall {
         let mark = when(conditions, vec![claim.put(marker.clone(), Bytes::new())], vec![]);
         let create = vec![claim.put(claim.entry_key(), self.acquisition.value.clone()), delete(&marker)];
         let join = when(vec![compare(&claim.entry_key(), Target::Version(0))], create, vec![Op::Txn(mark)]);
-        when(vec![], self.acquisition.reads_after(Some(join)), vec![])
+        self.acquisition.join(join)
+    }
+
+    /// As [`request`](Self::request), but it does not join if the session has claimed the name in another mode. The transaction
+    /// then fails, with the reply of a [`ClaimSearch`]. If that shows no other claim, an unrelated key was in the way: run the plain request.
+    pub fn request_as_only_claim(&self) -> Txn {
+        let (claim, request) = (self.claim(), self.request());
+        if self.acquisition.phase != Phase::Join {
+            return request;
+        }
+
+        let search = ClaimSearch::new(claim.name.clone(), claim.lease);
+        when(claim.has_no_other_mode(), request.success, search.request().success)
+    }
+
+    /// As [`Acquisition::follow_up`].
+    pub fn follow_up(&self) -> Option<Txn> {
+        self.acquisition.follow_up()
+    }
+
+    /// As [`Acquisition::preview`].
+    pub fn preview(&mut self, reply: &TxnReply) {
+        self.acquisition.preview(reply);
     }
 
     /// As [`Acquisition::advance`]. `None` means that the entry was removed, by a release or with its lease. Joining again would take a
     /// lock that the client no longer waits for.
     pub fn advance(&mut self, reply: &TxnReply, epoch: u64) -> Option<Progress> {
+        let was_read = self.acquisition.phase == Phase::Inspect;
+        self.advance_in_epoch(reply, was_read.then_some(epoch))
+    }
+
+    /// As [`advance`](Self::advance), with the epoch of [`Acquisition::advance_in_epoch`].
+    pub fn advance_in_epoch(&mut self, reply: &TxnReply, epoch: Option<u64>) -> Option<Progress> {
         if self.acquisition.phase == Phase::Join {
             self.is_repetition = matches!(reply.replies.first(), Some(OpReply::Txn(join)) if !join.succeeded);
         }
         let position = self.acquisition.position;
-        let progress = self.acquisition.advance(reply, epoch);
+        let progress = self.acquisition.advance_in_epoch(reply, epoch);
         if position != Revision(0) && position != self.acquisition.position {
             self.acquisition.position = position;
             return None;
@@ -89,8 +117,7 @@ impl ClaimSearch {
 
     /// The read.
     pub fn request(&self) -> Txn {
-        let key = Claim::new(self.name.clone(), LockMode::Exclusive, self.lease).entry_key();
-        let range_end = [&key[..], b"/"].concat().into();
+        let (key, range_end) = self.range();
         when(vec![], vec![Op::Range(RangeQuery { key, range_end, ..RangeQuery::default() })], vec![])
     }
 
@@ -98,6 +125,12 @@ impl ClaimSearch {
     pub fn claims(&self, reply: &TxnReply) -> Vec<Claim> {
         let keys = ranges(reply).flat_map(|range| &range.kvs).filter(|key| key.lease == self.lease);
         keys.filter_map(|key| Some(Claim::new(self.name.clone(), entry_mode(&self.name, key)?, self.lease))).collect()
+    }
+
+    fn range(&self) -> (Bytes, Bytes) {
+        let key = Claim::new(self.name.clone(), LockMode::Exclusive, self.lease).entry_key();
+        let range_end = [&key[..], b"/"].concat().into();
+        (key, range_end)
     }
 }
 
@@ -107,6 +140,19 @@ impl Claim {
         let name_length = key.iter().rposition(|&byte| byte == b'/')?;
         let mode = std::str::from_utf8(&key[name_length + 1..]).ok()?.strip_prefix(&lease_text(lease))?.strip_prefix('.')?;
         Some(Self::new(key.slice(..name_length), LockMode::parse(mode).filter(|&mode| mode != LockMode::Exclusive)?, lease))
+    }
+
+    /// Conditions that the lease has no key in the range of a [`ClaimSearch`], apart from this claim's two.
+    fn has_no_other_mode(&self) -> Vec<Compare> {
+        let (start, end) = ClaimSearch::new(self.name.clone(), self.lease).range();
+        let mut own_keys = [self.entry_key(), self.repetition_key()];
+        own_keys.sort();
+
+        let [first, second] = own_keys;
+        let after = |key: &Bytes| Bytes::from([&key[..], b"\0"].concat());
+        let gaps = [(start, first.clone()), (after(&first), second.clone()), (after(&second), end)];
+        let lacks_lease = |gap| Compare { relation: Relation::NotEqual, ..compare_range(gap, Target::Lease(self.lease)) };
+        gaps.into_iter().filter(|(start, end)| start < end).map(lacks_lease).collect()
     }
 
     pub(super) fn repetition_key(&self) -> Bytes {

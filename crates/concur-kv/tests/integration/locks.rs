@@ -1,6 +1,6 @@
 //! The rules of locks, on a store without replication.
 
-use concur_kv::lock::{AcquireCall, Acquisition, Claim, LockMode, Progress, Sequencer, Wakeup};
+use concur_kv::lock::{AcquireCall, Acquisition, Claim, ClaimSearch, LockMode, Progress, Sequencer, Wakeup};
 use concur_kv::{Command, Config, Kv, LeaseId, Reply, Txn, TxnReply};
 use std::num::NonZeroU32;
 
@@ -150,6 +150,66 @@ fn abandoned_call_neither_removes_nor_revives_the_entry_of_its_repetition() {
         follower.resume(kv);
         follower.release(kv);
         assert!(Contender::join(kv, "n", LockMode::Exclusive, 4).sequencer().is_some(), "{mode}");
+    }
+}
+
+fn new_call(kv: &mut Kv, mode: LockMode, lease: i64) -> AcquireCall {
+    kv.execute(&Command::LeaseGrant { id: LeaseId(lease), ttl_s: 60 }, 0);
+    AcquireCall::new(Acquisition::new(Claim::new("n".into(), mode, LeaseId(lease)), "".into()))
+}
+
+/// Runs the transactions of one commit.
+fn commit(kv: &mut Kv, call: &mut AcquireCall, epoch: Option<u64>) -> Progress {
+    let reply = run(kv, call.request_as_only_claim());
+    let taken = call.follow_up().map(|txn| run(kv, txn)).filter(|reply| reply.succeeded);
+    call.advance_in_epoch(&taken.unwrap_or(reply), epoch).unwrap()
+}
+
+#[test]
+fn free_lock_takes_one_commit_and_its_successor_one_after_the_release() {
+    for mode in [LockMode::Exclusive, LockMode::Shared, counted(1)] {
+        let kv = &mut Kv::new(Config::default());
+        let mut calls = [(mode, 1), (LockMode::Exclusive, 2), (mode, 3)].map(|(mode, lease)| new_call(kv, mode, lease));
+        let Progress::Held(mut holder) = commit(kv, &mut calls[0], Some(1)) else { panic!("{mode}") };
+        for waiter in &mut calls[1..] {
+            assert!(matches!(commit(kv, waiter, Some(1)), Progress::Wait(_)), "{mode}");
+            waiter.preview(&run(kv, waiter.request()));
+            assert!(waiter.request().is_read_only(), "{mode}");
+        }
+
+        for waiter in &mut calls[1..] {
+            assert!(holder.held_until(&run(kv, holder.inspect())).is_some(), "{mode}");
+            run(kv, holder.claim().release());
+            let mut newcomer = new_call(kv, mode, holder.claim().lease().0 + 10);
+            assert!(!matches!(commit(kv, &mut newcomer, Some(1)), Progress::Held(_)), "{mode} overtakes a waiter");
+
+            waiter.preview(&run(kv, waiter.request()));
+            let Progress::Held(successor) = commit(kv, waiter, Some(1)) else { panic!("{mode}") };
+            assert!(successor.token() > holder.token());
+            holder = successor;
+        }
+    }
+}
+
+#[test]
+fn write_of_an_unknown_epoch_gives_no_token() {
+    let kv = &mut Kv::new(Config::default());
+    let mut call = new_call(kv, LockMode::Exclusive, 1);
+    assert_eq!(commit(kv, &mut call, None), Progress::Continue);
+    assert!(matches!(commit(kv, &mut call, Some(7)), Progress::Held(sequencer) if sequencer.token().0 == 7));
+}
+
+#[test]
+fn session_joins_in_one_mode_only() {
+    let modes = [LockMode::Exclusive, LockMode::Shared, counted(1), counted(10)];
+    for (first, second) in modes.into_iter().flat_map(|first| modes.map(|second| (first, second))) {
+        let kv = &mut Kv::new(Config::default());
+        let holder = Contender::join(kv, "n", first, 1);
+        let request = new_call(kv, second, 1).request_as_only_claim();
+        let reply = run(kv, request);
+
+        assert_eq!(reply.succeeded, first == second, "{first}, {second}");
+        assert!(reply.succeeded || ClaimSearch::new("n".into(), LeaseId(1)).claims(&reply) == [holder.claim]);
     }
 }
 

@@ -133,7 +133,7 @@ impl Workload for Contender {
             }
             Phase::Acquiring { acquisition, is_waiting: true } => Phase::Acquiring { acquisition, is_waiting: false },
             Phase::Acquiring { mut acquisition, .. } => match Reply::from_bytes(reply).unwrap() {
-                Reply::Txn(reply) => match acquisition.advance(&reply, 0) {
+                Reply::Txn(reply) => match acquisition.advance_in_epoch(&reply, Some(0)) {
                     Progress::Held(sequencer) => Phase::Writing { token: sequencer.token().1, is_stale: false },
                     progress => Phase::Acquiring { acquisition, is_waiting: progress != Progress::Continue },
                 },
