@@ -12,6 +12,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
 from balancer import Advertised, BalancedCluster, Balancer  # noqa: E402
+from cluster import Cluster  # noqa: E402
 from proxy import Proxy  # noqa: E402
 from testkit import encode, in_background, wait_for  # noqa: E402
 
@@ -87,14 +88,14 @@ ADMINISTRATION = f"""
 """
 
 
-def run_all(cluster: BalancedCluster, lines: str) -> None:
+def run_all(cluster: Cluster, lines: str) -> None:
     for line in lines.strip().splitlines():
         command, _, expected = line.partition(" => ")
         output = cluster.run(command)
         assert expected in output, f"{line}\n{output}"
 
 
-def check_commands(cluster: BalancedCluster) -> None:
+def check_commands(cluster: Cluster) -> None:
     run_all(cluster, SETUP)
     run_all(cluster, DATA)
     lease = cluster.query(f"lease grant 600 {TENANT}")["id"]
@@ -107,8 +108,8 @@ def check_commands(cluster: BalancedCluster) -> None:
     run_all(cluster, ADMINISTRATION)
 
 
-def check_membership(cluster: BalancedCluster) -> None:
-    node = cluster.add_node("n5")
+def check_membership(cluster: Cluster) -> None:
+    node = cluster.nodes.get("n5") or cluster.add_node("n5")
     replacement = f"member replace n4 n5 {node.peer_url} --client-url {node.url(node.advertised_client)}"
     replacing = in_background(cluster.run, replacement)
     wait_for("n5 to be added", lambda: replacing.done() or "n5" in cluster.run("member list"))

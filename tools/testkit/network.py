@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-from cluster import Cluster
+from cluster import Cluster, Node
 from testkit import free_port, in_background
 
 Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -15,7 +15,9 @@ PATTERN_BYTES_MAX = 64
 class Network:
     """Create it before the nodes start. The caller's name is None for a client, for a single call between nodes, and under TLS."""
 
-    def __init__(self, cluster: Cluster, relays_clients: bool = False) -> None:
+    def __init__(self, cluster: Cluster, relays_clients: bool = False, round_trip_seconds: float = 0) -> None:
+        """`round_trip_seconds` applies to every connection, whoever calls, and also to its TCP handshake."""
+        self._relays_clients, self._round_trip_seconds = relays_clients, round_trip_seconds
         # The bytes of these (sender, receiver) pairs wait and arrive late, as TCP's do in a partition.
         self.blocked_links: set[tuple[str | None, str | None]] = set()
         # The one-way delay of a connection, by its caller and its node.
@@ -28,10 +30,13 @@ class Network:
         self._relays: set[object] = set()
         in_background(self._loop.run_forever)
 
-        for name, node in cluster.nodes.items():
-            node.advertised_peer = self._listen(name, node.peer, is_peer=True)
-            if relays_clients:
-                node.advertised_client = self._listen(name, node.client, is_peer=False)
+        for node in cluster.nodes.values():
+            self.attach(node)
+
+    def attach(self, node: Node) -> None:
+        node.advertised_peer = self._listen(node.name, node.peer, is_peer=True)
+        if self._relays_clients:
+            node.advertised_client = self._listen(node.name, node.client, is_peer=False)
 
     def isolate(self, name: str) -> None:
         """Blocks a node's links to its peers. Clients still reach it."""
@@ -41,6 +46,7 @@ class Network:
         async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             self._relays.add(task := asyncio.current_task())
             with contextlib.suppress(OSError), contextlib.closing(writer):
+                await asyncio.sleep(self._round_trip_seconds)
                 node_reader, node_writer = await asyncio.open_connection("127.0.0.1", int(target.rpartition(":")[2]))
                 await self._relay((reader, writer), (node_reader, node_writer), node, is_peer)
             self._relays.remove(task)
@@ -68,7 +74,8 @@ class Network:
 
                     while is_peer and (sender, receiver) in self.blocked_links:
                         await asyncio.sleep(0.05)
-                    if delay := self.delay_seconds(caller, node) if caller or not is_peer else 0:
+                    link_delay = self.delay_seconds(caller, node) if caller or not is_peer else 0
+                    if delay := link_delay + self._round_trip_seconds / 2:
                         self._loop.call_later(delay, _deliver, writer, data)
                     else:
                         writer.write(data)

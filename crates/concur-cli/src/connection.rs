@@ -21,9 +21,9 @@ pub(crate) struct ConnectArgs {
     /// Cluster endpoints, tried in order [default: the running demo's, or 127.0.0.1:2379]
     #[arg(long, env = "CONCUR_ENDPOINTS", value_delimiter = ',', value_parser = validate_endpoint_or_socket, value_name = "HOST:PORT,…")]
     endpoints: Vec<String>,
-    /// Request timeout, in seconds or with a unit (5, 500ms, 2min)
-    #[arg(long, env = "CONCUR_TIMEOUT", value_parser = parse_timeout, default_value = "5s", value_name = "DURATION")]
-    timeout: Duration,
+    /// Request timeout, in seconds or with a unit (5, 500ms, 2min) [default: 5s, and up to 40s for a distant cluster]
+    #[arg(long, env = "CONCUR_TIMEOUT", value_parser = parse_timeout, value_name = "DURATION")]
+    timeout: Option<Duration>,
     /// User name and password for authentication
     #[arg(long, env = "CONCUR_USER", hide_env_values = true, value_name = "NAME:PASSWORD")]
     pub(crate) user: Option<String>,
@@ -70,7 +70,8 @@ impl ConnectArgs {
             region: self.client_region.clone().unwrap_or_default(),
             token: self.digest.as_deref().map(concur_client::tree::digest_token).unwrap_or_default(),
             login: login.map(|(name, password)| Login::new(name, password)),
-            timeout: self.timeout,
+            timeout: self.timeout.unwrap_or(Options::default().timeout),
+            stretch_timeouts: self.timeout.is_none(),
             answer_bytes_max: RESPONSE_BYTES_MAX,
             dialer: self.tls.dialer()?,
             ..Options::new(self.endpoints())

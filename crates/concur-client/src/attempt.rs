@@ -104,7 +104,7 @@ impl<'s> RetryState<'s> {
     }
 
     fn remaining_attempt_time(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now()).min(self.client.options.attempt_time_max)
+        self.deadline.saturating_duration_since(Instant::now()).min(self.client.distance().attempt_time_max(&self.client.options))
     }
 
     /// Whether neither the attempt that ended with `status`, nor an earlier one, can have had an effect.

@@ -3,6 +3,7 @@
 use crate::attempt::{RetryState, with_timeout};
 use crate::auth_state::AuthState;
 use crate::cluster_check::ClusterCheck;
+use crate::distance::Distance;
 use crate::error::{ClientError, ErrorClass, classify, root_cause_message};
 use crate::members::{LEVEL_METADATA_KEY, MemberChannels, NodeChannel, namespace_id_of};
 use crate::nearest::{NearestMember, Route};
@@ -105,6 +106,10 @@ impl ClientInner {
         (uses_token || self.options.pin_namespace).then(|| self.token_tracker.first_namespace_id())?
     }
 
+    pub(crate) fn distance(&self) -> &Distance {
+        &self.members.check.distance
+    }
+
     pub(crate) fn request<T>(&self, uses_token: bool, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if self.needs_built_in_kind.load(Ordering::Relaxed) {
@@ -187,7 +192,7 @@ impl Client {
 
     /// The deadline of a request that begins now.
     pub(crate) fn deadline(&self) -> Instant {
-        Instant::now() + self.inner.options.timeout
+        Instant::now() + self.inner.distance().timeout(&self.inner.options)
     }
 
     pub(crate) async fn execute_until(
@@ -324,7 +329,7 @@ impl Client {
     /// The status of each member, by its endpoint.
     pub async fn status(&self) -> Vec<(String, Result<pb::StatusReply, ClientError>)> {
         let mut statuses = Vec::new();
-        let attempt_timeout = self.inner.options.attempt_time_max;
+        let attempt_timeout = self.inner.distance().attempt_time_max(&self.inner.options);
         for node in self.inner.members.candidates() {
             let fetch_status = || async {
                 let response = with_timeout(attempt_timeout, async { node.node_client().await?.status(pb::StatusRequest {}).await }).await;

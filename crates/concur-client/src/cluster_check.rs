@@ -9,6 +9,7 @@
 use crate::Options;
 use crate::address::is_same_address;
 use crate::connections::{ConnectionPool, PING_TIMEOUT};
+use crate::distance::Distance;
 use crate::failures::RecentFailures;
 use crate::link::{Link, LinkDialer};
 use crate::relay::{Relay, RelayHooks, SpreadWarning, lock};
@@ -59,6 +60,7 @@ pub(crate) struct ClusterCheck {
     /// The connections that this check guards. All clients with this check share them.
     pub(crate) connections: Arc<ConnectionPool>,
     pub(crate) failures: Arc<RecentFailures>,
+    pub(crate) distance: Arc<Distance>,
 }
 
 /// Connects one channel to its address.
@@ -91,6 +93,7 @@ impl ClusterCheck {
             spread_warning: SpreadWarning::default(),
             connections: Arc::default(),
             failures: Arc::default(),
+            distance: Arc::default(),
         })
     }
 
@@ -158,7 +161,7 @@ impl ClusterCheck {
         let mut sampler = LinkDialer::new(self.dialer.clone(), PING_INTERVAL).sample(&balancer);
         let mut listed = BTreeSet::new();
         while !addresses.is_closed() {
-            let result = timeout(STRAGGLER_TIMEOUT, sampler.next()).await;
+            let result = timeout(self.distance.stretch(STRAGGLER_TIMEOUT), sampler.next()).await;
             if matches!(&result, Ok(Some(link)) if !self.record_link(link)) {
                 return;
             }
@@ -193,6 +196,7 @@ impl ClusterCheck {
 
     /// Returns whether the link's address may be a load balancer's.
     fn record_link(&self, link: &Link) -> bool {
+        self.distance.record(link.round_trip, link.peer_round_trip);
         if !self.endpoints.contains(&link.address) {
             return link.is_indirect();
         }

@@ -156,7 +156,7 @@ impl Directory {
             Err(_) => None,
         };
 
-        let time_max = QUORUM_SEARCH_TIME_MAX.min(deadline.saturating_duration_since(Instant::now()));
+        let time_max = self.client.inner.distance().stretch(QUORUM_SEARCH_TIME_MAX).min(deadline.saturating_duration_since(Instant::now()));
         if let Some(view) = stale_view
             && self.switch_to_quorum(&view, time_max).await
         {

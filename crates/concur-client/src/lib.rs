@@ -51,6 +51,7 @@ mod client;
 mod cluster_check;
 mod connections;
 pub mod directory;
+mod distance;
 mod election;
 mod erasure;
 mod error;

@@ -24,6 +24,8 @@ use tonic::metadata::MetadataMap;
 pub(crate) const NODE_HEADER: &str = "concur-node";
 /// The address that a node advertises, unless another node advertises it too.
 const ADDRESS_HEADER: &str = "concur-node-address";
+/// The round trip from a node to its farthest peer.
+const PEER_ROUND_TRIP_HEADER: &str = "concur-peer-round-trip-ms";
 /// A balancer that chooses at random hides a node from this many tries per other node with a probability below 0.03%.
 const TRIES_PER_NODE: usize = 12;
 const TRIES_MAX: usize = 512;
@@ -38,6 +40,10 @@ pub(crate) struct Link {
     pub(crate) cluster: Option<ClusterIdentity>,
     pub(crate) node: Option<String>,
     pub(crate) advertised_address: Option<String>,
+    /// How long the server took to say who it is.
+    pub(crate) round_trip: Duration,
+    /// Zero if the server does not report it.
+    pub(crate) peer_round_trip: Duration,
 }
 
 /// Opens links. One task drives them all, so that a relay keeps the order of its requests.
@@ -100,6 +106,7 @@ impl LinkDialer {
             .header("te", "trailers")
             .header(ClusterIdentity::METADATA_KEY, "AQ")
             .body(Body::new(empty_message));
+        let sent_at = std::time::Instant::now();
         let response = sender.send_request(request.map_err(io::Error::other)?).await.map_err(io::Error::other)?;
         if response.status().is_server_error() {
             return Err(io::Error::other(format!("the proxy responded with {}", response.status())));
@@ -108,7 +115,9 @@ impl LinkDialer {
         let metadata = MetadataMap::from_headers(response.headers().clone());
         let cluster = metadata.get_bin(ClusterIdentity::METADATA_KEY).and_then(|value| Wire::from_bytes(&value.to_bytes().ok()?).ok());
         let [node, advertised_address] = [NODE_HEADER, ADDRESS_HEADER].map(|name| header_text(response.headers(), name));
-        Ok(Link { sender, address, cluster, node, advertised_address })
+        let peer_round_trip_ms = header_text(response.headers(), PEER_ROUND_TRIP_HEADER).and_then(|text| text.parse().ok());
+        let peer_round_trip = Duration::from_millis(peer_round_trip_ms.unwrap_or(0));
+        Ok(Link { sender, address, cluster, node, advertised_address, round_trip: sent_at.elapsed(), peer_round_trip })
     }
 
     pub(crate) fn sample(&self, address: &str) -> Sampler {

@@ -22,6 +22,9 @@ pub struct Options {
     pub timeout: Duration,
     /// The timeout of one attempt, after which the client tries another member.
     pub attempt_time_max: Duration,
+    /// Whether both timeouts are multiplied by the longest round trip, to the cluster or inside it, in units of 50 ms: by at least 1 and at
+    /// most 8. The client learns the round trips when it connects. The default is `false`.
+    pub stretch_timeouts: bool,
     /// The backoff before the first retry. It doubles with each retry.
     pub backoff_min: Duration,
     /// The maximum backoff.
@@ -53,6 +56,7 @@ impl Default for Options {
             login: None,
             timeout: Duration::from_secs(5),
             attempt_time_max: Duration::from_secs(2),
+            stretch_timeouts: false,
             backoff_min: Duration::from_millis(10),
             backoff_max: Duration::from_secs(1),
             retries_max: 100,

@@ -176,7 +176,7 @@ impl<'a> Search<'a> {
             (true, false) => STRAGGLER_TIMEOUT,
             (true, true) => HEDGE_DELAY,
         };
-        let Ok(result) = timeout(patience, self.probes.join_next()).await else {
+        let Ok(result) = timeout(self.check.distance.stretch(patience), self.probes.join_next()).await else {
             self.pending.iter().filter(|address| *address != DISCOVERY).for_each(|address| self.check.failures.record(address));
             return None;
         };
@@ -189,7 +189,7 @@ impl<'a> Search<'a> {
             return;
         }
         let endpoints: Vec<_> = self.options.endpoints.iter().map(|endpoint| concur_tls::address(endpoint)).collect();
-        self.continue_discovery(self.check.discover(&endpoints, self.options.timeout));
+        self.continue_discovery(self.check.discover(&endpoints, self.check.distance.timeout(self.options)));
     }
 
     fn continue_discovery(&mut self, mut addresses: BoxStream<'static, String>) {
@@ -228,19 +228,23 @@ impl<'a> Search<'a> {
         self.probed.insert(endpoint.clone());
         self.pending.insert(endpoint.clone());
 
-        let (scope, check, probe_timeout) = (self.scope.clone(), self.check.clone(), self.options.timeout);
+        let (scope, check, options) = (self.scope.clone(), self.check.clone(), self.options.clone());
         let open_channel = self.open_channels.remove(&endpoint);
         let has_other_endpoints = self.options.endpoints.len() > 1;
         self.probes.spawn(async move {
+            let started_at = tokio::time::Instant::now();
             let probe = async {
                 let channel = match open_channel {
                     Some(channel) => channel,
-                    None => check.connect(&endpoint, probe_timeout).await?,
+                    None => check.connect(&endpoint, check.distance.timeout(&options)).await?,
                 };
                 let has_choice = has_other_endpoints || !check.balancers().is_empty();
-                examine(&scope, channel, &endpoint, has_choice).await
+
+                // The connection has shown the distance.
+                let time_left = check.distance.timeout(&options).saturating_sub(started_at.elapsed());
+                timeout(time_left, examine(&scope, channel, &endpoint, has_choice)).await.map_err(|_| TIMEOUT_MESSAGE)?
             };
-            let finding = timeout(probe_timeout, probe).await.unwrap_or_else(|_| Err(TIMEOUT_MESSAGE.into()));
+            let finding = probe.await;
             (endpoint, finding)
         });
         true

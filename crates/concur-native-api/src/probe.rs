@@ -19,6 +19,8 @@ const REGION_HEADER: &str = "concur-probe-bin";
 /// A node's name: in a response its sender, and in a request the only node that may serve it.
 const NODE_HEADER: &str = "concur-node";
 const ADDRESS_HEADER: &str = "concur-node-address";
+/// The round trip to this node's farthest peer, by which clients stretch their timeouts.
+const PEER_ROUND_TRIP_HEADER: &str = "concur-peer-round-trip-ms";
 /// The name of the node that has refused a request for another.
 const OTHER_NODE_HEADER: &str = "concur-other-node";
 /// The most decisions that a member may know of without having applied them.
@@ -33,11 +35,12 @@ pub(crate) fn is_probe(metadata: &MetadataMap) -> bool {
 }
 
 impl NativeFrontend {
-    /// Responds with only the cluster's identity and this node's name and address, if the call asks for that.
+    /// Responds with only the cluster's identity and this node's name, address and distance, if the call asks for that.
     pub(crate) async fn respond_with_identity(&self, metadata: &MetadataMap) -> Option<Response<pb::LocateReply>> {
         metadata.get_bin(ClusterIdentity::METADATA_KEY)?;
         let (mut response, identity) = (Response::new(pb::LocateReply::default()), self.shared.directory.cluster_identity());
         response.metadata_mut().insert_bin(ClusterIdentity::METADATA_KEY, MetadataValue::from_bytes(&identity.to_bytes()));
+        response.metadata_mut().insert(PEER_ROUND_TRIP_HEADER, (self.shared.surveyor.farthest_round_trip().as_millis() as u64).into());
         for (header, text) in [(NODE_HEADER, Some(self.shared.name.clone())), (ADDRESS_HEADER, self.own_address().await)] {
             if let Some(value) = text.and_then(|text| text.parse().ok()) {
                 response.metadata_mut().insert(header, value);

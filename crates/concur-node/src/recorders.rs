@@ -105,6 +105,12 @@ impl ResourceRecorder {
         Some(RoundTrip { min_us: *times_us.first()?, median_us: times_us[(times_us.len() - 1) / 2] })
     }
 
+    /// The longest of the peers' shortest round trips, which leave out queues and pauses.
+    pub(crate) fn farthest_round_trip(&self) -> Duration {
+        let round_trips = lock(&self.round_trips);
+        round_trips.values().filter_map(|pings| pings.iter().map(|(_, round_trip)| *round_trip).min()).max().unwrap_or_default()
+    }
+
     pub(crate) fn syncs(&self, window: Window) -> Latencies {
         lock(&self.syncs).total(window)
     }

@@ -72,6 +72,12 @@ impl Surveyor {
         Self { directory, resources, certificates, permits, status_permits, measurement_permits, report_permits }
     }
 
+    /// The round trip to the farthest peer.
+    pub fn farthest_round_trip(&self) -> Duration {
+        let emulated = self.directory.0.node.config.emulated_rtts.values().max();
+        self.resources.farthest_round_trip() + emulated.copied().unwrap_or_default()
+    }
+
     /// The measurements of all nodes over the last `window`, for one namespace or for all. `None` if this node is stopping or stalled.
     pub async fn survey(&self, window: Duration, namespace: Option<&str>) -> Option<Survey> {
         let _permit = self.permits.acquire().await.ok()?;

@@ -259,7 +259,7 @@ impl BackupWriter<'_> {
         let should_wait = |Listing { cluster, sources, missing, .. }: &Listing| {
             cluster.has_directory && !cluster.is_stale && (sources.is_empty() || !missing.is_empty())
         };
-        while should_wait(&listing) && started_at.elapsed() < self.connector.options.timeout {
+        while should_wait(&listing) && started_at.elapsed() < self.connector.timeout() {
             tokio::time::sleep(LISTING_INTERVAL).await;
             let awaited = listing.missing;
             listing = self.list_namespaces().await?;

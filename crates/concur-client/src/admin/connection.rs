@@ -1,6 +1,6 @@
 //! [`Connection`] makes single calls to one server, and diagnoses their failures.
 
-use super::connector::{Connector, MEMBER_STATUS_TIMEOUT};
+use super::connector::Connector;
 use super::error::{DIAGNOSIS_TIMEOUT, Error, ErrorKind, Result};
 use crate::auth_state::AuthState;
 use crate::error::{classify, is_grpc_response, proves_not_applied, root_cause_message};
@@ -191,7 +191,7 @@ impl Connection {
     /// Awaits a call, subject to the timeout, without a diagnosis.
     pub(crate) async fn attempt<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         tokio::time::timeout(self.timeout, call).await.unwrap_or_else(|_| {
-            let limit = if self.timeout == MEMBER_STATUS_TIMEOUT { format!("{MEMBER_STATUS_TIMEOUT:?}") } else { "--timeout".into() };
+            let limit = if self.timeout == self.connector.status_timeout() { format!("{:?}", self.timeout) } else { "--timeout".into() };
             Err(Status::deadline_exceeded(format!("no response within {limit}")))
         })
     }

@@ -86,8 +86,18 @@ impl Connector {
         self.scope.namespace().map_or("the primary namespace".into(), |name| format!("namespace {name}"))
     }
 
+    /// The timeout of a request, at the cluster's distance.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.check.distance.timeout(&self.options)
+    }
+
+    pub(crate) fn status_timeout(&self) -> Duration {
+        self.check.distance.stretch(MEMBER_STATUS_TIMEOUT)
+    }
+
     pub(crate) fn with_status_timeout(mut self) -> Self {
-        self.options.timeout = self.options.timeout.min(MEMBER_STATUS_TIMEOUT);
+        let timeout_max = if self.options.stretch_timeouts { MEMBER_STATUS_TIMEOUT } else { self.status_timeout() };
+        self.options.timeout = self.options.timeout.min(timeout_max);
         self
     }
 
@@ -193,7 +203,7 @@ impl Connector {
 
     /// An address for each node behind the endpoints that are load balancers. The nodes may advertise none that leads to them.
     pub(super) async fn hidden_nodes(&self) -> Vec<String> {
-        self.check.discover(&self.options.endpoints, self.options.timeout).collect().await
+        self.check.discover(&self.options.endpoints, self.timeout()).collect().await
     }
 
     /// Connects to one server, which gets credentials only if it is within the scope.
@@ -215,7 +225,7 @@ impl Connector {
     }
 
     pub(crate) async fn open_channel(&self, endpoint: &str) -> Result<Channel> {
-        self.check.connect(endpoint, self.options.timeout).await.map_err(Error::unreachable)
+        self.check.connect(endpoint, self.timeout()).await.map_err(Error::unreachable)
     }
 
     pub(super) fn search(&self) -> Search<'_> {
@@ -257,7 +267,7 @@ impl Connector {
             endpoint,
             is_preferred: true,
             voters: Vec::new(),
-            timeout: self.options.timeout,
+            timeout: self.timeout(),
             response_bytes_max: self.options.answer_bytes_max,
         })
     }

@@ -1,6 +1,6 @@
 //! `DirectorySession` is a client of the directory that has logged in, and that can wait for the nodes.
 
-use super::connector::{Connector, MEMBER_STATUS_TIMEOUT};
+use super::connector::Connector;
 use super::error::{Error, Result};
 use crate::ClientError;
 use crate::directory::{AdminError, ClusterView, Directory, DirectoryError, DirectoryRequest};
@@ -41,7 +41,7 @@ impl DirectorySession {
         let result = self.directory.send(request).await;
         // During a rolling upgrade, an old member does not know the call, and a new one waits for the feature level.
         if matches!(result, Err(AdminError::Client(_) | AdminError::Rejected(DirectoryError::NotReady(_))))
-            && let Ok(Ok(names)) = tokio::time::timeout(MEMBER_STATUS_TIMEOUT, find_outdated_members(&self.connector)).await
+            && let Ok(Ok(names)) = tokio::time::timeout(self.connector.status_timeout(), find_outdated_members(&self.connector)).await
             && !names.is_empty()
         {
             let message = format!("upgrade {} first: this command needs the new release on every member", names.join(", "));
@@ -68,7 +68,7 @@ impl DirectorySession {
     pub(crate) async fn with_health(&self, mut view: ClusterView) -> ClusterView {
         let request = self.directory.call(false, |mut admin| async move { admin.status(pb::StatusRequest {}).await });
         if view.namespaces.iter().any(|namespace| !namespace.target.is_empty())
-            && let Ok(Ok(Some(health))) = tokio::time::timeout(MEMBER_STATUS_TIMEOUT, request).await
+            && let Ok(Ok(Some(health))) = tokio::time::timeout(self.connector.status_timeout(), request).await
         {
             for namespace in &mut view.namespaces {
                 namespace.blocked = stalled_move(&health.nodes, namespace).or(namespace.blocked.take());

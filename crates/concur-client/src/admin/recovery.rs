@@ -32,7 +32,7 @@ impl Admin {
     /// # Ok(()) }
     /// ```
     pub async fn plan_recovery(&self) -> Result<RecoveryPlan> {
-        let (plan, Observation { failures, survey, .. }) = self.plan_when_settled(self.connector.options.timeout).await?;
+        let (plan, Observation { failures, survey, .. }) = self.plan_when_settled(self.connector.timeout()).await?;
         for (node, failure) in failures {
             self.connector.note(&format!("{node} accepts connections, but reports no data: {failure}"));
         }

@@ -124,7 +124,7 @@ async fn identify(connector: &Connector, endpoint: String) -> Option<(String, Cl
 }
 
 async fn ask_node(connector: &Connector, address: &str, anonymous_channel: Channel) -> Result<Reply> {
-    let probe = tokio::time::timeout(connector.options.timeout, locate(&anonymous_channel, PRIMARY_ALIAS)).await;
+    let probe = tokio::time::timeout(connector.timeout(), locate(&anonymous_channel, PRIMARY_ALIAS)).await;
     if let Ok(Err(status)) = probe
         && status.metadata().contains_key(OPENING_DATA_KEY)
     {

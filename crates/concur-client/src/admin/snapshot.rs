@@ -83,7 +83,11 @@ impl Admin {
             let connector = if is_anonymous { connector } else { connector.within(scope, Purpose::Root) };
             DirectorySession::open(&connector).await?.list().await
         };
-        let Ok(Ok(view)) = tokio::time::timeout(self.connector.options.timeout.min(LISTING_TIMEOUT), list).await else { return };
+        let Ok(Ok(view)) =
+            tokio::time::timeout(self.connector.timeout().min(self.connector.check.distance.stretch(LISTING_TIMEOUT)), list).await
+        else {
+            return;
+        };
         let is_saved = |namespace: &&NamespaceView| match options.namespace.as_str() {
             "" => namespace.is_primary || !view.has_directory && (namespace.name == "default" || view.namespaces.len() == 1),
             name => namespace.name == name,

@@ -193,7 +193,7 @@ impl<'a> NodeChange<'a> {
             Some(namespace) if is_lost(namespace) => Progress::Waiting(format!("{} is registering its disk", self.node)),
             _ => Progress::Done,
         };
-        let view = self.session.wait(self.cluster.clone(), Some(self.connector.options.timeout), progress_of, None).await;
+        let view = self.session.wait(self.cluster.clone(), Some(self.connector.timeout()), progress_of, None).await;
         names.retain(|name| view.as_ref().is_ok_and(|view| view.namespace(name).is_some_and(|namespace| !is_lost(namespace))));
         names
     }
@@ -252,7 +252,7 @@ impl<'a> NodeChange<'a> {
                 None => Progress::Done,
             }
         };
-        let view = self.session.wait(self.session.list().await?, Some(self.connector.options.timeout), progress_of, None).await?;
+        let view = self.session.wait(self.session.list().await?, Some(self.connector.timeout()), progress_of, None).await?;
         let view = match self.session.send(DirectoryRequest::remove_node(name, true)).await {
             Err(error) if matches!(error.downcast_ref(), Some(DirectoryError::NotFound(_))) => self.session.list().await?,
             Err(error) if matches!(error.downcast_ref(), Some(DirectoryError::NotReady(_))) && view.nodes.len() > 1 => {

@@ -81,7 +81,7 @@ impl NamespaceTarget {
     /// Submits a change that is valid only in `epoch`, and returns the next epoch.
     pub(super) async fn propose_in_epoch(&self, change: &Reconfiguration, epoch: u64) -> Result<u64> {
         let Self { namespace, connector } = self;
-        let (deadline, mut last_failure) = (Instant::now() + connector.options.timeout, Error::unreachable("no member responded"));
+        let (deadline, mut last_failure) = (Instant::now() + connector.timeout(), Error::unreachable("no member responded"));
         while Instant::now() < deadline {
             let mut search = connector.search();
             while let Ok(connection) = connector.connect_to_next(&mut search).await {
@@ -108,7 +108,7 @@ impl NamespaceTarget {
 
     /// Waits until the member that proposed the change reaches `epoch`, and returns how long it paused.
     async fn wait_for_epoch(&self, connection: &Connection, epoch: u64) -> Option<Duration> {
-        let deadline = Instant::now() + self.connector.options.timeout;
+        let deadline = Instant::now() + self.connector.timeout();
         while Instant::now() < deadline {
             if let Ok(view) = GroupView::fetch(connection, &self.namespace).await
                 && let Some(pause) = view.pause_before_epoch(epoch)
@@ -122,7 +122,7 @@ impl NamespaceTarget {
 
     /// Waits until a member leads. A transfer only lets it campaign first.
     async fn wait_for_leader(&self, connection: &Connection, name: &str) -> Result {
-        let deadline = Instant::now() + self.connector.options.timeout;
+        let deadline = Instant::now() + self.connector.timeout();
         while Instant::now() < deadline {
             if let Ok(view) = GroupView::fetch(connection, &self.namespace).await
                 && let Ok(member) = view.find_member(name)
