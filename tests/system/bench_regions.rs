@@ -13,8 +13,9 @@ fn every_level_is_read_in_every_region() {
         let reads = region["reads"].as_object().expect("`reads` is an object keyed by level");
         assert_eq!(reads.len(), 6);
         assert!(reads.values().all(|latency| latency["count"].as_u64() > Some(0)), "{region}");
-        // A commit takes at least one round trip to the nearest other region.
-        assert!(region["put"]["p50_us"].as_f64() > Some(60_000.0), "{region}");
+        // Every link is delayed, and Virginia leads: a put travels there, and on to Ireland.
+        let path_ms = region["apart_ms"][0].as_f64().unwrap() + 68.0;
+        assert!(region["lone_put"]["p50_us"].as_f64() > Some(path_ms * 1e3), "{region}");
     }
 }
 

@@ -250,12 +250,27 @@ def render_overload(page: Page, report: Json) -> Iterator[str]:
 
 
 def render_regions(_: Page, report: Json) -> Iterator[str]:
+    results, regions = [report, *report["others"]], report["regions"]
+    names = [region["name"] for region in regions]
+    yield "This section measured " + ", ".join(f"{result['system']['name']} {result['system']['version']}" for result in results) + "."
+
+    rows = [["the floor", "", *(str(region["floor_ms"]) for region in regions)]]
+    for operation, field in (("put", "lone_put"), ("`strong` read", "lone_read")):
+        for result in results:
+            medians = [(region[field]["p50_us"] / 1000, region["floor_ms"]) for region in result["regions"]]
+            rows.append([operation, result["system"]["name"], *(f"{number(median)} ({median / floor:.2f})" for median, floor in medians)])
+    yield table(["one client alone, ms (times the floor)", "system", *names], rows)
+
     rows = []
-    for region in report["regions"]:
-        weaker = max(latency["p50_us"] for level, latency in region["reads"].items() if level != "strong")
-        medians = region["put"]["p50_us"], region["reads"]["strong"]["p50_us"], weaker
-        rows.append([region["name"], str(region["nodes"]), str(region["apart_ms"][0]), *(number(us / 1000) for us in medians)])
-    yield table(["client region", "nodes", "round trip to virginia, ms", "put, ms", "`strong`, ms", "the slowest weaker level, ms"], rows)
+    # A baseline reads at one level, so its clients write at another rate.
+    for result in (result for result in results if len(result["regions"][0]["reads"]) > 1):
+        columns = []
+        for region in result["regions"]:
+            weaker = max(latency["p50_us"] for level, latency in region["reads"].items() if level != "strong")
+            columns.append([number(us / 1000) for us in (region["put"]["p50_us"], region["reads"]["strong"]["p50_us"], weaker)])
+        for index, operation in enumerate(("put", "`strong` read", "the slowest weaker level")):
+            rows.append([operation, result["system"]["name"], *(column[index] for column in columns)])
+    yield table(["all three clients at once, ms", "system", *names], rows)
 
 
 RENDERERS: dict[str, Callable[[Page, Json], Iterator[str]]] = {

@@ -158,10 +158,13 @@ pub struct RegionsArgs {
     /// The concur binary [default: this binary].
     #[arg(long, env = "CONCUR_BENCH_REGIONS_CONCUR", value_name = "PROGRAM")]
     pub concur: Option<PathBuf>,
-    /// The strategy of the nodes [default: the server's default].
+    /// Also measure these binaries, separated by commas: etcd, or another build of concur.
+    #[arg(long, env = "CONCUR_BENCH_REGIONS_AGAINST", value_name = "PROGRAM")]
+    pub against: Option<PathBuf>,
+    /// The strategy of the nodes, or a comma-separated list [default: the server's default].
     #[arg(long, env = "CONCUR_BENCH_REGIONS_STRATEGY", value_name = "NAME")]
     pub strategy: Option<String>,
-    /// Number of reads per level and region.
+    /// Number of reads per level and region, and of lone puts.
     #[arg(long, env = "CONCUR_BENCH_REGIONS_READS", value_parser = clap::value_parser!(u32).range(1..=1_000_000), default_value = "200", value_name = "N")]
     pub reads: u32,
     /// Also write the JSON report to this file.

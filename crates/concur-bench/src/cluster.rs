@@ -13,12 +13,15 @@ use std::io::Read;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use concur_proto::etcdserverpb::{StatusRequest, StatusResponse};
 
 use crate::BenchError;
+use crate::delayed_link::Relay;
 use crate::grpc_client::{CallError, Endpoint, RpcMethod, SharedConnection, UnaryClient};
 use crate::load;
 use crate::sync_trace;
@@ -105,17 +108,23 @@ pub(crate) struct Host {
     pub(crate) launcher: Vec<String>,
     pub(crate) client_address: Ipv4Addr,
     pub(crate) peer_address: Ipv4Addr,
+    /// The relay through which the other nodes reach this one.
+    pub(crate) relay: Option<Arc<Relay>>,
 }
 
 impl Default for Host {
     fn default() -> Self {
-        Self { launcher: Vec::new(), client_address: Ipv4Addr::LOCALHOST, peer_address: Ipv4Addr::LOCALHOST }
+        Self { launcher: Vec::new(), client_address: Ipv4Addr::LOCALHOST, peer_address: Ipv4Addr::LOCALHOST, relay: None }
     }
 }
 
 impl Host {
     fn peer_url(&self, port: u16) -> String {
         format!("http://{}:{port}", self.peer_address)
+    }
+
+    fn advertised_peer_url(&self, port: u16) -> String {
+        self.peer_url(self.relay.as_ref().map_or(port, |relay| relay.port))
     }
 }
 
@@ -164,7 +173,8 @@ impl Cluster {
         let ports = free_ports(2 * node_count)?;
         let (client_ports, peer_ports) = ports.split_at(node_count);
         let host = |node: usize| hosts.get(node).cloned().unwrap_or_default();
-        let members: Vec<String> = (0..node_count).map(|node| format!("n{}={}", node + 1, host(node).peer_url(peer_ports[node]))).collect();
+        let members: Vec<String> =
+            (0..node_count).map(|node| format!("n{}={}", node + 1, host(node).advertised_peer_url(peer_ports[node]))).collect();
         for node in 0..node_count {
             let bootstrap = BootstrapConfig {
                 host: host(node),
@@ -411,7 +421,10 @@ impl Node {
         command.args(&command_line[1..]);
         command.args(["--name", &name]).arg("--data-dir").arg(&data_dir);
         command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
-        command.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
+        command.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &bootstrap.host.advertised_peer_url(peer_port)]);
+        if let Some(relay) = &bootstrap.host.relay {
+            relay.target_port.store(peer_port, Ordering::Relaxed);
+        }
         command.args([
             "--initial-cluster",
             &bootstrap.initial_cluster,

@@ -13,7 +13,7 @@
 
 mod binaries;
 
-pub(crate) use binaries::{all_systems, baseline_system, concur_system};
+pub(crate) use binaries::{all_systems, baseline_system, baseline_systems, concur_system, strategy_systems};
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -191,7 +191,7 @@ fn run_in_dir(args: &CompareArgs, dir: &Path, log_progress: &mut impl FnMut(&str
         return Err(BenchError::InvalidArgument("--workloads create needs `concur bench --zookeeper`; etcd's API has only put".into()));
     }
     let mut baselines = select_baselines(args, workload, dir, log_progress)?;
-    let mut systems = binaries::strategy_systems(&args.binaries)?;
+    let mut systems = strategy_systems(&args.binaries)?;
     if args.calibrate {
         baselines.truncate(1);
         systems = vec![SystemUnderTest { name: "etcd-again".into(), ..baselines[0].clone() }];
@@ -248,7 +248,7 @@ fn select_baselines(
     dir: &Path,
     log_progress: &mut impl FnMut(&str),
 ) -> Result<Vec<SystemUnderTest>, BenchError> {
-    let mut baselines = binaries::baseline_systems(&args.binaries)?;
+    let mut baselines = baseline_systems(&args.binaries)?;
     if args.binaries.etcd.is_none() && baselines.len() > 2 {
         let older_baselines = baselines.split_off(1);
         let trial_load = [(

@@ -1,7 +1,7 @@
-//! `concur bench regions`: the latency of each read level, on five durable nodes with injected delays that emulate three regions.
+//! `concur bench regions`: the latency of puts and of each read level, on five durable nodes whose links emulate three regions.
 //!
-//! One client per region connects to its nearest node, and all regions run concurrently. Each client puts a key, reads it several times at
-//! one level, and moves on to the next level. Like a session, it sends its read token with every call.
+//! One client per region connects to its nearest node. First each client runs alone. Then all run concurrently: each puts a key, reads it
+//! several times at one level, and moves on to the next level. Like a session, a client sends its read token with every call.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,27 +9,32 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use concur_proto::etcdserverpb::kv_client::KvClient;
-use concur_proto::etcdserverpb::{PutRequest, RangeRequest};
+use concur_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use concur_proto::etcdserverpb::{MoveLeaderRequest, PutRequest, RangeRequest, StatusRequest};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint as TonicEndpoint};
 use tonic::{Request, Response};
 
-use crate::cluster::{Cluster, ClusterOptions, SystemUnderTest};
-use crate::comparison::{concur_system, durable_filesystem, with_scratch_dir};
+use crate::cluster::{Cluster, ClusterOptions, Host, SystemUnderTest};
+use crate::comparison::{baseline_systems, durable_filesystem, strategy_systems, with_scratch_dir};
+use crate::delayed_link::DelayedLinks;
 use crate::grpc_client::Endpoint;
 use crate::load;
 use crate::measurement::Latency;
 use crate::{BenchError, BinaryArgs, MachineInfo, RegionsArgs, SystemInfo};
 
-/// The regions and their node counts. The preferred leader is in the first region.
+/// The regions and their node counts. The first node leads.
 const REGIONS: [(&str, usize); 3] = [("virginia", 2), ("ireland", 2), ("tokyo", 1)];
 /// The round-trip times between the regions.
 const ROUND_TRIPS_MS: [[u64; 3]; 3] = [[0, 68, 148], [68, 0, 202], [148, 202, 0]];
 pub(crate) const READ_LEVELS: [&str; 6] = ["strong", "bounded=2s", "causal", "monotonic", "read-your-writes", "eventual"];
 const READS_PER_PUT: u32 = 10;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time in which every node learns of the last write or change of leader.
+const SETTLING_TIME: Duration = Duration::from_millis(300);
 
 /// The report of `concur bench regions`.
 #[derive(Debug, Serialize)]
@@ -37,6 +42,17 @@ pub struct RegionsReport {
     /// The machine on which the benchmark ran.
     pub machine: MachineInfo,
     /// The benchmarked system.
+    pub system: SystemInfo,
+    /// The results per region.
+    pub regions: Vec<RegionLatencies>,
+    /// The further strategies and the baselines.
+    pub others: Vec<SystemLatencies>,
+}
+
+/// The latencies of one system.
+#[derive(Debug, Serialize)]
+pub struct SystemLatencies {
+    /// The system.
     pub system: SystemInfo,
     /// The results per region.
     pub regions: Vec<RegionLatencies>,
@@ -51,9 +67,15 @@ pub struct RegionLatencies {
     pub nodes: usize,
     /// The round-trip times to all regions, in report order.
     pub apart_ms: [u64; 3],
-    /// The put latency.
+    /// The round trip to the nearest majority, which no put can beat.
+    pub floor_ms: u64,
+    /// The latency of a put while no other client runs.
+    pub lone_put: Latency,
+    /// The latency of a strong read while no other client runs.
+    pub lone_read: Latency,
+    /// The put latency while all regions run.
     pub put: Latency,
-    /// The read latency by level.
+    /// The read latency by level while all regions run. A baseline has only `strong`.
     pub reads: BTreeMap<&'static str, Latency>,
 }
 
@@ -64,43 +86,82 @@ pub(crate) fn run(args: &RegionsArgs, mut log_progress: impl FnMut(&str)) -> Res
 
 fn run_in_dir(args: &RegionsArgs, dir: &Path, log_progress: &mut impl FnMut(&str)) -> Result<RegionsReport, BenchError> {
     let filesystem = durable_filesystem(dir)?;
-    let (binary, strategy) = (args.concur.clone(), args.strategy.clone());
-    let mut system: SystemUnderTest = concur_system(&BinaryArgs { etcd: None, concur: binary, strategy, concur_args: Vec::new() })?;
-    // The default timeouts suit one data centre and are too short for a 202 ms round trip.
-    system.trailing_args.extend(["--lead", "n1", "--heartbeat-interval", "300ms", "--election-timeout", "3s"].map(String::from));
-    let node_regions: Vec<usize> = REGIONS.iter().enumerate().flat_map(|(region, (_, nodes))| vec![region; *nodes]).collect();
-    let node_args: Vec<Vec<String>> = node_regions.iter().map(|node_region| emulated_rtt_flag(*node_region, &node_regions)).collect();
-    let cluster = Cluster::start(ClusterOptions {
-        system: &system,
-        dir: &dir.join(&system.name),
-        trace_syncs: false,
-        keep_data: false,
-        node_args: &node_args,
-    })?;
-    log_progress("five nodes in three regions are ready");
-    let endpoints = cluster.endpoints();
-    let nearest_endpoint = |region: usize| {
-        endpoints[node_regions.iter().position(|node_region| *node_region == region).expect("every region has a node")].clone()
-    };
-    let histograms = load::build_runtime()?.block_on(async {
-        let [a, b, c] = [0, 1, 2].map(|region| RegionClient::new(nearest_endpoint(region), region));
-        tokio::try_join!(a?.measure(args.reads), b?.measure(args.reads), c?.measure(args.reads))
-    })?;
-    let region = |(index, (put, reads)): (usize, ClientHistograms)| {
-        let (name, nodes) = REGIONS[index];
-        let reads = reads.iter().map(|(level, latencies)| (*level, Latency::from_histogram(latencies))).collect();
-        RegionLatencies { name, nodes, apart_ms: ROUND_TRIPS_MS[index], put: Latency::from_histogram(&put), reads }
-    };
-    let regions = [histograms.0, histograms.1, histograms.2].into_iter().enumerate().map(region).collect();
-    Ok(RegionsReport { machine: MachineInfo::detect(filesystem), system: SystemInfo::of(&system), regions })
+    let binaries =
+        BinaryArgs { etcd: args.against.clone(), concur: args.concur.clone(), strategy: args.strategy.clone(), concur_args: Vec::new() };
+    let baselines = if args.against.is_some() { baseline_systems(&binaries)? } else { Vec::new() };
+
+    let mut results = Vec::new();
+    for (systems, levels) in [(strategy_systems(&binaries)?, &READ_LEVELS[..]), (baselines, &READ_LEVELS[..1])] {
+        for system in systems {
+            log_progress(&format!("{}: five nodes in three regions", system.name));
+            let regions = measure_system(&system, &dir.join(results.len().to_string()), levels, args.reads)?;
+            results.push(SystemLatencies { system: SystemInfo::of(&system), regions });
+        }
+    }
+
+    let SystemLatencies { system, regions } = results.remove(0);
+    Ok(RegionsReport { machine: MachineInfo::detect(filesystem), system, regions, others: results })
 }
 
-/// Returns the `--distance` flag for a node in the given region.
-fn emulated_rtt_flag(node_region: usize, node_regions: &[usize]) -> Vec<String> {
-    let remote_nodes = node_regions.iter().enumerate().filter(|(_, other)| **other != node_region);
-    let remote_nodes: Vec<String> =
-        remote_nodes.map(|(node, other)| format!("n{}={}ms", node + 1, ROUND_TRIPS_MS[node_region][*other])).collect();
-    vec!["--distance".into(), remote_nodes.join(",")]
+fn measure_system(system: &SystemUnderTest, dir: &Path, levels: &[&'static str], reads: u32) -> Result<Vec<RegionLatencies>, BenchError> {
+    let node_regions: Vec<usize> = REGIONS.iter().enumerate().flat_map(|(region, (_, nodes))| vec![region; *nodes]).collect();
+    let round_trip = |a: usize, b: usize| Duration::from_millis(ROUND_TRIPS_MS[node_regions[a]][node_regions[b]]);
+    let links = DelayedLinks::start(node_regions.len(), round_trip)
+        .map_err(|error| BenchError::MeasurementFailed(format!("cannot start the relays: {error}")))?;
+    let hosts: Vec<Host> = links.relays.iter().map(|relay| Host { relay: Some(relay.clone()), ..Host::default() }).collect();
+    let node_args = &vec![Vec::new(); hosts.len()];
+    let cluster = Cluster::start_on_hosts(ClusterOptions { system, dir, trace_syncs: false, keep_data: false, node_args }, &hosts)?;
+
+    let (runtime, endpoints) = (load::build_runtime()?, cluster.endpoints());
+    let client = |region: usize| RegionClient::new(&endpoints[node_regions.partition_point(|&other| other < region)], region);
+    move_leader_to_first_node(&cluster, &runtime)?;
+    let (lone, concurrent) = runtime.block_on(async {
+        let mut lone = Vec::new();
+        for region in 0..REGIONS.len() {
+            lone.push(client(region)?.measure_alone(reads).await?);
+        }
+        let measure = async |region| client(region)?.measure(levels, reads).await;
+        tokio::try_join!(measure(0), measure(1), measure(2)).map(|histograms| (lone, <[_; 3]>::from(histograms)))
+    })?;
+    if cluster.find_leader()? != Some(0) {
+        return Err(BenchError::MeasurementFailed("the leader changed during the measurement; use an idle machine".into()));
+    }
+
+    let region = |(index, ([lone_put, lone_read], (put, reads))): (usize, ([Latency; 2], ClientHistograms))| {
+        let ((name, nodes), apart_ms) = (REGIONS[index], ROUND_TRIPS_MS[index]);
+        let mut node_distances_ms: Vec<u64> = node_regions.iter().map(|&region| apart_ms[region]).collect();
+        node_distances_ms.sort_unstable();
+        let floor_ms = node_distances_ms[node_regions.len() / 2];
+        let reads = reads.iter().map(|(level, latencies)| (*level, Latency::from_histogram(latencies))).collect();
+        RegionLatencies { name, nodes, apart_ms, floor_ms, lone_put, lone_read, put: Latency::from_histogram(&put), reads }
+    };
+    Ok(lone.into_iter().zip(concurrent).enumerate().map(region).collect())
+}
+
+/// Waits until the first node leads. A strategy without a leader reports that node from the start.
+fn move_leader_to_first_node(cluster: &Cluster, runtime: &tokio::runtime::Runtime) -> Result<(), BenchError> {
+    let (endpoints, deadline) = (cluster.endpoints(), Instant::now() + LEADER_TIMEOUT);
+    let transfer = async |leader: usize| {
+        let status = MaintenanceClient::new(connect(&endpoints[0]).ok()?).status(StatusRequest {}).await.ok()?;
+        let request = MoveLeaderRequest { target_id: status.into_inner().header?.member_id };
+        MaintenanceClient::new(connect(&endpoints[leader]).ok()?).move_leader(request).await.ok()
+    };
+
+    while Instant::now() < deadline {
+        match cluster.find_leader()? {
+            Some(0) => return Ok(()),
+            Some(leader) => drop(runtime.block_on(transfer(leader))),
+            None => {}
+        }
+        std::thread::sleep(SETTLING_TIME);
+    }
+    Err(BenchError::MeasurementFailed(format!("n1 did not become the leader within {LEADER_TIMEOUT:?}")))
+}
+
+fn connect(server: &Endpoint) -> Result<Channel, BenchError> {
+    let endpoint =
+        TonicEndpoint::from_shared(format!("http://{server}")).map_err(|error| BenchError::MeasurementFailed(error.to_string()))?;
+    Ok(endpoint.tcp_nodelay(true).timeout(CALL_TIMEOUT).connect_lazy())
 }
 
 /// The put latencies, and the read latencies by level.
@@ -114,35 +175,55 @@ struct RegionClient {
 }
 
 impl RegionClient {
-    fn new(server: Endpoint, region: usize) -> Result<Self, BenchError> {
-        let endpoint =
-            TonicEndpoint::from_shared(format!("http://{server}")).map_err(|error| BenchError::MeasurementFailed(error.to_string()))?;
-        let channel = endpoint.tcp_nodelay(true).timeout(CALL_TIMEOUT).connect_lazy();
-        Ok(Self { kv: KvClient::new(channel), key: format!("regions/{}", REGIONS[region].0).into(), token: None })
+    fn new(server: &Endpoint, region: usize) -> Result<Self, BenchError> {
+        Ok(Self { kv: KvClient::new(connect(server)?), key: format!("regions/{}", REGIONS[region].0).into(), token: None })
     }
 
-    async fn measure(mut self, reads: u32) -> Result<ClientHistograms, BenchError> {
+    /// The latencies of puts, and of strong reads.
+    async fn measure_alone(mut self, count: u32) -> Result<[Latency; 2], BenchError> {
+        let (mut puts, mut reads) = (new_histogram(), new_histogram());
+        for _ in 0..count {
+            self.put("strong", &mut puts).await?;
+        }
+
+        tokio::time::sleep(SETTLING_TIME).await;
+        for _ in 0..count {
+            self.read("strong", &mut reads).await?;
+        }
+        Ok([&puts, &reads].map(Latency::from_histogram))
+    }
+
+    async fn measure(mut self, levels: &[&'static str], reads: u32) -> Result<ClientHistograms, BenchError> {
         let mut put_latencies = new_histogram();
-        let mut read_latencies: Vec<_> = READ_LEVELS.into_iter().map(|level| (level, new_histogram())).collect();
+        let mut read_latencies: Vec<_> = levels.iter().map(|&level| (level, new_histogram())).collect();
         for _ in 0..reads.div_ceil(READS_PER_PUT) {
             for (level, latencies) in &mut read_latencies {
-                let value = Bytes::from_static(level.as_bytes());
-                let put = self.build_request("causal", PutRequest { key: self.key.clone(), value: value.clone(), ..PutRequest::default() });
-                let started_at = Instant::now();
-                let response = self.kv.put(put).await;
-                self.record_response(response, started_at, &mut put_latencies)?;
+                self.put(level, &mut put_latencies).await?;
                 for _ in 0..READS_PER_PUT {
-                    let range = self.build_request(level, RangeRequest { key: self.key.clone(), ..RangeRequest::default() });
-                    let started_at = Instant::now();
-                    let response = self.kv.range(range).await;
-                    let range_response = self.record_response(response, started_at, latencies)?;
-                    if range_response.kvs.first().is_none_or(|kv| kv.value != value) && *level != "eventual" {
-                        return Err(BenchError::MeasurementFailed(format!("a {level} read missed its own client's write")));
-                    }
+                    self.read(level, latencies).await?;
                 }
             }
         }
         Ok((put_latencies, read_latencies))
+    }
+
+    /// Writes the name of the level that is read next.
+    async fn put(&mut self, level: &'static str, latencies: &mut Histogram<u64>) -> Result<(), BenchError> {
+        let put = self.build_request("causal", PutRequest { key: self.key.clone(), value: level.into(), ..PutRequest::default() });
+        let started_at = Instant::now();
+        let response = self.kv.put(put).await;
+        self.record_response(response, started_at, latencies).map(drop)
+    }
+
+    async fn read(&mut self, level: &'static str, latencies: &mut Histogram<u64>) -> Result<(), BenchError> {
+        let range = self.build_request(level, RangeRequest { key: self.key.clone(), ..RangeRequest::default() });
+        let started_at = Instant::now();
+        let response = self.kv.range(range).await;
+        let range_response = self.record_response(response, started_at, latencies)?;
+        if range_response.kvs.first().is_none_or(|kv| kv.value != level) && level != "eventual" {
+            return Err(BenchError::MeasurementFailed(format!("a {level} read missed its own client's write")));
+        }
+        Ok(())
     }
 
     fn build_request<T>(&self, level: &'static str, message: T) -> Request<T> {

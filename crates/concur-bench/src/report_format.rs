@@ -270,8 +270,13 @@ pub(crate) fn format_listings(report: &ListReport) -> String {
 }
 
 /// Formats the latency of each read level in each region as Markdown.
-pub(crate) fn format_regions(regions: &RegionsReport) -> String {
-    let RegionsReport { machine, system, regions } = regions;
+pub(crate) fn format_regions(report: &RegionsReport) -> String {
+    let mut tables = vec![format_region_table(&report.machine, &report.system, &report.regions)];
+    tables.extend(report.others.iter().map(|other| format_region_table(&report.machine, &other.system, &other.regions)));
+    tables.join("\n")
+}
+
+fn format_region_table(machine: &MachineInfo, system: &SystemInfo, regions: &[crate::RegionLatencies]) -> String {
     let (processor, cores, kernel, filesystem) =
         (&machine.processor, pluralise(machine.cores, "core"), &machine.kernel, &machine.filesystem);
     let nodes = regions.iter().map(|region| region.nodes).sum::<usize>();
@@ -281,20 +286,28 @@ pub(crate) fn format_regions(regions: &RegionsReport) -> String {
         system.name, system.version
     );
     let names: Vec<&str> = regions.iter().map(|region| region.name).collect();
-    _ = writeln!(text, "| clients in | nodes | round trip to {} | put | {} |", names.join(", "), READ_LEVELS.join(" | "));
-    _ = writeln!(text, "|{}", " --- |".repeat(4 + READ_LEVELS.len()));
+    _ = writeln!(
+        text,
+        "| clients in | nodes | round trip to {} | put | {} | nearest quorum | lone put | lone strong |",
+        names.join(", "),
+        READ_LEVELS.join(" | ")
+    );
+    _ = writeln!(text, "|{}", " --- |".repeat(7 + READ_LEVELS.len()));
     for region in regions {
         let percentiles = |latency: &Latency| format!("{} / {}", format_micros(latency.p50_us), format_micros(latency.p99_us));
         let round_trips: Vec<String> = region.apart_ms.iter().map(|ms| format!("{ms} ms")).collect();
-        let reads: Vec<String> = READ_LEVELS.iter().filter_map(|level| region.reads.get(level)).map(percentiles).collect();
+        let reads: Vec<String> = READ_LEVELS.iter().map(|level| region.reads.get(level).map_or("-".into(), percentiles)).collect();
         _ = writeln!(
             text,
-            "| {} | {} | {} | {} | {} |",
+            "| {} | {} | {} | {} | {} | {} ms | {} | {} |",
             region.name,
             region.nodes,
             round_trips.join(", "),
             percentiles(&region.put),
-            reads.join(" | ")
+            reads.join(" | "),
+            region.floor_ms,
+            percentiles(&region.lone_put),
+            percentiles(&region.lone_read)
         );
     }
     text

@@ -35,7 +35,7 @@ pub(crate) fn all_systems(args: &BinaryArgs, is_alone: bool) -> Result<Vec<Syste
 }
 
 /// Returns one Concur system per listed strategy.
-pub(super) fn strategy_systems(args: &BinaryArgs) -> Result<Vec<SystemUnderTest>, BenchError> {
+pub(crate) fn strategy_systems(args: &BinaryArgs) -> Result<Vec<SystemUnderTest>, BenchError> {
     let Some(list) = args.strategy.as_ref().filter(|list| list.contains(',')) else { return Ok(vec![concur_system(args)?]) };
     let with_strategy = |strategy: &str| {
         let system = concur_system(&BinaryArgs { strategy: Some(strategy.into()), ..args.clone() })?;
@@ -45,7 +45,7 @@ pub(super) fn strategy_systems(args: &BinaryArgs) -> Result<Vec<SystemUnderTest>
 }
 
 /// Returns the listed baselines, or else one etcd per installed version, newest first.
-pub(super) fn baseline_systems(args: &BinaryArgs) -> Result<Vec<SystemUnderTest>, BenchError> {
+pub(crate) fn baseline_systems(args: &BinaryArgs) -> Result<Vec<SystemUnderTest>, BenchError> {
     let binaries: Vec<PathBuf> = match &args.etcd {
         Some(binary) if binary.is_file() => vec![binary.clone()],
         Some(list) => list.to_string_lossy().split(',').map(PathBuf::from).collect(),

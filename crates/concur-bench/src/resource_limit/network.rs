@@ -32,6 +32,7 @@ impl PrivateNetwork {
 
     pub(super) fn hosts(&self) -> Vec<Host> {
         let host = |(index, namespace): (usize, &Namespace)| Host {
+            relay: None,
             launcher: namespace.launcher(),
             client_address: client_address(index),
             peer_address: peer_address(index),
