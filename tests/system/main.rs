@@ -19,6 +19,7 @@ mod demo;
 mod directory;
 #[cfg(target_os = "linux")]
 mod disk_full;
+mod distance;
 mod divergence;
 #[cfg(target_os = "linux")]
 mod dsync;

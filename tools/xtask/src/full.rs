@@ -33,6 +33,7 @@ const PARTS: &[Part] = &[
     Part { name: "residency", minutes: Some((4, 1)), count: Some(("strategies", 7, 1)), run: run_auditor_search },
     Part { name: "drill", minutes: Some((40, 12)), count: Some(("seeds", 30, 9)), run: run_drill },
     Part { name: "proxies", minutes: Some((20, 20)), count: None, run: run_proxy_tests },
+    Part { name: "distance", minutes: Some((30, 25)), count: Some(("faults per strategy and mix of releases", 6, 3)), run: run_distance_tests },
     Part { name: "transactions", minutes: Some((10, 5)), count: Some(("rounds of faults", 3, 1)), run: run_transaction_tests },
     Part { name: "keyspaces", minutes: Some((15, 5)), count: Some(("MiB in each of 64 shards", 64, 1)), run: run_keyspace_tests },
     Part { name: "scrub", minutes: Some((3, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
@@ -287,6 +288,15 @@ fn run_proxy_tests(_: &Options) -> Result<()> {
     tools::require(&["openssl", "python3"])?;
     script("tests/proxies/commands.py").arg(tools::build_concur()?).env("PATH", tools::path_with_proxies()?).run()?;
     sdk::check_behind_proxies()
+}
+
+fn run_distance_tests(options: &Options) -> Result<()> {
+    tools::require(&["openssl", "python3"])?;
+    let mut histories = system_tests("distance::distant_members --ignored --nocapture");
+    // Release 769740c5 is the last without quorum reads and direct votes.
+    histories.env("CONCUR_RELEASED_BINARY", released::build_binary("769740c5")?);
+    histories.env("CONCUR_KILL_ROUNDS", options.count.to_string()).run()?;
+    script("tests/proxies/distance.py").arg(tools::build_concur()?).run()
 }
 
 fn run_transaction_tests(options: &Options) -> Result<()> {
