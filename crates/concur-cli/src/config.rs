@@ -89,12 +89,17 @@ fn prediction_text(prediction: &Prediction, subject: &str, text: &mut String) {
         let _ = writeln!(text, "write latencies with {leader} as the leader, {reason}:");
     }
     if !prediction.latencies.is_empty() {
-        let mut table = Table::new(&["MEMBER", "REGION", "WRITE", "IN CONFLICT"]);
+        let mut table = Table::new(&["MEMBER", "REGION", "WRITE", "IN CONFLICT", "STRONG READ"]);
         for latency in &prediction.latencies {
-            let cells = [latency.member.clone(), latency.region.clone(), format!("{:?}", latency.usual), format!("{:?}", latency.collided)];
+            let read = prediction.strong_reads.get(&latency.member).map(|read| format!("{read:?}")).unwrap_or_default();
+            let cells =
+                [latency.member.clone(), latency.region.clone(), format!("{:?}", latency.usual), format!("{:?}", latency.collided), read];
             table.add_row(cells);
         }
         text.push_str(&table.render());
+    }
+    if let Some(suggestion) = &prediction.suggestion {
+        let _ = writeln!(text, "{suggestion}");
     }
     if let Some(source) = prediction.source.filter(|source| *source != concur::RoundTripSource::Configured) {
         let _ = writeln!(text, "some round trips were {source}; add `[[link]]` tables to use your own");

@@ -124,10 +124,19 @@ impl Candidate {
         self.leader.map(|leader| self.replicas[leader])
     }
 
+    /// Its commit path, and whether it has direct votes.
+    pub(crate) fn write_path(&self) -> (CommitPath, bool) {
+        (self.strategy.0.traits.delay, self.strategy.0.has_direct_votes())
+    }
+
     /// How complex it is to operate: by its protocol, then its size, then its quorums. A leader is simplest. Proposers that compete for
     /// every slot come last, because their latency is the least predictable.
     pub(crate) fn complexity(&self) -> (u8, usize, bool) {
-        let traits = self.strategy.0.traits;
-        (u8::from(!traits.has_leader) + u8::from(traits.delay == CommitPath::TwoRounds), self.replicas.len(), self.quorums.is_some())
+        let protocol = match self.write_path() {
+            (_, has_direct_votes) if self.strategy.0.traits.has_leader => u8::from(has_direct_votes),
+            (CommitPath::TwoRounds, _) => 3,
+            _ => 2,
+        };
+        (protocol, self.replicas.len(), self.quorums.is_some())
     }
 }

@@ -9,11 +9,13 @@ use crate::fault::Fault;
 use crate::search_space::SearchSpace;
 use crate::text::to_ms;
 use crate::zones::ZONES_PER_REGION;
-use concur::{Execution, Fanout, Freshness, Objective, Order, Quorums};
+use concur::{Execution, Fanout, Freshness, Objective, Order, Quorums, Workload};
 use concur_core::{CommitPath, Ordering, Phase, ReplicaId};
 
 /// The weight of the mean in a quantile's closed form. It breaks the ties between candidates that serve that one client alike.
 const TIE_BREAK_WEIGHT: f64 = 0.01;
+/// A replica whose read index is faster asks no quorum itself.
+const QUORUM_READ_INDEX_MIN_MS: f64 = 10.0;
 
 impl SearchSpace<'_> {
     /// Whether a candidate meets the constraints: the goals, and a quorum after every configured loss.
@@ -128,7 +130,14 @@ impl SearchSpace<'_> {
             let committer = if candidate.strategy.0.traits.delay == CommitPath::Leader { rtts.leader } else { origin };
             let committer_rtts = &rtts.rtts_between[committer];
             let delay_ms = if origin == entry_replica { 0.0 } else { notice_delay_ms };
-            delay_ms + ((committer_rtts[entry_replica] + feed_ms - access_ms) - (committer_rtts[origin] + writer_access_ms)) / 2.0
+            // With direct votes, the writer's replica learns of the commit before the leader's notice arrives.
+            let head_start_ms = match candidate.strategy.0.has_direct_votes() && origin != entry_replica {
+                true => rtts.via_leader_ms(origin) - rtts.direct_commit_ms(self, origin),
+                false => 0.0,
+            };
+            delay_ms
+                + head_start_ms
+                + ((committer_rtts[entry_replica] + feed_ms - access_ms) - (committer_rtts[origin] + writer_access_ms)) / 2.0
         };
         self.clients.iter().map(staleness_for).fold(0.0, f64::max)
     }
@@ -248,7 +257,6 @@ impl QuorumShape {
 pub(crate) struct ReplicaRtts {
     replica_count: usize,
     regions: [usize; REPLICAS_MAX],
-    first_survivor: usize,
     rtts_between: [[f64; REPLICAS_MAX]; REPLICAS_MAX],
     /// The rows of `rtts_between`, each in ascending order.
     sorted_rtts: [[f64; REPLICAS_MAX]; REPLICAS_MAX],
@@ -257,6 +265,7 @@ pub(crate) struct ReplicaRtts {
     /// The same to the farthest stated observer. The search adds none where writes would wait for them.
     farthest_observer_ms: [f64; REPLICAS_MAX],
     execution: Execution,
+    shape: QuorumShape,
     /// The round trip from each replica to its nearest quorum, by phase.
     quorum_ms: [[f64; REPLICAS_MAX]; 3],
     pub(crate) leader: usize,
@@ -271,7 +280,7 @@ impl ReplicaRtts {
             return None;
         }
         let mut rtts = Self::new(space, &candidate.replicas, lost_regions);
-        rtts.set_quorums(&candidate.replicas, QuorumShape::of(candidate));
+        rtts.set_quorums(QuorumShape::of(candidate));
         if let Some((_, observers)) = space.stated_observers.as_ref().filter(|(stated, _)| stated == candidate) {
             for (farthest_ms, &region) in rtts.farthest_observer_ms.iter_mut().zip(&candidate.replicas) {
                 let survivors = observers.iter().filter(|observer| !lost_regions.contains(observer));
@@ -296,12 +305,12 @@ impl ReplicaRtts {
         let mut rtts = Self {
             replica_count,
             regions: [0; REPLICAS_MAX],
-            first_survivor: replicas.iter().position(|region| !lost_regions.contains(region)).unwrap_or_default(),
             rtts_between: [[0.0; REPLICAS_MAX]; REPLICAS_MAX],
             sorted_rtts: [[0.0; REPLICAS_MAX]; REPLICAS_MAX],
             farthest_ms: [0.0; REPLICAS_MAX],
             farthest_observer_ms: [0.0; REPLICAS_MAX],
             execution: space.execution,
+            shape: QuorumShape::ByRegion,
             quorum_ms: [[0.0; REPLICAS_MAX]; 3],
             leader: 0,
         };
@@ -323,26 +332,27 @@ impl ReplicaRtts {
         rtts
     }
 
-    pub(crate) fn set_quorums(&mut self, replicas: &[usize], shape: QuorumShape) {
+    pub(crate) fn set_quorums(&mut self, shape: QuorumShape) {
+        self.shape = shape;
         for replica in 0..self.replica_count {
             let row = &self.sorted_rtts[replica][..self.replica_count];
             let by_phase = match shape {
                 QuorumShape::Sizes(sizes) => sizes.map(|size| row.get(size.wrapping_sub(1)).copied().unwrap_or(f64::INFINITY)),
-                QuorumShape::ByRegion => [self.region_quorum_ms(replicas, replica); 3],
+                QuorumShape::ByRegion => [self.region_quorum_ms(&self.rtts_between[replica]); 3],
             };
             [self.quorum_ms[0][replica], self.quorum_ms[1][replica], self.quorum_ms[2][replica]] = by_phase;
         }
     }
 
-    /// The round trip from a replica to a majority in each of the nearest majority of regions.
-    fn region_quorum_ms(&self, replicas: &[usize], replica: usize) -> f64 {
-        let mut remaining_rtts = &self.rtts_between[replica][..];
-        let mut majority_ms = Vec::new();
-        for region in replicas[..self.replica_count].chunk_by(PartialEq::eq) {
-            let (region_rtts, rest) = remaining_rtts.split_at(region.len());
-            // All other replicas of a region are equally far, and a majority of several includes one of them.
-            majority_ms.push(region_rtts.iter().copied().fold(0.0, f64::max));
-            remaining_rtts = rest;
+    /// When a majority in each of a majority of regions has responded, given when each replica does.
+    fn region_quorum_ms(&self, response_ms: &[f64; REPLICAS_MAX]) -> f64 {
+        let mut response_ms = *response_ms;
+        let (mut remaining_ms, mut majority_ms) = (&mut response_ms[..], Vec::new());
+        for region in self.regions[..self.replica_count].chunk_by(PartialEq::eq) {
+            let (region_ms, rest) = remaining_ms.split_at_mut(region.len());
+            region_ms.sort_unstable_by(f64::total_cmp);
+            majority_ms.push(region_ms[region.len() / 2]);
+            remaining_ms = rest;
         }
         majority_ms.sort_unstable_by(f64::total_cmp);
         majority_ms[majority_ms.len() / 2]
@@ -386,32 +396,29 @@ impl ReplicaRtts {
     fn route_ms(&self, space: &SearchSpace<'_>, candidate: &Candidate, route: &Route) -> (f64, f64) {
         let (delay, entry_replica) = (candidate.strategy.0.traits.delay, route.entry_replica);
         let (committer, write_detour_ms, read_detour_ms) = route.observer.map_or((entry_replica, 0.0, 0.0), |observer| {
-            // An observer forwards to the first voter, which redirects it unless it can commit. The decision returns through the feed.
+            // An observer forwards to the leader, or else to its nearest voter. The decision returns through the feed.
             let round_trip_ms = |replica: usize| space.rtt_ms[observer][self.regions[replica]];
-            let committer = if delay == CommitPath::Leader { self.leader } else { self.first_survivor };
-            let redirect_ms = if committer == self.first_survivor { 0.0 } else { round_trip_ms(self.first_survivor) };
+            let committer = if delay == CommitPath::Leader { self.leader } else { entry_replica };
             let circuit_ms = round_trip_ms(committer) + self.rtts_between[committer][entry_replica] + round_trip_ms(entry_replica);
-            // It asks the voters in turn for read barriers.
-            (committer, redirect_ms + circuit_ms / 2.0, (0..self.replica_count).map(round_trip_ms).sum::<f64>() / self.replica_count as f64)
+            (committer, circuit_ms / 2.0, round_trip_ms(entry_replica))
         });
         (
-            route.access_ms + write_detour_ms + self.write_ms(delay, committer, space.conflict_rate(candidate)),
-            route.access_ms + self.read_ms(delay, space.workload.read_level(), entry_replica, read_detour_ms),
+            route.access_ms + write_detour_ms + self.write_ms(space, candidate, committer),
+            route.access_ms + self.read_ms(space, delay, entry_replica, read_detour_ms),
         )
     }
 
     /// The mean latency of an operation at the client's replica, without the client's round trip.
     fn operation_ms(&self, space: &SearchSpace<'_>, candidate: &Candidate, entry_replica: usize) -> f64 {
         let (delay, workload) = (candidate.strategy.0.traits.delay, &space.workload);
-        let write = if workload.reads < 1.0 { self.write_ms(delay, entry_replica, space.conflict_rate(candidate)) } else { 0.0 };
-        let read = if workload.reads > 0.0 { self.read_ms(delay, workload.read_level(), entry_replica, 0.0) } else { 0.0 };
+        let write = if workload.reads < 1.0 { self.write_ms(space, candidate, entry_replica) } else { 0.0 };
+        let read = if workload.reads > 0.0 { self.read_ms(space, delay, entry_replica, 0.0) } else { 0.0 };
         (1.0 - workload.reads) * write + workload.reads * read
     }
 
     pub(crate) fn slowest_write_ms(&self, space: &SearchSpace<'_>, candidate: &Candidate, routing: &ClientRouting) -> f64 {
-        let (delay, conflict_rate) = (candidate.strategy.0.traits.delay, space.conflict_rate(candidate));
         (0..self.replica_count)
-            .map(|entry_replica| routing.longest_access_ms[entry_replica] + self.write_ms(delay, entry_replica, conflict_rate))
+            .map(|entry_replica| routing.longest_access_ms[entry_replica] + self.write_ms(space, candidate, entry_replica))
             .chain(
                 routing
                     .routes
@@ -422,12 +429,58 @@ impl ReplicaRtts {
             .fold(0.0, f64::max)
     }
 
-    fn write_ms(&self, delay: CommitPath, entry_replica: usize, conflict_rate: f64) -> f64 {
+    fn write_ms(&self, space: &SearchSpace<'_>, candidate: &Candidate, entry_replica: usize) -> f64 {
         let confirmation_ms = match self.execution {
             Execution::OnCommit => 0.0,
             Execution::Everywhere => self.farthest_ms[entry_replica].max(self.farthest_observer_ms[entry_replica]),
         };
-        self.commit_ms(delay, entry_replica, conflict_rate) + confirmation_ms
+        let commit_ms = match candidate.strategy.0.has_direct_votes() {
+            true => self.direct_commit_ms(space, entry_replica),
+            false => self.commit_ms(candidate.strategy.0.traits.delay, entry_replica, space.conflict_rate(candidate)),
+        };
+        commit_ms + confirmation_ms
+    }
+
+    /// The round trip to the leader, and the leader's own to an accept quorum.
+    fn via_leader_ms(&self, replica: usize) -> f64 {
+        self.rtts_between[replica][self.leader] + self.quorum_ms(Phase::Accept, self.leader)
+    }
+
+    /// A write travels to the leader, on to the voters, and from each of them straight back to its origin.
+    fn direct_commit_ms(&self, space: &SearchSpace<'_>, origin: usize) -> f64 {
+        let (from_leader, from_origin) = (&self.rtts_between[self.leader], &self.rtts_between[origin]);
+        let reach_ms = if space.volume.fanout() == Fanout::Thrifty { self.quorum_ms(Phase::Accept, self.leader) } else { f64::INFINITY };
+        let mut vote_ms = [f64::INFINITY; REPLICAS_MAX];
+        for voter in (0..self.replica_count).filter(|&voter| voter == origin || from_leader[voter] <= reach_ms) {
+            vote_ms[voter] = (from_leader[origin] + from_leader[voter] + from_origin[voter]) / 2.0;
+        }
+
+        let quorum_ms = match self.shape {
+            QuorumShape::ByRegion => self.region_quorum_ms(&vote_ms),
+            QuorumShape::Sizes([_, accept, _]) => {
+                vote_ms[..self.replica_count].sort_unstable_by(f64::total_cmp);
+                vote_ms.get(accept.wrapping_sub(1)).copied().unwrap_or(f64::INFINITY)
+            }
+        };
+        quorum_ms.max(from_leader[origin]).min(self.via_leader_ms(origin))
+    }
+
+    /// A strong read under a leader: the faster of its read index and a quorum read. The latter also waits until the last write that the
+    /// quorum has voted for is committed, so its mean depends on the rate of writes, which arrive at random.
+    fn leader_read_ms(&self, workload: &Workload, replica: usize) -> f64 {
+        let (index_ms, quorum_ms) = (self.via_leader_ms(replica), self.quorum_ms(Phase::Prepare, replica));
+        if index_ms <= quorum_ms.max(QUORUM_READ_INDEX_MIN_MS) {
+            return index_ms;
+        }
+
+        let (from_leader, from_reader) = (&self.rtts_between[self.leader], &self.rtts_between[replica]);
+        let quorum = (0..self.replica_count).filter(|&voter| from_reader[voter] <= quorum_ms);
+        let commit_notice_ms = |voter: usize| index_ms - (from_leader[replica] + from_leader[voter] - from_reader[voter]) / 2.0;
+        let wait_max_ms = quorum.map(commit_notice_ms).fold(quorum_ms, f64::max).min(index_ms) - quorum_ms;
+
+        let operations_per_ms = workload.rate.map_or(workload.clients.saturating_sub(1) as f64 / index_ms, |rate| rate / 1e3);
+        let writes_per_ms = operations_per_ms * (1.0 - workload.reads);
+        if writes_per_ms > 0.0 { quorum_ms + wait_max_ms + (-writes_per_ms * wait_max_ms).exp_m1() / writes_per_ms } else { quorum_ms }
     }
 
     fn commit_ms(&self, delay: CommitPath, entry_replica: usize, conflict_rate: f64) -> f64 {
@@ -449,14 +502,13 @@ impl ReplicaRtts {
         }
     }
 
-    fn read_ms(&self, delay: CommitPath, level: Freshness, entry_replica: usize, detour_ms: f64) -> f64 {
+    fn read_ms(&self, space: &SearchSpace<'_>, delay: CommitPath, entry_replica: usize, detour_ms: f64) -> f64 {
         let strong_ms = detour_ms
             + match delay {
-                // An accept quorum confirms that the leader still leads.
-                CommitPath::Leader => self.rtts_between[entry_replica][self.leader] + self.quorum_ms(Phase::Accept, self.leader),
+                CommitPath::Leader => self.leader_read_ms(&space.workload, entry_replica),
                 _ => self.quorum_ms(Phase::Prepare, entry_replica),
             };
-        match level {
+        match space.workload.read_level() {
             Freshness::Strong => strong_ms,
             // The replica cannot renew its proof of freshness within so short a bound.
             Freshness::Bounded(bound) if to_ms(bound) < 2.0 * strong_ms => strong_ms,

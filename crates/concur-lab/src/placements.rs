@@ -66,7 +66,7 @@ pub fn rank_candidates(space: &SearchSpace<'_>) -> (Vec<RankedCandidate>, usize)
     // Ties go to the less complex candidate, then to more regions, then to the lower region indexes.
     ranked.sort_by_cached_key(|ranked| {
         let candidate = &ranked.candidate;
-        let position = concur::strategies().iter().position(|strategy| strategy.traits.name == candidate.name());
+        let position = concur::all_strategies().iter().position(|strategy| strategy.traits.name == candidate.name());
         (
             ranked.rounded_score(space),
             candidate.complexity(),
@@ -217,7 +217,7 @@ fn plan_passes(space: &SearchSpace<'_>, count: usize) -> Vec<FirstPass> {
                 .with_quorum_rule(quorums);
             let shape = QuorumShape::of(&template);
             let has_same_closed_form = |pass: &&mut FirstPass| {
-                traits.has_leader && pass.has_leader() && (pass.templates[0].strategy.0.traits.delay, pass.shape) == (traits.delay, shape)
+                traits.has_leader && pass.has_leader() && (pass.templates[0].write_path(), pass.shape) == (template.write_path(), shape)
             };
             match passes.iter_mut().find(has_same_closed_form) {
                 Some(pass) => pass.templates.push(template),
@@ -243,7 +243,7 @@ impl FirstPass {
         criterion: Criterion,
     ) {
         let (template, has_leader) = (&self.templates[0], self.has_leader());
-        rtts.set_quorums(replicas, self.shape);
+        rtts.set_quorums(self.shape);
         let may_lead = |&replica: &usize| replica == 0 || (has_leader && replicas[replica - 1] != replicas[replica]);
         for leader in (0..replicas.len()).filter(may_lead) {
             rtts.leader = leader;

@@ -17,13 +17,15 @@ impl SearchSpace<'_> {
         }
         let (defaults, commit_path) = ((strategy.0.quorums)(ReplicaSet::first(count)), strategy.0.traits.delay);
         let has_quorum_reads = self.workload.reads > 0.0 && matches!(self.workload.read_level(), Freshness::Strong | Freshness::Bounded(_));
+        let small_accepts = (QUORUM_SIZE_MIN..defaults.size(Phase::Accept)).map(|accept| (count + 1 - accept, accept));
+        let small_prepares = (QUORUM_SIZE_MIN..defaults.size(Phase::Prepare)).map(|prepare| (prepare, count + 1 - prepare));
         let pairs: Vec<(usize, usize)> = match commit_path {
-            // Writes and reads wait only for accept quorums, so a smaller prepare quorum gains nothing.
-            CommitPath::Leader => (QUORUM_SIZE_MIN..defaults.size(Phase::Accept)).map(|accept| (count + 1 - accept, accept)).collect(),
+            // Writes wait for an accept quorum, and reads for either kind.
+            CommitPath::Leader => small_accepts.chain(small_prepares.filter(|_| has_quorum_reads)).collect(),
             // A write waits for a fast quorum or for every voter, so only reads can gain.
             CommitPath::Fast | CommitPath::Turns if !has_quorum_reads => Vec::new(),
             // Reads wait for a prepare quorum. A write of two rounds takes as long with the two sizes swapped.
-            _ => (QUORUM_SIZE_MIN..defaults.size(Phase::Prepare)).map(|prepare| (prepare, count + 1 - prepare)).collect(),
+            _ => small_prepares.collect(),
         };
         let with_smallest_fast_quorum = |(prepare, accept): (usize, usize)| {
             (prepare.max(accept)..=count).map(|fast| Quorums::Counts { prepare, accept, fast }).find(is_allowed)

@@ -136,7 +136,9 @@ impl<'s> Search<'s> {
         let Self { mut space, runner, crossovers, .. } = self;
         let curve_runs = if crossovers { RUNS_PER_STRATEGY } else { 0 };
         runner.expect_runs(
-            ESTIMATED_RUNS.0 + ESTIMATED_RUNS.1 * space.scenario.system.namespaces.len() + curve_runs * space.strategies.len(),
+            ESTIMATED_RUNS.0
+                + ESTIMATED_RUNS.1 * space.scenario.system.namespaces.len()
+                + curve_runs * space.strategies.len().min(concur::strategies().len()),
         );
         let stated_space = space.clone();
         let mut results = runner.run_with_best_volume(&mut space, &candidates)?;

@@ -89,7 +89,7 @@ impl<'s> SearchSpace<'s> {
             return Err(infeasible_error("clients", "the file names no region".into(), "name the clients' regions under `[clients]`"));
         }
         let (candidates, all_regions) = (&scenario.candidates, (0..region_table.names.len()).collect::<Vec<_>>());
-        let strategies = concur::strategies().iter().copied().map(DecisionMaking::from).collect();
+        let strategies = concur::all_strategies().iter().copied().map(DecisionMaking::from).collect();
         let region_index = |name: &String| region_table.find(name).unwrap_or_default();
         let fault = |failure: &FailureScenario| match failure {
             FailureScenario::Lose(_) => None,

@@ -11,6 +11,7 @@ use crate::search_space::{DEFAULT_NAMESPACE, SearchSpace};
 use crate::text::{error_finding, format_approximate};
 use crate::trial::{Conditions, Trial, run_trial};
 use concur::{Objective, Order, ValidationError};
+use concur_core::CommitPath;
 use concur_sim::load::LoadError;
 use std::fmt;
 use std::ops::Range;
@@ -18,7 +19,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// How many candidates run in each round, and the most seeds with which they have run by its end.
 const DEFAULT_ROUNDS: [(usize, u64); 3] = [(8, 1), (4, 3), (2, 100)];
-const NAMESPACE_ROUNDS: [(usize, u64); 2] = [(4, 1), (2, 2)];
+const NAMESPACE_ROUNDS: [(usize, u64); 2] = [(5, 1), (2, 2)];
+/// The share of the best closed form with a leader that direct votes must save, to be simulated.
+const DIRECT_VOTES_GAIN_MIN: f64 = 0.05;
 /// A later round takes fewer seeds if it would need more events than this.
 const ROUND_EVENTS_MAX: f64 = 500_000.0;
 /// The multiple of the scenario's rate that is offered to measure a capacity.
@@ -192,11 +195,17 @@ impl Runner<'_> {
 /// The candidates to simulate: first the best of each protocol family (same commit path and order), then the best of each other size and
 /// quorum. Custom quorums are left out if their best candidate only ties with one of the same family and size.
 fn select_candidates(space: &SearchSpace<'_>, ranked: &[RankedCandidate]) -> Vec<RankedCandidate> {
-    let family = |ranked: &RankedCandidate| (ranked.candidate.strategy.0.traits.delay, ranked.candidate.order == Order::Total);
+    let family = |ranked: &RankedCandidate| (ranked.candidate.write_path(), ranked.candidate.order == Order::Total);
     let size = |ranked: &RankedCandidate| (family(ranked), ranked.candidate.replicas.len());
     let (mut family_leaders, mut variants, mut ties): (Vec<&RankedCandidate>, Vec<&RankedCandidate>, Vec<&RankedCandidate>) =
         Default::default();
-    for candidate in ranked {
+    let plain_leader = ranked.iter().find(|ranked| ranked.candidate.write_path() == (CommitPath::Leader, false));
+    let direct_score_max = plain_leader.map_or(f64::INFINITY, |plain| plain.rounded_score(space) as f64 * (1.0 - DIRECT_VOTES_GAIN_MIN));
+    let is_promising = |ranked: &&RankedCandidate| {
+        !ranked.candidate.strategy.0.has_direct_votes() || (ranked.rounded_score(space) as f64) < direct_score_max
+    };
+
+    for candidate in ranked.iter().filter(is_promising) {
         let same_size = || family_leaders.iter().chain(&variants).chain(&ties).filter(|other| size(other) == size(candidate));
         if same_size().any(|other| other.candidate.quorums == candidate.candidate.quorums) {
             continue;

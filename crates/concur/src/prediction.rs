@@ -8,7 +8,7 @@ use crate::group_spec::GroupSpec;
 use crate::regions::canonical_name;
 use crate::system::{DURATION_MAX, VOTERS_MAX};
 use crate::{Execution, Fanout, Network, RoundTripSource, RoundTrips, System, Transport};
-use concur_core::{CommitPath, Phase, QuorumSystem, ReplicaId, ReplicaSet};
+use concur_core::{CommitPath, Phase, QuorumSystem, ReplicaId, ReplicaSet, nearest_quorum_rtt};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +16,8 @@ use std::time::Duration;
 /// The figure is from docs/benchmarks.md.
 const GRPC_NOTE: &str = "`protocol = \"grpc\"` selects gRPC between members; earlier releases used framed TCP for it. gRPC costs up to 10% more \
                          CPU per operation, so remove the key unless a proxy needs HTTP/2";
+/// Direct votes are suggested if they save this much of a member's write, and at least a tenth.
+const SUGGESTED_GAIN_MIN: Duration = Duration::from_millis(10);
 
 /// The predicted fault tolerance and latencies of a system.
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
@@ -42,6 +44,12 @@ pub struct Prediction {
     pub source: Option<RoundTripSource>,
     /// Write latencies; empty unless the round trips between all members' regions are known.
     pub latencies: Vec<Latency>,
+    /// The latency of a strong read at each of those members, while no write is in flight.
+    #[serde(rename = "strong_reads_ms", serialize_with = "serialize_values_as_ms", skip_serializing_if = "BTreeMap::is_empty")]
+    pub strong_reads: BTreeMap<String, Duration>,
+    /// A variant of the strategy that would shorten some member's writes considerably, as a sentence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub suggestion: Option<String>,
     /// The numbers of simultaneous failures that the system survives only if they hit certain voters. Empty unless quorums are counted by
     /// weight or by region.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -90,6 +98,10 @@ fn serialize_as_map<S: Serializer>(entries: &[(String, Vec<String>)], serializer
 
 fn serialize_as_ms<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_f64(duration.as_secs_f64() * 1e3)
+}
+
+fn serialize_values_as_ms<S: Serializer>(durations: &BTreeMap<String, Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(durations.iter().map(|(name, duration)| (name, duration.as_secs_f64() * 1e3)))
 }
 
 pub(crate) fn predict(system: &System) -> Prediction {
@@ -222,7 +234,11 @@ fn predict_latencies(
         }
     };
     let rtt_matrix: Vec<Vec<Duration>> = rtt_matrix.iter().map(voter_rtts).collect();
-    let worst_case_latency = |leader: usize, site: usize| traits.delay.max_latency(quorums, &rtt_matrix, leader, site);
+    let direct_latency = |leader: usize, site: usize| direct_vote_latency(quorums, group.volume, &rtt_matrix, leader, site);
+    let worst_case_latency = |leader: usize, site: usize| match group.strategy.0.has_direct_votes() {
+        true => direct_latency(leader, site),
+        false => traits.delay.max_latency(quorums, &rtt_matrix, leader, site),
+    };
     let total_latency =
         |leader: &usize| sites().map(|site| worst_case_latency(*leader, site)).fold(Duration::ZERO, Duration::saturating_add);
     let preference = |leader: usize| {
@@ -233,25 +249,54 @@ fn predict_latencies(
     let Some(leader) = preferred_leader.or_else(|| sites().min_by_key(total_latency)) else { return };
     for site in sites() {
         let lone_latency = match traits.delay {
-            // A lone write waits until the idle voters have skipped their slots.
-            CommitPath::Turns => worst_case_latency(leader, site),
+            // A lone write waits until the idle voters have skipped their slots. A leader has no conflicts.
+            CommitPath::Turns | CommitPath::Leader => worst_case_latency(leader, site),
             path => path.min_latency(quorums, &rtt_matrix, leader, site),
         };
         let [usual, collided] =
             [lone_latency, worst_case_latency(leader, site)].map(|commit_latency| commit_latency.saturating_add(confirmation_delay(site)));
         prediction.latencies.push(Latency { region: members[site].region.clone(), member: members[site].name.clone(), usual, collided });
+
+        let mut read = nearest_quorum_rtt(quorums, Phase::Prepare, &rtt_matrix[site]);
+        if traits.delay == CommitPath::Leader {
+            read = read.min(traits.delay.min_latency(quorums, &rtt_matrix, leader, site));
+        }
+        prediction.strong_reads.insert(members[site].name.clone(), read);
+    }
+
+    if let Some(direct) = group.strategy.with_direct_votes() {
+        let describe_gain = |(site, latency): (usize, &Latency)| {
+            let gain = worst_case_latency(leader, site).saturating_sub(direct_latency(leader, site));
+            (gain >= SUGGESTED_GAIN_MIN.max(latency.usual / 10)).then(|| format!("{} ms at {}", gain.as_millis(), latency.member))
+        };
+        let gains: Vec<String> = sites().zip(&prediction.latencies).filter_map(describe_gain).collect();
+        prediction.suggestion =
+            (!gains.is_empty()).then(|| format!("`{}` would shorten writes by {}", direct.0.traits.name, gains.join(", ")));
     }
     prediction.leader = traits.has_leader.then(|| members[leader].name.clone());
     prediction.leader_preferred = traits.has_leader && preferred_leader.is_some();
+}
+
+/// The latency of a write that travels from `site` to the leader, on to the voters, and from each of them straight back.
+fn direct_vote_latency(quorums: &QuorumSystem, volume: Fanout, rtt: &[Vec<Duration>], leader: usize, site: usize) -> Duration {
+    let leader_round = nearest_quorum_rtt(quorums, Phase::Accept, &rtt[leader]);
+    let vote_arrival = |voter: usize| {
+        let is_asked = volume == Fanout::Broadcast || voter == site || rtt[leader][voter] <= leader_round;
+        if is_asked { (rtt[site][leader] + rtt[leader][voter] + rtt[voter][site]) / 2 } else { Duration::MAX }
+    };
+    let arrivals: Vec<Duration> = (0..rtt.len()).map(vote_arrival).collect();
+
+    // The origin needs the entry itself, and may still learn of the commit from the leader first.
+    nearest_quorum_rtt(quorums, Phase::Accept, &arrivals).clamp(rtt[site][leader], rtt[site][leader].saturating_add(leader_round))
 }
 
 /// Returns each member's round trip to its nearest quorum, which bounds the write latency of every strategy from below.
 pub(crate) fn latency_lower_bounds(system: &System) -> Option<(Vec<(String, Duration)>, RoundTripSource)> {
     let (rtt_matrix, source) = round_trip_matrix(system)?;
     let quorums = system.quorum_system();
-    let nearest_quorum_rtt = |i: usize| concur_core::nearest_quorum_rtt(&quorums, Phase::Accept, &rtt_matrix[i]);
+    let lower_bound = |i: usize| nearest_quorum_rtt(&quorums, Phase::Accept, &rtt_matrix[i]);
     let voters = system.numbered_members().into_iter().enumerate().filter(|(_, member)| !system.observers.contains(&member.name));
-    Some((voters.map(|(i, member)| (member.name, nearest_quorum_rtt(i))).collect(), source))
+    Some((voters.map(|(i, member)| (member.name, lower_bound(i))).collect(), source))
 }
 
 impl System {

@@ -65,8 +65,13 @@ pub fn advise(measurements: &ClusterMeasurements, scope: Scope) -> Advice {
             let is_searched = rank < scope.searched_namespaces_max;
             let scenario = is_searched.then(|| profile.scenario(&topology));
             let own_space = scenario.as_ref().map(SearchSpace::new).transpose().map_err(|_| "the lab cannot model its workload")?;
-            let space = own_space.as_ref().map_or(spaces[usize::from(profile.view.executes_everywhere)].as_ref().map_err(|e| *e), Ok)?;
-            compare(&mut advice, &Model::new(&topology, &profile, space), measurements, scope, is_searched)
+            let mut space = own_space.map_or_else(|| spaces[usize::from(profile.view.executes_everywhere)].clone(), Ok)?;
+            if !is_searched {
+                // The latency of a strong read depends on the rate of writes.
+                space.workload.rate = Some(profile.demands.iter().map(|demand| demand.rate).sum());
+                space.workload.reads = profile.means(|_, demand| demand.read_share).by_requests;
+            }
+            compare(&mut advice, &Model::new(&topology, &profile, &space), measurements, scope, is_searched)
         });
         if let Err(reason) = result {
             advice.conclude(Verdict::Declined, format!("no advice: {reason}"));

@@ -3,7 +3,7 @@
 use super::findings::saturation;
 use super::model::Model;
 use super::steps::Setup;
-use concur::System;
+use concur::{DecisionMaking, System};
 use concur_measure::{ClusterMeasurements, NamespaceRules};
 use serde::Serialize;
 
@@ -57,7 +57,7 @@ impl Model<'_> {
         self.best(setups.iter().flat_map(|setup| self.with_each_leader(setup)))
     }
 
-    /// Each other leaderless strategy. Strategies with a leader wait for the same messages, so the default one represents them.
+    /// Each other leaderless strategy, and direct votes. Protocols with a leader wait for the same messages, so one represents them.
     pub(super) fn other_strategies(&self) -> Vec<Setup> {
         let present = &self.profile.setup;
         let with_strategy = |name: &str, leader| Setup { strategy: name.into(), leader, quorum_sizes: None, ..present.clone() };
@@ -70,7 +70,18 @@ impl Model<'_> {
             );
         }
         setups.retain(|setup| !setup.quorums_by_region && self.survives_as_much(setup));
+
+        let led_setup = [present].into_iter().chain(&setups).find(|setup| setup.leader.is_some());
+        setups.extend(led_setup.and_then(|setup| self.with_direct_votes(setup)));
         setups
+    }
+
+    /// A setup with direct votes and its best leader, unless another leader alone gains as much. The switch keeps the quorums.
+    fn with_direct_votes(&self, setup: &Setup) -> Option<Setup> {
+        let strategy = DecisionMaking::from(concur::find(&setup.strategy)?).with_direct_votes()?;
+        let switched = Setup { strategy: strategy.0.traits.name.into(), ..setup.clone() };
+        let (direct, plain) = (self.best(self.with_each_leader(&switched))?, self.best(self.with_each_leader(setup))?);
+        (self.score(&direct) < self.score(&plain) - 1.0).then_some(direct)
     }
 
     /// The best placement that replacing one voter after the other reaches, on active, unsaturated nodes in the allowed regions.

@@ -33,7 +33,7 @@ fn predicted_and_measured(space: &SearchSpace<'_>, candidate: &Candidate, region
 }
 
 fn check_placement(space: &SearchSpace<'_>, replicas: &[usize], region: usize, rng: &mut Rng, mismatches: &mut Vec<String>) {
-    for &strategy in concur::strategies() {
+    for &strategy in concur::all_strategies() {
         let leader = strategy.traits.has_leader.then(|| rng.below(replicas.len() as u64) as usize);
         let order = if strategy.traits.order == concur_core::Ordering::Total { concur::Order::Total } else { concur::Order::PerKey };
         let candidate = Candidate { strategy: DecisionMaking::from(strategy), replicas: replicas.to_vec(), leader, quorums: None, order };
@@ -95,7 +95,7 @@ fn check_random_placements(count: usize) {
 #[test]
 fn closed_forms_agree_with_the_replicas_for_every_searched_quorum_and_execution() {
     let mut scenario = Scenario::from_toml(
-        "clients = { virginia = 4, ohio = 3, ireland = 2, tokyo = 1 }\ncandidates = { replicas = 7 }\nworkload = { reads = 0.5 }\n\
+        "clients = { virginia = 4, ohio = 3, ireland = 2, tokyo = 1 }\ncandidates = { replicas = 7 }\nworkload = { reads = 0.5, clients = 1 }\n\
          failure = [{ lose = \"tokyo\" }]",
     )
     .expect("the scenario is valid");
