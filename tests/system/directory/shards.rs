@@ -71,6 +71,8 @@ fn every_frontend_refuses_a_foreign_key() {
         ("concur/locks/acquire", json!({"name": "us/bob", "lease": lease})),
         ("concur/txn/prepare", json!({"id": "9-0-0-0", "age": age, "part": part})),
         ("concur/txn/commit", json!({"id": "9-0-0-0", "part": part})),
+        ("concur/txn/lock", json!({"id": "9-0-0-0", "age": age, "part": part})),
+        ("concur/txn/await", json!({"age": age, "part": part})),
         ("concur/txn/reserve", json!({"age": age, "part": part})),
     ] {
         let response = call(&fleet, &shard, path, request);

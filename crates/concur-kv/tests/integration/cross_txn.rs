@@ -1,5 +1,7 @@
 //! How transactions across stores meet the store's other features. The simulator checks the commit protocol itself.
 
+mod readers;
+
 use crate::support::{TestStore, delete, put, range, txn_of};
 use bytes::Bytes;
 use concur_core::{ApplyContext, ApplyStep, Epoch, Footprint, GroupId, ReplyNeeds, StateMachine, Time, Wire};
