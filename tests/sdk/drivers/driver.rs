@@ -3,9 +3,11 @@
 use bytes::Bytes;
 use concur_client::kv::{Compare, Op, Put, RangeQuery, Relation, Target, Txn};
 use concur_client::tls::{Dialer, TlsOptions, TlsPolicy};
-use concur_client::{Change, ClientError, Freshness, Keyspace, KeyspaceWatcher, Level, Lock, Login, Options, Store, Watch, Watcher};
+use concur_client::{
+    Change, ClientError, Freshness, Keyspace, KeyspaceWatcher, Level, Lock, Login, Options, Store, TransactionView, Watch, Watcher,
+};
 use serde_json::{Value, json};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
 use std::time::Duration;
 
@@ -112,6 +114,7 @@ impl Driver {
                 let txn = swap(serde_json::from_value(request["keys"].clone())?, request);
                 return Ok(json!({"succeeded": keyspace?.txn(txn).await?.succeeded}));
             }
+            "keyspace_run" => return keyspace?.run(|txn| Box::pin(write_if_found(txn, request))).await,
             "keyspace_range" => {
                 let query = RangeQuery { key: text("key").into(), range_end: text("end").into(), ..RangeQuery::default() };
                 let mut entries = Vec::new();
@@ -141,6 +144,24 @@ impl Driver {
         }
         Ok(json!({}))
     }
+}
+
+async fn write_if_found(txn: TransactionView, request: &Value) -> Result<Value, Box<dyn Error>> {
+    let text = |name: &str| request[name].as_str().unwrap_or_default().to_owned();
+    let found = if text("prefix").is_empty() { txn.range(text("key"), "", 0).await? } else { txn.get_prefix(text("prefix")).await? };
+
+    if (request["min"].as_u64()..=request["max"].as_u64()).contains(&Some(found.len() as u64)) {
+        let amounts: BTreeMap<String, i64> = serde_json::from_value(request["add"].clone())?;
+        let values = txn.get_many(amounts.keys().cloned()).await?;
+        for ((key, amount), value) in amounts.into_iter().zip(values) {
+            let balance: i64 = value.map_or(Ok(0), |value| decode(value).parse())?;
+            txn.put(key, (balance + amount).to_string()).await?;
+        }
+        for key in serde_json::from_value::<Vec<String>>(request["delete"].clone())? {
+            txn.delete(key).await?;
+        }
+    }
+    Ok(json!({"found": Value::from_iter(found.into_iter().map(|(key, value)| (decode(key), decode(value))))}))
 }
 
 /// Writes the request's value to the keys, if they all have its version.
