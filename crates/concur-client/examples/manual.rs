@@ -5,7 +5,7 @@
 //! The example starts an in-process cluster. `sdk/python/tests/client/test_manual.py` compares it with the pages.
 
 use concur_client::kv::{Compare, Op, Put, Relation, Target, Txn};
-use concur_client::{Freshness, Level, LockOptions, Options, Store, Watch};
+use concur_client::{ClientError, Freshness, Level, LockOptions, Options, Store, Watch};
 use std::time::Duration;
 
 #[tokio::main(flavor = "current_thread")]
@@ -21,6 +21,16 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let order = store.get("order/1", Level::Strong).await?.value.ok_or("no such order")?;
     let orders = store.get_prefix("order/", Level::Strong).await?.value;
     println!("{} {}", order.value.escape_ascii(), orders.count); // book 1
+
+    let register = store.run(|txn| async move {
+        let is_free = txn.get("name/ada").await?.is_none();
+        if is_free {
+            txn.put("name/ada", "user/7").await?;
+            txn.put("user/7", "ada").await?;
+        }
+        Ok::<_, ClientError>(is_free)
+    });
+    println!("{}", register.await?); // true
 
     let target = Target::Mod(order.mod_revision);
     let unchanged = Compare { key: order.key, range_end: "".into(), relation: Relation::Equal, target };

@@ -12,7 +12,9 @@ from ._client.blocking import Lock as Lock
 from ._client.blocking import Pages as Pages
 from ._client.blocking import Store as Store
 from ._client.blocking import Stream as Stream
+from ._client.blocking import Transaction as Transaction
 from ._client.blocking import connect as connect
+from ._client.blocking import run as run
 from ._client.blocking import transact as transact
 from ._client.cluster import NamespaceInfo as NamespaceInfo
 from ._client.cluster import NamespaceOptions as NamespaceOptions

@@ -12,9 +12,10 @@ from ._client.range_merge import Pages
 from ._client.runtime import AsyncioRuntime
 from ._client.store import Store
 from ._client.streams import Stream
-from ._client.transaction import transact
+from ._client.transaction import run, transact
+from ._client.txn_function import Transaction
 
-__all__ = ["Cluster", "Keyspace", "KeyspaceWatch", "Lease", "Lock", "Pages", "Store", "Stream", "connect", "transact"]
+__all__ = ["Cluster", "Keyspace", "KeyspaceWatch", "Lease", "Lock", "Pages", "Store", "Stream", "Transaction", "connect", "run", "transact"]
 
 
 def connect(

@@ -8,6 +8,7 @@ import os
 import subprocess
 from pathlib import Path
 
+import concurdb
 from concurdb import aio
 
 import testkit
@@ -40,6 +41,18 @@ def running_cluster(*arguments, **options):
 def error_response(status, code, message, *headers):
     body = json.dumps({"code": code, "message": message})
     return "\r\n".join([f"HTTP/1.1 {status} Error", *headers, f"content-length: {len(body)}", "", body]).encode()
+
+
+def run_function(target, function):
+    """Runs a blocking function on a store, a keyspace or a list of stores, of either client."""
+    is_list = isinstance(target, list)
+    if not isinstance(first := target[0] if is_list else target, OnLoop):
+        return concurdb.run(target, function) if is_list else target.run(function)
+
+    async def call(*transactions):
+        return await asyncio.to_thread(function, *(OnLoop(transaction, first._loop) for transaction in transactions))
+
+    return OnLoop(aio, first._loop).run([store._inner for store in target], call) if is_list else target.run(call)
 
 
 class OnLoop:

@@ -4,7 +4,7 @@ import os
 
 import concurdb
 import pytest
-from client_support import ROOT, error_response, in_background, run
+from client_support import ROOT, error_response, in_background, run, run_function
 from concurdb import Compare, Delete, Put, Range, Txn
 from concurdb._client.messages import Span
 from concurdb._client.routes import RouteMap
@@ -87,6 +87,35 @@ def test_transaction_merges_reads_and_attaches_a_lease(players):
             result = players.txn(success=[Range("eu/1"), Range("eu/9", "us/1", limit=1), Put(leased, "", lease=lease.id), Put(other, "")])
             assert list(map(keys, result.reads)) == [[b"eu/1"], [b"eu/9"]]
         assert players.get(other) and not players.get(leased)
+
+
+def test_oversized_read_in_one_shard_becomes_a_snapshot(players, node):
+    node.on_request = lambda request: error_response(400, 11, "too large") if b"kv/txn" in request else None
+    assert keys(players.range("eu/1", atomic=True)) == [b"eu/1"]
+
+
+def test_function_chooses_the_home_of_its_lease(players):
+    for leased, other in itertools.permutations(["eu/x", "us/x"]):
+        with players.shard(leased).lease(60) as lease:
+            run_function(players, lambda txn, leased=leased, other=other: (txn.put(other, ""), txn.put(leased, "", lease=lease.id)))
+            assert players.range(prefix="", atomic=True).count == len(KEYS) + 2
+        assert players.get(other) and not players.get(leased)
+
+
+def test_range_beyond_one_route_notices_a_new_route(node, connect):
+    cluster = connect(node.address)
+    growing = cluster.create_keyspace(f"growing-{len(cluster.namespaces())}")
+    cluster.add_route(growing.name, "a", shards=1, replicas=1)
+
+    def function(txn):
+        if not (found := txn.range(prefix="")):
+            cluster.add_route(growing.name, "b", shards=1, replicas=1)
+            growing.put("b", "")
+        return found
+
+    assert run_function(growing, function) == {b"b": b""}
+    with pytest.raises(concurdb.Rejected, match="beyond one route"):
+        run_function(growing, lambda txn: txn.put("a", str(txn.range(prefix=""))))
 
 
 def test_invalid_calls_send_no_key(players, node, connect):

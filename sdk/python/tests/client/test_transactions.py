@@ -1,9 +1,12 @@
 import asyncio
+import contextlib
 import os
+import signal
+import threading
 
 import concurdb
 import pytest
-from client_support import ROOT, OnLoop, error_response, in_background, run, running_cluster
+from client_support import ROOT, OnLoop, error_response, in_background, run, run_function, running_cluster
 from concurdb import Compare, Delete, Put, Range, Txn
 
 NAMES = ["eu", "us", "asia"]
@@ -68,8 +71,22 @@ def test_lost_reply_applies_nothing_twice(node, stores, method):
     assert len(node.times(b"txn/" + method)) > 1 and versions(stores) == [1, 1, 0]
 
 
+def hide_feature_level(node):
+    node.on_reply = lambda request, reply: reply.replace(b"feature_level", b"ignored_field")
+
+
+def test_earlier_release_gets_no_new_call(node, stores):
+    hide_feature_level(node)
+    assert transact(dict.fromkeys(stores, WRITE)) and list(transact(dict.fromkeys(stores, READ)).reads) == NAMES
+    with pytest.raises(concurdb.Rejected, match="upgrade"):
+        run_function(stores[0], lambda txn: txn.put("k", ""))
+    assert not node.times(b"txn/lock") and not node.times(b"guard")
+
+
 def test_lost_reads_are_repeated_only_without_writes(node, stores):
     eu, us, _ = stores
+    hide_feature_level(node)
+    transact({eu: READ, us: READ})
     for part, names in [(READ, ["eu", "us"]), (WRITE, ["eu"])]:
         node.reset()
         node.on_reply = lambda request, reply: b"" if b"txn/commit" in request and len(node.times(b"txn/commit")) <= 4 else reply
@@ -77,6 +94,7 @@ def test_lost_reads_are_repeated_only_without_writes(node, stores):
 
 
 def test_oversized_reads_are_rejected_at_once(node, stores):
+    hide_feature_level(node)
     node.on_request = lambda request: replying(b'{"outcome":"COMMITTED"}') if b"txn/commit" in request else None
     with pytest.raises(concurdb.Rejected, match="size limit"):
         transact(dict.fromkeys(stores, READ))
@@ -125,6 +143,135 @@ def test_invalid_transaction_leaves_no_lock(node, stores, connect):
     assert versions(stores) == [0, 0, 0]
 
 
+def test_unsent_commit_leaves_no_lock(node, stores, connect):
+    eu, us = map(connect(node.address, timeout=1).namespace, NAMES[:2])
+    no_leader = error_response(503, 14, "etcdserver: no leader", "grpc-metadata-concur-not-applied: true")
+    node.on_request = lambda request: no_leader if b"txn/commit" in request else None
+    with pytest.raises(concurdb.Unavailable):
+        transact({eu: WRITE, us: WRITE}, us)
+    assert not node.times(b"txn/abort") and bool(node.times(b"txn/resolve")) == bool(node.times(b"txn/prepare"))
+
+
+@pytest.mark.parametrize("method", [b"prepare", b"commit", b"resolve"])
+@pytest.mark.parametrize("interruption", [KeyboardInterrupt, asyncio.CancelledError])
+def test_interrupted_transaction_releases_its_locks(node, bank, method, interruption):
+    ended, earlier = threading.Event(), versions(bank[:2])
+
+    def interrupt_at_call(interrupt):
+        def hold(request):
+            if b"txn/" + method in request and len(node.times(b"txn/" + method)) == 1:
+                interrupt()
+                ended.wait(60)
+                return b""
+
+        node.on_request = hold
+
+    async def main():
+        task = asyncio.current_task()
+        interrupt_at_call(lambda: task.get_loop().call_soon_threadsafe(task.cancel))
+        async with concurdb.aio.connect(node.address) as cluster:
+            await concurdb.aio.transact({await cluster.namespace(name): WRITE for name in NAMES[:2]})
+
+    with pytest.raises(interruption), concurdb.connect(node.address) as cluster:
+        if interruption is asyncio.CancelledError:
+            asyncio.run(main())
+        signal.signal(signal.SIGUSR1, signal.default_int_handler)
+        interrupt_at_call(lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1))
+        concurdb.transact({cluster.namespace(name): WRITE for name in NAMES[:2]})
+    ended.set()
+    has_committed = method == b"resolve"
+    assert len(node.times(b"txn/resolve")) > has_committed and versions(bank[:2]) == [version + has_committed for version in earlier]
+
+
+def test_large_snapshot_is_read_from_the_history(node, stores, bank):
+    eu, us, _ = stores
+    eu.txn(success=[Put(f"k{number}", "x" * 1000) for number in range(100)])
+    options = [{}, {"reverse": True, "limit": 30}, {"count_only": True}]
+    expected = [eu.range(prefix="k", **option) for option in options]
+
+    def delete_before_pages(request):
+        if b"kv/range" in request:
+            bank[0].delete(prefix="k")
+
+    node.on_request = delete_before_pages
+    assert transact({eu: Txn(success=[Range(prefix="k", **option) for option in options]), us: READ}).reads["eu"] == expected
+    assert not bank[0].get("k0")
+
+
+def test_function_sees_its_own_writes_without_a_scope(store):
+    def function(txn):
+        txn.delete("a")
+        txn.put("d", txn.get("b"))
+        return txn.get_many(["a", "d", "d", "e"]), txn.range(prefix="", limit=2), txn.range("c", "e")
+
+    store.txn(success=[Put(key, key) for key in "abc"])
+    assert run_function(store, function) == ([None, b"b", b"b", None], {b"b": b"b", b"c": b"c"}, {b"c": b"c", b"d": b"b"})
+    assert [item.key for item in store.range(prefix="")] == [b"b", b"c", b"d"]
+
+
+@pytest.mark.parametrize("index", [0, 2], ids=["total", "per-key"])
+def test_function_runs_again_after_each_change_of_its_reads(stores, bank, index):
+    stores[index].txn(success=[Put(f"r{number}", "") for number in (1, 2, 3)])
+    beyond_limit = Put("r9", "")
+    changes = [Put("absent", ""), Put("r1", "new"), Put("r0", ""), Delete("r0"), beyond_limit]
+
+    def function(source, target):
+        source.get("absent")
+        target.put("k", b" ".join(source.range(prefix="r", limit=2)))
+        bank[index].txn(success=[changes.pop(0)])
+
+    run_function([stores[index], stores[1]], function)
+    assert not changes and versions(stores) == [0, 1, 0] and not any(store.call("concur/txn/list") for store in stores)
+
+
+def test_function_error_is_raised_only_after_consistent_reads(stores, bank):
+    def function(eu, us):
+        if not (first := eu.get("k")):
+            concurdb.transact(dict.fromkeys(bank, WRITE))
+        eu.delete("k")
+        raise KeyError("consistent" if first == us.get("k") else "torn")
+
+    with pytest.raises(KeyError, match="consistent"):
+        run_function(stores[:2], function)
+    assert versions(stores) == [1, 1, 1] and not any(store.call("concur/txn/list") for store in stores)
+
+
+def test_function_stops_after_a_failed_read_or_an_unknown_outcome(node, stores):
+    def function(txn):
+        with contextlib.suppress(concurdb.Rejected):
+            txn.get("k")
+        txn.put("k", "")
+
+    for path, error, version in [(b"kv/range", concurdb.PermissionDenied, 0), (b"txn/", concurdb.OutcomeUnknown, 1)]:
+        node.on_reply = lambda request, reply, path=path: DENIED if path in request and b"txn/begin" not in request else reply
+        with pytest.raises(error):
+            run_function(stores[0], function)
+        node.reset()
+        assert versions(stores[:1]) == [version]
+
+
+def test_more_functions_than_slots_take_turns(stores):
+    def increment(eu, us):
+        eu.put("k", (us.get("k") or b"") + b"x")
+        us.put("k", eu.get("k"))
+
+    for join in [in_background(run_function, stores[:2], increment) for _ in range(20)]:
+        join()
+    assert stores[0].get("k").value == b"x" * 20
+
+
+def test_blocking_function_follows_python_conventions(direct):
+    assert direct.run(lambda txn: threading.current_thread()) is threading.current_thread()
+    with pytest.raises(StopIteration):
+        direct.run(lambda txn: next(iter(txn.range(prefix=""))))
+    with pytest.raises(TypeError, match="generator"):
+        direct.run(lambda txn: (yield))
+    with pytest.raises(RuntimeError, match="has ended"):
+        direct.run(lambda txn: txn).put("k", "")
+    with pytest.raises(concurdb.Rejected, match="129 writes"):
+        direct.run(lambda txn: [txn.delete(str(number)) for number in range(129)])
+
+
 @pytest.fixture(scope="module")
 def protected_bank():
     """A node, and `root`'s stores. Each has a user of its own name, who may use only the key `k`."""
@@ -149,7 +296,7 @@ def test_each_part_uses_its_own_credentials(protected_bank, connect):
     eu, us = (connect(node.address, user=name, password="secret").namespace(name) for name in NAMES[:2])
     with pytest.raises(concurdb.Unauthenticated, match="namespace us"):
         transact({eu: WRITE, connect(node.address, user="eu", password="secret").namespace("us"): WRITE}, eu)
-    assert not node.times(b"txn/")
+    assert node.times(b"txn/") == node.times(b"txn/begin")
     for home in (eu, us):
         with pytest.raises(concurdb.PermissionDenied, match="namespace us"):
             transact({eu: WRITE, us: Txn(success=[Put("other", "")])}, home)

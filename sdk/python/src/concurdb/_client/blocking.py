@@ -1,10 +1,11 @@
 """The synchronous classes. Each method takes its signature, documentation and behaviour from the coroutine of the same name."""
 
 import functools
+import inspect
 import math
 import ssl
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
 from . import cluster as _cluster
 from . import keyspace as _keyspace
@@ -15,6 +16,7 @@ from . import range_merge as _range_merge
 from . import store as _store
 from . import streams as _streams
 from . import transaction as _transaction
+from . import txn_function as _txn_function
 from .messages import KeyValue, Txn
 from .runtime import ThreadRuntime, run_blocking
 
@@ -45,6 +47,12 @@ def connect(
     return Cluster(_cluster.Cluster(ThreadRuntime(), endpoints, user, password, tls, timeout, endpoints_only))
 
 
+def run(stores: Sequence["Store"], function: Callable[..., T]) -> T:
+    if not isinstance(stores, Sequence) or not all(isinstance(store, Store) for store in stores):
+        raise TypeError("`stores` must be a list of Store objects; with asyncio, use `concurdb.aio.run`")
+    return _run_function(functools.partial(_transaction.run, [store._inner for store in stores]), function)
+
+
 def transact(parts: Mapping["Store", Txn], *, home: "Store | None" = None) -> _transaction.TransactionResult:
     if not isinstance(parts, Mapping) or not all(isinstance(store, Store) for store in parts) or not isinstance(home, Store | None):
         raise TypeError("`parts` must map each Store to a Txn, and `home` must be one of those stores; with asyncio, use `concurdb.aio.transact`")
@@ -52,7 +60,27 @@ def transact(parts: Mapping["Store", Txn], *, home: "Store | None" = None) -> _t
     return run_blocking(_transaction.transact(inner_parts, home=home._inner if home else None))
 
 
-transact.__doc__ = _transaction.transact.__doc__
+run.__doc__, transact.__doc__ = _transaction.run.__doc__, _transaction.transact.__doc__
+
+
+class _StopIterationCarrier(Exception):
+    """A coroutine would turn the function's `StopIteration` into a `RuntimeError`."""
+
+
+def _run_function(run: Callable[[Any], Coroutine[Any, Any, Any]], function: Callable[..., T]) -> T:
+    async def call(*transactions: _txn_function.Transaction) -> T:
+        try:
+            result = function(*map(Transaction, transactions))
+        except StopIteration as error:
+            raise _StopIterationCarrier(error) from error
+        if inspect.iscoroutine(result) or inspect.isgeneratorfunction(function):
+            raise TypeError("the function must not be a coroutine or a generator; with asyncio, use `concurdb.aio`")
+        return result
+
+    try:
+        return cast(T, run_blocking(run(call)))
+    except _StopIterationCarrier as carrier:
+        raise carrier.args[0] from None
 
 
 def _wrapping(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], wrap: Callable[[T], W]) -> Callable[Concatenate[Any, P], W]:
@@ -134,12 +162,29 @@ class Lock(_lock.LockView, _ContextManager):
     release = _blocking(_lock.Lock.release)
 
 
+class Transaction:
+    __doc__ = _txn_function.Transaction.__doc__
+
+    def __init__(self, inner: _txn_function.Transaction) -> None:
+        self._inner = inner
+
+    get = _blocking(_txn_function.Transaction.get)
+    get_many = _blocking(_txn_function.Transaction.get_many)
+    range = _blocking(_txn_function.Transaction.range)
+    put = _blocking(_txn_function.Transaction.put)
+    delete = _blocking(_txn_function.Transaction.delete)
+
+
 class Store:
     """A key-value namespace, for any number of threads. Text is stored as UTF-8, results are bytes, and times are seconds."""
 
     def __init__(self, inner: _store.Store) -> None:
         self._inner, self.name, self.id = inner, inner.name, inner.id
 
+    def run(self, function: Callable[[Transaction], T]) -> T:
+        return _run_function(self._inner.run, function)
+
+    run.__doc__ = _store.Store.run.__doc__
     get = _blocking(_store.Store.get)
     range = _blocking(_store.Store.range)
     put = _blocking(_store.Store.put)
@@ -190,6 +235,10 @@ class Keyspace:
     def __init__(self, inner: _keyspace.Keyspace) -> None:
         self._inner, self.name = inner, inner.name
 
+    def run(self, function: Callable[[Transaction], T]) -> T:
+        return _run_function(self._inner.run, function)
+
+    run.__doc__ = _keyspace.Keyspace.run.__doc__
     shard = _wrapping(_keyspace.Keyspace.shard, Store)
     get = _blocking(_keyspace.Keyspace.get)
     put = _blocking(_keyspace.Keyspace.put)

@@ -16,7 +16,7 @@ class Overloaded(Unavailable):
 
 
 class Conflict(Unavailable):
-    """Other transactions held the keys of a transaction across namespaces."""
+    """Other transactions held or changed the keys of `run` or `transact` until its timeout."""
 
 
 class Rejected(ConcurError):

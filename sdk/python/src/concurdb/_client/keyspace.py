@@ -2,19 +2,24 @@
 
 from binascii import a2b_base64
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
+from typing import TypeVar
 
 from .._error import ConcurError
-from .errors import OutcomeUnknown
+from .errors import OutcomeUnknown, Rejected
 from .keyspace_watch import KeyspaceWatch
 from .messages import Compare, Data, Delete, DeleteResult, KeyValue, Operation, Put, PutResult, Range, RangeResult, Span, Txn, select_span
 from .parallel import in_parallel
 from .range_merge import KeyspaceRangeResult, Pages, merge_results, read_shards
 from .routes import parse_cursor
 from .shards import Shards
+from .status import Code
 from .store import Store
 from .transaction import TransactionResult, transact
+from .txn_function import Split, Transaction, run_function
+
+T = TypeVar("T")
 
 _PAGE_KEYS = 256
 
@@ -40,7 +45,7 @@ class Keyspace:
     """A keyspace, for any number of threads or tasks. Arguments are as in `Store`. A key or range without a route is `Rejected`, and is not sent."""
 
     def __init__(self, shards: Shards) -> None:
-        self.name, self._shards = shards.keyspace, shards
+        self.name, self._shards, self._context = shards.keyspace, shards, shards.context
 
     async def shard(self, key: Data) -> Store:
         """Returns a key's shard, for leases, locks and transactions with a `failure`. Pass it only keys with the same route and `{tag}`."""
@@ -87,7 +92,7 @@ class Keyspace:
         level: str = "strong",
         atomic: bool = False,
     ) -> KeyspaceRangeResult:
-        """Reads keys in order. Each shard is read at its own instant, unless the read is `atomic`, which makes it a transaction."""
+        """Reads keys in order. Each shard is read at its own instant, unless the read is `atomic`, which makes it a snapshot."""
         query = Range(key, end, prefix=prefix, limit=limit, reverse=reverse, keys_only=keys_only, count_only=count_only)
         _check_operations([query])
         if atomic:
@@ -118,6 +123,10 @@ class Keyspace:
         if page_keys < 1:
             raise ValueError(f"page_keys is {page_keys}, but must be at least 1")
         return await self._read_first_page(Range(key, end, prefix=prefix, limit=page_keys, reverse=reverse, keys_only=keys_only), level)
+
+    async def run(self, function: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Runs a function as a serializable transaction, like `Store.run`. If it writes, each range that it reads must lie within one route."""
+        return await run_function([self], function)
 
     async def txn(self, compare: Sequence[Compare] = (), success: Sequence[Range | Put | Delete] = ()) -> KeyspaceTxnResult:
         """Runs the reads and then the writes at one instant, if all comparisons hold.
@@ -155,6 +164,11 @@ class Keyspace:
             raise ValueError('pass a key that is not empty, or prefix="" for all keys')
         return await KeyspaceWatch(self._shards, span, previous)._start(None if cursor is None else parse_cursor(cursor.strip()))
 
+    async def _split(self, spans: Sequence[Span], confirmed: bool = False) -> list[Split]:
+        splits = await self._shards.split(spans, confirmed=confirmed)
+        stores = await self._shards.open({name for split in splits for name in split})
+        return [{stores[name]._participant: span for name, span in split.items()} for split in splits]
+
     async def _open_shard(self, key: Data) -> Store:
         [[name]] = await self._shards.split([select_span(key, None, None)])
         return (await self._shards.open([name]))[name]
@@ -169,7 +183,15 @@ class Keyspace:
 async def _run_in_one_shard(parts: dict[Store, Txn]) -> TransactionResult:
     reads = {}
     for store, part in parts.items():
-        if not (result := await store.txn(part.compare, part.success)):
+        try:
+            result = await store.txn(part.compare, part.success)
+        except Rejected as error:
+            if error.code != Code.OUT_OF_RANGE or not part.is_read_only():
+                raise
+            # The reads are too large for one response.
+            return await transact(parts)
+
+        if not result:
             return TransactionResult(store.name, {}, {}, [])
         reads[store.name] = [read for read in result.results if isinstance(read, RangeResult)]
     return TransactionResult(None, reads, {}, [])

@@ -202,12 +202,12 @@ Operation = Range | Put | Delete | Txn
 
 
 def encode_data(data: Data) -> str:
-    return b2a_base64(_to_bytes(data), newline=False).decode()
+    return b2a_base64(to_bytes(data), newline=False).decode()
 
 
 def encode_name(name: Data) -> str:
     """For a text field. Bytes would be sent as base64, and so name another lock."""
-    return _to_bytes(name).decode()
+    return to_bytes(name).decode()
 
 
 class Span(NamedTuple):
@@ -219,10 +219,10 @@ class Span(NamedTuple):
 
 def select_span(key: Data | None, end: Data | None, prefix: Data | None) -> Span:
     if prefix is not None and key is None and end is None:
-        key, end = prefix, prefix_end(_to_bytes(prefix))
+        key, end = prefix, prefix_end(to_bytes(prefix))
     elif key is None or prefix is not None:
         raise ValueError("pass a key, a key and an end, or only a prefix")
-    return Span(_to_bytes(key), b"") if end is None else Span(_to_bytes(key) or b"\0", _to_bytes(end))
+    return Span(to_bytes(key), b"") if end is None else Span(to_bytes(key) or b"\0", to_bytes(end))
 
 
 def prefix_end(prefix: bytes) -> bytes:
@@ -248,7 +248,7 @@ def decode_revision(message: Json) -> int:
     return int(message.get("header", {}).get("revision", 0))
 
 
-def _to_bytes(data: Data) -> bytes:
+def to_bytes(data: Data) -> bytes:
     if not isinstance(data, (str, bytes, bytearray, memoryview)):
         raise TypeError(f"a key or a value must be str or bytes, not {type(data).__name__}")
     return data.encode() if isinstance(data, str) else bytes(data)

@@ -4,13 +4,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Self
 
-from .errors import NamespaceReplaced
 from .messages import KeyValue, Range, RangeResult
 from .parallel import in_parallel
-from .read_tokens import decode_history
-from .router import Context, Effect
+from .router import Context
 from .routes import Cursor, Position
-from .status import Code
 from .store import Store
 
 
@@ -33,14 +30,7 @@ def cursor_after(results: Mapping[Store, RangeResult]) -> str:
 
 
 async def read_shards(context: Context, queries: Mapping[Store, Range], level: str) -> dict[Store, RangeResult]:
-    async def read(store: Store) -> RangeResult:
-        reply = await store._tokens.call("kv/range", queries[store].encode(), Effect.NONE, level)
-        if decode_history(reply) not in (None, store._tokens.history):
-            store._router.is_replaced = True
-            raise NamespaceReplaced(f"the shard {store.name!r} was restored; read the keys again", Code.NOT_FOUND, "NAMESPACE_REPLACED")
-        return queries[store].decode(reply.message)
-
-    return await in_parallel(context, read, queries)
+    return await in_parallel(context, lambda store: store._participant.read(queries[store], level), queries)
 
 
 class Pages:

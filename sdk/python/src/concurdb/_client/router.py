@@ -65,6 +65,8 @@ class Context:
 class Effect(enum.Enum):
     NONE = enum.auto()
     IDEMPOTENT = enum.auto()
+    # Idempotent, but it fails once every node has turned it away, because other namespaces hold locks meanwhile.
+    URGENT = enum.auto()
     WRITE = enum.auto()
 
 
@@ -159,6 +161,8 @@ class Router:
                     break
                 if all(other in failures for other in self.nodes):
                     _raise_refusal(request, failures)
+                    if request.effect is Effect.URGENT and failure.is_transient and not (may_be_applied or failure.pushback_seconds):
+                        break
                 if isinstance(failure.__cause__, TransportTimeout):
                     attempt_seconds *= 2
                 if failure.is_transient and not failure.pushback_seconds:
@@ -236,7 +240,7 @@ class Router:
         """A hung node still accepts connections. A write cannot be repeated elsewhere, so a new connection must first respond."""
         pool = self.context.pool.get()
         connection = await pool.take(node.address, deadline)
-        if connection.sent_at or not (request.effect is Effect.WRITE or request.keeps_waiting):
+        if connection.sent_at or not (request.effect in (Effect.WRITE, Effect.URGENT) or request.keeps_waiting):
             return connection
         if await connection.probe("", deadline) == 200 and not connection.response.is_last():
             return connection

@@ -3,7 +3,8 @@
 import copy
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
 
 from .lease import Lease
 from .location import MemberRouter
@@ -19,6 +20,7 @@ from .messages import (
     PutResult,
     Range,
     RangeResult,
+    Span,
     Txn,
     TxnResult,
     decode_key_value,
@@ -26,10 +28,14 @@ from .messages import (
     encode_name,
     encode_range,
 )
+from .participant import Participant
 from .read_tokens import TokenTracker
 from .router import Effect, Request
 from .status import Json
 from .streams import Event, Leader, LeaderObserver, Stream, Watch, decode_leader
+from .txn_function import Split, Transaction, run_function
+
+T = TypeVar("T")
 
 
 class Store:
@@ -38,10 +44,7 @@ class Store:
     def __init__(self, router: MemberRouter) -> None:
         self.name, self.id = router.namespace, router.namespace_id
         self._router, self._tokens = router, TokenTracker(router)
-        # For the transactions that have this home, with the time of its request.
-        self._ticket: tuple[str, float] | None = None
-        # The store of which this one is an alias.
-        self._original: Store | None = None
+        self._context, self._participant = router.context, Participant(router, self._tokens)
 
     async def get(self, key: Data, *, level: str = "strong") -> KeyValue | None:
         """Reads a key. The level is `strong`, `bounded=2s`, `causal`, `monotonic`, `read-your-writes` or `eventual`."""
@@ -74,6 +77,14 @@ class Store:
         """Deletes keys, which are selected as in `range`."""
         delete = Delete(key, end, prefix=prefix, previous=previous)
         return delete.decode((await self._tokens.call("kv/deleterange", delete.encode(), Effect.WRITE)).message)
+
+    async def run(self, function: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Runs a function as a serializable transaction, and returns its result. It may run several times, so it must have no other effects.
+
+        Conflicts repeat it until the timeout, and then raise `Conflict`. It is never repeated after `OutcomeUnknown`.
+        Its own exception discards its writes, and is raised if its reads were consistent. Otherwise it runs again.
+        """
+        return await run_function([self], function)
 
     async def txn(self, compare: Sequence[Compare] = (), success: Sequence[Operation] = (), failure: Sequence[Operation] = ()) -> TxnResult:
         """Runs `success` if all comparisons hold, and `failure` otherwise, atomically."""
@@ -133,12 +144,10 @@ class Store:
 
     def _create_alias(self) -> "Store":
         """Returns another object for this store. A dict keeps a part for each alias, but only the last part for one object."""
-        alias = copy.copy(self)
-        alias._original = self._resolve_alias()
-        return alias
+        return copy.copy(self)
 
-    def _resolve_alias(self) -> "Store":
-        return self._original or self
+    async def _split(self, spans: Sequence[Span], confirmed: bool = False) -> list[Split]:
+        return [{self._participant: span} for span in spans]
 
 
 def check_path(path: str) -> str:

@@ -1,0 +1,191 @@
+"""`Driver` performs a coordinator's steps. It keeps the age, the deadline and the turn that all runs of a transaction function share."""
+
+import contextlib
+import secrets
+import time
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from typing import NamedTuple, Self
+
+from .._error import ConcurError
+from .coordinator import Answer, Call, Coordinator, Mode, NewAttempt, Outcome
+from .errors import Closed, Conflict, OutcomeUnknown, Unavailable
+from .messages import Put, Txn
+from .parallel import in_parallel
+from .participant import Participant, Ticket
+from .read_tokens import TRANSACTIONS_MAX
+from .router import LOGINS_MAX, Context, Effect
+from .runtime import Semaphore, now
+from .status import Json
+
+STORES_MAX = 256
+# A round may follow the deadline, to release locks. It never takes all the time, because other namespaces hold locks meanwhile.
+_ROUND_SECONDS_MIN, _ROUND_SECONDS_MAX = 1.0, 4.0
+
+
+class Part(NamedTuple):
+    store: Participant
+    txn: Txn
+    guard: Json
+
+
+class Driver:
+    """Leaving its `async with` block releases the reservations."""
+
+    def __init__(self, contexts: Sequence[Context], is_function: bool = False) -> None:
+        self._is_function = is_function
+        self.context, self.deadline = contexts[0], now() + min(context.timeout for context in contexts)
+        self.age = {"started_ms": max(int(time.time() * 1000), 1), "nonce": str(secrets.randbits(64))}
+        self.reserved: set[Participant] = set()
+        self._slots: dict[Participant, Semaphore] = {}
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._return_slots()
+        if self.reserved and kind is not GeneratorExit:
+            await self.context.runtime.shield(self._release(self.reserved))
+
+    async def begin(self, stores: Collection[Participant], is_home: bool = False) -> dict[Participant, Ticket]:
+        """This also logs in, before anything is locked: a password hash can take longer than a lock lasts."""
+        tickets = {store: ticket for store in stores if (ticket := store.cached_ticket(is_home, self._is_function))}
+        if missing := [store for store in stores if store not in tickets]:
+            deadline = max(self.deadline, now() + _ROUND_SECONDS_MIN)
+            width = LOGINS_MAX if any(store.router.needs_login() for store in missing) else STORES_MAX
+            tickets |= await in_parallel(self.context, lambda store: store.begin(self._is_function, deadline), missing, width)
+        return tickets
+
+    async def commit(self, parts: Sequence[Part], home: Participant) -> "Commit":
+        stores = [part.store for part in parts]
+        await self._release(self.reserved - set(stores))
+        await self._take_slots(stores)
+        has_snapshots = all(ticket.has_snapshots for ticket in (await self.begin(stores)).values())
+        mode = Mode.FUNCTION if self._is_function else Mode.PLAIN if has_snapshots else Mode.LEGACY
+
+        timeout_ms = int((self.deadline - now()) * 1000)
+        coordinator = Coordinator([part.txn for part in parts], stores.index(home), mode, timeout_ms, has_turn=bool(self.reserved))
+        commit = Commit(self, parts, coordinator)
+        try:
+            await commit.run()
+        finally:
+            self.reserved = {stores[index] for index in coordinator.reserved}
+
+        if coordinator.result.outcome is Outcome.REFUSED:
+            for store in stores:
+                store.ticket = None
+        return commit
+
+    async def _take_slots(self, stores: Sequence[Participant]) -> None:
+        """A function keeps its slots between runs. Otherwise the transactions that wait behind it could take them all."""
+        if all([store in self._slots or await self._take_slot(store, 0) for store in stores]):
+            return
+
+        # All transactions wait for their slots in this order, so they cannot deadlock.
+        self._return_slots()
+        await self._release(self.reserved)
+        for store in sorted(stores, key=lambda store: store.id):
+            if not await self._take_slot(store, (self.deadline - now()) * 0.75):
+                raise Unavailable(f"the request timed out behind {TRANSACTIONS_MAX} concurrent transactions of {store.name!r}; make fewer at once")
+
+    async def _take_slot(self, store: Participant, timeout: float) -> bool:
+        if await (slots := store.tokens.transaction_slots.get()).acquire(timeout):
+            self._slots[store] = slots
+        return store in self._slots
+
+    def _return_slots(self) -> None:
+        while self._slots:
+            self._slots.popitem()[1].release()
+
+    async def _release(self, stores: set[Participant]) -> None:
+        deadline = now() + _ROUND_SECONDS_MIN
+        with contextlib.suppress(Closed):
+            await in_parallel(self.context, lambda store: store.call(Call("release", 0), {"age": self.age}, Effect.NONE, deadline), stores)
+        self.reserved = self.reserved - stores
+
+
+class Commit:
+    """The I/O of one coordinator."""
+
+    def __init__(self, driver: Driver, parts: Sequence[Part], coordinator: Coordinator) -> None:
+        self._driver, self._parts, self.coordinator = driver, parts, coordinator
+        self._encoded = [part.txn.encode() for part in parts]
+        self._id, self._started_at = "", now()
+        self._round: list[Call] = []
+
+    async def run(self) -> None:
+        try:
+            await self._perform_steps()
+        except (ConcurError, GeneratorExit):
+            raise
+        except BaseException:
+            self.coordinator.cancel()
+            await self._driver.context.runtime.shield(self._clean_up())
+            raise
+
+    def to_error(self) -> ConcurError:
+        result = self.coordinator.result
+        store = self._parts[result.part].store
+        if result.outcome is Outcome.UNKNOWN:
+            reason = store.with_name(result.error) if result.error else f"namespace {store.name} no longer knows the outcome"
+            return OutcomeUnknown(f"the transaction {self._id} is applied completely or not at all: {reason}")
+        if result.outcome in (Outcome.CONFLICT, Outcome.CONDITION_FAILED):
+            return store.with_name(Conflict("other transactions hold the keys; retry, or see `concur txn list`"))
+        return store.with_name(result.error or Unavailable("the transaction was aborted, because it took too long"))
+
+    async def _perform_steps(self) -> None:
+        coordinator, home = self.coordinator, self._parts[self.coordinator.home].store
+        for step in coordinator.steps:
+            if isinstance(step, list):
+                await self._send_round(step)
+            elif not isinstance(step, NewAttempt):
+                await self._driver.context.sleep(step / 1000)
+            elif not coordinator.is_cancelled:
+                tickets = await self._driver.begin([home], is_home=not coordinator.is_snapshot)
+                self._id = f"{tickets[home].text}-{secrets.token_hex(16)}"
+            coordinator.elapsed_ms = int((now() - self._started_at) * 1000)
+
+    async def _clean_up(self) -> None:
+        """Completes the interrupted round first: it may release locks, or take some that their release must not overtake."""
+        await self._send_round([call for call in self._round if not call.answer and call.method not in ("commit", "await")])
+        await self._perform_steps()
+
+    async def _send_round(self, calls: list[Call]) -> None:
+        self._round = calls
+        try:
+            await in_parallel(self._driver.context, self._send, calls)
+        except Closed as error:
+            # An exception would claim that nothing was applied.
+            for call in calls:
+                call.answer = call.answer or Answer(Outcome.REFUSED, call.part, error=error)
+
+    async def _send(self, call: Call) -> None:
+        remaining_seconds = (self.coordinator.timeout_ms - self.coordinator.elapsed_ms) / 1000
+        # The router gives its first attempt a third of the time.
+        seconds = min(max(remaining_seconds, _ROUND_SECONDS_MIN), _ROUND_SECONDS_MAX) + 3 * call.fields.get("wait_ms", 0) / 1000
+
+        effect = Effect.URGENT if call.method in ("prepare", "lock", "commit") else Effect.NONE
+        if call.method == "commit" and self.coordinator.is_read_only:
+            # A repeated commit returns no reads, as if they were too large.
+            effect = Effect.WRITE
+        call.answer = await self._parts[call.part].store.call(call, self._encode(call) | call.fields, effect, now() + seconds)
+
+    def _encode(self, call: Call) -> Json:
+        (_, txn, guard), age = self._parts[call.part], {"age": self._driver.age}
+        request = {"id": self._id, "part": self._encoded[call.part]}
+        if self.coordinator.mode is not Mode.LEGACY:
+            request |= {**age, "guard": guard}
+
+        match call.method:
+            case "prepare":
+                return request | age
+            case "lock":
+                return request | {"only_part": len(self._parts) == 1}
+            case "commit":
+                return request
+            case "reserve" | "await":
+                steps = [replace(step, value=b"") if isinstance(step, Put) else step for step in txn.success]
+                return {**age, "part": replace(txn, success=steps).encode()}
+            case "release":
+                return age
+        return {"id": self._id}
