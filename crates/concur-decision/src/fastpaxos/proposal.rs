@@ -1,5 +1,9 @@
 //! Proposals. In a fast round a replica sends its value to all voters. In a classic round the coordinator assigns the slot, and other
 //! replicas redirect to it.
+//!
+//! A distant replica's value reaches the voters after a busy near proposer has taken its slot, however often it tries. That is no collision,
+//! so the coordinator would never fall back. A value that keeps losing therefore goes to the coordinator, which falls back to classic
+//! rounds if the value keeps losing there too.
 
 use super::messages::Message;
 use super::state::{FastPaxos, LocalProposal, Role};
@@ -7,6 +11,9 @@ use super::{BACKLOG_MAX, FAST_DECISION, VALUE_REPROPOSED};
 use concur_core::{Ballot, BatchId, Context, Instance, Phase, REPLICAS_MAX, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// The number of lost slots after which a replica stops proposing a value in fast rounds.
+const LOSSES_MAX: u32 = 2;
 
 impl FastPaxos {
     /// Proposes a batch or reconfiguration entry.
@@ -21,7 +28,14 @@ impl FastPaxos {
         if self.is_leaving || (!value.is_reconfig() && self.is_window_full(id, cx)) {
             return cx.refuse(id, Refusal::Busy);
         }
-        let proposal = LocalProposal { value: Arc::new(value), slot: None, ballot: None, accepted_by: ReplicaSet::EMPTY, elapsed_ticks: 0 };
+        let proposal = LocalProposal {
+            value: Arc::new(value),
+            slot: None,
+            ballot: None,
+            accepted_by: ReplicaSet::EMPTY,
+            loss_count: 0,
+            elapsed_ticks: 0,
+        };
         self.proposals.insert(id, proposal);
         self.route_proposal(id, cx);
     }
@@ -37,13 +51,17 @@ impl FastPaxos {
     /// Proposes a value that has no slot yet in the current kind of round, or redirects to the coordinator.
     fn route_proposal(&mut self, id: BatchId, cx: &mut Context<Self>) {
         let is_reconfig = self.proposals[&id].value.is_reconfig();
+        let is_starving = self.proposals[&id].loss_count >= LOSSES_MAX;
         // A proposal waits behind the data on every link. A value that is forwarded crosses one link, and lease renewals overtake there.
         let has_delayed_link = cx.link_delays.by_peer.iter().any(|(_, delay)| !delay.is_zero());
         match (&self.role, self.first_fast_slot) {
             (Role::PrepareState(_), _) => {}
             (Role::CoordinatorState(_), Some(_)) if is_reconfig => self.close_for_reconfig(cx),
+            (Role::CoordinatorState(_), Some(_)) if is_starving => self.fall_back(cx),
             (Role::CoordinatorState(_), None) => self.propose_classic(id, cx),
-            (Role::Follower, Some(_)) if has_delayed_link && self.coordinator().is_some() => self.redirect_proposal(id, cx),
+            (Role::Follower, Some(_)) if (has_delayed_link || is_starving) && self.coordinator().is_some() => {
+                self.redirect_proposal(id, cx)
+            }
             (_, Some(first_fast_slot)) if !is_reconfig => self.propose_fast(id, first_fast_slot, cx),
             _ => self.redirect_proposal(id, cx),
         }
@@ -178,6 +196,7 @@ impl FastPaxos {
     fn repropose(&mut self, loser: BatchId, slot: u64, cx: &mut Context<Self>) {
         let Some(proposal) = self.proposals.get_mut(&loser) else { return };
         (proposal.slot, proposal.ballot, proposal.accepted_by) = (None, None, ReplicaSet::EMPTY);
+        proposal.loss_count = (proposal.loss_count + 1).min(LOSSES_MAX);
         cx.note(VALUE_REPROPOSED, Some(Instance::slot(slot)));
         self.route_proposal(loser, cx);
     }

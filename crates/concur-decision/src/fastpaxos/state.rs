@@ -194,6 +194,8 @@ pub(super) struct LocalProposal {
     pub(super) ballot: Option<Ballot>,
     /// The voters that accepted it in that slot.
     pub(super) accepted_by: ReplicaSet,
+    /// How many slots it has lost to other values, up to the limit for fast rounds.
+    pub(super) loss_count: u32,
     pub(super) elapsed_ticks: u32,
 }
 

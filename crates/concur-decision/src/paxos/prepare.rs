@@ -79,7 +79,7 @@ impl Paxos {
     /// Promises ballots unless higher ones were promised (Paxos Made Simple §2.2, phase 1b). A duplicate request gets the same response.
     pub(super) fn handle_prepare(&mut self, from: ReplicaId, ranges: &[BallotRange], cx: &mut Context<Self>) {
         if from != cx.config.me {
-            self.slot_picker.record_contention();
+            self.slot_picker.record_contention(from);
         }
         let (mut responses, mut new_promises) = (ResponseBatch::default(), Vec::new());
         for (slot, ballot) in iter_slots(ranges) {

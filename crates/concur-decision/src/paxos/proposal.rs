@@ -16,7 +16,8 @@
 //!
 //! **Distant replicas.** A distant replica's requests would always arrive after its turn was filled. So a replica that finds its slot
 //! filled doubles its *lookahead* each time until it finds an untouched slot, and then reduces it gradually. The slots in between are left
-//! to the other replicas for a round trip, and then filled with no-ops.
+//! to the other replicas for a round trip, and then filled with no-ops. If near proposers outrun even the longest lookahead, the replica
+//! forwards its value to one of them.
 //!
 //! The costs are a no-op in the log for every skipped turn (a few bytes, at most N−1 per value), and an extra round trip for a replica that
 //! looks ahead while the others become idle.
@@ -25,7 +26,7 @@ use super::messages::{BallotRange, Message, NUMBER_MAX, Record, push_slot};
 use super::{DrivenSlot, LocalValue, Paxos, TURN_SKIPPED, VALUE_MOVED};
 use crate::saturation::is_saturated;
 use crate::slots::Slot;
-use concur_core::{Ballot, Context, Instance, LinkDelays, Phase, Refusal, Value};
+use concur_core::{Ballot, Context, Instance, LinkDelays, Phase, Refusal, ReplicaId, Value};
 use std::sync::Arc;
 
 /// After this many proposals without a competing proposer, a replica takes every slot.
@@ -51,13 +52,16 @@ pub(super) struct SlotPicker {
     pub(super) lookahead_turns: u64,
     /// The number of proposals since this replica last saw a competing proposer.
     uncontended_proposal_count: u32,
+    /// The last competing proposer, once the lookahead is at its limit.
+    rival: Option<ReplicaId>,
     /// Some replica knows the decisions of all slots below this one.
     peer_decided_below: u64,
 }
 
 impl SlotPicker {
     /// Records that another replica is proposing.
-    pub(super) fn record_contention(&mut self) {
+    pub(super) fn record_contention(&mut self, proposer: ReplicaId) {
+        self.rival = (self.lookahead_turns == LOOKAHEAD_MAX).then_some(proposer);
         self.uncontended_proposal_count = 0;
     }
 
@@ -80,6 +84,7 @@ impl SlotPicker {
     /// Reduces the lookahead, because this turn's slot was free.
     pub(super) fn record_won_turn(&mut self) {
         self.lookahead_turns = self.lookahead_turns.saturating_sub(1);
+        self.rival = None;
     }
 }
 
@@ -170,6 +175,13 @@ impl Paxos {
     /// replica that recovers the slot may decide it there, so the value waits for that decision.)
     pub(super) fn reassign_value(&mut self, slot: u64, cx: &mut Context<Self>) {
         let Some(local_value) = self.local_values.remove(&slot) else { return };
+        // Saturated links cannot afford another copy of the value.
+        let rival = self.slot_picker.rival.filter(|&rival| !self.peers.is_down(rival) && !is_saturated(&cx.link_delays));
+        if let Some(id) = local_value.value.id().filter(|id| rival.is_some_and(|rival| rival != id.origin)) {
+            self.proposal_slots.remove(&id);
+            return cx.refuse(id, Refusal::Redirect(rival));
+        }
+
         if is_own_turn(slot, cx) {
             self.slot_picker.record_lost_turn();
         }
