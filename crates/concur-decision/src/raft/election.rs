@@ -1,12 +1,17 @@
 //! Leader election: timeouts, pre-votes, votes and leadership transfer.
+//!
+//! Followers that lose their leader together start within a heartbeat interval, which may be shorter than their distance. They would all
+//! pass the pre-vote and split the vote. So a pre-candidate yields to a rival with a better log, or with an equal log and a lower id. A
+//! vote that splits nevertheless is retried after a few round trips. Both rules only choose when to campaign, which cannot affect safety.
 
 use super::messages::{LogPosition, Message, TERM_MAX, Term, Timer};
 use super::progress::Progress;
-use super::state::{Candidate, Follower, Leader, Raft, Role, Transfer};
+use super::state::{Candidate, Deference, Follower, Leader, Raft, Role, Transfer};
 use super::{ELECTED, LEADERSHIP_TRANSFERRED, PRE_VOTE_REJECTED, VOTE_REJECTED};
 use crate::slots::{LeaderReads, ReadIndex};
 use crate::timeouts::{random_duration, random_election_timeout};
 use concur_core::{Context, Phase, ReplicaId, ReplicaSet, Ticket, Value};
+use std::cmp::Reverse;
 use std::time::Duration;
 
 impl Raft {
@@ -29,7 +34,14 @@ impl Raft {
             return;
         }
         self.fail_forwarded_reads(cx);
-        self.role = Role::Candidate(Candidate { is_pre_vote: true, votes: ReplicaSet::one(cx.config.me), is_transfer: false });
+        let (deference, first_attempt_at) = match &self.role {
+            Role::Candidate(Candidate { deference: Deference::Yielded, .. }) => (Deference::Insists, None),
+            Role::Candidate(_) => (Deference::MayYield, None),
+            Role::Follower(_) | Role::Leader(_) => (Deference::MayYield, Some(cx.now)),
+        };
+        let votes = ReplicaSet::one(cx.config.me);
+        self.role = Role::Candidate(Candidate { is_pre_vote: true, votes, is_transfer: false, deference, first_attempt_at });
+
         let timeout = random_election_timeout(cx);
         cx.arm(Timer::Election, timeout);
         cx.arm(Timer::Heartbeat, cx.config.heartbeat);
@@ -45,7 +57,10 @@ impl Raft {
         let me = cx.config.me;
         self.fail_forwarded_reads(cx);
         self.persist_hard_state(self.term.next(), Some(me), cx);
-        self.role = Role::Candidate(Candidate { is_pre_vote: false, votes: ReplicaSet::EMPTY, is_transfer });
+        let first_attempt_at = if let Role::Candidate(candidate) = &self.role { candidate.first_attempt_at } else { None };
+        let (votes, deference) = (ReplicaSet::EMPTY, Deference::Insists);
+        self.role = Role::Candidate(Candidate { is_pre_vote: false, votes, is_transfer, deference, first_attempt_at });
+
         let timeout = random_election_timeout(cx);
         cx.arm(Timer::Election, timeout);
         cx.arm(Timer::Heartbeat, cx.config.heartbeat);
@@ -56,6 +71,9 @@ impl Raft {
     /// Sends or resends the request to every voter that has not granted its vote.
     pub(super) fn request_votes(&mut self, cx: &mut Context<Self>) {
         let Role::Candidate(candidate) = &self.role else { return };
+        if candidate.deference == Deference::Yielded {
+            return;
+        }
         let (to, last_log) = (cx.config.others().minus(candidate.votes), self.log.end());
         if candidate.is_pre_vote {
             // A pre-vote makes no promise, so it waits for no record.
@@ -70,6 +88,12 @@ impl Raft {
         if !is_granted {
             cx.note(PRE_VOTE_REJECTED, None);
         }
+
+        let is_better_rival = is_granted && (last_log, Reverse(from)) > (self.log.end(), Reverse(cx.config.me));
+        if is_better_rival && let Role::Candidate(Candidate { deference: deference @ Deference::MayYield, .. }) = &mut self.role {
+            *deference = Deference::Yielded;
+        }
+
         // A pre-vote makes no promise, so it waits for no record.
         cx.send_after(Ticket(0), ReplicaSet::one(from), Message::PreVoteResponse { requested_term: term, is_granted, term: self.term });
     }
@@ -124,17 +148,22 @@ impl Raft {
     pub(super) fn handle_vote_response(&mut self, from: ReplicaId, term: Term, is_granted: bool, cx: &mut Context<Self>) {
         if let Role::Candidate(candidate) = &mut self.role
             && !candidate.is_pre_vote
-            && is_granted
             && term == self.term
         {
-            candidate.votes.insert(from);
-            self.count_votes(cx);
+            if is_granted {
+                candidate.votes.insert(from);
+                self.count_votes(cx);
+            } else if let Some(started_at) = candidate.first_attempt_at.take() {
+                // The pre-vote took a round trip to a quorum, so after twice that time a winner would be known.
+                let delay = cx.now.since(started_at) * 2 + cx.config.heartbeat;
+                cx.arm(Timer::Election, delay.min(cx.config.election));
+            }
         }
     }
 
     fn count_votes(&mut self, cx: &mut Context<Self>) {
         let Role::Candidate(candidate) = &self.role else { return };
-        if !cx.config.quorums.is_quorum(Phase::Prepare, candidate.votes) {
+        if candidate.deference == Deference::Yielded || !cx.config.quorums.is_quorum(Phase::Prepare, candidate.votes) {
             return;
         }
         if candidate.is_pre_vote {

@@ -101,4 +101,17 @@ pub(super) struct Candidate {
     pub(super) votes: ReplicaSet,
     /// Whether this election is a leadership transfer.
     pub(super) is_transfer: bool,
+    pub(super) deference: Deference,
+    /// When a follower's first attempt began, until a vote is refused. Only that attempt is retried early.
+    pub(super) first_attempt_at: Option<Time>,
+}
+
+/// How a pre-candidate treats a better rival.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Deference {
+    MayYield,
+    /// It does not campaign in this attempt.
+    Yielded,
+    /// It campaigns already, or it yielded in vain in the previous attempt: the rival may be unable to reach a quorum.
+    Insists,
 }

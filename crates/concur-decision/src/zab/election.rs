@@ -36,12 +36,12 @@ impl Zab {
         self.count_supporters(cx);
     }
 
-    /// Sends or resends the candidacy to every voter that does not support it yet. A prospective leader does so too, in case a supporter
-    /// fails before it promises.
+    /// Sends or resends the candidacy to every voter that does not support it yet. A prospective leader sends it to those that have not
+    /// promised, in case a supporter fails or has become a rival.
     pub(super) fn send_notifications(&self, cx: &mut Context<Self>) {
         let supporters = match &self.role {
             Role::Candidate(candidate) if candidate.attempt != Attempt::Yielded => candidate.supporters,
-            Role::ProspectiveLeader(prospective) => prospective.supporters,
+            Role::ProspectiveLeader(prospective) => prospective.promises.keys().copied().collect(),
             _ => return,
         };
         let notification = Message::Notification { round: self.accepted_epoch, rank: self.rank() };
@@ -50,6 +50,9 @@ impl Zab {
     }
 
     pub(super) fn handle_notification(&mut self, from: ReplicaId, round: ZabEpoch, rank: HistoryRank, cx: &mut Context<Self>) {
+        if self.concede_discovery(from, round, rank, cx) {
+            return;
+        }
         if self.has_live_leader(cx) {
             return cx.note(CANDIDATE_REJECTED, None);
         }
@@ -73,6 +76,19 @@ impl Zab {
         if matches!(self.role, Role::Follower(_)) {
             self.start_election(Attempt::First, cx);
         }
+    }
+
+    /// Ends this replica's discovery if a better rival stands in the same epoch. The two may have split the promises, so the rival is told
+    /// to start the next epoch without waiting for a timeout.
+    fn concede_discovery(&mut self, rival: ReplicaId, round: ZabEpoch, rank: HistoryRank, cx: &mut Context<Self>) -> bool {
+        let is_contested = matches!(self.role, Role::ProspectiveLeader(_)) && round == self.accepted_epoch;
+        let concedes = is_contested && (rank, rival) > (self.rank(), cx.config.me);
+        if concedes {
+            cx.note(CANDIDATE_YIELDED, None);
+            self.become_follower(cx);
+            self.send_handover(rival, cx);
+        }
+        concedes
     }
 
     pub(super) fn handle_follower_info(&mut self, from: ReplicaId, round: ZabEpoch, accepted_epoch: ZabEpoch, cx: &mut Context<Self>) {

@@ -34,9 +34,10 @@ impl Zab {
         cx.send_after(self.accepted_epoch_ticket, ReplicaSet::one(successor), Message::Handover { epoch: self.accepted_epoch });
     }
 
-    /// Begins discovery with all voters, at the request of this replica's leader or prospective leader.
+    /// Begins discovery with all voters, at the request of this replica's leader or prospective leader, or of a rival that concedes.
     pub(super) fn handle_handover(&mut self, from: ReplicaId, epoch: ZabEpoch, cx: &mut Context<Self>) {
-        if epoch == self.accepted_epoch && matches!(&self.role, Role::Follower(follower) if follower.leader == Some(from)) {
+        let is_from_leader = matches!(&self.role, Role::Follower(follower) if follower.leader == Some(from));
+        if epoch == self.accepted_epoch && (is_from_leader || matches!(self.role, Role::ProspectiveLeader(_))) {
             self.start_discovery(epoch, cx.config.voters(), true, cx);
         }
     }

@@ -1,6 +1,7 @@
 //! Integration tests of the protocols, stepped by hand, under random schedules and by exhaustive search.
 
 mod common;
+mod distant_elections;
 mod epaxos;
 mod fastpaxos;
 mod mencius;
