@@ -36,6 +36,8 @@ pub(crate) struct Context {
     pub(crate) is_evicted: bool,
     /// The route of a voter that cannot reach the leader directly.
     pub(crate) relay: Option<RelayRoute>,
+    /// The live voters that are nearest to a non-voter; empty if distance does not matter.
+    pub(crate) nearest_voters: ReplicaSet,
     pub(crate) residency: Residency,
     pub(crate) divergence: Divergence,
 }

@@ -159,6 +159,16 @@ impl FeedReceiver {
         self.request_if_due(is_fetching, group, out);
     }
 
+    /// The live voters that are nearest to a non-voter; empty if distance does not matter.
+    pub(crate) fn nearest_voters(&self, GroupView { cx, peers, .. }: GroupView<'_>) -> ReplicaSet {
+        if !is_distance_relevant(cx) {
+            return ReplicaSet::EMPTY;
+        }
+        let mut voters = peers.live_members_or_all(cx.settings.config.others(), cx).iter().collect();
+        self.proximity.retain_nearest(&mut voters, cx);
+        voters.into_iter().collect()
+    }
+
     pub(crate) fn handle_distance_probe(&self, from: ReplicaId, sent_at: u64, cx: &Context, out: &mut Output) {
         let is_upstream = match cx.lifecycle {
             Lifecycle::Voter(_) | Lifecycle::ChangingEpoch(_) => true,

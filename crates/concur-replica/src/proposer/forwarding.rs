@@ -106,6 +106,10 @@ impl Proposer {
         if !cx.is_local(id) {
             return;
         }
+        if let Refusal::Redirect(leader) = reason {
+            // A coordinator leads only at times, and would not say when a nearer voter could propose again.
+            self.hinted_leader = leader.filter(|_| cx.settings.strategy.traits.has_leader);
+        }
         let is_redirected = matches!(reason, Refusal::Redirect(leader) if self.forward_batch(id.number, leader, peers, cx, out));
         if !is_redirected {
             self.schedule_retry(id.number, true, replication, cx);
@@ -126,6 +130,7 @@ impl Proposer {
         let retry_count = self.inflight.by_number.get(&number).map_or(0, |batch| batch.retry_count + 1).min(BACKOFF_DOUBLINGS_MAX);
         let retry_at = cx.now + retry_timeout(retry_count, cx);
         let Some(batch) = self.inflight.by_number.get_mut(&number) else { return };
+        self.hinted_leader.take_if(|leader| batch.forwarded_to == Some(*leader));
         batch.retry_count = retry_count;
         (batch.retry_at, batch.sent_at) = (retry_at, cx.now);
         batch.redirect_count = 0;
@@ -135,14 +140,18 @@ impl Proposer {
     }
 
     /// Forwards a batch to the hinted leader, if that is another replica and the redirect limit is not reached. A non-voter without a hint
-    /// tries the live voters round robin. Returns false if the caller must schedule a retry.
+    /// starts with the last known leader or the nearest voter, and then tries the live voters in turn.
+    /// Returns false if the caller must schedule a retry.
     fn forward_batch(&mut self, number: u64, leader: Option<ReplicaId>, peers: &Peers, cx: &Context, out: &mut Output) -> bool {
         let (me, voters) = (cx.me(), cx.settings.config.voters());
         let candidates = peers.live_members_or_all(voters.without(me), cx);
         let (retry_at, contact_timeout) = (cx.now + retry_timeout(0, cx), cx.settings.config.heartbeat * UNRESPONSIVE_HEARTBEATS);
         let Some(batch) = self.inflight.by_number.get_mut(&number) else { return true };
-        let rotation = (batch.retry_count + batch.redirect_count) as usize % candidates.len().max(1);
-        let fallback = if cx.lifecycle.is_voter() { None } else { candidates.iter().nth(rotation) };
+        let next_voter = match batch.forwarded_to {
+            None => self.hinted_leader.into_iter().chain(cx.nearest_voters.iter()).find(|&voter| candidates.contains(voter)),
+            Some(previous) => candidates.iter().find(|&voter| voter > previous),
+        };
+        let fallback = next_voter.or(candidates.iter().next()).filter(|_| !cx.lifecycle.is_voter());
         let leader = leader.filter(|&to| to != me && voters.contains(to));
         // A non-voter learns of the leader from a voter that can reach it.
         let is_cut_off = cx.handles_gray_failures() && leader.is_some_and(|leader| cx.disconnected_members.contains(leader));

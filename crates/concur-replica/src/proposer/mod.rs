@@ -64,6 +64,8 @@ pub(crate) struct Proposer {
     unreported_latency: Option<Duration>,
     pacer: PipelinePacer,
     bundler: BatchBundler,
+    /// The leader that a voter last named. A non-voter has no protocol that knows it.
+    hinted_leader: Option<ReplicaId>,
 }
 
 impl Proposer {
@@ -227,6 +229,7 @@ impl Proposer {
     /// Records when a link or a disk of any member was last saturated.
     pub(crate) fn record_saturation(&mut self, saturated_at: Option<Time>) {
         self.window.record_saturation(saturated_at);
+        self.slow_start.record_saturation(saturated_at);
     }
 
     /// The lowest commit latency since the last call.
@@ -273,7 +276,7 @@ impl Proposer {
         if batch.lane == Lane::Normal {
             let sample = CommitSample { proposed_at, bytes_in_flight, min_latency: self.pacer.min_latency() };
             self.window.record_commit(sample, cx.settings.share, now);
-            self.slow_start.record_commit(bytes_in_flight, now);
+            self.slow_start.record_commit(bytes_in_flight, sample.min_latency, now);
         }
         self.last_completion_at = now;
         batch.waiting_clients
@@ -316,8 +319,9 @@ impl Proposer {
         }
     }
 
-    /// Drops the batches that other members forwarded in the old epoch.
+    /// Drops the batches that other members forwarded in the old epoch, and forgets its leader.
     pub(crate) fn leave_epoch(&mut self) {
+        self.hinted_leader = None;
         self.bundler = BatchBundler::default();
     }
 
@@ -330,7 +334,14 @@ impl Proposer {
 
     /// Records the current leader. Commit latencies under another leader or epoch no longer count.
     pub(crate) fn record_leader(&mut self, leader: Option<ReplicaId>, cx: &Context) {
-        self.pacer.measured_under(cx.epoch(), leader);
+        if self.pacer.measured_under(cx.epoch(), leader) {
+            self.record_path_change();
+        }
+    }
+
+    /// Records that batches may now take other links, or the same links over new connections.
+    pub(crate) fn record_path_change(&mut self) {
+        self.slow_start.forget_proven_bytes();
     }
 
     pub(crate) fn shrink_queues(&mut self) {

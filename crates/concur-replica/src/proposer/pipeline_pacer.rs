@@ -33,12 +33,14 @@ impl PipelinePacer {
         self.min_latency.record(latency, now);
     }
 
-    /// Sets the epoch and the leader, and clears the latency samples if either has changed.
-    pub(crate) fn measured_under(&mut self, epoch: Epoch, leader: Option<ReplicaId>) {
-        if self.measured_under != (epoch, leader) {
+    /// Sets the epoch and the leader, and returns whether either has changed, which clears the latency samples.
+    pub(crate) fn measured_under(&mut self, epoch: Epoch, leader: Option<ReplicaId>) -> bool {
+        let has_changed = self.measured_under != (epoch, leader);
+        if has_changed {
             self.measured_under = (epoch, leader);
             self.min_latency.clear();
         }
+        has_changed
     }
 
     /// When the next batch may be proposed while others are in flight, given the in-flight `limit`. `None` if the latency is so low that

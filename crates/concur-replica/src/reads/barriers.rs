@@ -9,8 +9,14 @@ use concur_core::{AnyInput, BootCount, Footprint, Frontier, Ordering, ReadId, Re
 use concur_network::Body;
 use std::time::Duration;
 
+/// The number of barriers that may be in flight without pacing. Near members answer before a paced one is due.
+const UNPACED_BARRIERS_MAX: usize = 2;
+/// The number of paced barriers per round trip, so a read waits for at most this fraction of one.
+const BARRIERS_PER_ROUND_TRIP: u32 = 16;
 /// The maximum number of barriers in flight. Later reads share the next barrier.
-const BARRIERS_IN_FLIGHT_MAX: usize = 2;
+const BARRIERS_IN_FLIGHT_MAX: usize = 64;
+/// After a failed request, a non-voter spreads its requests over all voters for this many election timeouts.
+const SPREAD_ELECTIONS: u32 = 4;
 /// The maximum number of barriers that this replica requests on behalf of non-voters.
 const REMOTE_BARRIERS_MAX: usize = 1024;
 
@@ -29,27 +35,48 @@ impl Reads {
             // Each request gets a new id, so that a late response to an old request never serves later reads.
             let round = self.rounds.remove(&id).expect("the round was found above");
             self.queued_reads.extend(round.reads);
+            self.spread_until = now + cx.settings.config.election * SPREAD_ELECTIONS;
         }
-        if self.queued_reads.is_empty() || self.rounds.len() >= BARRIERS_IN_FLIGHT_MAX {
+        if self.next_barrier_at(cx).is_none_or(|at| at > now) {
             return;
         }
         let reads = std::mem::take(&mut self.queued_reads);
         let id = self.allocate_id(cx.settings.boot_count);
         let footprint = barrier_footprint(&reads, cx);
         let requested = (footprint == Footprint::Everything).then(|| Timestamp::now(cx));
-        self.rounds
-            .insert(id, BarrierRound { reads, requested_at: requested, retry_at: now + cx.settings.config.election, was_rejected: false });
+        let retry_at = now + cx.settings.config.election;
+        self.rounds.insert(id, BarrierRound { reads, requested_at: requested, sent_at: now, retry_at, was_rejected: false });
         if let Some(route) = cx.relay {
             return cx.send_body(ReplicaSet::one(route.via), false, Body::BarrierRequest { id, footprint }, out);
         }
         if cx.lifecycle.is_voter() {
             return replication.push_input(AnyInput::Read { id, footprint });
         }
-        // A non-voter sends the request to the voters, round robin.
-        let requested = peers.live_members_or_all(cx.settings.config.others(), cx);
+        // A non-voter sends the request to the nearest voters, round robin.
+        let live_voters = peers.live_members_or_all(cx.settings.config.others(), cx);
+        let nearest_voters = live_voters.intersection(cx.nearest_voters);
+        let requested = if nearest_voters.is_empty() || now < self.spread_until { live_voters } else { nearest_voters };
         if let Some(to) = requested.iter().nth(id.number as usize % requested.len().max(1)) {
             cx.send_body(ReplicaSet::one(to), false, Body::BarrierRequest { id, footprint }, out);
         }
+    }
+
+    /// The earliest time for the next barrier; `None` if no read is queued, or if a barrier in flight must end first.
+    ///
+    /// The barriers in flight span at most a round trip, so the pace needs no latency sample and suits the first reads too.
+    pub(super) fn next_barrier_at(&self, cx: &Context) -> Option<Time> {
+        if self.queued_reads.is_empty() || cx.lifecycle.is_changing_epoch() {
+            return None;
+        }
+        if self.rounds.len() < UNPACED_BARRIERS_MAX {
+            return Some(cx.now);
+        }
+
+        let (oldest, newest) = (self.rounds.values().next()?, self.rounds.values().next_back()?);
+        // Pauses raise the latency as distance does, but more barriers would only use more processor time.
+        let spacing_min = cx.settings.batch_spacing.max(cx.pause_allowance());
+        let spacing = spacing_min.max(newest.sent_at.since(oldest.sent_at) / BARRIERS_PER_ROUND_TRIP);
+        (self.rounds.len() < BARRIERS_IN_FLIGHT_MAX && !newest.was_rejected).then(|| newest.sent_at + spacing)
     }
 
     /// Handles a non-voter's request for a barrier.

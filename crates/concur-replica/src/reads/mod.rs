@@ -39,6 +39,8 @@ pub(crate) struct Reads {
     /// The total number of waiting reads.
     read_count: usize,
     next_number: u64,
+    /// Until then a non-voter does not prefer the nearest voters, because a request has failed.
+    spread_until: Time,
 }
 
 /// Holds serializable reads from a replica's start until its first barrier is applied. The replica requests that barrier with an internal
@@ -101,6 +103,7 @@ struct BarrierRound {
     reads: Vec<PendingRead>,
     /// When the barrier was requested, if it covers the whole state.
     requested_at: Option<Timestamp>,
+    sent_at: Time,
     /// When to retry, under a new id.
     retry_at: Time,
     /// The protocol rejected the barrier request.
@@ -231,8 +234,8 @@ impl Reads {
         self.read_count -= previous_len - self.awaiting_position.len();
     }
 
-    pub(crate) fn wake_at(&self) -> Option<Time> {
-        let rounds = self.rounds.values().map(|round| round.retry_at);
+    pub(crate) fn wake_at(&self, cx: &Context) -> Option<Time> {
+        let rounds = self.rounds.values().map(|round| round.retry_at).chain(self.next_barrier_at(cx));
         rounds.chain(self.startup_gate.as_ref().and_then(StartupGate::wake_at)).min()
     }
 

@@ -272,6 +272,7 @@ impl<M: StateMachine> Replica<M> {
             self.replication.push_input(AnyInput::Peer(id, health));
         }
         self.peers.record_health(id, health);
+        self.proposer.record_path_change();
         let others = self.cx.disconnected_members.without(id);
         self.cx.disconnected_members = if health == Health::Down { others.with(id) } else { others };
         if health == Health::Down {

@@ -21,6 +21,7 @@ impl<M: StateMachine> Replica<M> {
         self.relay.maintain_route(&mut self.cx, out);
         self.feeds.receiver.follow_relay(&self.cx);
         self.feeds.receiver.follow_nearest(self.snapshots.receiver.is_active(), self.peers.view(&self.state.sequencer, &self.cx), out);
+        self.cx.nearest_voters = self.feeds.receiver.nearest_voters(self.peers.view(&self.state.sequencer, &self.cx));
         self.relay.notify_protocol(self.storage.durable_frontier(), &self.state.sequencer, &mut self.replication);
         self.proposer.expire_inflight(self.cx.now, out);
         self.reads.expire(self.cx.now, out);

@@ -156,7 +156,7 @@ impl<M: StateMachine> Replica<M> {
         let deadlines = [
             self.cx.lifecycle.protocol().and_then(|protocol| protocol.wake_at()),
             self.proposer.wake_at(&self.cx),
-            self.reads.wake_at(),
+            self.reads.wake_at(&self.cx),
             self.lock_waiters.wake_at(),
             self.confirmations.waiter.wake_at(&self.cx),
             self.replication.retry_at(),

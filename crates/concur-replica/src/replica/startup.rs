@@ -108,6 +108,7 @@ impl<M: StateMachine> Replica<M> {
             disconnected_members: ReplicaSet::EMPTY,
             is_evicted: false,
             relay: None,
+            nearest_voters: ReplicaSet::EMPTY,
             residency: Residency::default(),
             divergence: Default::default(),
         };
