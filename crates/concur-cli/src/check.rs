@@ -2,6 +2,7 @@
 
 mod latency;
 mod replay;
+mod round_trips;
 pub(crate) mod topology;
 
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
@@ -71,6 +72,9 @@ pub(crate) struct CheckArgs {
     /// Measure commit latency per site instead of running a sweep, and compare it with the closed form and published figures
     #[arg(long, env = "CONCUR_LATENCY", conflicts_with_all = ["seeds", "seed", "first", "replicas", "groups", "faults", "order", "threads"])]
     latency: bool,
+    /// With `--latency`, count the round trips of puts and strong reads in each role, alone and beside another writer
+    #[arg(long, env = "CONCUR_ROUND_TRIPS", requires = "latency")]
+    round_trips: bool,
     /// CSV file of round trips in milliseconds: a `site,A,B` header, then one row per site [default: the published tables]
     #[arg(long, env = "CONCUR_TOPOLOGY", requires = "latency", value_name = "FILE")]
     topology: Option<PathBuf>,
@@ -93,6 +97,10 @@ impl CheckArgs {
     pub(crate) fn run(self) -> CliResult {
         if self.latency {
             let selected_strategy = self.strategy.is_some().then(|| self.strategy()).transpose()?;
+            if self.round_trips {
+                let strategies = selected_strategy.as_ref().map_or(concur::all_strategies(), std::slice::from_ref);
+                return round_trips::run(strategies, self.topology.as_deref(), &self.regions, &self.output);
+            }
             let strategies = selected_strategy.map_or_else(|| concur::strategies().to_vec(), |strategy| vec![strategy]);
             return latency::run(&strategies, self.topology.as_deref(), &self.regions, &self.output);
         }

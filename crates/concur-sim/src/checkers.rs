@@ -9,4 +9,5 @@ pub(crate) mod ledger;
 mod liveness;
 mod overload;
 mod preferred_leader;
+mod service;
 mod watcher;

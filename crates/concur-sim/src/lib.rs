@@ -9,7 +9,7 @@
 //! - histories are linearizable, and a replica rejects a request instead of answering it wrongly
 //! - durable state never regresses, and each term has at most one leader
 //! - queues are bounded, and watches have no gaps, duplicates or reordering
-//! - clients make progress once all faults are healed
+//! - every member and every client makes progress once all faults are healed
 //!
 //! Meanwhile a simulated operator changes the membership and the strategy ([`PlannedChange`]).
 //!
@@ -66,6 +66,7 @@ mod panic_guard;
 mod plan;
 mod recording;
 mod report;
+pub mod round_trips;
 mod run;
 pub mod scenario;
 mod schedule;

@@ -47,7 +47,7 @@ fn measure_with_timeout(strategy: Strategy, topology: &Topology, published: &[Pu
     receiver.recv_timeout(MEASURE_TIMEOUT).ok()?.ok()
 }
 
-fn load_topologies(file: Option<&Path>, regions: &[String]) -> CliResult<Vec<(String, Topology)>> {
+pub(super) fn load_topologies(file: Option<&Path>, regions: &[String]) -> CliResult<Vec<(String, Topology)>> {
     if !regions.is_empty() {
         return Ok(vec![topology::from_regions(regions)?]);
     }
@@ -59,7 +59,7 @@ fn load_topologies(file: Option<&Path>, regions: &[String]) -> CliResult<Vec<(St
     topologies.map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot parse a published table: {error}")))
 }
 
-fn to_millis(duration: Duration) -> f64 {
+pub(super) fn to_millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 

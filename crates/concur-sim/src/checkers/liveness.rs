@@ -31,7 +31,12 @@ impl World<'_> {
         let finished_at = *self.run.finished_at.get_or_insert(self.now);
         let lagging_group = (0..self.run.groups.len()).find(|&group| !self.has_converged(group));
         let Some(group) = lagging_group else {
-            if !self.check_preferred_leaders()? {
+            for group in 0..self.run.groups.len() {
+                if !self.check_service(group).map_err(|violation| self.add_group_prefix(group, violation))? {
+                    self.run.finished_at = None;
+                }
+            }
+            if self.run.finished_at.is_none() || !self.check_preferred_leaders()? {
                 return Ok(());
             }
             self.run.is_done = true;

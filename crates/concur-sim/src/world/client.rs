@@ -108,6 +108,14 @@ impl Client {
         }
     }
 
+    /// Repeats the final write and read at a node.
+    pub(crate) fn add_probe(&mut self, node: ReplicaId, now: Time) {
+        let Some(&final_operations) = self.operations.last_chunk::<2>() else { return };
+        let repeat = |operation: Operation| Operation { number: operation.number + 2, think: Duration::ZERO, ..operation };
+        self.operations.extend(final_operations.map(repeat));
+        (self.home_node, self.switches_node, self.last_progress_at) = (node, false, now);
+    }
+
     /// The read level of an operation.
     pub(crate) fn level_of(&self, operation: &Operation) -> Freshness {
         match operation.act {

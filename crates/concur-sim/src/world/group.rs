@@ -8,6 +8,8 @@ use crate::world::client::Client;
 use crate::world::membership_history::MembershipHistory;
 use crate::world::operator::Operator;
 use crate::world::stable_leader::StableLeader;
+use concur_core::{ReplicaId, Time};
+use std::collections::BTreeMap;
 
 /// The state of a group that is independent of any one machine.
 pub(crate) struct Group {
@@ -20,6 +22,8 @@ pub(crate) struct Group {
     /// The node and process run that the watching client is connected to.
     pub(crate) watcher_connection: Option<(usize, u64)>,
     pub(crate) stable_leader: Option<StableLeader>,
+    /// When a finished client was first sent to each machine, to check that it serves.
+    pub(crate) first_probes: BTreeMap<ReplicaId, Time>,
 }
 
 impl Group {
@@ -37,6 +41,7 @@ impl Group {
             checker: kind.checker(&spec),
             watcher_connection: None,
             stable_leader: None,
+            first_probes: BTreeMap::new(),
             spec,
         }
     }

@@ -31,6 +31,7 @@ mod machine_check;
 mod namespaces;
 mod overload;
 mod published_results;
+mod round_trips;
 mod scenarios;
 mod seed_search;
 mod simulator;

@@ -86,6 +86,25 @@ fn protocol_without_quorums_is_caught_and_shrunk() {
 }
 
 #[test]
+fn member_that_serves_no_write_is_caught_although_every_client_finishes() {
+    let mut strategy = options("paxos").strategy;
+    strategy.recover = |boot, start, effects| {
+        let (now, me) = (start.now, start.config.me);
+        let mut protocol = (options("paxos").strategy.recover)(boot, start, effects)?;
+        if me.0 == 2 {
+            // It still votes, but rejects every proposal.
+            protocol.step(now, concur_core::AnyInput::Leave, effects);
+        }
+        Ok(protocol)
+    };
+    let mut schedule = Schedule::generate(&Options { faults: Vec::new(), replicas: Some(3), ..Options::new(strategy) }, 0);
+    schedule.clients.iter_mut().for_each(|client| (client.home.0, client.moves) = (0, false));
+
+    let Verdict::Violated(violation) = run(&schedule).verdict else { panic!("the starved member was not noticed") };
+    assert!(violation.to_string().contains("r2 has not served"), "{violation}");
+}
+
+#[test]
 fn generated_schedules_meet_the_minimum_requirements() {
     let options = Options::new(concur_decision::registry()[0]);
     for seed in 0..200 {
