@@ -16,8 +16,8 @@
 
 use bytes::Bytes;
 use concur_core::{
-    Batch, BatchId, Boot, BootCount, Config, Context, Effect, Epoch, Footprint, GroupId, Input, Instance, Mark, Order, Phase, Protocol,
-    QuorumRule, QuorumSystem, ReadId, ReconfigEntry, ReplicaId, ReplicaSet, Rng, Shortcuts, Ticket, Time, Value, Wire,
+    Batch, BatchId, Boot, BootCount, Config, Context, Effect, Epoch, Footprint, GroupId, Health, Input, Instance, Mark, Order, Phase,
+    Protocol, QuorumRule, QuorumSystem, ReadId, ReconfigEntry, ReplicaId, ReplicaSet, Rng, Shortcuts, Ticket, Time, Value, Wire,
 };
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashSet};
@@ -46,6 +46,12 @@ pub(crate) struct SearchCase<P: Protocol> {
     pub(crate) crashable_replicas: ReplicaSet,
     /// Pairs that cannot reach each other.
     pub(crate) cut_links: Vec<(u8, u8)>,
+    /// The replicas that receive only their own messages.
+    pub(crate) deaf_replicas: ReplicaSet,
+    /// A replica that may be told once that its connection to a peer is down, and that peer.
+    pub(crate) suspicion: Option<(ReplicaId, ReplicaId)>,
+    /// Whether the first leader's initial exchange with all voters is complete when the search begins.
+    pub(crate) is_established: bool,
     /// How many times timers may fire at each replica; never at unlisted replicas.
     pub(crate) timer_firings_max: Vec<u8>,
     /// Whether a replica's messages to itself arrive immediately.
@@ -72,6 +78,9 @@ impl<P: Protocol> Default for SearchCase<P> {
             crashes_max: 0,
             crashable_replicas: ReplicaSet(u64::MAX),
             cut_links: Vec::new(),
+            deaf_replicas: ReplicaSet::EMPTY,
+            suspicion: None,
+            is_established: false,
             timer_firings_max: Vec::new(),
             delivers_own_messages_first: true,
             first_leader: None,
@@ -101,11 +110,11 @@ impl<P: Protocol> SearchCase<P> {
         assert!(is_documented, "crates/concur-decision/tests/README.md should contain: {row}");
     }
 
-    /// Visits every state, and checks that some replica has made each of these transitions.
-    pub(crate) fn check_reaching(self, name: &str, transitions: &[&str]) {
+    /// Visits every state, and checks that these replicas have made these transitions.
+    pub(crate) fn check_reaching(self, name: &str, transitions: &[(u8, &str)]) {
         let explorer = self.search(&format!("{}: {name}", P::TRAITS.name), state_budget() * 40);
         for transition in transitions {
-            assert!(explorer.transitions.contains(transition), "no schedule reaches `{transition}`");
+            assert!(explorer.transitions.contains(transition), "no schedule reaches {transition:?}");
         }
     }
 
@@ -147,9 +156,11 @@ struct Explorer<P: Protocol> {
     sample_record: Option<P::Record>,
     visited_hashes: HashSet<u64>,
     decided_command_count: u64,
-    transitions: HashSet<&'static str>,
+    transitions: HashSet<(u8, &'static str)>,
     path: Vec<Action<P>>,
     is_truncated: bool,
+    /// Whether the first leader's initial exchange is running, during which every link works.
+    is_establishing: bool,
 }
 
 #[derive(Clone)]
@@ -159,6 +170,7 @@ struct State<P: Protocol> {
     submitted_mask: u8,
     /// The length of the decided prefix when the read began.
     read_length_min: Option<u64>,
+    remaining_suspicion: Option<(ReplicaId, ReplicaId)>,
     remaining_crashes: u8,
     remaining_timer_firings: Vec<u8>,
     decisions: Rc<BTreeMap<Instance, (Value, P::Order)>>,
@@ -187,6 +199,7 @@ struct InFlightMessage<P: Protocol> {
 enum Action<P: Protocol> {
     Submit(usize),
     Read(ReplicaId),
+    Suspect(ReplicaId, ReplicaId),
     Deliver(Rc<InFlightMessage<P>>),
     FireTimer(ReplicaId, P::Timer),
     Crash(ReplicaId),
@@ -242,6 +255,7 @@ impl<P: Protocol> Explorer<P> {
             transitions: HashSet::new(),
             path: Vec::new(),
             is_truncated: false,
+            is_establishing: false,
         }
     }
 
@@ -255,13 +269,23 @@ impl<P: Protocol> Explorer<P> {
             in_flight: Vec::new(),
             submitted_mask: 0,
             read_length_min: None,
+            remaining_suspicion: self.case.suspicion,
             remaining_crashes: self.case.crashes_max,
             remaining_timer_firings,
             decisions: Rc::new(BTreeMap::new()),
         };
+
+        self.is_establishing = self.case.is_established;
         for id in 0..voters {
             state = self.restart(&state, ReplicaId(id as u8));
         }
+        while self.is_establishing
+            && let Some(next) = state.in_flight.pop()
+        {
+            state = self.step(state, next.to, Input::Receive { from: next.from, message: next.message.clone() }).swap_remove(0).0;
+        }
+        self.is_establishing = false;
+
         for (at, value) in self.case.rival_proposals.clone() {
             state = self.step(state, at, Input::Submit(value)).swap_remove(0).0;
             state.in_flight.clear();
@@ -328,6 +352,10 @@ impl<P: Protocol> Explorer<P> {
             Action::Read(at) => {
                 next_state.read_length_min = (0..).find(|&slot| !state.decisions.contains_key(&Instance::slot(slot)));
                 (*at, Input::Read { id: ReadId { boot: BootCount(1), number: 0 }, footprint: Footprint::Everything })
+            }
+            Action::Suspect(at, peer) => {
+                next_state.remaining_suspicion = None;
+                (*at, Input::Peer(*peer, Health::Down))
             }
             Action::Deliver(in_flight) => {
                 let position =
@@ -458,7 +486,7 @@ impl<P: Protocol> Explorer<P> {
                 Effect::ReadAt { frontier, .. } => {
                     assert!(Some(frontier.count()) >= state.read_length_min, "{at} reads at {frontier:?}, and misses a decision");
                 }
-                Effect::Note { name, .. } => drop(self.transitions.insert(name)),
+                Effect::Note { name, .. } => drop(self.transitions.insert((at.0, name))),
                 _ => {}
             }
         }
@@ -467,11 +495,12 @@ impl<P: Protocol> Explorer<P> {
     }
 
     fn transmit(&self, state: &mut State<P>, from: ReplicaId, to: ReplicaSet, message: P::Message) {
-        if (self.case.is_irrelevant)(&message) {
+        if (self.case.is_irrelevant)(&message) && !self.is_establishing {
             return;
         }
         let is_cut = |to: ReplicaId| self.case.cut_links.iter().any(|&(a, b)| [(a, b), (b, a)].contains(&(from.0, to.0)));
-        for to in to.iter().filter(|&to| !is_cut(to)) {
+        let is_deaf = |to: ReplicaId| to != from && self.case.deaf_replicas.contains(to);
+        for to in to.iter().filter(|&to| self.is_establishing || !(is_cut(to) || is_deaf(to))) {
             let hash = hash_of(&(from, to, &message));
             if let Err(position) = state.in_flight.binary_search_by_key(&hash, |in_flight| in_flight.hash) {
                 state.in_flight.insert(position, Rc::new(InFlightMessage { from, to, message: message.clone(), hash }));
@@ -522,8 +551,8 @@ impl<P: Protocol> State<P> {
     fn state_hash(&self) -> u64 {
         let nodes: Vec<u64> = self.nodes.iter().map(|node| node.hash()).collect();
         let in_flight: Vec<u64> = self.in_flight.iter().map(|in_flight| in_flight.hash).collect();
-        let requests = (self.submitted_mask, self.read_length_min);
-        hash_of(&(nodes, in_flight, requests, self.remaining_crashes, &self.remaining_timer_firings, &self.decisions))
+        let inputs = (self.submitted_mask, self.read_length_min, self.remaining_suspicion);
+        hash_of(&(nodes, in_flight, inputs, self.remaining_crashes, &self.remaining_timer_firings, &self.decisions))
     }
 
     fn enabled_actions(&self, case: &SearchCase<P>) -> Vec<Action<P>> {
@@ -534,6 +563,7 @@ impl<P: Protocol> State<P> {
                 actions.push(Action::Submit(index));
             }
         }
+        actions.extend(self.remaining_suspicion.filter(|&(at, _)| is_alive(at)).map(|(at, peer)| Action::Suspect(at, peer)));
         actions.extend(self.in_flight.iter().filter(|in_flight| is_alive(in_flight.to)).cloned().map(Action::Deliver));
         for id in (0..case.voter_count as u8).map(ReplicaId) {
             if !is_alive(id) {
@@ -581,6 +611,7 @@ impl<P: Protocol> fmt::Debug for Action<P> {
         match self {
             Self::Submit(index) => write!(f, "submit {index}"),
             Self::Read(at) => write!(f, "{at} reads"),
+            Self::Suspect(at, peer) => write!(f, "{at} suspects {peer}"),
             Self::Deliver(in_flight) => write!(f, "{} → {}  {:?}", in_flight.from, in_flight.to, in_flight.message),
             Self::FireTimer(at, timer) => write!(f, "{at} {timer:?}"),
             Self::Crash(at) => write!(f, "{at} crashes"),

@@ -4,9 +4,10 @@
 use super::explorer::{SearchCase, write_submission};
 use concur_core::{Protocol, QuorumRule, ReplicaId, ReplicaSet, Shortcuts, Urgent, Value};
 
-const DIRECT_DECISION: &str = "decided by direct votes";
-const QUORUM_READ: &str = "read served by a quorum's votes";
-const INDEX_READ: &str = "read served by index";
+const DIRECT_DECISION: (u8, &str) = (1, "decided by direct votes");
+const QUORUM_READ: (u8, &str) = (2, "read served by a quorum's votes");
+const INDEX_READ: (u8, &str) = (0, "read served by index");
+const SUCCESSION: (u8, &str) = (2, "elected");
 
 fn forwarded_write(leader: u8, number: u64) -> (ReplicaId, Value) {
     (ReplicaId(leader), write_submission(1, number).1)
@@ -25,41 +26,55 @@ fn one_write<P: Protocol>() -> SearchCase<P> {
         shortcuts: Shortcuts::DirectVotes,
         submissions: vec![forwarded_write(0, 0)],
         first_leader: Some(ReplicaId(0)),
+        is_established: true,
         uses_clock: true,
         is_irrelevant: Urgent::is_notice,
         ..SearchCase::default()
     }
 }
 
-/// The leader's successor is r2.
+/// The leader hears no vote, so only the origin can decide.
+fn deaf_leader<P: Protocol>() -> SearchCase<P> {
+    SearchCase { deaf_replicas: only(0), ..one_write() }
+}
+
+/// r2 may succeed the leader, which it cannot reach, and propose another write.
 fn two_leaders<P: Protocol>() -> SearchCase<P> {
-    let submissions = vec![forwarded_write(0, 0), forwarded_write(2, 1)];
-    SearchCase { submissions, timer_firings_max: vec![0, 0, 1], cut_links: vec![(0, 2)], ..one_write() }
+    SearchCase {
+        submissions: vec![forwarded_write(0, 0), forwarded_write(2, 1)],
+        timer_firings_max: vec![0, 0, 1],
+        suspicion: Some((ReplicaId(1), ReplicaId(0))),
+        cut_links: vec![(0, 2)],
+        ..deaf_leader()
+    }
 }
 
 fn search_reads<P: Protocol>() {
-    SearchCase::<P> { readers: only(0), ..one_write() }.check_reaching("the leader reads", &[DIRECT_DECISION, INDEX_READ]);
+    SearchCase::<P> { readers: only(0), cut_links: vec![(0, 2)], ..one_write() }
+        .check_reaching("the leader reads", &[DIRECT_DECISION, INDEX_READ]);
+    SearchCase::<P> { readers: only(2), ..deaf_leader() }.check_reaching("a follower reads", &[DIRECT_DECISION, QUORUM_READ]);
 
-    // Without heartbeats, only a quorum grants a read.
+    // Without heartbeats, fewer schedules differ only in the read index.
     let is_irrelevant = |message: &P::Message| message.is_notice() || message.urgent();
-    let follower_reads = || SearchCase::<P> { readers: only(2), is_irrelevant, ..one_write() };
-    follower_reads().check_reaching("a follower reads", &[DIRECT_DECISION, QUORUM_READ]);
-    SearchCase { quorum_rule: sizes(3, 1), ..follower_reads() }.check_reaching("one voter accepts", &[QUORUM_READ]);
+    SearchCase::<P> { readers: only(2), quorum_rule: sizes(3, 1), shortcuts: Shortcuts::QuorumReads, is_irrelevant, ..one_write() }
+        .check_reaching("one voter accepts", &[QUORUM_READ]);
 }
 
 fn search_votes<P: Protocol>() {
-    SearchCase::<P> { crashes_max: 1, ..one_write() }.check_reaching("a crash", &[DIRECT_DECISION]);
+    SearchCase::<P> { crashes_max: 1, ..deaf_leader() }.check_reaching("a crash", &[DIRECT_DECISION]);
 
     let submissions = vec![forwarded_write(0, 0), forwarded_write(0, 1)];
-    SearchCase::<P> { submissions, quorum_rule: sizes(2, 3), ..one_write() }.check_reaching("all voters accept", &[DIRECT_DECISION]);
+    SearchCase::<P> { submissions, quorum_rule: sizes(2, 3), ..deaf_leader() }.check_reaching("all voters accept", &[DIRECT_DECISION]);
 
-    SearchCase::<P> { crashes_max: 1, crashable_replicas: only(2), ..two_leaders() }.check_reaching("two leaders", &[DIRECT_DECISION]);
+    SearchCase::<P> { crashes_max: 1, crashable_replicas: only(2), ..two_leaders() }
+        .check_reaching("two leaders", &[DIRECT_DECISION, SUCCESSION]);
 }
 
 fn search_reads_anywhere<P: Protocol>() {
-    let (readers, transitions) = (ReplicaSet::first(3), [DIRECT_DECISION, QUORUM_READ, INDEX_READ]);
-    SearchCase::<P> { readers, ..one_write() }.check_reaching("any voter reads", &transitions);
-    SearchCase::<P> { readers, ..two_leaders() }.check_reaching("two leaders, any voter reads", &transitions);
+    let readers = ReplicaSet::first(3);
+    SearchCase::<P> { readers, ..one_write() }.check_reaching("any voter reads", &[DIRECT_DECISION, QUORUM_READ, INDEX_READ]);
+    SearchCase::<P> { readers, ..two_leaders() }
+        .check_reaching("two leaders, any voter reads", &[DIRECT_DECISION, QUORUM_READ, SUCCESSION]);
 }
 
 macro_rules! searches {
