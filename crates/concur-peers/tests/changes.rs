@@ -293,6 +293,19 @@ fn new_strategies_and_quorums_wait_for_the_feature_level() {
 }
 
 #[test]
+fn direct_votes_need_their_feature_level_and_a_leader_and_keep_the_quorum_sizes() {
+    let switch = |from: &Configuration, name: &str| apply_change(from, Change::Switch { strategy: name.into() });
+    let plain = Configuration { counts: Some((3, 1, 3)), ..three_voters() };
+
+    let direct = switch(&plain, "raft-direct").unwrap();
+    assert_eq!(switch(&direct, "raft").unwrap().counts, plain.counts);
+    assert_eq!(switch(&direct, "zab-direct").unwrap().counts, None);
+
+    assert!(matches!(switch(&plain, "epaxos-direct"), Err(ChangeError::NoStrategy { .. })));
+    assert!(switch(&Configuration { level: 5, ..plain }, "raft-direct").unwrap_err().to_string().contains("feature level 6"));
+}
+
+#[test]
 fn change_adds_no_member_outside_the_allowed_regions() {
     let restricted = apply_change(&three_voters(), Change::AllowRegions { regions: Some(vec!["fra".into(), "par".into()]) }).unwrap();
     let in_region = |region: &str| Newcomer { region: region.into(), ..newcomer("n4") };

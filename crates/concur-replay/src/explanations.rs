@@ -12,7 +12,8 @@ static TEXTS: LazyLock<BTreeMap<&str, BTreeMap<&str, &str>>> = LazyLock::new(|| 
 
 /// A strategy's text for a key, or else the text that all strategies share.
 pub(crate) fn explanation(strategy: &str, key: &str) -> Option<&'static str> {
-    [strategy, "all"].into_iter().find_map(|section| TEXTS.get(section)?.get(key).copied())
+    let protocol = concur_decision::find(strategy).map_or(strategy, |strategy| strategy.protocol_name());
+    [protocol, "all"].into_iter().find_map(|section| TEXTS.get(section)?.get(key).copied())
 }
 
 /// A strategy's word for a ballot, such as Raft's "term".

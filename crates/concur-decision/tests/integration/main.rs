@@ -9,5 +9,6 @@ mod multipaxos;
 mod paxos;
 mod raft;
 mod random_schedules;
+mod shortcuts;
 mod state_space_search;
 mod zab;

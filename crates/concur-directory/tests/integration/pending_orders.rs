@@ -210,3 +210,14 @@ fn level_four_gets_only_the_commands_that_it_knows() {
     assert!(matches!(withdrawal, Ok(Some(Command::Update { target: Some(target), .. })) if target.len() == 3));
     assert!(model.directory.image().all(|(key, _)| !key.starts_with(b"placements")));
 }
+
+#[test]
+fn namespace_with_direct_votes_waits_for_the_feature_level() {
+    let mut model = Model::with_nodes(&["a"; 3]);
+    let with_direct_votes = |namespace: &mut NewNamespace| namespace.strategy = "raft-direct".into();
+    model.feature_level = Some(5);
+    assert!(model.create("orders", with_direct_votes).unwrap_err().to_string().contains("feature level 6"));
+
+    model.feature_level = None;
+    model.create("orders", with_direct_votes).unwrap();
+}

@@ -165,3 +165,20 @@ fn weak_reads_need_no_round_trip() {
         }
     }
 }
+
+#[test]
+fn shortcuts_follow_the_feature_level_and_the_strategy() {
+    let cases = [("raft-direct", 5, [false, false]), ("raft", 6, [true, false]), ("raft-direct", 6, [true, true])];
+    for (name, feature_level, expected_use) in cases {
+        let mut cluster = TestCluster::new(Setup { feature_level, ..Setup::new(concur_decision::find(name).unwrap(), 3) });
+        for index in (0..3).cycle().take(12) {
+            let write = cluster.submit_command(index, None, &[1, 1]);
+            cluster.await_ok(write);
+            let read = cluster.submit_strong_read(index, 1);
+            cluster.await_ok(read);
+        }
+
+        let actual_use = ["read served by a quorum's votes", "decided by direct votes"].map(|note| cluster.trace_notes.contains(note));
+        assert_eq!(actual_use, expected_use, "{name} at level {feature_level}");
+    }
+}

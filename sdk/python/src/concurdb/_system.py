@@ -22,6 +22,7 @@ class System(Params):
 
     Args:
         strategy: The protocol: "raft", "multipaxos", "zab", "paxos", "mencius", "fastpaxos" or "epaxos".
+            The first three have a variant with direct votes, such as "raft-direct".
         regions: The region or zone of each voter. The default, three voters on one site, is enough to validate and run it.
         leader: The leader's region, by default the first. Leaderless strategies ignore it.
         observers: The regions of replicas that serve reads and do not vote.

@@ -112,7 +112,7 @@ impl<P: Protocol> SearchCase<P> {
 
     /// Visits every state, and checks that these replicas have made these transitions.
     pub(crate) fn check_reaching(self, name: &str, transitions: &[(u8, &str)]) {
-        let explorer = self.search(&format!("{}: {name}", P::TRAITS.name), state_budget() * 40);
+        let explorer = self.search(&format!("{}: {name}", P::TRAITS.name), usize::MAX);
         for transition in transitions {
             assert!(explorer.transitions.contains(transition), "no schedule reaches {transition:?}");
         }

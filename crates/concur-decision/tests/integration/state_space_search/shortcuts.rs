@@ -52,12 +52,15 @@ fn two_leaders<P: Protocol>() -> SearchCase<P> {
 fn search_reads<P: Protocol>() {
     SearchCase::<P> { readers: only(0), cut_links: vec![(0, 2)], ..one_write() }
         .check_reaching("the leader reads", &[DIRECT_DECISION, INDEX_READ]);
-    SearchCase::<P> { readers: only(2), ..deaf_leader() }.check_reaching("a follower reads", &[DIRECT_DECISION, QUORUM_READ]);
 
-    // Without heartbeats, fewer schedules differ only in the read index.
+    // Without heartbeats, far fewer schedules differ only in the read index.
     let is_irrelevant = |message: &P::Message| message.is_notice() || message.urgent();
-    SearchCase::<P> { readers: only(2), quorum_rule: sizes(3, 1), shortcuts: Shortcuts::QuorumReads, is_irrelevant, ..one_write() }
-        .check_reaching("one voter accepts", &[QUORUM_READ]);
+    let follower_reads = || SearchCase::<P> { readers: only(2), is_irrelevant, ..one_write() };
+    follower_reads().check_reaching("a follower reads", &[DIRECT_DECISION, QUORUM_READ]);
+    for (prepare, accept) in [(3, 1), (2, 3)] {
+        SearchCase { quorum_rule: sizes(prepare, accept), shortcuts: Shortcuts::QuorumReads, ..follower_reads() }
+            .check_reaching(&format!("a follower reads from {prepare} voters, and {accept} accept"), &[QUORUM_READ]);
+    }
 }
 
 fn search_votes<P: Protocol>() {
