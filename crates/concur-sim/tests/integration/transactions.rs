@@ -5,8 +5,17 @@ use concur_sim::transactions;
 
 #[test]
 fn transactions_match_the_reference_store_under_faults() {
-    let situations =
-        ["committed", "resolver committed a part", "read waits for a lock", "per-key store", "wide operations under contention"];
+    let situations = [
+        "committed",
+        "resolver committed a part",
+        "read waits for a lock",
+        "per-key store",
+        "wide operations under contention",
+        "snapshot read from the history",
+        "snapshot lock lost",
+        "function ran again",
+        "reader paused",
+    ];
     assert_valid_and_covers(transactions::run, &options("raft"), 0, &situations);
 }
 

@@ -1,5 +1,6 @@
 //! Measures the write throughput of a keyspace, with the real planner, routing, replicas, stores, coordinators and resolvers.
 
+use super::turn_waiters::TurnWaiters;
 use super::world::{store_id, store_of};
 use crate::checkers::chains::MachineRecords;
 use crate::checkers::instrumented_machine::InstrumentedMachine;
@@ -14,16 +15,16 @@ use crate::schedule::{Options, Schedule};
 use crate::script::Script;
 use crate::store::new_store;
 use bytes::Bytes;
-use concur_core::{Epoch, GroupId, ReplicaId, Rng, Strategy, Time, Wire};
+use concur_core::{Epoch, Footprint, GroupId, ReplicaId, Rng, Strategy, Time, Wire};
 use concur_directory::{Directory, DirectoryError, DirectoryRequest, Environment, KeyspaceChange, NODES_MAX, NewRoute};
 use concur_kv::cross_txn::{
-    Coordinator, CrossCommand, CrossReply, Decision, Inquiry, InquiryAnswer, Resolver, ResolverAction, ResolverOptions, Step, TxnId,
-    TxnOutcome,
+    Age, Coordinator, CrossCommand, CrossReply, Decision, Inquiry, InquiryAnswer, Resolver, ResolverAction, ResolverOptions,
+    SNAPSHOT_LEVEL, Step, TxnId, TxnOutcome,
 };
 use concur_kv::keyspace::shard_index;
 use concur_kv::{Account, Command, Op, Ordering, Put, Reply, Txn};
 use concur_peers::{Configuration, Newcomer};
-use concur_replica::{Event as ReplicaEvent, Output, Request, RequestId, Settings};
+use concur_replica::{Consistency, Event as ReplicaEvent, Output, Request, RequestId, Settings};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,6 +110,7 @@ pub fn keyspace_capacity(load: &KeyspaceLoad) -> Result<KeyspaceCapacity, Violat
         transactions: BTreeMap::new(),
         requests: BTreeMap::new(),
         inputs: BTreeMap::new(),
+        turn_waiters: BTreeMap::new(),
         counters: Counters::default(),
     };
     catch_panic(|| Cluster::with_mode(run, &schedule).measure())?
@@ -163,6 +165,7 @@ struct CapacityRun {
     requests: BTreeMap<RequestId, Sender>,
     /// The input of each shard and node since its last step.
     inputs: BTreeMap<(usize, usize), PendingInput>,
+    turn_waiters: BTreeMap<(usize, usize), TurnWaiters>,
     counters: Counters,
 }
 
@@ -180,6 +183,7 @@ struct Transaction {
     started_at: Time,
     replies: Vec<Option<CrossReply>>,
     awaited_count: usize,
+    is_awaiting_turn: bool,
 }
 
 enum Sender {
@@ -237,11 +241,17 @@ impl World<'_> {
         let ticket = store_of(self.nodes[self.leader_of(home)].replica(home).expect("no node fails")).cross_status().ticket;
         let id = TxnId { ticket, home: store_id(home), nonce: u128::from(self.next_id()) << 64 | u128::from(self.rng.next_u64()) };
         let parts = [put, other].map(|put| Txn { success: vec![Op::Put(put)], ..Txn::default() });
-        let coordinator = Coordinator::new(parts.into(), 0, id, self.wall_ms(0), TIMEOUT).expect("the parts are valid");
-        self.advance_transaction(
-            client,
-            Transaction { coordinator, shards: [home, participant], started_at: self.now, replies: Vec::new(), awaited_count: 0 },
-        );
+        let age = Age { started_ms: self.wall_ms(0), nonce: id.nonce };
+        let coordinator = Coordinator::new(parts.into(), 0, id, age.started_ms, TIMEOUT).expect("the parts are valid");
+        let transaction = Transaction {
+            coordinator: coordinator.with_guards(age, Vec::new()),
+            shards: [home, participant],
+            started_at: self.now,
+            replies: Vec::new(),
+            awaited_count: 0,
+            is_awaiting_turn: false,
+        };
+        self.advance_transaction(client, transaction);
     }
 
     fn advance_transaction(&mut self, client: usize, mut transaction: Transaction) {
@@ -249,7 +259,8 @@ impl World<'_> {
             Step::Send(commands) => {
                 (transaction.replies, transaction.awaited_count) = (vec![None; commands.len()], commands.len());
                 for (slot, (part, command)) in commands.into_iter().enumerate() {
-                    self.run.counters.prepares += u64::from(matches!(command, CrossCommand::Prepare { .. }));
+                    self.run.counters.prepares += u64::from(matches!(command, CrossCommand::PrepareGuarded { .. }));
+                    transaction.is_awaiting_turn = matches!(command, CrossCommand::AwaitTurn { .. });
                     self.send_cross(transaction.shards[part], &command, Sender::Client { client, slot });
                 }
             }
@@ -265,8 +276,8 @@ impl World<'_> {
     fn handle_client_reply(&mut self, client: usize, slot: usize, reply: Option<Bytes>) {
         if let Some(transaction) = self.run.transactions.get_mut(&client) {
             let reply = reply.as_ref().map(CrossReply::decode);
-            self.run.counters.conflicts +=
-                u64::from(matches!(reply, Some(CrossReply::Conflict | CrossReply::Decided { decision: Decision::Conflict, .. })));
+            let is_conflict = matches!(reply, Some(CrossReply::Conflict | CrossReply::Decided { decision: Decision::Conflict, .. }));
+            self.run.counters.conflicts += u64::from(is_conflict && !transaction.is_awaiting_turn);
             (transaction.replies[slot], transaction.awaited_count) = (reply, transaction.awaited_count - 1);
             if transaction.awaited_count > 0 {
                 return;
@@ -305,7 +316,7 @@ impl World<'_> {
     }
 
     fn send_cross(&mut self, shard: usize, command: &CrossCommand, sender: Sender) {
-        self.submit(shard, command.encode(&Account::Node, store_id(shard)), sender);
+        self.submit(shard, command.encode_at_level(&Account::Node, store_id(shard), SNAPSHOT_LEVEL), sender);
     }
 
     fn submit(&mut self, shard: usize, body: Bytes, sender: Sender) {
@@ -318,11 +329,18 @@ impl World<'_> {
         let input = self.run.inputs.entry((shard, node)).or_default();
         (input.request_count, input.bytes) = (input.request_count + 1, input.bytes + body.len() as u64);
         self.run.requests.insert(request_id, sender);
-        self.queue_input(
-            shard,
-            node,
-            ReplicaEvent::Request { request_id, request: Request::Command { session: None, body, timeout: TIMEOUT } },
-        );
+
+        let request = Request::Command { session: None, body, timeout: TIMEOUT };
+        let kv = store_of(self.nodes[node].replica(shard).expect("no node fails"));
+        let event = if self.run.turn_waiters.entry((shard, node)).or_default().hold(request_id, &request, kv, self.now) {
+            // As on a server, the wait begins with a local read on the node's thread.
+            let request =
+                Request::Read { consistency: Consistency::Eventual, footprint: Footprint::NOTHING, query: None, timeout: TIMEOUT };
+            ReplicaEvent::Request { request_id: RequestId(self.next_id()), request }
+        } else {
+            ReplicaEvent::Request { request_id, request }
+        };
+        self.queue_input(shard, node, event);
     }
 
     /// Adds to the duration of a node's step, and returns that.
@@ -362,9 +380,14 @@ impl<'a> Mode<'a> for CapacityRun {
         Ok(())
     }
 
-    fn take_replies(world: &mut World, _shard: usize, _node: usize, out: &mut Output) -> Result<(), Violation> {
-        for (request_id, reply) in out.replies.drain(..) {
-            match (world.run.requests.remove(&request_id), reply.ok().map(|reply| reply.body)) {
+    fn take_replies(world: &mut World, shard: usize, node: usize, out: &mut Output) -> Result<(), Violation> {
+        let kv = store_of(world.nodes[node].replica(shard).expect("no node fails"));
+        let turns = world.run.turn_waiters.entry((shard, node)).or_default().take_replies(kv, world.now);
+        let mut replies = Vec::from_iter(turns.into_iter().map(|(request_id, reply)| (request_id, Some(reply.to_bytes()))));
+        replies.extend(out.replies.drain(..).map(|(request_id, reply)| (request_id, reply.ok().map(|reply| reply.body))));
+
+        for (request_id, reply) in replies {
+            match (world.run.requests.remove(&request_id), reply) {
                 (Some(Sender::Client { client, slot }), reply) => world.handle_client_reply(client, slot, reply),
                 (Some(Sender::Resolver { shard, inquiry }), Some(reply)) => {
                     let follow_up = inquiry.follow_up(InquiryAnswer::Reply(CrossReply::decode(&reply)));

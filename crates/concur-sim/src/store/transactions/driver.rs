@@ -33,8 +33,12 @@ impl<'a> Mode<'a> for TransactionRun {
                 world.submit(group, *request, sender)
             }
             Event::WakeClient { client, round } if world.run.clients[client].round == round => world.wake_client(client)?,
+            Event::AnswerTurns { group, node } => world.answer_turns(group, node)?,
             Event::LeaderTick => {
-                (0..world.run.groups.len()).for_each(|group| world.run_leader_tasks(group));
+                for group in 0..world.run.groups.len() {
+                    world.run_leader_tasks(group);
+                    (0..MACHINE_COUNT).try_for_each(|node| world.answer_turns(group, node))?;
+                }
                 world.resume_watch()?;
                 world.schedule_after(LEADER_TICK_INTERVAL, Event::LeaderTick);
             }
@@ -88,7 +92,8 @@ impl<'a> Mode<'a> for TransactionRun {
         Ok(())
     }
 
-    fn take_replies(world: &mut World, group: usize, _node: usize, out: &mut Output) -> Result<(), Violation> {
+    fn take_replies(world: &mut World, group: usize, node: usize, out: &mut Output) -> Result<(), Violation> {
+        world.answer_turns(group, node)?;
         out.replies.drain(..).try_for_each(|(request_id, reply)| world.handle_reply(group, request_id, reply.ok().map(|reply| reply.body)))
     }
 
@@ -122,6 +127,7 @@ impl<'a> Mode<'a> for TransactionRun {
     fn handle_stop(world: &mut World, node: usize) {
         world.run.requests.retain(|_, (receiver, _)| *receiver != node);
         world.run.resolvers.retain(|&(_, leader), _| leader != node);
+        world.run.turn_waiters.retain(|&(_, member), _| member != node);
     }
 
     fn machine_of(&self, group: usize, _node: usize, id: ReplicaId) -> Option<usize> {

@@ -62,7 +62,8 @@ impl World<'_> {
         let mut parts = BTreeMap::<usize, Txn>::new();
         ops.into_iter().for_each(|(group, op)| parts.entry(group).or_default().success.push(op));
         if parts.len() > 1 {
-            return self.transaction(parts.keys().copied().collect(), parts.into_values().collect());
+            let style = self.random_style();
+            return self.transaction(style, parts.keys().copied().collect(), parts.into_values().collect());
         }
         let (group, txn) = parts.pop_first()?;
         Some(if txn.is_read_only() { self.read(group, txn) } else { self.writes(group, vec![Command::Txn(txn)]) })

@@ -5,7 +5,7 @@ use crate::checkers::chains::{ApplyRecord, ChainHistory};
 use crate::checkers::ledger::Violation;
 use bytes::Bytes;
 use concur_core::{Footprint, StateMachine, Wire};
-use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, Decision, PartState, TxnId, TxnOutcome};
+use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, Decision, PartResult, PartState, TxnId, TxnOutcome};
 use concur_kv::{Account, Command, DeleteRange, Kv, KvError, LeaseId, Op, OpReply, Reply, Txn, TxnReply};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,10 +24,21 @@ pub(super) struct Ledger {
 }
 
 struct Transaction {
-    /// Each part, with its store and that store's position at the start.
-    parts: Vec<(usize, Txn, usize)>,
+    parts: Vec<Part>,
+    /// Each store's position when a snapshot last began to unlock.
+    instant: Option<Vec<usize>>,
     has_written: bool,
     is_reported_failed: bool,
+}
+
+#[derive(Clone)]
+struct Part {
+    group: usize,
+    txn: Txn,
+    /// The store's position at the start.
+    since: usize,
+    /// The reads that a function has seen.
+    seen: Option<Reads>,
 }
 
 struct Commit {
@@ -52,12 +63,23 @@ impl Ledger {
         &self.states[group][self.position(group)]
     }
 
-    /// Registers a transaction, and returns its first nonce.
-    pub(super) fn begin(&mut self, groups: &[usize], parts: &[Txn]) -> u128 {
-        let parts = groups.iter().zip(parts).map(|(&group, part)| (group, part.clone(), self.position(group))).collect();
+    /// Registers a transaction, or one run of a function with the reads that it has seen. Returns its first nonce.
+    pub(super) fn begin(&mut self, groups: &[usize], parts: &[Txn], seen: &[Reads]) -> u128 {
+        let part = |(index, &group): (usize, &usize)| Part {
+            group,
+            txn: parts[index].clone(),
+            since: self.position(group),
+            seen: seen.get(index).cloned(),
+        };
+        let parts = groups.iter().enumerate().map(part).collect();
         let index = self.transactions.len() as u128;
-        self.transactions.push(Transaction { parts, has_written: false, is_reported_failed: false });
+        self.transactions.push(Transaction { parts, instant: None, has_written: false, is_reported_failed: false });
         index << 64 | index << 32
+    }
+
+    /// Records that a snapshot has all its votes, and has not yet unlocked a store.
+    pub(super) fn record_instant(&mut self, id: TxnId) {
+        self.transactions[index_of(id)].instant = Some((0..self.states.len()).map(|group| self.position(group)).collect());
     }
 
     /// Returns whether no replica has applied the command before.
@@ -76,11 +98,20 @@ impl Ledger {
 
     fn apply_cross(&mut self, group: usize, account: &Account, command: CrossCommand, record: &ApplyRecord) -> Result<(), Violation> {
         let count = record.chains[0].1.count;
+        let command = match command {
+            CrossCommand::PrepareGuarded { id, age, part, .. } => CrossCommand::Prepare { id, age, part },
+            CrossCommand::CommitGuarded { id, part, votes, .. } => CrossCommand::Commit { id, part, votes },
+            command => command,
+        };
+
         let situation = match (command, CrossReply::decode(&record.reply)) {
             (CrossCommand::Commit { id, .. }, CrossReply::Decided { decision: Decision::Committed(_), reads: Some(_), .. }) => {
                 return self.commit(id, BTreeMap::from([(group, count)]));
             }
-            (command @ (CrossCommand::Resolve { .. } | CrossCommand::Abort { .. }), CrossReply::Refused(error)) => {
+            (
+                command @ (CrossCommand::Resolve { .. } | CrossCommand::Abort { .. } | CrossCommand::Unlock { .. }),
+                CrossReply::Refused(error),
+            ) => {
                 return Err(Violation::new("refusal", format!("{command:?} was refused: {error}")));
             }
             (CrossCommand::Resolve { id, votes }, _) => {
@@ -97,6 +128,8 @@ impl Ledger {
             (CrossCommand::Commit { .. }, CrossReply::Forgotten) => "commit below the floor",
             (CrossCommand::Commit { .. }, CrossReply::Decided { decision: Decision::Aborted, .. }) => "commit after an abort",
             (CrossCommand::Commit { .. }, CrossReply::Decided { decision: Decision::Conflict, .. }) => "commit met a lock",
+            (CrossCommand::Unlock { vote: Some(_), .. }, CrossReply::Conflict) => "snapshot lock lost",
+            (CrossCommand::PauseReader { .. }, _) => "reader paused",
             (CrossCommand::Reserve { .. }, _) => "transaction reserved",
             (CrossCommand::MarkPart { state: PartState::Overdue, .. }, _) => "part overdue",
             (_, CrossReply::Refused(CrossError::LeasedKey)) => "part refused for a lease",
@@ -110,15 +143,16 @@ impl Ledger {
     fn commit(&mut self, id: TxnId, applied_at: BTreeMap<usize, u64>) -> Result<(), Violation> {
         let transaction = &mut self.transactions[index_of(id)];
         require(!transaction.has_written, "atomicity", || format!("{id} committed twice"))?;
-        transaction.has_written = transaction.parts.iter().any(|(_, part, _)| !part.is_read_only());
+        transaction.has_written = transaction.parts.iter().any(|part| !part.txn.is_read_only());
         transaction.check_report(id)?;
         let mut reads = Vec::new();
-        for (group, part, _) in transaction.parts.clone() {
-            require(self.latest(group).satisfies(&part), "serializability", || {
-                format!("{id} committed with a false condition in store {group}")
+        for part in transaction.parts.clone() {
+            let (group, state) = (part.group, self.latest(part.group));
+            require(part.holds_in(state), "serializability", || {
+                format!("{id} committed with a false condition or a stale read in store {group}")
             })?;
-            reads.push(self.latest(group).read(&part));
-            self.write(group, &part)?;
+            reads.push(part.reply_in(state));
+            self.write(group, &part.txn)?;
         }
         self.commits.insert(id, Commit { reads, applied_at });
         Ok(())
@@ -152,7 +186,7 @@ impl Ledger {
     fn write(&mut self, group: usize, txn: &Txn) -> Result<(), Violation> {
         let is_new = txn.success.iter().all(|op| !matches!(op, Op::Put(put) if !self.written_values.insert(put.value.clone())));
         let mut state = self.latest(group).clone();
-        state.write(txn);
+        state.apply(txn);
         require(state.0.keys().all(|key| self.keys[group].contains(key)), "routing", || format!("{txn:?} has a foreign key"))?;
         self.states[group].push(state);
         require(is_new, "atomicity", || format!("{txn:?} was applied twice"))
@@ -172,7 +206,8 @@ impl Ledger {
             let (actual, expected) = (kv.get(&key).map(|kv| kv.value), self.latest(group).value(&key));
             let is_locked = |keys: Footprint| kv.locks().is_some_and(|locks| locks.is_locked(&keys));
             let is_leased = self.latest(group).0.get(&key).is_some_and(|(_, lease)| *lease != LeaseId::NONE);
-            require(!(is_leased && is_locked(Footprint::write(key.clone()))), "lease", || format!("{key:?} may expire under a lock"))?;
+            let is_prepared = || kv.prepared_parts().any(|(_, part)| part.txn.footprint().interferes(&Footprint::write(key.clone())));
+            require(!(is_leased && is_prepared()), "lease", || format!("{key:?} may expire under a lock"))?;
             require(actual == expected || is_locked(Footprint::read(key.clone())), "atomicity", || {
                 format!("{key:?} is {actual:?} instead of {expected:?}")
             })
@@ -188,7 +223,7 @@ impl Ledger {
             TxnOutcome::Committed { parts, pending } => {
                 let explains = |commit: &Commit| {
                     parts.iter().enumerate().all(|(index, result)| {
-                        let is_applied = commit.applied_at.contains_key(&transaction.parts[index].0);
+                        let is_applied = commit.applied_at.contains_key(&transaction.parts[index].group);
                         (is_applied || pending.contains(&index))
                             && result.reads.as_ref().is_none_or(|reads| reads_of(reads) == commit.reads[index])
                     })
@@ -199,14 +234,32 @@ impl Ledger {
                 )
             }
             TxnOutcome::ConditionFailed { part } => {
-                let (group, part, since) = &transaction.parts[*part];
-                ("condition failed", self.states[*group][*since..].iter().any(|state| !state.satisfies(part)))
+                // A function's conditions also notice a change that its own writes or a limit have hidden.
+                let Part { group, txn, since, seen } = &transaction.parts[*part];
+                ("condition failed", seen.is_some() || self.states[*group][*since..].iter().any(|state| !state.satisfies(txn)))
             }
             TxnOutcome::Unknown { .. } => ("outcome unknown", true),
             _ => ("transaction failed", true),
         };
         self.coverage.insert(situation);
         require(is_valid, "serializability", || format!("the reference store does not explain {outcome:?} for {id}"))
+    }
+
+    /// Checks that a snapshot shows the instant between its two rounds. With one part, it may show any instant since its start.
+    pub(super) fn check_snapshot(&mut self, id: TxnId, results: &[PartResult]) -> Result<(), Violation> {
+        let Transaction { parts, instant, .. } = &self.transactions[index_of(id)];
+        for (part, result) in parts.iter().zip(results) {
+            let explains = |state: &Reference| part.holds_in(state) && result.reads.as_ref().map(reads_of) == Some(part.reply_in(state));
+            let is_valid = match instant {
+                Some(positions) => explains(&self.states[part.group][positions[part.group]]),
+                None => parts.len() == 1 && self.states[part.group][part.since..].iter().any(explains),
+            };
+            require(is_valid, "snapshot", || format!("store {} did not have {result:?} at the instant of {id}", part.group))?;
+
+            let mut entries = result.reads.iter().flatten().flat_map(|answer| &answer.kvs);
+            self.coverage.extend(entries.any(|entry| entry.lease != LeaseId::NONE).then_some("snapshot of a leased key"));
+        }
+        Ok(())
     }
 
     /// Checks that bytes which reach a store's members have no key or value with another marker.
@@ -228,6 +281,17 @@ impl Ledger {
 impl Transaction {
     fn check_report(&self, id: TxnId) -> Result<(), Violation> {
         require(!(self.has_written && self.is_reported_failed), "atomicity", || format!("{id} committed, and was reported as failed"))
+    }
+}
+
+impl Part {
+    fn holds_in(&self, state: &Reference) -> bool {
+        state.satisfies(&self.txn) && self.seen.as_ref().is_none_or(|seen| *seen == state.read(&self.txn))
+    }
+
+    /// The reads in the store's reply. A function has made its reads earlier.
+    fn reply_in(&self, state: &Reference) -> Reads {
+        if self.seen.is_some() { Vec::new() } else { state.read(&self.txn) }
     }
 }
 

@@ -7,12 +7,15 @@
 
 mod capacity;
 mod clients;
+mod coordination;
 mod driver;
+mod function;
 mod keyspace;
 mod ledger;
 mod network;
 mod reference;
 mod run;
+mod turn_waiters;
 mod workload;
 mod world;
 

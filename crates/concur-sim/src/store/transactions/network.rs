@@ -6,13 +6,18 @@ use crate::cluster::node::node_name;
 use crate::fault::Fault;
 use bytes::Bytes;
 use concur_core::Wire;
-use concur_kv::Account;
 use concur_kv::cross_txn::{CrossCommand, CrossReply, InquiryAnswer};
+use concur_kv::{Account, AuthRevision};
 use concur_replica::{Event as ReplicaEvent, Request, RequestId};
 use std::time::Duration;
 
-pub(super) fn cross_request(group: usize, account: &Account, command: &CrossCommand) -> Request {
-    Request::Command { session: None, body: command.encode(account, store_id(group)), timeout: REQUEST_TIMEOUT }
+pub(super) fn cross_request(group: usize, account: &Account, command: &CrossCommand, level: u32) -> Request {
+    Request::Command { session: None, body: command.encode_at_level(account, store_id(group), level), timeout: REQUEST_TIMEOUT }
+}
+
+/// A user whose login is never outdated.
+pub(super) fn user(name: &str) -> Account {
+    Account::User { name: name.into(), revision: AuthRevision(u64::MAX) }
 }
 
 impl World<'_> {
@@ -28,7 +33,7 @@ impl World<'_> {
     }
 
     pub(super) fn send_as_node(&mut self, group: usize, command: &CrossCommand, sender: Sender) {
-        self.send(group, cross_request(group, &Account::Node, command), sender);
+        self.send(group, cross_request(group, &Account::Node, command, 0), sender);
     }
 
     pub(super) fn choose_member(&mut self, group: usize) -> Option<usize> {
@@ -42,7 +47,24 @@ impl World<'_> {
         let Some(node) = self.choose_member(group) else { return };
         let request_id = RequestId(self.next_id());
         self.run.requests.insert(request_id, (node, sender));
-        self.queue_input(group, node, ReplicaEvent::Request { request_id, request });
+
+        let kv = store_of(self.nodes[node].replica(group).expect("the member runs"));
+        if self.run.turn_waiters.entry((group, node)).or_default().hold(request_id, &request, kv, self.now) {
+            self.schedule_after(Duration::ZERO, Event::AnswerTurns { group, node });
+        } else {
+            self.queue_input(group, node, ReplicaEvent::Request { request_id, request });
+        }
+    }
+
+    pub(super) fn answer_turns(&mut self, group: usize, node: usize) -> Result<(), Violation> {
+        let (Some(waiters), Some(replica)) = (self.run.turn_waiters.get_mut(&(group, node)), self.nodes[node].replica(group)) else {
+            return Ok(());
+        };
+        for (request_id, reply) in waiters.take_replies(store_of(replica), self.now) {
+            self.coverage.extend((reply == CrossReply::ConditionFailed).then_some("doomed while waiting"));
+            self.handle_reply(group, request_id, Some(reply.to_bytes()))?;
+        }
+        Ok(())
     }
 
     /// Passes a replica's reply to its sender; `None` stands for a rejection.
@@ -65,13 +87,19 @@ impl World<'_> {
                     views[group] = replica.machine().chains()[&0].count;
                     *reply = CrossReply::Status(store_of(replica).cross_status()).to_bytes();
                 }
-                (state.replies[slot], state.awaited_count) = (reply.take(), state.awaited_count - 1);
-                if state.awaited_count == 0 {
-                    self.schedule_after(Duration::from_millis(1), Event::WakeClient { client, round });
-                }
+                self.accept_reply(client, slot, reply.take());
             }
             _ => {}
         }
         Ok(())
+    }
+
+    pub(super) fn accept_reply(&mut self, client: usize, slot: usize, reply: Option<Bytes>) {
+        let state = &mut self.run.clients[client];
+        (state.replies[slot], state.awaited_count) = (reply, state.awaited_count - 1);
+        if state.awaited_count == 0 {
+            let round = state.round;
+            self.schedule_after(Duration::from_millis(1), Event::WakeClient { client, round });
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! `Reference` is one store's share of the reference store: a plain map without locks.
 
 use bytes::Bytes;
-use concur_kv::{LeaseId, Op, RangeAnswer, Target, Txn};
+use concur_kv::{LeaseId, Op, RangeAnswer, RangeQuery, Target, Txn};
 use std::collections::BTreeMap;
 
 pub(super) const KEY_COUNT: u64 = 4;
@@ -27,19 +27,24 @@ impl Reference {
     }
 
     pub(super) fn read(&self, txn: &Txn) -> Reads {
-        let ranges = txn.success.iter().filter_map(|op| if let Op::Range(range) = op { Some(range) } else { None });
-        let entries = || self.0.iter().map(|(key, (value, _))| (key.clone(), value.clone()));
-        ranges.map(|range| entries().filter(|(key, _)| is_in_range(key, &range.key, &range.range_end)).collect()).collect()
+        self.clone().apply(txn)
     }
 
-    pub(super) fn write(&mut self, txn: &Txn) {
+    /// Applies the operations in order.
+    pub(super) fn apply(&mut self, txn: &Txn) -> Reads {
+        let mut reads = Vec::new();
         for op in &txn.success {
             match op {
                 Op::Put(put) => drop(self.0.insert(put.key.clone(), (put.value.clone(), put.lease))),
                 Op::DeleteRange(delete) => self.0.retain(|key, _| !is_in_range(key, &delete.key, &delete.range_end)),
-                Op::Range(_) | Op::Txn(_) => {}
+                Op::Range(range) => {
+                    let entries = self.0.iter().filter(|(key, _)| is_in_range(key, &range.key, &range.range_end));
+                    reads.push(entries.take(limit_of(range)).map(|(key, (value, _))| (key.clone(), value.clone())).collect());
+                }
+                Op::Txn(_) => {}
             }
         }
+        reads
     }
 }
 
@@ -50,6 +55,10 @@ pub(super) fn marked(group: usize, number: u64) -> Bytes {
 
 pub(super) fn reads_of<'a>(answers: impl IntoIterator<Item = &'a RangeAnswer>) -> Reads {
     answers.into_iter().map(|answer| answer.kvs.iter().map(|kv| (kv.key.clone(), kv.value.clone())).collect()).collect()
+}
+
+pub(super) fn limit_of(range: &RangeQuery) -> usize {
+    if range.limit > 0 { range.limit as usize } else { usize::MAX }
 }
 
 fn is_in_range(key: &Bytes, start: &Bytes, end: &Bytes) -> bool {

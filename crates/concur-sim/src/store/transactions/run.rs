@@ -26,7 +26,7 @@ use std::time::Duration;
 /// How long the clients and the faults are active.
 const ACTIVE_TIME: Duration = Duration::from_secs(3);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time in which all wide operations must finish under contention.
+/// The time in which the clients must make their progress under each kind of contention.
 const STARVATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) const SUITE: Suite = Suite {
@@ -66,6 +66,14 @@ pub(crate) const SUITE: Suite = Suite {
         "reservation proposed",
         "transaction reserved",
         "wide operations under contention",
+        "snapshot read from the history",
+        "snapshot of a leased key",
+        "snapshot lock lost",
+        "function ran again",
+        "doomed while waiting",
+        "commit not sent",
+        "transaction cancelled",
+        "reader paused",
         "cut made",
         "per-key store",
         "snapshot with a lock",
@@ -145,6 +153,7 @@ fn run_script(script: &Script, is_keyspace: bool, is_recorded: bool) -> ScriptOu
         requests,
         resolvers,
         resolver_options,
+        turn_waiters: Default::default(),
         has_fixed_home,
         has_leases,
         has_lost_disk: false,
@@ -183,15 +192,29 @@ impl World<'_> {
         self.await_quiescence()?;
         self.run_until(RECOVERY_TIMEOUT, |world| world.check_watch_complete())?;
         if has_contention_phase {
-            (self.run.phase, self.run.resolver_options) = (Phase::Contention(0), ResolverOptions::new(self.schedule.tuning.election));
+            self.run.resolver_options = ResolverOptions::new(self.schedule.tuning.election);
             self.run.resolvers.clear();
-            self.run_until(STARVATION_TIMEOUT, |world| match world.run.phase {
-                Phase::Contention(count) if count < WIDE_OPERATION_COUNT => Err(format!("wide operation {count} starves")),
-                _ => Ok(()),
-            })?;
+            self.await_progress(Phase::Contention, &[WIDE_OPERATION_COUNT])?;
             self.coverage.insert("wide operations under contention");
+            self.await_progress(Phase::HotKeys, &[2; CLIENT_COUNT])?;
+
+            self.await_quiescence()?;
+            self.run.clients[0].operation = Some(self.enable_auth());
+            self.await_progress(Phase::AbandonedReads, &[5])?;
         }
         Ok(())
+    }
+
+    /// Runs a phase until each of the first clients has its number of successful operations.
+    fn await_progress(&mut self, phase: Phase, counts: &[usize]) -> Result<(), Violation> {
+        self.await_quiescence()?;
+        self.run.phase = phase;
+        self.run.clients.iter_mut().for_each(|client| client.success_count = 0);
+
+        self.run_until(STARVATION_TIMEOUT, |world| {
+            let starved = world.run.clients.iter().zip(counts).position(|(client, &count)| client.success_count < count);
+            starved.map_or(Ok(()), |client| Err(format!("c{client} starves in the phase {phase:?}")))
+        })
     }
 
     /// Starts a store on three machines, opens its session, and puts it in the scope.
@@ -241,7 +264,7 @@ impl World<'_> {
             {
                 return Err(locate("has not converged".into()));
             }
-            if status.scope.is_none() || status.part_count + status.reservation_count > 0 || !status.unsettled.is_empty() {
+            if status.scope.is_none() || kv.has_transaction_timers() {
                 return Err(locate(format!("has {status:?}")));
             }
         }

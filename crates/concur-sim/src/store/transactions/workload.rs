@@ -1,33 +1,82 @@
 //! Generates the clients' operations.
 
+use super::network::{cross_request, user};
 use super::reference::{KEY_COUNT, marked};
-use super::world::{Operation, Phase, World, store_id, store_of};
+use super::world::{Operation, Phase, Sender, Style, World, store_id};
 use bytes::Bytes;
-use concur_kv::cross_txn::{Coordinator, Cut, TxnId};
-use concur_kv::{Alarm, AlarmKind, Command, Compare, DeleteRange, LeaseId, Op, Put, RangeQuery, Relation, Target, Txn};
+use concur_kv::cross_txn::{Age, CrossCommand, Cut, Guard, SNAPSHOT_LEVEL, TxnId};
+use concur_kv::{
+    Access, Alarm, AlarmKind, AuthCommand, Command, Compare, DeleteRange, LeaseId, Op, Permission, Put, ROOT, RangeQuery, Relation, Target,
+    Txn,
+};
 use std::time::Duration;
 
 /// A read, a write, a transaction and a cut must each finish under contention.
 pub(super) const WIDE_OPERATION_COUNT: usize = 4;
+/// The user without write permission, and its role.
+const READER: &str = "reader";
 
 impl World<'_> {
     pub(super) fn next_operation(&mut self, client: usize) -> Option<Operation> {
         let (key, range_end) = (marked(0, 0), marked(0, KEY_COUNT));
         let read_all = txn_of(Op::Range(RangeQuery { key: key.clone(), range_end: range_end.clone(), ..RangeQuery::default() }));
+        let style = self.random_style();
         match self.run.phase {
             Phase::Active(since) if self.run.turns.take(client, self.now.since(since), &mut self.rng) => {
                 if self.run.keyspace.shards.is_empty() { self.random_operation(client) } else { self.keyspace_operation() }
             }
             Phase::Active(_) | Phase::Quiet => None,
-            Phase::Contention(_) if client > 0 => {
-                let parts = [1, 0].map(|group| txn_of(Op::Put(self.put(group, client as u64))));
-                self.transaction(vec![1, 0], parts.into())
+            Phase::Contention if client == 0 => match self.run.clients[0].success_count {
+                0 => Some(self.cut()),
+                1 => Some(self.read(0, read_all)),
+                2 => self.transaction(style, vec![1, 0], vec![Txn::default(), read_all]),
+                _ => Some(self.writes(0, vec![Command::Erase { key, range_end }])),
+            },
+            Phase::AbandonedReads if client > 0 => {
+                self.abandon_read(read_all);
+                None
             }
-            Phase::Contention(0) => Some(self.cut()),
-            Phase::Contention(1) => Some(self.read(0, read_all)),
-            Phase::Contention(2) => self.transaction(vec![1, 0], vec![Txn::default(), read_all]),
-            Phase::Contention(_) => Some(self.writes(0, vec![Command::Erase { key, range_end }])),
+            Phase::Contention | Phase::AbandonedReads => {
+                let parts = [1, 0].map(|group| txn_of(Op::Put(self.put(group, client as u64))));
+                self.transaction(style, vec![1, 0], parts.into())
+            }
+            Phase::HotKeys => {
+                let groups = if client == 1 { vec![1] } else { vec![1, 0] };
+                let read = |group| Op::Range(RangeQuery { key: marked(group, 0), ..RangeQuery::default() });
+                let update = |&group: &usize| Txn { success: vec![read(group), Op::Put(self.put(group, 0))], ..Txn::default() };
+                let parts = groups.iter().map(update).collect();
+                self.transaction(Style::Function, groups, parts)
+            }
         }
+    }
+
+    /// Adds `root` and the reader to the first store, and enables auth there.
+    pub(super) fn enable_auth(&mut self) -> Operation {
+        let mut commands = Vec::new();
+        for name in [ROOT, READER] {
+            commands.push(AuthCommand::RoleAdd { name: name.into() });
+            commands.push(AuthCommand::UserAdd { name: name.into(), password: Bytes::new(), no_password: true });
+            commands.push(AuthCommand::UserGrantRole { name: name.into(), role: name.into() });
+        }
+        let permission = Some(Permission { access: Access::Read, key: marked(0, 0), range_end: marked(0, KEY_COUNT) });
+        commands.extend([AuthCommand::RoleGrantPermission { name: READER.into(), permission }, AuthCommand::Enable]);
+        self.writes(0, commands.into_iter().map(Command::Auth).collect())
+    }
+
+    /// The reader claims to be older than every writer, so reservations do not stop it.
+    fn abandon_read(&mut self, part: Txn) {
+        let nonce = self.next_id().into();
+        let (id, age) = (TxnId { ticket: 0, home: store_id(1), nonce }, Age { started_ms: 1, nonce });
+        let command = match self.rng.below(3) {
+            0 => CrossCommand::Lock { id, age, part, guard: Guard::default(), is_only_part: false },
+            1 => CrossCommand::Prepare { id, age, part },
+            _ => CrossCommand::Reserve { age, part },
+        };
+        self.send(0, cross_request(0, &user(READER), &command, SNAPSHOT_LEVEL), Sender::Nobody);
+    }
+
+    pub(super) fn random_style(&mut self) -> Style {
+        if self.rng.chance(350_000) { Style::Legacy } else { Style::Conditional }
     }
 
     fn random_operation(&mut self, client: usize) -> Option<Operation> {
@@ -36,15 +85,16 @@ impl World<'_> {
         // A stale read is possible only between a `Commit` and its `Resolve`, so one client reads most of the time.
         let commands = match if client == 0 && self.rng.chance(800_000) { 20 } else { self.rng.below(40) } {
             0..20 => {
-                let (home, is_read_only) = (if self.run.has_fixed_home { 0 } else { group }, self.rng.chance(150_000));
+                let (home, is_read_only) = (if self.run.has_fixed_home { 0 } else { group }, self.rng.chance(250_000));
+                let style = if self.rng.chance(350_000) { Style::Function } else { self.random_style() };
                 let others = (0..group_count).filter(|&other| other != home && self.rng.chance(850_000));
                 let groups: Vec<usize> = [home].into_iter().chain(others).collect();
                 let mut part = |&group: &usize| {
                     let writes = !is_read_only && self.rng.chance(800_000);
-                    self.random_part(group, writes)
+                    if style == Style::Function { self.random_function_part(group, writes) } else { self.random_part(group, writes) }
                 };
                 let parts = groups.iter().map(&mut part).collect();
-                return self.transaction(groups, parts);
+                return self.transaction(style, groups, parts);
             }
             20..27 => {
                 let txn = self.random_part(group, false);
@@ -90,6 +140,19 @@ impl World<'_> {
         part
     }
 
+    /// A read, and up to two writes before or after it.
+    fn random_function_part(&mut self, group: usize, writes: bool) -> Txn {
+        let (key, range_end) = self.random_range(group);
+        let mut part = txn_of(Op::Range(RangeQuery { key, range_end, limit: self.rng.below(3) as i64, ..RangeQuery::default() }));
+        for _ in 0..if writes { self.rng.between(1, 2) } else { 0 } {
+            let number = self.rng.below(KEY_COUNT);
+            let delete = DeleteRange { key: marked(group, number), ..DeleteRange::default() };
+            let write = if self.rng.chance(400_000) { Op::DeleteRange(delete) } else { Op::Put(self.put(group, number)) };
+            part.success.insert(self.rng.below(2) as usize, write);
+        }
+        part
+    }
+
     fn random_range(&mut self, group: usize) -> (Bytes, Bytes) {
         (marked(group, self.rng.below(KEY_COUNT)), if self.rng.chance(400_000) { marked(group, KEY_COUNT) } else { Bytes::new() })
     }
@@ -98,21 +161,12 @@ impl World<'_> {
         Put { key: marked(group, number), value: marked(group, self.next_id()), ..Put::default() }
     }
 
-    /// A transaction whose home is the first of its groups.
-    pub(super) fn transaction(&mut self, groups: Vec<usize>, parts: Vec<Txn>) -> Option<Operation> {
-        let node = self.choose_member(groups[0])?;
-        let ticket = store_of(self.nodes[node].replica(groups[0])?).cross_status().ticket;
-        let id = TxnId { ticket, home: store_id(groups[0]), nonce: self.run.ledger.begin(&groups, &parts) };
-        let coordinator = Coordinator::new(parts, 0, id, self.wall_ms(node), self.operation_timeout()).expect("the parts are valid");
-        Some(Operation::Transaction { coordinator: Box::new(coordinator), groups })
-    }
-
     fn cut(&mut self) -> Operation {
         let group_count = self.run.groups.len();
         Operation::Cut { cut: Cut::new(group_count, self.next_id().into(), self.operation_timeout()), views: vec![0; group_count] }
     }
 
-    fn operation_timeout(&mut self) -> Duration {
+    pub(super) fn operation_timeout(&mut self) -> Duration {
         self.random_millis(if self.is_healed { 1500 } else { 100 }, 1500)
     }
 

@@ -1,6 +1,8 @@
 //! The state of a run.
 
+use super::function::FunctionPart;
 use super::ledger::Ledger;
+use super::turn_waiters::TurnWaiters;
 use crate::checkers::instrumented_machine::InstrumentedMachine;
 use crate::cluster::Cluster;
 use crate::cluster::events::ModeEvent;
@@ -8,12 +10,12 @@ use crate::cluster::local_group::group_id;
 use crate::script::Turns;
 use bytes::Bytes;
 use concur_core::{Epoch, ReplicaId, Strategy, Time};
-use concur_kv::cross_txn::{Coordinator, Cut, Inquiry, Resolver, ResolverOptions, StoreId};
+use concur_kv::cross_txn::{Age, Coordinator, Cut, Inquiry, PartResult, Resolver, ResolverOptions, StoreId, TxnId};
 use concur_kv::keyspace::{KeyspaceMap, RangeMerge, ShardAssignment};
 use concur_kv::{Command, KeyValue, Kv, Ordering, RangeQuery, Txn};
 use concur_peers::Configuration;
 use concur_replica::{Replica, Request, RequestId};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +35,7 @@ pub(super) struct TransactionRun {
     /// The resolver of each group and node that leads.
     pub(super) resolvers: BTreeMap<(usize, usize), Resolver>,
     pub(super) resolver_options: ResolverOptions,
+    pub(super) turn_waiters: BTreeMap<(usize, usize), TurnWaiters>,
     /// Whether the first store is the home of every transaction.
     pub(super) has_fixed_home: bool,
     pub(super) has_leases: bool,
@@ -68,8 +71,12 @@ pub(super) enum Phase {
     Quiet,
     /// Random operations under faults, since this time.
     Active(Time),
-    /// Slow transactions keep some key locked at all times. The first client has completed this many operations on all keys.
-    Contention(usize),
+    /// Slow transactions keep some key locked at all times, while the first client uses all keys.
+    Contention,
+    /// All clients run functions on the same keys, and the first is distant.
+    HotKeys,
+    /// The first client writes, while a user without write permission keeps abandoning locks and reservations.
+    AbandonedReads,
 }
 
 pub(super) struct Group {
@@ -86,6 +93,10 @@ pub(super) struct Client {
     pub(super) started_at: Time,
     /// If set, every request of the operation is repeated this much later.
     pub(super) replay_delay: Option<Duration>,
+    /// The group to which the operation cannot connect, and until when.
+    pub(super) outage: Option<(usize, Time)>,
+    /// The successful operations of this phase.
+    pub(super) success_count: usize,
     /// Numbers the client's rounds and pauses, so that it ignores late replies and timers.
     pub(super) round: u64,
     /// The replies of this round, and how many are outstanding.
@@ -94,10 +105,7 @@ pub(super) struct Client {
 }
 
 pub(super) enum Operation {
-    Transaction {
-        coordinator: Box<Coordinator>,
-        groups: Vec<usize>,
-    },
+    Transaction(Box<Transaction>),
     /// A view is the length of its store's first chain.
     Cut {
         cut: Cut,
@@ -116,6 +124,36 @@ pub(super) enum Operation {
     },
 }
 
+pub(super) struct Transaction {
+    pub(super) style: Style,
+    pub(super) stage: Stage,
+    pub(super) groups: Vec<usize>,
+    /// The parts as the reference store applies them. A function's reads and writes are in any order.
+    pub(super) parts: Vec<Txn>,
+    pub(super) ticket: u64,
+    pub(super) age: Age,
+    pub(super) timeout: Duration,
+    pub(super) has_turn: bool,
+    /// The groups to which the coordinator owes a release.
+    pub(super) locked_groups: BTreeSet<usize>,
+    pub(super) reserved_groups: BTreeSet<usize>,
+    pub(super) may_have_written: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Style {
+    /// Without snapshots and turns, as below feature level 6.
+    Legacy,
+    Conditional,
+    Function,
+}
+
+pub(super) enum Stage {
+    Running(Vec<FunctionPart>),
+    Committing(Box<Coordinator>),
+    ReadingHistory { id: TxnId, results: Vec<PartResult>, queried_parts: Vec<usize> },
+}
+
 /// The party that waits for a reply.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Sender {
@@ -127,6 +165,7 @@ pub(super) enum Sender {
 pub(super) enum Event {
     Request { group: usize, request: Box<Request>, sender: Sender },
     WakeClient { client: usize, round: u64 },
+    AnswerTurns { group: usize, node: usize },
     LeaderTick,
     StartReplica { group: usize, node: usize },
     Rebuild { node: usize },
