@@ -4,6 +4,7 @@ mod calls;
 mod driver;
 mod function;
 mod history;
+mod reservations;
 mod view;
 
 pub(crate) use calls::Ticket;

@@ -3,13 +3,13 @@
 use crate::metadata::rejection;
 use crate::status::{kv_error_status, rejection_status};
 use bytes::Bytes;
-use concur_core::{Epoch, Wire};
+use concur_core::{Epoch, RESERVATION_DELAY, Wire};
 use concur_directory::{AdminRequest, Directory, StoreFate};
 use concur_kv::cross_txn::{
     CrossCommand, CrossError, CrossReply, CrossStatus, FenceState, Inquiry, InquiryAnswer, SNAPSHOT_LEVEL, STORES_MAX, StoreId,
     TURN_WAIT_MAX, Turn,
 };
-use concur_kv::{Account, Kv, KvError};
+use concur_kv::{Account, Kv, KvError, Txn};
 use concur_kv_service::StoreHandle;
 use concur_node::handle::{ClientId, Level};
 use concur_node::{DirectoryHandle, GroupEntry};
@@ -77,10 +77,10 @@ impl TransactionStore {
         }
 
         if let CrossCommand::Prepare { id, part, .. } | CrossCommand::PrepareGuarded { id, part, .. } = command
-            && let Account::User { name, .. } = account
+            && matches!(account, Account::User { .. })
             && part.is_read_only()
         {
-            self.check_readers_home(directory, name.clone(), id.home).await?;
+            self.check_readers_home(directory, account.clone(), part.clone(), id.home).await?;
         }
         Ok(command.encode_at_level(account, self.id, level))
     }
@@ -98,8 +98,9 @@ impl TransactionStore {
             Ok(receiver) => tokio::time::timeout_at(end, receiver).await.ok().and_then(Result::ok),
             Err(error) => Some(CrossReply::Refused(error)),
         };
+        // A client for which there was no room must not ask again at once.
         if reply.is_none() {
-            tokio::time::sleep_until(end).await;
+            tokio::time::sleep_until(end.min(tokio::time::Instant::now() + RESERVATION_DELAY)).await;
         }
         Ok(reply.or(Some(CrossReply::Conflict)))
     }
@@ -157,8 +158,8 @@ impl TransactionStore {
     }
 
     /// Only the home can end an abandoned part, so a user without write permission may not name one that is down.
-    async fn check_readers_home(&self, directory: &DirectoryHandle, user: String, home: StoreId) -> Result<(), Status> {
-        let is_reader = self.read(Level::Eventual, move |kv| kv.auth().is_reader(&user)).await?;
+    async fn check_readers_home(&self, directory: &DirectoryHandle, account: Account, part: Txn, home: StoreId) -> Result<(), Status> {
+        let is_reader = self.read(Level::Eventual, move |kv| kv.is_readers_part(&account, &part)).await?;
         let probe = CrossCommand::ListParts { home: self.id.group }.to_bytes();
         if is_reader && directory.call_group(home.group, probe).await.is_none() {
             return Err(Status::unavailable("the transaction's home does not answer this namespace"));

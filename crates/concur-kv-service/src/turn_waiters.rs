@@ -4,7 +4,7 @@ use concur_kv::Kv;
 use concur_kv::cross_txn::{CrossReply, Turn};
 use tokio::sync::oneshot;
 
-/// The limit on the waiters' total [cost](Turn::cost).
+/// The limit on the waiters' total [cost](Turn::cost). Users without write permission may fill only half of it.
 const COST_MAX: usize = 8192;
 
 #[derive(Debug, Default)]
@@ -23,7 +23,8 @@ impl TurnWaiters {
         }
 
         self.waiters.retain(|(_, sender)| !sender.is_closed());
-        if self.waiters.iter().map(|(turn, _)| turn.cost()).sum::<usize>() < COST_MAX {
+        let cost_max = if turn.is_readers(kv) { COST_MAX / 2 } else { COST_MAX };
+        if self.waiters.iter().map(|(turn, _)| turn.cost()).sum::<usize>() < cost_max {
             self.waiters.push((turn, sender));
         }
         self.wake(kv);

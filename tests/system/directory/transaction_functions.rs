@@ -103,3 +103,15 @@ async fn commit_that_is_never_sent_leaves_no_lock() {
     assert!(matches!(transaction.commit().await, Err(ClientError::NotDone(_))));
     assert_eq!(fleet.json("txn list -n eu")["parts"], json!([]));
 }
+
+#[tokio::test]
+#[ignore = "run by `cargo xtask full matrix`"]
+async fn matrix_slow_function_keeps_its_turn_against_a_fast_one() {
+    let (_fleet, [store, ..]) = start_bank("slow-function");
+    let append_in =
+        |seconds| store.run(move |txn| async move { tokio::join!(append(&txn, "k"), tokio::time::sleep(Duration::from_secs(seconds))).0 });
+    tokio::select! {
+        result = append_in(4) => result.unwrap(),
+        () = async { loop { append_in(0).await.unwrap() } } => {}
+    }
+}

@@ -2,12 +2,13 @@
 
 use super::TransactionOutcome;
 use super::calls::{Ticket, is_commit};
+use super::reservations::Reservations;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::retry::random_nonzero;
 use concur_kv::Txn;
 use concur_kv::cross_txn::{Age, Coordinator, CrossCommand, CrossError, CrossReply, Step, TxnId, TxnOutcome};
-use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::sync::oneshot;
@@ -31,12 +32,6 @@ pub(super) struct Completion {
     pub(super) refused_part: Option<usize>,
     /// Present if a function should run again.
     pub(super) turn: Option<Reservations>,
-}
-
-/// Releases a transaction's reservations in these stores when it is dropped.
-pub(super) struct Reservations {
-    age: Age,
-    pub(super) clients: Vec<Client>,
 }
 
 impl Driver {
@@ -72,25 +67,33 @@ impl Driver {
         if refused_part.is_some() {
             self.clients.iter().for_each(|client| *client.cached_ticket() = None);
         }
-        let turn = coordinator.has_turn().then(|| Reservations { age: self.age, clients: self.clients.clone() });
+        let turn = coordinator
+            .has_turn()
+            .then(|| Reservations { age: self.age, renewals: self.clients.iter().cloned().zip(coordinator.reserve_commands()).collect() });
         let _ = caller.send(Completion { result: self.finish(outcome), refused_part, turn });
     }
 
     async fn send(&mut self, commands: Vec<(usize, CrossCommand)>) -> Vec<Option<CrossReply>> {
-        let sent_at = Instant::now();
-        let calls = commands.iter().map(|(part, command)| {
+        let (sent_at, mut calls) = (Instant::now(), FuturesUnordered::new());
+        for (index, (part, command)) in commands.iter().enumerate() {
             // The other namespaces hold locks meanwhile, so a round does not take all the time.
-            let client = &self.clients[*part];
-            let time = self.deadline.saturating_duration_since(sent_at).min(client.inner.options.attempt_time_max.saturating_mul(2));
-            client.execute_cross(command, sent_at + time.max(ROUND_TIME_MIN))
-        });
-        let results = join_all(Vec::from_iter(calls)).await;
+            let client = self.clients[*part].clone();
+            let attempt_time = client.inner.distance().attempt_time_max(&client.inner.options);
+            let time = self.deadline.saturating_duration_since(sent_at).min(attempt_time.saturating_mul(2));
+            calls.push(async move { (index, client.execute_cross(command, sent_at + time.max(ROUND_TIME_MIN)).await) });
+        }
 
-        let mut replies = Vec::new();
-        for ((part, command), result) in commands.into_iter().zip(results) {
-            self.update_ticket(part, result.as_ref().ok().map(|(reply, _)| reply), sent_at);
-            self.unconfirmed.extend(matches!(result, Ok((_, false))).then_some(part));
-            replies.push(result.map_or_else(|error| self.record_error(part, &command, error), |(reply, _)| Some(reply)));
+        let mut replies = vec![None; commands.len()];
+        while let Some((index, result)) = calls.next().await {
+            let (part, command) = &commands[index];
+            self.update_ticket(*part, result.as_ref().ok().map(|(reply, _)| reply), sent_at);
+            self.unconfirmed.extend(matches!(result, Ok((_, false))).then_some(*part));
+            replies[index] = result.map_or_else(|error| self.record_error(*part, command, error), |(reply, _)| Some(reply));
+
+            // A doomed transaction need not wait for its turn in the other stores.
+            if matches!((command, &replies[index]), (CrossCommand::AwaitTurn { .. }, Some(CrossReply::ConditionFailed))) {
+                break;
+            }
         }
         replies
     }
@@ -135,16 +138,6 @@ impl Driver {
                     self.errors.get(&part).map_or("the transaction was aborted, because it took too long".into(), ClientError::reason);
                 Err(ClientError::NotDone(format!("namespace {}: {reason}", name(part))))
             }
-        }
-    }
-}
-
-impl Drop for Reservations {
-    fn drop(&mut self) {
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        for client in self.clients.drain(..) {
-            let release = CrossCommand::Release { age: self.age };
-            runtime.spawn(async move { client.execute_cross(&release, Instant::now() + ROUND_TIME_MIN).await });
         }
     }
 }

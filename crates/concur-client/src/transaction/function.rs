@@ -2,7 +2,8 @@
 
 use super::TransactionOutcome;
 use super::calls::{TICKET_REUSE_TIME, Ticket};
-use super::driver::{Completion, Driver, Reservations, new_age};
+use super::driver::{Completion, Driver, new_age};
+use super::reservations::Reservations;
 use super::view::{RunRecord, Source, TransactionView};
 use crate::keyspace::router::refused;
 use crate::{Client, ClientError, ErrorCause, Keyspace, Store};
@@ -73,7 +74,10 @@ where
     let mut runner = Runner { age: new_age(), deadline, turn: None, leased_store: None };
     loop {
         let view = TransactionView { source: source.clone(), deadline, record: Arc::new(Mutex::new(Some(RunRecord::default()))) };
-        let result = function(view.clone()).await;
+        let result = match &runner.turn {
+            Some(turn) => turn.renew_during(function(view.clone()), deadline).await,
+            None => function(view.clone()).await,
+        };
         let record = view.lock().take().unwrap_or_default();
 
         if Box::pin(runner.confirm(record, result.is_ok())).await? {
@@ -165,7 +169,7 @@ impl Runner {
 
         // The coordinator takes over the reservations in its own stores.
         if let Some(mut turn) = self.turn.take() {
-            turn.clients.retain(|client| parts.iter().all(|part| part.client.namespace() != client.namespace()));
+            turn.renewals.retain(|(client, _)| parts.iter().all(|part| part.client.namespace() != client.namespace()));
         }
         driver.run(coordinator).await
     }

@@ -76,7 +76,7 @@ impl Auth {
     }
 
     /// Whether auth is enabled, and this user may write no key. The empty name is no user's.
-    pub fn is_reader(&self, name: &str) -> bool {
+    pub(crate) fn is_reader(&self, name: &str) -> bool {
         self.lacks_access(name, KeyAccess::Write)
     }
 

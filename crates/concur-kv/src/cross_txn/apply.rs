@@ -122,6 +122,7 @@ impl Kv {
     fn prepare(&mut self, id: TxnId, age: Age, txn: Txn, guard: &Guard, call: &Call) -> Result<CrossReply, CrossError> {
         self.authorise_part(&txn, &call.account)?;
         self.check_scope()?;
+        self.check_any_permission(call)?;
         match self.cross.parts.get(&id) {
             Some(held) if held.txn == txn => {
                 return Ok(CrossReply::Prepared { vote: held.vote, reads: self.read_part(&txn, RESPONSE_BYTES_MAX, call) });
@@ -132,7 +133,7 @@ impl Kv {
         self.check_fence(&txn)?;
         guard.check_history(call.store)?;
 
-        if !self.can_lock(&txn.footprint(), age, call) {
+        if !self.can_lock(&txn.footprint(), age, call) || self.lacks_quota_for_reader(call) {
             return Ok(self.conflict_reply(&txn, call));
         }
         if !self.evaluate_part(&txn, guard)? {

@@ -12,9 +12,11 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The tag follows those of [`Command`](crate::Command), whose decoder rejects it.
-const HEADER: [u8; 2] = [FORMAT, 17];
-/// The header of a command that is applied by the rules of [`SNAPSHOT_LEVEL`].
-const SNAPSHOT_LEVEL_HEADER: [u8; 2] = [FORMAT, 18];
+const HEADER: &[u8] = &[FORMAT, 17];
+/// The header of a command that is applied by the rules of [`SNAPSHOT_LEVEL`]. No account begins with its last byte.
+///
+/// It must extend [`HEADER`]. Earlier releases propose a client's command with any other tag as it is, so it could name its own sender.
+const SNAPSHOT_LEVEL_HEADER: &[u8] = &[FORMAT, 17, 0xff];
 
 /// The feature level that adds snapshot locks, turns, guards and the limits on readers.
 pub const SNAPSHOT_LEVEL: u32 = 6;
@@ -261,12 +263,12 @@ impl CrossCommand {
 
     /// Whether `bytes` begin like an [encoded](Self::encode) command. They name their own sender, so a frontend must not accept them.
     pub fn is_encoded(bytes: &[u8]) -> bool {
-        bytes.starts_with(&HEADER) || bytes.starts_with(&SNAPSHOT_LEVEL_HEADER)
+        bytes.starts_with(HEADER)
     }
 
     /// Whether an encoded command has the meaning of the levels below [`SNAPSHOT_LEVEL`].
     pub(super) fn is_legacy(bytes: &[u8]) -> bool {
-        bytes.starts_with(&HEADER)
+        !bytes.starts_with(SNAPSHOT_LEVEL_HEADER)
     }
 
     /// Whether the command may be proposed only from [`SNAPSHOT_LEVEL`] on.
@@ -299,7 +301,8 @@ impl CrossCommand {
 
     /// Reverses [`encode`](Self::encode).
     pub fn decode(bytes: &Bytes) -> Option<(Account, StoreId, Self)> {
-        let body = Self::is_encoded(bytes).then(|| bytes.slice(HEADER.len()..))?;
+        let header = [SNAPSHOT_LEVEL_HEADER, HEADER].into_iter().find(|header| bytes.starts_with(header))?;
+        let body = bytes.slice(header.len()..);
         let (account, store, command): (_, _, Self) = Wire::from_bytes(&body).ok()?;
         let is_malformed = Self::is_legacy(bytes) && command.needs_snapshot_level();
         (!is_malformed).then_some((account, store, command))

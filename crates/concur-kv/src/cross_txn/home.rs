@@ -29,18 +29,18 @@ impl Kv {
             return Ok(if is_foreign { self.decided_reply(Decision::Aborted, None) } else { reply });
         }
         self.check_commit(part, guard, &votes, call)?;
-        if id.ticket < self.cross.ticket_floor(&call.account) || (self.is_limited_reader(call) && !self.has_room_for_readers()) {
+        if id.ticket < self.cross.ticket_floor(&call.account) || self.lacks_quota_for_reader(call) {
             return self.abort(id, call);
         }
 
-        let keys = part.footprint();
+        let (keys, committer) = (part.footprint(), (!call.is_legacy).then_some(committer));
         self.record_comparisons(&keys);
         if self.cross.is_locked(&keys) || age.is_some_and(|age| self.cross.predecessor(&keys, age).is_some()) {
             let decision = if self.is_doomed(part, call) { Decision::ConditionFailed } else { Decision::Conflict };
-            return Ok(self.reject(id, decision));
+            return Ok(self.decide(id, decision, committer, None));
         }
         if !self.evaluate_part(part, guard)? {
-            return Ok(self.reject(id, Decision::ConditionFailed));
+            return Ok(self.decide(id, Decision::ConditionFailed, committer, None));
         }
 
         let reads = self.read_part(part, RESPONSE_BYTES_MAX, call);
@@ -48,9 +48,7 @@ impl Kv {
         if let Some(age) = age.filter(|&age| self.check_reservation_owner(age, call).is_ok()) {
             self.cross.reservations.remove(&age);
         }
-        let decision = Decision::Committed(votes);
-        self.cross.record_decision(id, decision.clone(), (!call.is_legacy).then_some(committer));
-        Ok(self.decided_reply(decision, Some(reads.unwrap_or_default())))
+        Ok(self.decide(id, Decision::Committed(votes), committer, Some(reads.unwrap_or_default())))
     }
 
     pub(super) fn abort(&mut self, id: TxnId, call: &Call) -> Result<CrossReply, CrossError> {
@@ -60,15 +58,17 @@ impl Kv {
         }
 
         let users = self.cross.committer(id).and_then(|committer| committer.user).zip(user_id(call.user_name()));
+        let is_foreign = users.is_some_and(|(committer, sender)| committer != sender);
         Ok(match self.final_reply(id, call)? {
             // An `Abort` has no part by which to tell whether the other user has committed the same transaction.
-            Some(_) if users.is_some_and(|(committer, sender)| committer != sender) => CrossReply::Forgotten,
+            Some(CrossReply::Decided { decision: Decision::Committed(_), .. }) if is_foreign => CrossReply::Forgotten,
+            Some(_) if is_foreign => self.decided_reply(Decision::Aborted, None),
             Some(reply) => reply,
             None if self.is_limited_reader(call) => {
                 self.cross.raise_ticket_floor(&call.account, id.ticket);
                 self.decided_reply(Decision::Aborted, None)
             }
-            None => self.reject(id, Decision::Aborted),
+            None => self.decide(id, Decision::Aborted, None, None),
         })
     }
 
@@ -77,9 +77,7 @@ impl Kv {
         if call.is_legacy || !votes.is_empty() {
             self.check_scope()?;
         }
-        if !call.is_legacy && self.auth.lacks_permissions(call.user_name()) {
-            return Err(KvError::PermissionDenied.into());
-        }
+        self.check_any_permission(call)?;
         self.check_fence(part)?;
         guard.check_history(call.store)?;
 
@@ -100,9 +98,9 @@ impl Kv {
         })
     }
 
-    fn reject(&mut self, id: TxnId, decision: Decision) -> CrossReply {
-        self.cross.record_decision(id, decision.clone(), None);
-        self.decided_reply(decision, None)
+    fn decide(&mut self, id: TxnId, decision: Decision, committer: Option<Committer>, reads: Option<Vec<RangeAnswer>>) -> CrossReply {
+        self.cross.record_decision(id, decision.clone(), committer);
+        self.decided_reply(decision, reads)
     }
 
     fn decided_reply(&self, decision: Decision, reads: Option<Vec<RangeAnswer>>) -> CrossReply {

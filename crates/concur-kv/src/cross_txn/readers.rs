@@ -1,34 +1,59 @@
 //! The limits on a *reader*, a user without any write permission in the store.
 //!
 //! - Readers get no lock or reservation once half of the store's room for them is taken.
+//! - A reader cannot overtake a transaction that has waited for a second. Otherwise it could block one store after another.
 //! - The [`Resolver`](super::Resolver) *pauses* a reader that keeps writers waiting. Its snapshot locks and reservations end, and it gets
 //!   no new ones. Its prepared parts may guard writes in other stores, so only their homes can end them.
 //! - A reader's `Abort` stores no decision, and binds no other user. It only raises the lowest ticket with which that reader may commit.
 
 use super::call::{Call, user_name};
-use super::command::PartState;
+use super::command::{Age, PartState};
 use super::locks::LockIndex;
 use super::state::{CrossState, user_id};
-use crate::{Account, Kv};
+use crate::{Account, Kv, KvError, Txn};
+use concur_core::Footprint;
 use std::collections::BTreeSet;
 
-/// Readers add no part or decision once those take this fraction of the quota.
-const QUOTA_DIVISOR: u64 = 8;
+/// A reader's claimed age counts up to this much.
+const SENIORITY_MS_MAX: u64 = 1000;
 
 impl Kv {
+    /// Whether a part would lock keys for a user without write permission.
+    pub fn is_readers_part(&self, account: &Account, part: &Txn) -> bool {
+        self.auth.is_reader(user_name(account)) && *part != Txn::default() && self.authorise_part(part, account).is_ok()
+    }
+
     pub(super) fn is_limited_reader(&self, call: &Call) -> bool {
         !call.is_legacy && self.auth.is_reader(call.user_name())
     }
 
-    /// Whether the user is a reader that may not lock or reserve keys now.
-    pub(super) fn refuses_reader(&self, user: &str) -> bool {
-        self.auth.is_reader(user) && (self.cross.is_paused(user) || !self.has_room_for_readers())
+    /// A user without any permission could otherwise store empty parts, and their decisions.
+    pub(super) fn check_any_permission(&self, call: &Call) -> Result<(), KvError> {
+        if !call.is_legacy && self.auth.lacks_permissions(call.user_name()) { Err(KvError::PermissionDenied) } else { Ok(()) }
     }
 
-    pub(super) fn has_room_for_readers(&self) -> bool {
-        self.cross.has_room(2)
-            && self.cross.are_reservations_within_limits(2)
-            && self.cross.size_bytes() <= self.config.quota_bytes / QUOTA_DIVISOR
+    /// Whether the user is a reader that may not lock or reserve any key now.
+    pub(super) fn refuses_reader(&self, user: &str) -> bool {
+        let has_room = || self.cross.has_room(2) && self.cross.are_reservations_within_limits(2);
+        self.auth.is_reader(user) && (self.cross.is_paused(user) || !has_room())
+    }
+
+    /// Whether the sender is a reader that may not lock or reserve these keys now.
+    pub(super) fn refuses_readers_keys(&self, keys: &Footprint, age: Age, call: &Call) -> bool {
+        if !self.is_limited_reader(call) {
+            return false;
+        }
+
+        let is_queued = self.cross.reservations.get(&age).is_some_and(|own| own.keys == *keys && own.owner == call.user_name());
+        let oldest_credible = Age { started_ms: call.time_ms.saturating_sub(SENIORITY_MS_MAX), nonce: 0 };
+        let is_overtaking = !is_queued && self.cross.predecessor(keys, oldest_credible) >= Some(age);
+        is_overtaking || self.refuses_reader(call.user_name())
+    }
+
+    /// Whether the sender is a reader whose part or decision might take the last of the quota.
+    pub(super) fn lacks_quota_for_reader(&self, call: &Call) -> bool {
+        let eighth_bytes = self.config.quota_bytes / 8;
+        self.is_limited_reader(call) && self.cross.size_bytes() > eighth_bytes && self.used_bytes() > 7 * eighth_bytes
     }
 
     /// The readers with a lock, or a reservation at the front of its queue, on keys that a writer has reserved.

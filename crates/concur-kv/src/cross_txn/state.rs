@@ -84,7 +84,7 @@ pub(super) struct Outcome {
     committer: Option<Committer>,
 }
 
-/// The sender of the `Commit` that succeeded, and the hash of its part and votes.
+/// The sender of the `Commit` that decided, and the hash of its part and votes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Committer {
     pub(super) user: Option<u64>,

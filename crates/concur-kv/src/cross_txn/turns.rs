@@ -55,6 +55,11 @@ impl Turn {
         self.predecessor.is_none().then(|| CrossReply::Done { revision: kv.revision() })
     }
 
+    /// Whether the waiting user has no write permission.
+    pub fn is_readers(&self, kv: &Kv) -> bool {
+        kv.auth.is_reader(&self.user)
+    }
+
     /// The number of lookups that a poll may take.
     pub fn cost(&self) -> usize {
         1 + span_count(&self.keys) + self.conditions.len()
@@ -80,8 +85,9 @@ impl Kv {
         self.check_reservation_owner(age, call)?;
 
         // `Conflict` would make the reader's client give up, although it only has to wait.
-        let is_ignored = !call.is_legacy && self.refuses_reader(call.user_name());
-        if is_ignored || self.cross.reserve(age, call.user_name(), part.footprint(), call.time_ms) {
+        let keys = part.footprint();
+        self.record_comparisons(&keys);
+        if self.refuses_readers_keys(&keys, age, call) || self.cross.reserve(age, call.user_name(), keys, call.time_ms) {
             return Ok(CrossReply::Done { revision: self.store.visible_revision() });
         }
         Ok(CrossReply::Conflict)
@@ -89,7 +95,7 @@ impl Kv {
 
     pub(super) fn can_lock(&self, keys: &Footprint, age: Age, call: &Call) -> bool {
         self.record_comparisons(keys);
-        let is_admitted = self.cross.has_room(1) && (call.is_legacy || !self.refuses_reader(call.user_name()));
+        let is_admitted = self.cross.has_room(1) && !self.refuses_readers_keys(keys, age, call);
         is_admitted && !self.cross.is_locked(keys) && self.cross.predecessor(keys, age).is_none()
     }
 

@@ -14,6 +14,11 @@ const PROMPT_RETRIES_MAX: u32 = 2;
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Coordinator {
+    /// For each part, the command that makes or renews its reservation.
+    pub fn reserve_commands(&self) -> Vec<CrossCommand> {
+        self.parts.iter().map(|part| CrossCommand::Reserve { age: self.age, part: without_values(part) }).collect()
+    }
+
     pub(super) fn should_queue(&self, failure: &TxnOutcome) -> bool {
         *failure == TxnOutcome::Conflict || (self.is_function && matches!(failure, TxnOutcome::ConditionFailed { .. }))
     }
@@ -57,8 +62,7 @@ impl Coordinator {
 
         self.reserved = (0..self.parts.len()).collect();
         self.renew_at = self.elapsed + RENEWAL_INTERVAL;
-        let reserve = |part| CrossCommand::Reserve { age: self.age, part: without_values(part) };
-        self.send(Phase::Reserving, self.parts.iter().map(reserve).enumerate().collect())
+        self.send(Phase::Reserving, self.reserve_commands().into_iter().enumerate().collect())
     }
 
     pub(super) fn handle_reservations(&mut self, replies: &[Option<CrossReply>]) -> Step<TxnOutcome> {

@@ -1,7 +1,8 @@
 //! The limits on users without write permission, and the binding of a decision to its sender.
 
 use super::*;
-use concur_kv::{Access, Permission};
+use crate::support::compare;
+use concur_kv::{Access, Permission, Relation, Target};
 
 impl ScopedStore {
     /// A store in which `ann` may read all keys, and `guest` none.
@@ -20,7 +21,14 @@ impl ScopedStore {
 
     fn call(&mut self, user: &str, command: CrossCommand) -> CrossReply {
         let account = Account::User { name: user.into(), revision: self.kv().auth().revision() };
-        let ApplyStep::Done { client_reply, .. } = self.apply(&command.encode_at_level(&account, self.1, SNAPSHOT_LEVEL)) else { panic!() };
+        let encoded = command.encode_at_level(&account, self.1, SNAPSHOT_LEVEL);
+        assert!(encoded.starts_with(&[1, 17]), "earlier releases would accept the command from a client");
+
+        let ApplyStep::Done { client_reply, .. } =
+            self.0.0.begin_apply(&encoded, &ApplyContext { time_ms: 5000 }, ReplyNeeds::new(true, None))
+        else {
+            panic!()
+        };
         CrossReply::decode(&client_reply)
     }
 
@@ -80,6 +88,35 @@ fn reader_that_blocks_a_writer_is_paused_but_only_the_home_ends_its_part() {
     store.tick(resolver, 1200);
     store.tick(resolver, 3200);
     assert!(matches!(store.call("ann", lock(1)), CrossReply::Locked { .. }));
+}
+
+#[test]
+fn reader_overtakes_only_a_writer_that_has_just_begun() {
+    for (started_ms, may_overtake) in [(4500, true), (3500, false)] {
+        let mut store = ScopedStore::protected(PARTICIPANT);
+        store.call("root", Reserve { age: Age { started_ms, nonce: 0 }, part: write("k") });
+        store.call("ann", Reserve { age: AGE, part: read() });
+        assert_eq!(store.kv().reservations().count() == 2, may_overtake);
+        assert_eq!(store.call("ann", lock(1)) != CrossReply::Conflict, may_overtake);
+    }
+}
+
+#[test]
+fn decisions_that_fill_the_quota_stop_no_snapshot() {
+    let mut store = ScopedStore::protected(HOME);
+    (100..200).for_each(|nonce| drop(store.call("root", Abort { id: TxnId { nonce, ..ID } })));
+    store.0.run(Command::SetQuota { quota_bytes: 1000 }.by_node());
+
+    assert_eq!(store.decide("ann", Commit { id: ID, part: read(), votes: Vec::new() }), Decision::Aborted);
+    assert!(matches!(store.call("ann", lock(1)), CrossReply::Locked { .. }));
+}
+
+#[test]
+fn foreign_false_condition_is_an_abort_to_the_owner() {
+    let (mut store, commit) = (ScopedStore::protected(HOME), |part| Commit { id: ID, part, votes: Vec::new() });
+    let doomed = Txn { compare: vec![compare("k", Relation::Equal, Target::Version(9))], ..Txn::default() };
+    assert_eq!(store.decide("ann", commit(doomed)), Decision::ConditionFailed);
+    assert_eq!([commit(write("k")), Abort { id: ID }].map(|command| store.decide("root", command)), [Decision::Aborted, Decision::Aborted]);
 }
 
 #[test]
