@@ -166,7 +166,12 @@ impl Directory {
     }
 
     async fn send_until(&self, request: &AdminRequest, dry_run: bool, deadline: Instant) -> Result<DirectoryReply, AdminError> {
-        let is_removal = matches!(transport::split_id(request).0, AdminRequest::RemoveNamespace { .. } | AdminRequest::RemoveNode { .. });
+        let is_removal = matches!(
+            transport::split_id(request).0,
+            AdminRequest::RemoveNamespace { .. }
+                | AdminRequest::RemoveNode { .. }
+                | AdminRequest::ChangeKeyspace { change: KeyspaceChange::RemoveRoute { .. } | KeyspaceChange::Remove { .. }, .. }
+        );
         let attempt = |node: Arc<NodeChannel>, may_be_applied| async move {
             match transport::send(&node, request, dry_run).await {
                 // An earlier attempt has removed it.
