@@ -434,11 +434,19 @@ impl ReplicaRtts {
             Execution::OnCommit => 0.0,
             Execution::Everywhere => self.farthest_ms[entry_replica].max(self.farthest_observer_ms[entry_replica]),
         };
-        let commit_ms = match candidate.strategy.0.has_direct_votes() {
-            true => self.direct_commit_ms(space, entry_replica),
-            false => self.commit_ms(candidate.strategy.0.traits.delay, entry_replica, space.conflict_rate(candidate)),
+        if !candidate.strategy.0.has_direct_votes() {
+            return self.commit_ms(candidate.strategy.0.traits.delay, entry_replica, space.conflict_rate(candidate)) + confirmation_ms;
+        }
+
+        // The other replicas can confirm a write only after the leader's commit notice.
+        let (from_leader, from_origin) = (&self.rtts_between[self.leader], &self.rtts_between[entry_replica]);
+        let must_confirm =
+            |&other: &usize| self.execution == Execution::Everywhere && other != entry_replica && from_leader[other].is_finite();
+        let confirmed_ms = |other: usize| {
+            self.quorum_ms(Phase::Accept, self.leader) + (from_leader[entry_replica] + from_leader[other] + from_origin[other]) / 2.0
         };
-        commit_ms + confirmation_ms
+        let direct_ms = self.direct_commit_ms(space, entry_replica) + confirmation_ms;
+        (0..self.replica_count).filter(must_confirm).map(confirmed_ms).fold(direct_ms, f64::max)
     }
 
     /// The round trip to the leader, and the leader's own to an accept quorum.

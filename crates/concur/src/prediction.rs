@@ -234,7 +234,14 @@ fn predict_latencies(
         }
     };
     let rtt_matrix: Vec<Vec<Duration>> = rtt_matrix.iter().map(voter_rtts).collect();
-    let direct_latency = |leader: usize, site: usize| direct_vote_latency(quorums, group.volume, &rtt_matrix, leader, site);
+    let direct_latency = |leader: usize, site: usize| {
+        // The other voters can confirm a write only after the leader's commit notice, which may use up the gain.
+        let leader_round = nearest_quorum_rtt(quorums, Phase::Accept, &rtt_matrix[leader]);
+        let confirmers = sites().filter(|&voter| group.execution == Execution::Everywhere && voter != site);
+        let last_confirmation = confirmers.map(|voter| leader_round.saturating_add(circuit(&rtt_matrix, site, leader, voter))).max();
+        let commit = direct_vote_latency(quorums, group.volume, &rtt_matrix, leader, site);
+        commit.max(last_confirmation.unwrap_or_default().saturating_sub(confirmation_delay(site)))
+    };
     let worst_case_latency = |leader: usize, site: usize| match group.strategy.0.has_direct_votes() {
         true => direct_latency(leader, site),
         false => traits.delay.max_latency(quorums, &rtt_matrix, leader, site),
@@ -277,12 +284,17 @@ fn predict_latencies(
     prediction.leader_preferred = traits.has_leader && preferred_leader.is_some();
 }
 
+/// The time for one message after the other, from `a` to `b`, to `c`, and back to `a`.
+fn circuit(rtt: &[Vec<Duration>], a: usize, b: usize, c: usize) -> Duration {
+    (rtt[a][b] + rtt[b][c] + rtt[c][a]) / 2
+}
+
 /// The latency of a write that travels from `site` to the leader, on to the voters, and from each of them straight back.
 fn direct_vote_latency(quorums: &QuorumSystem, volume: Fanout, rtt: &[Vec<Duration>], leader: usize, site: usize) -> Duration {
     let leader_round = nearest_quorum_rtt(quorums, Phase::Accept, &rtt[leader]);
     let vote_arrival = |voter: usize| {
         let is_asked = volume == Fanout::Broadcast || voter == site || rtt[leader][voter] <= leader_round;
-        if is_asked { (rtt[site][leader] + rtt[leader][voter] + rtt[voter][site]) / 2 } else { Duration::MAX }
+        if is_asked { circuit(rtt, site, leader, voter) } else { Duration::MAX }
     };
     let arrivals: Vec<Duration> = (0..rtt.len()).map(vote_arrival).collect();
 

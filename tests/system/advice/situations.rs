@@ -195,7 +195,9 @@ async fn writers_on_their_own_keys_get_the_best_advice() {
     let cluster = start_distant_cluster(REGIONS, [[0, 200, 240], [200, 0, 200], [240, 200, 0]], PER_KEY_EPAXOS);
     set_up(&cluster, "raft", Some("n1"));
     let advice = check_advice(&cluster, "own keys", Clients::start(&cluster, &[0, 1, 2], false)).await;
-    assert_eq!(advice["alternatives"][0]["description"], "switch to epaxos");
+    // Both reach every member's nearest quorum in one round trip.
+    let description = advice["alternatives"][0]["description"].as_str();
+    assert!(matches!(description, Some("switch to epaxos" | "switch to raft-direct, led by n1")), "{advice:#}");
 }
 
 #[tokio::test]
@@ -208,7 +210,7 @@ async fn hot_key_gets_the_best_advice() {
     let advice = check_advice(&cluster, "hot key", Clients::start(&cluster, &[0, 1, 2, 3, 4], true)).await;
     assert_eq!(
         (&advice["alternatives"][0]["description"], &advice["findings"][0]["kind"]),
-        (&"switch to raft, led by n0".into(), &"hot-key".into())
+        (&"switch to raft-direct, led by n0".into(), &"hot-key".into())
     );
 }
 

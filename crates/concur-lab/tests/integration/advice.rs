@@ -149,6 +149,16 @@ fn smaller_write_quorum_is_advised_only_if_it_survives_as_many_failures() {
 }
 
 #[test]
+fn direct_votes_are_advised_for_writers_around_a_central_leader() {
+    let mut measurements = busy_cluster(&["virginia", "ireland", "tokyo"], 3, "n0", 80);
+    add_writes(&mut measurements, 1, 600, 160);
+    add_writes(&mut measurements, 2, 600, 230);
+    let advice = advice_for(&measurements);
+    let command = advice.recommendation().map(|alternative| alternative.commands[0].as_str());
+    assert_eq!(command, Some("concur strategy switch raft-direct --namespace orders"), "{advice:#?}");
+}
+
+#[test]
 fn cheaper_change_is_preferred_and_the_faster_one_is_named() {
     let advice = advice_for(&busy_cluster(&["virginia", "ireland", "tokyo", "montreal"], 3, "n2", 300));
     assert_eq!(recommended(&advice), Some((ChangeKind::Leader, 220.0)));

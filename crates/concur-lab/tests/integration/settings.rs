@@ -91,7 +91,8 @@ fn stated_sizes_select_the_replica_count_and_the_strategies_that_allow_them() {
     );
     let scenario = Scenario::from_toml(&text).unwrap();
     let (result, system) = outputs(&search(&scenario).run().unwrap());
-    assert_eq!((system.quorums, system.members.len(), system.decision_making.0.traits.name), (scenario.system.quorums, 6, strategy));
+    assert_eq!((system.quorums, system.members.len(), system.decision_making.0.protocol_name()), (scenario.system.quorums, 6, strategy));
+    assert!(system.decision_making.0.has_direct_votes(), "half of the clients are far from the leader");
     assert!(result.rows.iter().all(|row| row.quorum_rule() == scenario.system.quorums));
     let error = search(&scenario).replicas([3]).provisional().unwrap_err();
     assert!(error.to_string().contains("cannot use them with 3 replicas"), "{error}");
