@@ -291,7 +291,7 @@ func (c *coordinator) reserve() []*call {
 	}
 
 	c.reserved, c.renewAt = slices.Clone(c.parts), c.elapsed()+reservationRenewalTime
-	calls := callEach(c.parts, func(p *partState) proto.Message { return &txnpb.ReserveRequest{Age: c.age, Part: p.withoutValues()} })
+	calls := reserveCalls(c.parts, c.age)
 	c.send(calls...)
 	return calls
 }

@@ -4,12 +4,17 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 
 	"concur/txnpb"
 )
+
+// turnTimeMax limits how long a stuck function keeps other transactions waiting.
+const turnTimeMax = 30 * time.Second
 
 // Run runs a function as one serializable transaction in a store from [Cluster.Namespace]. [Tx.In] adds other stores of its scope.
 // It needs feature level 6, and bypasses any wrapper around a client's KV.
@@ -59,7 +64,7 @@ func (r *functionRunner) runOnce(tx Tx, function func(*Tx) error) (mustRepeat bo
 			}
 		}
 	}()
-	functionError := function(&tx)
+	functionError := r.callWithTurn(&tx, function)
 	hasReturned = true
 
 	mustRepeat, err = r.finish(&tx, functionError == nil)
@@ -70,6 +75,28 @@ func (r *functionRunner) runOnce(tx Tx, function func(*Tx) error) (mustRepeat bo
 		return mustRepeat, asRejection(functionError)
 	}
 	return mustRepeat, errors.Join(err, functionError)
+}
+
+// callWithTurn renews any reservations while the function runs. It stops after a failure, so that an outage does not spread.
+func (r *functionRunner) callWithTurn(tx *Tx, function func(*Tx) error) error {
+	if len(r.reserved) == 0 {
+		return function(tx)
+	}
+
+	// A renewal must not arrive after the commit.
+	var renewer sync.WaitGroup
+	defer renewer.Wait()
+	turn, endTurn := context.WithTimeout(tx.run.ctx, turnTimeMax)
+	defer endTurn()
+	renewer.Go(func() {
+		for sleep(turn, reservationRenewalTime) {
+			calls := reserveCalls(r.reserved, r.age)
+			if sendAll(tx.run.ctx, calls); mostSerious(calls) != nil {
+				return
+			}
+		}
+	})
+	return function(tx)
 }
 
 // finish commits a run, or only validates its reads.

@@ -45,7 +45,11 @@ func (p *partState) readPages(ctx context.Context, query *pb.RangeRequest) (whol
 			next.Limit = pageKeys
 		}
 		page, err := p.read(ctx, next)
-		if err != nil {
+		if err != nil && pageKeys > firstPageKeys && !isUnavailable(err) {
+			// Large values after small ones may exceed the limit of a response.
+			pageKeys = firstPageKeys
+			continue
+		} else if err != nil {
 			return nil, err
 		}
 

@@ -74,6 +74,10 @@ func callEach(parts []*partState, requestOf func(*partState) proto.Message) (cal
 	return calls
 }
 
+func reserveCalls(parts []*partState, age *txnpb.Age) []*call {
+	return callEach(parts, func(p *partState) proto.Message { return &txnpb.ReserveRequest{Age: age, Part: p.withoutValues()} })
+}
+
 func releaseCalls(parts []*partState, age *txnpb.Age) []*call {
 	return callEach(parts, func(*partState) proto.Message { return &txnpb.ReleaseRequest{Age: age} })
 }
@@ -135,7 +139,8 @@ func (c *call) send(ctx context.Context) {
 	// Without a ticket, later transactions wait for this store before they lock keys elsewhere.
 	cache := &c.part.router.ticket
 	decision, _ := c.response.(*txnpb.Decision)
-	if cached := cache.Load(); c.err != nil || c.verdict() == errForgotten {
+	isAbandoned := graceTime == 0 && ctx.Err() != nil
+	if cached := cache.Load(); c.err != nil && !isAbandoned || c.verdict() == errForgotten {
 		cache.Store(nil)
 	} else if cached != nil && decision != nil {
 		renewed := *cached
@@ -243,10 +248,18 @@ func (d networkDriver) ticket(home *partState, mustBeRecent bool) (*ticket, erro
 	return home.begin(d.ctx, mustBeRecent)
 }
 
+// sendAll ends a round of AwaitTurn at the first false condition, so that a doomed transaction leaves the other queues at once.
 func sendAll(ctx context.Context, calls []*call) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	var group sync.WaitGroup
 	for _, call := range calls {
-		group.Go(func() { call.send(ctx) })
+		group.Go(func() {
+			call.send(ctx)
+			if call.method == txnpb.Transactions_AwaitTurn_FullMethodName && call.verdict() == errConditionFailed {
+				cancel()
+			}
+		})
 	}
 	group.Wait()
 }

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
@@ -154,6 +156,49 @@ func TestRunIsNotRepeatedAfterAnUnknownOutcome(t *testing.T) {
 	err := concur.Run(t.Context(), parts[0].Store, func(tx *concur.Tx) error { return tx.Put("k", "v") })
 	if !concur.IsOutcomeUnknown(err) || log() != "Commit Abort" {
 		t.Errorf("%v after %s", err, log())
+	}
+}
+
+func TestSlowFunctionKeepsItsTurn(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	renewed, reserveCount := make(chan struct{}), 0
+	parts, log := mockParts(t, clientv3.Op{}, func(method string) {
+		if method == "Reserve" {
+			if reserveCount++; reserveCount == 3 {
+				close(renewed)
+			}
+		}
+	}, txnpb.Outcome_CONFLICT, txnpb.Outcome_COMMITTED)
+
+	check(t, concur.Run(ctx, parts[0].Store, func(tx *concur.Tx) error {
+		if log() != "" {
+			select {
+			case <-renewed:
+			case <-ctx.Done():
+			}
+		}
+		return tx.Put("k", "v")
+	}))
+}
+
+func TestOversizedPageIsReadAgainWithFewerKeys(t *testing.T) {
+	ctx, _, store := open(t, startNode(t, func(stream grpc.ServerStream, _ int32) error {
+		switch method, _ := grpc.MethodFromServerStream(stream); path.Base(method) {
+		case "Begin":
+			return stream.SendMsg(&txnpb.BeginResponse{Scope: "bank", FeatureLevel: 6})
+		case "Lock":
+			return stream.SendMsg(&txnpb.LockResponse{Outcome: txnpb.Outcome_PREPARED, Revision: 1})
+		}
+		var query pb.RangeRequest
+		if stream.RecvMsg(&query); query.Limit > 16 {
+			return reject(stream, status.Error(codes.ResourceExhausted, "too large"))
+		}
+		return stream.SendMsg(&pb.RangeResponse{Kvs: []*mvccpb.KeyValue{{Key: query.Key}}, More: len(query.Key) == 1})
+	}))
+	result, err := concur.Transact(ctx, concur.Part{Store: store, Then: []clientv3.Op{clientv3.OpGet("k", clientv3.WithPrefix())}})
+	if err != nil || len(result.Parts[0].Reads[0].Kvs) != 2 {
+		t.Error(result, err)
 	}
 }
 
