@@ -249,15 +249,31 @@ def render_overload(page: Page, report: Json) -> Iterator[str]:
     yield table(["", "load offered, of the target", "a quiet client's failed puts", "leases lost or unconfirmed", "leader changes", "recovery, s"], rows)
 
 
+def render_hot_keys(_: Page, report: Json) -> Iterator[str]:
+    systems = " and ".join(f"{system} {version}" for system, version in report["versions"].items())
+    yield f"This section measured {systems}. {report['note']}".strip()
+
+    methods = {"run": "`Run`, one store", "run-shards": "`Run`, four shards", "loop-shards": "hand-written loop, four shards", "stm": "STM, one store"}
+    cases: dict[str, dict[int, list[Json]]] = {}
+    for run in report["runs"]:
+        cases.setdefault(f"{run['system']}: {methods[run['method']]}", {}).setdefault(run["clients"], []).append(run)
+
+    columns = [f"{count} client{'s' * (count > 1)}" for count in next(iter(cases.values()))]
+    for key, title in (("rate", "commits/s"), ("commands_per_commit", "replicated commands per commit"), ("fewest_commits", "fewest commits of any client")):
+        format_cell = "{:,.0f}".format if key == "fewest_commits" else number
+        rows = ([label, *(format_cell(median(run[key] for run in rounds)) for rounds in case.values())] for label, case in cases.items())
+        yield table([title, *columns], rows)
+
+
 def render_regions(_: Page, report: Json) -> Iterator[str]:
     results, regions = [report, *report["others"]], report["regions"]
     names = [region["name"] for region in regions]
     yield "This section measured " + ", ".join(f"{result['system']['name']} {result['system']['version']}" for result in results) + "."
 
     rows = [["the floor", "", *(str(region["floor_ms"]) for region in regions)]]
-    for operation, field in (("put", "lone_put"), ("`strong` read", "lone_read")):
+    for operation, key in (("put", "lone_put"), ("`strong` read", "lone_read")):
         for result in results:
-            medians = [(region[field]["p50_us"] / 1000, region["floor_ms"]) for region in result["regions"]]
+            medians = [(region[key]["p50_us"] / 1000, region["floor_ms"]) for region in result["regions"]]
             rows.append([operation, result["system"]["name"], *(f"{number(median)} ({median / floor:.2f})" for median, floor in medians)])
     yield table(["one client alone, ms (times the floor)", "system", *names], rows)
 
@@ -278,6 +294,7 @@ RENDERERS: dict[str, Callable[[Page, Json], Iterator[str]]] = {
     "open-loop": render_open_loop,
     "native": render_native,
     "values": render_values,
+    "hot-keys": render_hot_keys,
     "leases": render_leases,
     "list": render_list,
     "long-list": render_long_list,

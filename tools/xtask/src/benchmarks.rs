@@ -18,7 +18,7 @@ const PROGRAMS: [Program; 5] = [
 ];
 
 pub(crate) fn run(arguments: &[&str]) -> Result<()> {
-    tools::require(&["ip", "nsenter", "python3", "strace", "unshare"])?;
+    tools::require(&["etcdctl", "go", "ip", "nsenter", "python3", "strace", "unshare"])?;
     let mut measure = script("tools/benchmarks/measure.py");
     // Report a wrong argument before the builds.
     script("tools/benchmarks/measure.py").args(arguments).arg("--list").run()?;
