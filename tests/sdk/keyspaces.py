@@ -1,5 +1,8 @@
 """The scenarios for keyspaces."""
 
+import re
+from functools import partial
+
 from cluster import Json
 from fixture import Driver, Fixture, ScenarioCluster
 from testkit import encode, wait_for
@@ -75,6 +78,64 @@ def keyspace_follows_new_and_replaced_routes(fixture: Fixture) -> None:
     for driver in drivers:
         driver.expect({"error": "failed"}, "keyspace_next")
         assert [driver.attempt("keyspace_get", key="b/1") for _ in range(3)][-1].get("value", "error") is None, driver.language
+
+
+def keyspace_omits_no_route_at_an_outdated_node(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster({"n1": "virginia", "n2": "virginia", "n3": "ireland"})
+    cluster.call("concur/admin/keyspace/create", {"name": "players"})
+    add_route(cluster, "eu/", "ireland")
+    cluster.run("put eu/ada 1 --keyspace players")
+    cluster.stop("n3")
+    add_route(cluster, "us/", "virginia")
+    writers = fixture.connect_all("", "n1", "n3", keyspace="players", timeout_ms=8000)
+    for driver in writers:
+        wait_for("a write", partial(succeeds, driver, "keyspace_put", key="us/bob", value=""))
+
+    cluster.kill("n1")
+    cluster.kill("n2")
+    cluster.launch("n3")
+    wait_for("stale routes", lambda: cluster.call("concur/keyspace/locate", {"keyspace": "players"}, node="n3")["is_stale"])
+    newcomers = fixture.connect_all("", "n3", keyspace="players", timeout_ms=8000)
+    for driver in newcomers:
+        wait_for("a read of one route", partial(succeeds, driver, "keyspace_range", key="eu/", end="eu0", atomic=True))
+
+    # A writer remembers the route, and a newcomer cannot rule it out.
+    for driver in writers + newcomers:
+        driver.send("keyspace_range", key="a", end="z", atomic=driver in newcomers)
+    for driver in writers + newcomers:
+        assert "error" in (reply := driver.receive()), (driver.language, reply)
+
+
+def keyspace_cursor_ends_with_its_history(fixture: Fixture) -> None:
+    cluster = fixture.start_cluster({"n1": "ireland"})
+    cluster.call("concur/admin/keyspace/create", {"name": "players"})
+    cluster.change("keyspace/add-route", name="players", prefix=encode("eu/"), shards=2, replicas=1)
+    cluster.run("backup save saved")
+
+    # Each history reaches the same revisions, and the last two start from the same backup.
+    former_cursors: list[str] = []
+    for _ in range(3):
+        if former_cursors:
+            cluster.restore_offline("backup restore saved")
+        drivers = fixture.connect_all("", "n1", keyspace="players")
+        for driver in drivers:
+            driver.call("keyspace_watch", prefix="eu/")
+        for value in ("1", "2"):
+            drivers[0].call("keyspace_put", key="eu/ada", value=value)
+        [cursor] = {driver.call("keyspace_next")["cursor"] for driver in drivers}
+
+        released_cursor = re.sub(r"\+[0-9@]+", "", cursor)
+        for driver in drivers:
+            for former in former_cursors:
+                driver.expect({"error": "failed"}, "keyspace_watch", prefix="eu/", cursor=former)
+            for valid in (cursor, released_cursor):
+                driver.call("keyspace_watch", prefix="eu/", cursor=valid)
+                driver.expect({"value": "2"}, "keyspace_next")
+        former_cursors.append(cursor)
+
+
+def succeeds(driver: Driver, op: str, **fields: object) -> bool:
+    return "error" not in driver.attempt(op, **fields)
 
 
 def add_route(cluster: ScenarioCluster, prefix: str, region: str) -> None:

@@ -5,7 +5,12 @@ import threading
 
 from cluster import StartMode
 from fixture import Driver, Fixture, ScenarioCluster
-from keyspaces import keyspace_follows_new_and_replaced_routes, keyspace_routes_merges_and_resumes
+from keyspaces import (
+    keyspace_cursor_ends_with_its_history,
+    keyspace_follows_new_and_replaced_routes,
+    keyspace_omits_no_route_at_an_outdated_node,
+    keyspace_routes_merges_and_resumes,
+)
 from lock_rounds import locks_exclude_each_other
 from testkit import encode, in_background, issue_certificate, wait_for
 
@@ -344,6 +349,8 @@ SCENARIOS = [
     causes_reach_go_and_json_streams,
     keyspace_routes_merges_and_resumes,
     keyspace_follows_new_and_replaced_routes,
+    keyspace_omits_no_route_at_an_outdated_node,
+    keyspace_cursor_ends_with_its_history,
     locks_exclude_each_other,
 ]
 REQUIRED_LANGUAGES = {forked_python_child_owns_no_lock: "python", go_administers_through_a_non_member: "go", causes_reach_go_and_json_streams: "go"}
