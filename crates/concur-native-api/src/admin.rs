@@ -246,7 +246,9 @@ impl Admin for NativeFrontend {
     async fn switch_strategy(&self, request: Request<pb::SwitchStrategyRequest>) -> CallResult<pb::ConfigurationResponse> {
         let pb::SwitchStrategyRequest { namespace, namespace_id, epoch, strategy } = request.get_ref();
         let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
-        call.propose(Change::Switch { strategy: self.strategy_name(strategy) }).await
+        let change = Change::Switch { strategy: self.strategy_name(strategy) };
+        self.check_cluster_supports(&change).await?;
+        call.propose(change).await
     }
 
     async fn set_quorums(&self, request: Request<pb::SetQuorumsRequest>) -> CallResult<pb::ConfigurationResponse> {

@@ -11,6 +11,7 @@ use concur_core::{Footprint, GroupId, Wire};
 use concur_directory::{
     AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment, NamespaceChange, Node, RestoreRequest,
 };
+use concur_peers::SHORTCUT_LEVEL;
 use concur_peers::{Change, ChangeError, Configuration, Outcome};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -232,6 +233,22 @@ impl DirectoryHandle {
             check_custom_settings(directory, &request)?;
         }
         directory.prepare(request, environment)
+    }
+
+    /// Checks that every node knows a strategy. Those outside its namespace need it too, to report outages and to plan recoveries.
+    ///
+    /// # Errors
+    ///
+    /// [`DirectoryError::NotReady`] during an upgrade.
+    pub async fn check_strategy_is_known(&self, name: &str) -> Result<(), DirectoryError> {
+        let is_new = (self.0.node.config.find_strategy)(name).is_some_and(|strategy| strategy.has_direct_votes());
+        let level = self.snapshot().await.ok().and_then(|snapshot| Some(snapshot.directory()?.configuration.level));
+        if is_new && level.is_some_and(|level| level < SHORTCUT_LEVEL) {
+            return Err(DirectoryError::NotReady(format!(
+                "the strategy {name} needs feature level {SHORTCUT_LEVEL}; upgrade and start every node"
+            )));
+        }
+        Ok(())
     }
 
     async fn snapshot(&self) -> Result<NodeSnapshot, Refused> {
