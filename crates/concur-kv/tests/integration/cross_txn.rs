@@ -2,12 +2,14 @@
 
 mod readers;
 
-use crate::support::{TestStore, delete, put, range, txn_of};
+use crate::support::{TestStore, compare, delete, put, range, txn_of};
 use bytes::Bytes;
 use concur_core::{ApplyContext, ApplyStep, Epoch, Footprint, GroupId, ReplyNeeds, StateMachine, Time, Wire};
 use concur_kv::cross_txn::CrossCommand::*;
 use concur_kv::cross_txn::*;
-use concur_kv::{Account, Alarm, AlarmKind, AuthCommand, Command, Kv, KvError, LeaseId, Op, Put, Query, RangeQuery, Revision, Txn};
+use concur_kv::{
+    Account, Alarm, AlarmKind, AuthCommand, Command, Kv, KvError, LeaseId, Op, Put, Query, RangeQuery, Relation, Revision, Target, Txn,
+};
 use std::time::Duration;
 
 const HOME: StoreId = StoreId { group: GroupId(1), history: Epoch(0) };
@@ -268,4 +270,33 @@ fn fence_is_stored_and_admits_only_prepared_parts_and_the_holder_of_its_token() 
     let commit = Commit { id: TxnId { home: PARTICIPANT, ..ID }, part: write("b"), votes: Vec::new() };
     assert_eq!(store.send(commit), refused(CrossError::ReadOnly));
     assert_eq!(store.send(Resolve { id: ID, votes: vec![VOTE] }), CrossReply::Done { revision: Revision(3) });
+}
+
+#[test]
+fn end_of_a_lease_breaks_a_snapshot_lock_and_a_late_copy_does_not_restore_it() {
+    let mut store = ScopedStore::new(PARTICIPANT);
+    store.0.grant_lease(1, 60, 0);
+    store.0.run(Command::Put(Put { lease: LeaseId(1), ..put("k", "1") }));
+    let lock = Lock { id: ID, age: AGE, part: txn_of(vec![Op::Range(range("a", "z"))]), guard: Guard::default(), is_only_part: false };
+    let CrossReply::Locked { vote, .. } = store.send(lock.clone()) else { panic!("the keys are free") };
+
+    store.0.run(Command::LeaseRevoke { id: LeaseId(1) });
+    assert!(matches!(store.send(lock), CrossReply::Locked { .. }));
+    assert_eq!(store.send(Unlock { id: ID, vote: Some(vote) }), CrossReply::Conflict);
+}
+
+#[test]
+fn condition_on_a_locked_key_fails_at_once_only_if_its_revision_has_passed() {
+    let mut store = ScopedStore::new(PARTICIPANT);
+    let [passed, current] = ["1", "2"].map(|value| {
+        store.0.set("k", value);
+        Target::Mod(store.kv().revision())
+    });
+    store.prepare(0, write("k"));
+
+    let replies = [passed, current, Target::Value("v".into())].map(|target| {
+        let compare = vec![compare("k", Relation::Equal, target)];
+        store.send(PrepareGuarded { id: ID, age: AGE, part: Txn { compare, ..write("k") }, guard: Guard::default() })
+    });
+    assert_eq!(replies, [CrossReply::ConditionFailed, CrossReply::Conflict, CrossReply::Conflict]);
 }

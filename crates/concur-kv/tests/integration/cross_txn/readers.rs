@@ -1,8 +1,7 @@
 //! The limits on users without write permission, and the binding of a decision to its sender.
 
 use super::*;
-use crate::support::compare;
-use concur_kv::{Access, Permission, Relation, Target};
+use concur_kv::{Access, Permission};
 
 impl ScopedStore {
     /// A store in which `ann` may read all keys, and `guest` none.
