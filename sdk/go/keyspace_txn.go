@@ -2,6 +2,7 @@ package concur
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 
@@ -59,12 +60,14 @@ func (k *Keyspace) Txn(ctx context.Context, conditions []clientv3.Cmp, ops ...cl
 	if err != nil {
 		return nil, err
 	}
-	if len(queries) == len(ops) {
-		if isCurrent, err := k.isCurrentSplit(ctx, splits, spans...); err != nil {
-			return nil, err
-		} else if !isCurrent {
-			return k.Txn(ctx, conditions, ops...)
-		}
+	switch isCurrent, err := k.isCurrentSplit(ctx, splits, spans...); {
+	case isCurrent && err == nil:
+	case outcome.Succeeded && len(queries) < len(ops):
+		return nil, errors.New("concur: the write was applied, but may have missed the keys of a route that was added meanwhile")
+	case err != nil:
+		return nil, err
+	default:
+		return k.Txn(ctx, conditions, ops...)
 	}
 	result, partResults := &KeyspaceTxnResult{Succeeded: outcome.Succeeded}, map[string]*PartResult{}
 	for index, part := range outcome.Parts {

@@ -42,8 +42,16 @@ pub(super) async fn run(router: &Router, txn: &Txn) -> Result<KeyspaceTxnReply, 
     loop {
         let attempt = |map: Arc<KeyspaceMap>| async move { Ok((commit(router, map.clone(), txn).await?, map)) };
         let (reply, map) = router.with_confirmed_map(&ranges, attempt).await?;
-        if !txn.is_read_only() || router.is_current(&map, &ranges).await? {
-            return Ok(reply);
+        let has_written = reply.succeeded && !txn.is_read_only();
+        match router.is_current(&map, &ranges).await {
+            Ok(true) => return Ok(reply),
+            _ if has_written => {
+                return Err(ClientError::Unknown(format!(
+                    "{APPLIED_PREFIX}, but may have missed the keys of a route that was added meanwhile"
+                )));
+            }
+            Ok(false) => {}
+            Err(error) => return Err(error),
         }
     }
 }

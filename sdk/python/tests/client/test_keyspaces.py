@@ -118,6 +118,20 @@ def test_range_beyond_one_route_notices_a_new_route(node, connect):
         run_function(growing, lambda txn: txn.put("a", str(txn.range(prefix=""))))
 
 
+def test_deletion_reports_a_route_that_it_has_missed(node, connect):
+    with concurdb.connect(node.target, timeout=60, endpoints_only=True) as admin:
+        name = admin.create_keyspace(f"missed-{len(admin.namespaces())}").name
+        admin.add_route(name, "a", shards=1, replicas=1)
+
+        def add_route(request):
+            if b"kv/txn" in request:
+                admin.add_route(name, "b", shards=1, replicas=1)
+
+        node.on_request = add_route
+        with pytest.raises(concurdb.OutcomeUnknown, match="was applied, but may have missed"):
+            connect(node.address).keyspace(name).delete_range(prefix="")
+
+
 def test_invalid_calls_send_no_key(players, node, connect):
     for steps in ([Put("eu/1", ""), Range("eu/1")], [Txn()], [Range("eu/1", revision=1)], [Delete("eu/1", previous=True)], [Range("eu/1", limit=-1)]):
         with pytest.raises(ValueError):

@@ -1,5 +1,6 @@
 """`Keyspace` is the interface of keys that are spread over many namespaces."""
 
+import contextlib
 from binascii import a2b_base64
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
@@ -148,7 +149,9 @@ class Keyspace:
         parts = {store: Txn(conditions[name], operations[name]) for name, store in stores.items()}
         result = await transact(parts, home=stores[home] if home else None) if len(parts) > 1 else await _run_in_one_shard(parts)
         # A route that was added meanwhile may have half of another transaction.
-        if txn.is_read_only() and await self._shards.split(whole_spans, confirmed=True) != splits:
+        if result and not txn.is_read_only():
+            await self._check_written_routes(whole_spans, splits)
+        elif await self._shards.split(whole_spans, confirmed=True) != splits:
             return await self.txn(txn.compare, steps)
         if not result or len(result.reads) < len(parts):
             return KeyspaceTxnResult(result.succeeded, None, result.pending)
@@ -163,6 +166,12 @@ class Keyspace:
         if not (span := select_span(key, end, prefix)).key:
             raise ValueError('pass a key that is not empty, or prefix="" for all keys')
         return await KeyspaceWatch(self._shards, span, previous)._start(None if cursor is None else parse_cursor(cursor.strip()))
+
+    async def _check_written_routes(self, spans: Sequence[Span], splits: list[dict[str, Span]]) -> None:
+        with contextlib.suppress(ConcurError):
+            if await self._shards.split(spans, confirmed=True) == splits:
+                return
+        raise OutcomeUnknown("the write was applied, but may have missed the keys of a route that was added meanwhile")
 
     async def _split(self, spans: Sequence[Span], confirmed: bool = False) -> list[Split]:
         splits = await self._shards.split(spans, confirmed=confirmed)
