@@ -116,6 +116,11 @@ impl Proximity {
             return;
         }
         retain_if_any(&|id| cx.settings.config.voters().contains(id) || self.is_upstream(id, cx));
+        self.retain_by_distance(candidates, cx);
+    }
+
+    /// Keeps the nearest candidates, whatever their record as sources.
+    pub(super) fn retain_by_distance(&self, candidates: &mut Vec<ReplicaId>, cx: &Context) {
         let nearest = candidates.iter().map(|&id| self.distance(id, cx)).min().unwrap_or_default();
         candidates.retain(|&id| !is_clearly_nearer(nearest, self.distance(id, cx)));
     }

@@ -165,7 +165,7 @@ impl FeedReceiver {
             return ReplicaSet::EMPTY;
         }
         let mut voters = peers.live_members_or_all(cx.settings.config.others(), cx).iter().collect();
-        self.proximity.retain_nearest(&mut voters, cx);
+        self.proximity.retain_by_distance(&mut voters, cx);
         voters.into_iter().collect()
     }
 

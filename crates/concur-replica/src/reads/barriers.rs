@@ -15,8 +15,6 @@ const UNPACED_BARRIERS_MAX: usize = 2;
 const BARRIERS_PER_ROUND_TRIP: u32 = 16;
 /// The maximum number of barriers in flight. Later reads share the next barrier.
 const BARRIERS_IN_FLIGHT_MAX: usize = 64;
-/// After a failed request, a non-voter spreads its requests over all voters for this many election timeouts.
-const SPREAD_ELECTIONS: u32 = 4;
 /// The maximum number of barriers that this replica requests on behalf of non-voters.
 const REMOTE_BARRIERS_MAX: usize = 1024;
 
@@ -35,7 +33,7 @@ impl Reads {
             // Each request gets a new id, so that a late response to an old request never serves later reads.
             let round = self.rounds.remove(&id).expect("the round was found above");
             self.queued_reads.extend(round.reads);
-            self.spread_until = now + cx.settings.config.election * SPREAD_ELECTIONS;
+            self.tries_all_voters = true;
         }
         if self.next_barrier_at(cx).is_none_or(|at| at > now) {
             return;
@@ -55,7 +53,7 @@ impl Reads {
         // A non-voter sends the request to the nearest voters, round robin.
         let live_voters = peers.live_members_or_all(cx.settings.config.others(), cx);
         let nearest_voters = live_voters.intersection(cx.nearest_voters);
-        let requested = if nearest_voters.is_empty() || now < self.spread_until { live_voters } else { nearest_voters };
+        let requested = if nearest_voters.is_empty() || self.tries_all_voters { live_voters } else { nearest_voters };
         if let Some(to) = requested.iter().nth(id.number as usize % requested.len().max(1)) {
             cx.send_body(ReplicaSet::one(to), false, Body::BarrierRequest { id, footprint }, out);
         }
@@ -117,7 +115,10 @@ impl Reads {
     }
 
     /// Handles a voter's response to a barrier request. A barrier of another epoch is unusable.
-    pub(crate) fn handle_barrier_response(&mut self, id: ReadId, frontier: Option<Frontier>, cx: &Context) {
+    pub(crate) fn handle_barrier_response(&mut self, from: ReplicaId, id: ReadId, frontier: Option<Frontier>, cx: &Context) {
+        if frontier.is_some() && self.rounds.contains_key(&id) && cx.nearest_voters.contains(from) {
+            self.tries_all_voters = false;
+        }
         match frontier.filter(|frontier| frontier.epoch == cx.epoch()) {
             Some(frontier) => self.record_grant(id, frontier, cx.now, cx.settings.config.election),
             None => self.record_remote_rejection(id, cx.now + cx.leader_poll_interval()),

@@ -39,8 +39,8 @@ pub(crate) struct Reads {
     /// The total number of waiting reads.
     read_count: usize,
     next_number: u64,
-    /// Until then a non-voter does not prefer the nearest voters, because a request has failed.
-    spread_until: Time,
+    /// A non-voter's request has failed, and none of its nearest voters has granted a barrier since.
+    tries_all_voters: bool,
 }
 
 /// Holds serializable reads from a replica's start until its first barrier is applied. The replica requests that barrier with an internal
