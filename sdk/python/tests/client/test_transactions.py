@@ -9,6 +9,8 @@ import pytest
 from client_support import ROOT, OnLoop, error_response, in_background, run, run_function, running_cluster
 from concurdb import Compare, Delete, Put, Range, Txn
 
+from testkit import wait_for
+
 NAMES = ["eu", "us", "asia"]
 WRITE, READ = Txn(success=[Put("k", "new")]), Txn(success=[Range("k")])
 DENIED = error_response(403, 7, "etcdserver: permission denied")
@@ -192,10 +194,11 @@ def test_large_snapshot_is_read_from_the_history(node, stores, bank):
     def delete_before_pages(request):
         if b"kv/range" in request:
             bank[0].delete(prefix="k")
+        return error_response(400, 11, "too large") if b'"limit":64' in request else None
 
     node.on_request = delete_before_pages
     assert transact({eu: Txn(success=[Range(prefix="k", **option) for option in options]), us: READ}).reads["eu"] == expected
-    assert not bank[0].get("k0")
+    assert not bank[0].get("k0") and node.times(b'"limit":64')
 
 
 def test_function_sees_its_own_writes_without_a_scope(store):
@@ -250,14 +253,28 @@ def test_function_stops_after_a_failed_read_or_an_unknown_outcome(node, stores):
         assert versions(stores[:1]) == [version]
 
 
-def test_more_functions_than_slots_take_turns(stores):
+def test_slow_function_keeps_its_turn(node, store, direct):
+    def function(txn):
+        if txn.get("k") is None:
+            direct.put("k", "")
+        else:
+            wait_for("two renewals", lambda: len(node.times(b"txn/reserve")) >= 3)
+        txn.delete("k")
+
+    run_function(store, function)
+    assert not direct.get("k") and not direct.call("concur/txn/list")
+
+
+def test_more_functions_than_slots_take_turns(node, stores, connect, monkeypatch):
     def increment(eu, us):
         eu.put("k", (us.get("k") or b"") + b"x")
         us.put("k", eu.get("k"))
 
-    for join in [in_background(run_function, stores[:2], increment) for _ in range(20)]:
+    monkeypatch.setattr("concurdb._client.read_tokens.TRANSACTIONS_MAX", 3)
+    stores = list(map(connect(node.address).namespace, NAMES[:2]))
+    for join in [in_background(run_function, stores, increment) for _ in range(6)]:
         join()
-    assert stores[0].get("k").value == b"x" * 20
+    assert stores[0].get("k").value == b"x" * 6
 
 
 def test_blocking_function_follows_python_conventions(direct):

@@ -89,7 +89,11 @@ class Participant:
             page_bytes = sum(len(item.key) + len(item.value) for item in page)
             page_keys = min(max(len(page) * _PAGE_BYTES // page_bytes, 1), len(page) * _PAGE_GROWTH_MAX, _PAGE_KEYS_MAX)
             query = replace(query, end=items[-1].key) if query.reverse else replace(query, key=items[-1].key + b"\0")
-            page = await self.read(replace(query, limit=min(page_keys, limit - len(items))))
+            try:
+                page = await self.read(replace(query, limit=min(page_keys, limit - len(items))))
+            except Rejected:
+                # Large values after small ones can exceed the size limit.
+                page = await self.read(replace(query, limit=min(_FIRST_PAGE_KEYS, limit - len(items))))
             items += page
         return RangeResult(items, count, page.more, revision)
 

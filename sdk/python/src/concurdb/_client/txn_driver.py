@@ -3,7 +3,7 @@
 import contextlib
 import secrets
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import replace
 from typing import NamedTuple, Self
 
@@ -15,18 +15,23 @@ from .parallel import in_parallel
 from .participant import Participant, Ticket
 from .read_tokens import TRANSACTIONS_MAX
 from .router import LOGINS_MAX, Context, Effect
-from .runtime import Semaphore, now
+from .runtime import Semaphore, Signal, SpawnError, now
 from .status import Json
 
 STORES_MAX = 256
 # A round may follow the deadline, to release locks. It never takes all the time, because other namespaces hold locks meanwhile.
 _ROUND_SECONDS_MIN, _ROUND_SECONDS_MAX = 1.0, 4.0
+_RENEWAL_SECONDS, _TURN_SECONDS_MAX = 0.5, 30
 
 
 class Part(NamedTuple):
     store: Participant
     txn: Txn
     guard: Json
+
+    def encode_without_values(self) -> Json:
+        steps = [replace(step, value=b"") if isinstance(step, Put) else step for step in self.txn.success]
+        return replace(self.txn, success=steps).encode()
 
 
 class Driver:
@@ -36,7 +41,7 @@ class Driver:
         self._is_function = is_function
         self.context, self.deadline = contexts[0], now() + min(context.timeout for context in contexts)
         self.age = {"started_ms": max(int(time.time() * 1000), 1), "nonce": str(secrets.randbits(64))}
-        self.reserved: set[Participant] = set()
+        self.reserved: dict[Participant, Part] = {}
         self._slots: dict[Participant, Semaphore] = {}
 
     async def __aenter__(self) -> Self:
@@ -58,7 +63,7 @@ class Driver:
 
     async def commit(self, parts: Sequence[Part], home: Participant) -> "Commit":
         stores = [part.store for part in parts]
-        await self._release(self.reserved - set(stores))
+        await self._release(self.reserved.keys() - stores)
         await self._take_slots(stores)
         has_snapshots = all(ticket.has_snapshots for ticket in (await self.begin(stores)).values())
         mode = Mode.FUNCTION if self._is_function else Mode.PLAIN if has_snapshots else Mode.LEGACY
@@ -69,12 +74,45 @@ class Driver:
         try:
             await commit.run()
         finally:
-            self.reserved = {stores[index] for index in coordinator.reserved}
+            self.reserved = {stores[index]: parts[index] for index in coordinator.reserved}
 
         if coordinator.result.outcome is Outcome.REFUSED:
             for store in stores:
                 store.ticket = None
         return commit
+
+    @contextlib.asynccontextmanager
+    async def keeping_turn(self) -> AsyncIterator[None]:
+        """Renews the reservations while a function runs. A slow one would otherwise starve."""
+        stopped, idle = Signal(self.context.runtime), self.context.runtime.semaphore(1)
+        try:
+            if self.reserved:
+                with contextlib.suppress(SpawnError):
+                    self.context.runtime.spawn(self._renew_turn(self.reserved, stopped, idle))
+            yield
+        except GeneratorExit:
+            # A coroutine that is being closed cannot wait.
+            idle.release()
+            raise
+        finally:
+            stopped.set()
+            # A late renewal would bring back a released reservation.
+            await idle.acquire(_ROUND_SECONDS_MAX)
+
+    async def _renew_turn(self, parts: dict[Participant, Part], stopped: Signal, idle: Semaphore) -> None:
+        """It stops at the first failure, so that an outage does not spread."""
+        deadline = min(self.deadline, now() + _TURN_SECONDS_MAX)
+
+        async def renew(store: Participant) -> None:
+            request = {"age": self.age, "part": parts[store].encode_without_values()}
+            answer = await store.call(Call("reserve", 0), request, Effect.NONE, now() + _ROUND_SECONDS_MAX)
+            if answer.outcome is not Outcome.OK:
+                stopped.set()
+
+        while not await stopped.wait(_RENEWAL_SECONDS) and now() < deadline and await idle.acquire(0):
+            with contextlib.suppress(Closed):
+                await in_parallel(self.context, renew, parts)
+            idle.release()
 
     async def _take_slots(self, stores: Sequence[Participant]) -> None:
         """A function keeps its slots between runs. Otherwise the transactions that wait behind it could take them all."""
@@ -97,11 +135,11 @@ class Driver:
         while self._slots:
             self._slots.popitem()[1].release()
 
-    async def _release(self, stores: set[Participant]) -> None:
+    async def _release(self, stores: Collection[Participant]) -> None:
         deadline = now() + _ROUND_SECONDS_MIN
         with contextlib.suppress(Closed):
             await in_parallel(self.context, lambda store: store.call(Call("release", 0), {"age": self.age}, Effect.NONE, deadline), stores)
-        self.reserved = self.reserved - stores
+        self.reserved = {store: part for store, part in self.reserved.items() if store not in stores}
 
 
 class Commit:
@@ -171,10 +209,10 @@ class Commit:
         call.answer = await self._parts[call.part].store.call(call, self._encode(call) | call.fields, effect, now() + seconds)
 
     def _encode(self, call: Call) -> Json:
-        (_, txn, guard), age = self._parts[call.part], {"age": self._driver.age}
+        part, age = self._parts[call.part], {"age": self._driver.age}
         request = {"id": self._id, "part": self._encoded[call.part]}
         if self.coordinator.mode is not Mode.LEGACY:
-            request |= {**age, "guard": guard}
+            request |= {**age, "guard": part.guard}
 
         match call.method:
             case "prepare":
@@ -184,8 +222,7 @@ class Commit:
             case "commit":
                 return request
             case "reserve" | "await":
-                steps = [replace(step, value=b"") if isinstance(step, Put) else step for step in txn.success]
-                return {**age, "part": replace(txn, success=steps).encode()}
+                return {**age, "part": part.encode_without_values()}
             case "release":
                 return age
         return {"id": self._id}

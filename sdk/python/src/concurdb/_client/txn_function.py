@@ -98,8 +98,9 @@ async def run_function(sources: Sequence[Source], function: Callable[..., Awaita
         while True:
             run = _Run(driver, leased_store)
             try:
-                with contextlib.closing(run):
-                    result = await function(*(Transaction(run, source) for source in sources))
+                async with driver.keeping_turn():
+                    with contextlib.closing(run):
+                        result = await function(*(Transaction(run, source) for source in sources))
             except Exception:
                 # Inconsistent reads may have caused the error.
                 for part in run.parts.values():
