@@ -24,11 +24,10 @@ TWO_REGIONS = {"eu1": "ireland", "eu2": "ireland", "eu3": "ireland", "us1": "vir
 FAULT_SECONDS = 4
 
 
-def parse_arguments(description, needs_release=False, **counts):
+def parse_arguments(description, paths=(), **counts):
     parser = argparse.ArgumentParser(description=description)
-    parser.add_argument("concur", type=os.path.abspath)
-    if needs_release:
-        parser.add_argument("released_concur", type=os.path.abspath)
+    for name in ("concur", *paths):
+        parser.add_argument(name, type=os.path.abspath)
     for name, default in counts.items():
         parser.add_argument(f"--{name.replace('_', '-')}", type=int, default=default, help=f"{default} by default")
     sys.stdout.reconfigure(line_buffering=True)
@@ -72,7 +71,7 @@ class Deployment(Cluster):
         self.network.blocked_links = set()
 
     def wait_until_unlocked(self):
-        wait_for("all parts to be resolved", lambda: self.query("txn list") == {"parts": [], "failed": {}})
+        wait_for("all parts to be resolved", lambda: not any(self.query("txn list").values()))
 
     def spawn(self, command, output):
         """Starts a client that appends its output to a file, and ends with the deployment."""

@@ -11,7 +11,7 @@ WORKLOADS = ["put", "get"]
 
 
 def main():
-    arguments, samples = parse_arguments(__doc__, rounds=3, needs_release=True), collections.defaultdict(list)
+    arguments, samples = parse_arguments(__doc__, rounds=3, paths=["released_concur"]), collections.defaultdict(list)
     for number in range(arguments.rounds):
         for case in CASES[number % 3 :] + CASES[: number % 3]:
             with Deployment(arguments.released_concur if case == "earlier release" else arguments.concur, 3) as deployment:

@@ -9,7 +9,7 @@ from transfers import ACCOUNT_COUNT, Transfers, audit
 
 
 def main():
-    arguments, stopping = parse_arguments(__doc__, needs_release=True), threading.Event()
+    arguments, stopping = parse_arguments(__doc__, paths=["released_concur"]), threading.Event()
     with ThreadPoolExecutor() as pool, Deployment(arguments.released_concur, 3) as deployment:
         deployment.callback(stopping.set)
         deployment.start()

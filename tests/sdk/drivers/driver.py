@@ -10,6 +10,7 @@ import sys
 from typing import Any
 
 import concurdb
+from concurdb._client.runtime import run_blocking
 
 Reply = dict[str, Any]
 IS_ASYNCIO = "--asyncio" in sys.argv
@@ -80,6 +81,28 @@ class Driver:
             reader = await resolve(self.store.pages(key, end, page_keys=2))
             pages = [page async for page in reader] if IS_ASYNCIO else list(reader)
         return {"keys": [item.key.decode() for page in pages for item in page]}
+
+    async def keyspace_run(self, key: str, prefix: str, add: dict[str, int], delete: list[str], **counts: int) -> Reply:
+        async def function(txn: Any) -> Reply:
+            found = await resolve(txn.range(key or None, prefix=prefix or None))
+            if counts["min"] <= len(found) <= counts["max"]:
+                for name, value in zip(add, await resolve(txn.get_many(add)), strict=True):
+                    await resolve(txn.put(name, str(int(value or 0) + add[name])))
+                for name in delete:
+                    await resolve(txn.delete(name))
+            return {name.decode(): value.decode() for name, value in found.items()}
+
+        return {"found": await self.store.run(function) if IS_ASYNCIO else self.store.run(lambda txn: run_blocking(function(txn)))}
+
+    async def keyspace_loop(self, key: str, prefix: str, add: dict[str, int], delete: list[str], has_conditions: bool, **counts: int) -> Reply:
+        while True:
+            items = {name: self.store.get(name) for name in add}
+            found = self.store.range(key or None, prefix=prefix or None, atomic=True)
+            unchanged = [concurdb.Compare.mod_revision(name, "==", item.mod_revision if item else 0) for name, item in items.items() if has_conditions]
+            writes = [concurdb.Put(name, str(int(item.value if item else 0) + add[name])) for name, item in items.items()]
+
+            if not counts["min"] <= len(found) <= counts["max"] or self.store.txn(unchanged, [*writes, *map(concurdb.Delete, delete)]):
+                return {"found": {item.key.decode(): item.value.decode() for item in found}}
 
     async def keyspace_watch(self, prefix: str, cursor: str | None = None) -> None:
         self.events = await resolve(self.store.watch(prefix=prefix, cursor=cursor))

@@ -310,6 +310,8 @@ fn run_transaction_tests(options: &Options) -> Result<()> {
     for name in ["bank", "list_append", "etcd_clients"] {
         test(name).args(["--rounds", &rounds]).run()?;
     }
+    sdk::build_programs()?;
+    sdk::with_programs(test("functions"))?.arg(released::checkout("769740c5")?).args(["--rounds", &rounds]).run()?;
     test("residency").run()?;
     test("latency").run()?;
     // Release 87b69355 is the last without transactions.

@@ -57,7 +57,7 @@ pub(crate) fn install_released_wheel(venv: &Path) -> Result<PathBuf> {
 }
 
 /// Builds `concur`, and the examples, which include the Rust driver of the scenarios.
-fn build_programs() -> Result<()> {
+pub(crate) fn build_programs() -> Result<()> {
     tools::build_concur()?;
     command_line("cargo build --locked -q --workspace --examples").run()
 }
