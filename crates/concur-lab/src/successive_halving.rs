@@ -18,7 +18,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// How many candidates run in each round, and the most seeds with which they have run by its end.
-const DEFAULT_ROUNDS: [(usize, u64); 3] = [(8, 1), (4, 3), (2, 100)];
+const DEFAULT_ROUNDS: [(usize, u64); 3] = [(10, 1), (4, 3), (2, 100)];
 const NAMESPACE_ROUNDS: [(usize, u64); 2] = [(5, 1), (2, 2)];
 /// The share of the best closed form with a leader that direct votes must save, to be simulated.
 const DIRECT_VOTES_GAIN_MIN: f64 = 0.05;
