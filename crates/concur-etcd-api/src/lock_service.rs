@@ -16,6 +16,7 @@ use concur_proto::concur::lock::v1 as pb;
 use concur_proto::concur::lock::v1::locks_server::Locks;
 use concur_proto::etcdserverpb as etcd_pb;
 use std::num::NonZeroU32;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -155,13 +156,26 @@ struct Caller {
     client: Arc<WaitingClient>,
 }
 
-/// Withdraws a claim when its call is cancelled. A claim that holds its lock stays: a retry may have returned it.
+/// Withdraws a claim when its call is cancelled. A claim that holds its lock stays if a retry may have returned it.
 struct CancelGuard {
     caller: Caller,
     call: AcquireCall,
     is_armed: bool,
     /// Whether the store has accepted the call's first write, and with it the client's right to the entry.
     is_authorized: bool,
+    /// The request in flight, which may be applied even if the call ends.
+    pending_step: Option<PendingStep>,
+    abandonment: Option<Txn>,
+}
+
+type PendingStep = Pin<Box<dyn Future<Output = Result<Step, Status>> + Send>>;
+
+/// The result of one request of a call.
+struct Step {
+    reply: TxnReply,
+    epoch: u64,
+    /// See [`AcquireCall::abandon`].
+    abandonment: Option<Txn>,
 }
 
 impl Drop for CancelGuard {
@@ -169,12 +183,24 @@ impl Drop for CancelGuard {
         if !self.is_armed {
             return;
         }
-        let (caller, name, cancel) = (self.caller.clone(), self.call.claim().name().clone(), self.call.cancel());
-        if self.is_authorized {
-            spawn_cleanup(caller.etcd.withdraw_with_retries(cancel));
-        } else {
-            spawn_cleanup(async move { drop(caller.run(&name, cancel).await) });
-        }
+        let (caller, claim, cancel) = (self.caller.clone(), self.call.claim().clone(), self.call.cancel());
+        let (mut abandonment, is_authorized) = (self.abandonment.take(), self.is_authorized);
+        let pending_join = self.pending_step.take().filter(|_| !is_authorized && !caller.etcd.is_per_key());
+
+        spawn_cleanup(async move {
+            if let Some(join) = pending_join {
+                abandonment = join.await.ok().and_then(|step| step.abandonment);
+            }
+            match abandonment {
+                Some(abandonment) => {
+                    for txn in [abandonment].into_iter().chain(claim.cleanup()) {
+                        caller.etcd.clone().withdraw_with_retries(txn).await;
+                    }
+                }
+                None if is_authorized => caller.etcd.withdraw_with_retries(cancel).await,
+                None => drop(caller.run(claim.name(), cancel).await),
+            }
+        });
     }
 }
 
@@ -196,7 +222,14 @@ impl Caller {
             Acquisition::new(claim.clone(), request.value)
         };
         let deadline = request.wait_ms.map(|wait_ms| Instant::now() + Duration::from_millis(wait_ms.into()));
-        let mut guard = CancelGuard { caller: self.clone(), call: AcquireCall::new(acquisition), is_armed: true, is_authorized: false };
+        let mut guard = CancelGuard {
+            caller: self.clone(),
+            call: AcquireCall::new(acquisition),
+            is_armed: true,
+            is_authorized: false,
+            pending_step: None,
+            abandonment: None,
+        };
         let result = self.run_acquisition(&mut guard, &claim, deadline).await;
         // After a failed precondition the claim has no entry, and a late withdrawal could remove that of the next call.
         guard.is_armed = result.as_ref().is_err_and(|status| !keeps_place(status) && status.code() != Code::FailedPrecondition);
@@ -222,7 +255,10 @@ impl Caller {
     ) -> Result<Option<Sequencer>, Status> {
         let call = &mut guard.call;
         loop {
-            let (reply, epoch) = self.run_step(call).await?;
+            let result = guard.pending_step.insert(Box::pin(self.clone().run_step(call.clone()))).await;
+            guard.pending_step = None;
+            let Step { reply, epoch, abandonment } = result?;
+            guard.abandonment = abandonment;
             guard.is_authorized = !self.etcd.is_per_key();
             let Some(progress) = call.advance_in_epoch(&reply, Some(epoch)) else {
                 self.require_live_lease(claim.lease()).await?;
@@ -261,18 +297,23 @@ impl Caller {
     }
 
     /// Runs a call's next request. Its follow-up is queued right behind it, so that both share a commit.
-    async fn run_step(&self, call: &AcquireCall) -> Result<(TxnReply, u64), Status> {
+    async fn run_step(self, call: AcquireCall) -> Result<Step, Status> {
         let (claim, name) = (call.claim(), call.claim().name());
-        let follow_up = async { self.run(name, call.follow_up()?).await.ok().filter(|(reply, _)| reply.succeeded) };
-        let (result, taken) = tokio::join!(biased; self.run(name, call.request_as_only_claim()), follow_up);
-        let (reply, epoch) = taken.map_or(result, Ok)?;
+        let takes_free_lock = self.etcd.store.serving_state().feature_level() >= concur_peers::SHORTCUT_LEVEL;
+        let follow_up = call.follow_up().filter(|_| takes_free_lock);
+        let follow_up = async { self.run(name, follow_up?).await.ok().filter(|(reply, _)| reply.succeeded) };
+        let (result, taken) = tokio::join!(biased; self.run(name, call.request_as_only_claim(takes_free_lock)), follow_up);
+
+        let (reply, epoch) = result?;
         if reply.succeeded {
-            return Ok((reply, epoch));
+            let abandonment = call.abandon(&reply).filter(|_| takes_free_lock);
+            let (reply, epoch) = taken.unwrap_or((reply, epoch));
+            return Ok(Step { reply, epoch, abandonment });
         }
 
         let claims = ClaimSearch::new(name.clone(), claim.lease()).claims(&reply);
         let Some(mode) = claims.iter().map(Claim::mode).find(|&mode| mode != claim.mode()) else {
-            return self.run(name, call.request()).await;
+            return self.run(name, call.request()).await.map(|(reply, epoch)| Step { reply, epoch, abandonment: None });
         };
         let message = format!("concur: the session has claimed this lock as {mode}, and would wait for itself; release it first");
         Err(Status::failed_precondition(message))

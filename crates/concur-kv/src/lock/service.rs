@@ -31,25 +31,47 @@ impl AcquireCall {
         if self.acquisition.phase != Phase::Join {
             return self.acquisition.request();
         }
+        when(vec![], [vec![Op::Txn(self.enter())], self.acquisition.queue_reads()].concat(), vec![])
+    }
+
+    /// Creates the entry, or else marks it as repeated.
+    fn enter(&self) -> Txn {
         let (claim, marker) = (self.claim(), self.claim().repetition_key());
         // The marker is written only once: a version above 1 would count as a holder.
-        let conditions = vec![claim.is_waiting(), compare(&marker, Target::Version(0))];
-        let mark = when(conditions, vec![claim.put(marker.clone(), Bytes::new())], vec![]);
+        let mark = when(vec![compare(&marker, Target::Version(0))], vec![claim.put(marker.clone(), Bytes::new())], vec![]);
         let create = vec![claim.put(claim.entry_key(), self.acquisition.value.clone()), delete(&marker)];
-        let join = when(vec![compare(&claim.entry_key(), Target::Version(0))], create, vec![Op::Txn(mark)]);
-        self.acquisition.join(join)
+        when(vec![compare(&claim.entry_key(), Target::Version(0))], create, vec![Op::Txn(mark)])
     }
 
     /// As [`request`](Self::request), but it does not join if the session has claimed the name in another mode. The transaction
     /// then fails, with the reply of a [`ClaimSearch`]. If that shows no other claim, an unrelated key was in the way: run the plain request.
-    pub fn request_as_only_claim(&self) -> Txn {
+    ///
+    /// With `takes_free_lock`, joining also takes a free lock. A cancelled call must then [`abandon`](Self::abandon) it.
+    pub fn request_as_only_claim(&self, takes_free_lock: bool) -> Txn {
         let (claim, request) = (self.claim(), self.request());
         if self.acquisition.phase != Phase::Join {
             return request;
         }
 
+        let request = if takes_free_lock { self.acquisition.join(self.enter()) } else { request };
         let search = ClaimSearch::new(claim.name.clone(), claim.lease);
         when(claim.has_no_other_mode(), request.success, search.request().success)
+    }
+
+    /// Undoes a join that has created the entry, even if it took the lock: the join may have been applied after the client's release.
+    /// `reply` is that of the current request. It changes nothing once a repetition may have returned the lock, which is safe only if
+    /// every member marks the repetitions of a holder, as all do from feature level 6.
+    pub fn abandon(&self, reply: &TxnReply) -> Option<Txn> {
+        let has_created_entry = matches!(reply.replies.first(), Some(OpReply::Txn(enter)) if enter.succeeded);
+        if self.acquisition.phase != Phase::Join || !has_created_entry {
+            return None;
+        }
+
+        let claim = self.claim();
+        let conditions =
+            vec![compare(&claim.entry_key(), Target::Create(reply.revision)), compare(&claim.repetition_key(), Target::Version(0))];
+        let free_name = when(vec![compare(&claim.name, Target::Mod(reply.revision))], vec![delete(&claim.name)], vec![]);
+        Some(when(conditions, vec![delete(&claim.entry_key()), Op::Txn(free_name)], vec![]))
     }
 
     /// As [`Acquisition::follow_up`].
@@ -75,6 +97,12 @@ impl AcquireCall {
             self.is_repetition = matches!(reply.replies.first(), Some(OpReply::Txn(join)) if !join.succeeded);
         }
         let position = self.acquisition.position;
+        // A later entry belongs to another call, which may abandon it.
+        let entry = ranges(reply).nth(1).and_then(|range| range.kvs.first());
+        if position != Revision(0) && entry.is_some_and(|entry| entry.create_revision != position) {
+            return None;
+        }
+
         let progress = self.acquisition.advance_in_epoch(reply, epoch);
         if position != Revision(0) && position != self.acquisition.position {
             self.acquisition.position = position;

@@ -160,7 +160,7 @@ fn new_call(kv: &mut Kv, mode: LockMode, lease: i64) -> AcquireCall {
 
 /// Runs the transactions of one commit.
 fn commit(kv: &mut Kv, call: &mut AcquireCall, epoch: Option<u64>) -> Progress {
-    let reply = run(kv, call.request_as_only_claim());
+    let reply = run(kv, call.request_as_only_claim(true));
     let taken = call.follow_up().map(|txn| run(kv, txn)).filter(|reply| reply.succeeded);
     call.advance_in_epoch(&taken.unwrap_or(reply), epoch).unwrap()
 }
@@ -192,6 +192,26 @@ fn free_lock_takes_one_commit_and_its_successor_one_after_the_release() {
 }
 
 #[test]
+fn join_that_arrives_after_its_release_is_undone_unless_a_repetition_has_returned_the_lock() {
+    for (mode, is_repeated) in [LockMode::Exclusive, LockMode::Shared].into_iter().flat_map(|mode| [(mode, false), (mode, true)]) {
+        let kv = &mut Kv::new(Config::default());
+        let cancelled = new_call(kv, mode, 1);
+        run(kv, cancelled.claim().release());
+        let abandonment = cancelled.abandon(&run(kv, cancelled.request_as_only_claim(true))).unwrap();
+        assert!(cancelled.follow_up().is_none_or(|txn| run(kv, txn).succeeded));
+        if is_repeated {
+            assert!(matches!(commit(kv, &mut cancelled.clone(), Some(1)), Progress::Held(_)));
+        }
+
+        for txn in [abandonment].into_iter().chain(cancelled.claim().cleanup()) {
+            run(kv, txn);
+        }
+        assert_eq!(kv.get(b"n").is_some(), is_repeated, "{mode}");
+        assert_eq!(Contender::join(kv, "n", LockMode::Exclusive, 2).sequencer().is_none(), is_repeated, "{mode}");
+    }
+}
+
+#[test]
 fn write_of_an_unknown_epoch_gives_no_token() {
     let kv = &mut Kv::new(Config::default());
     let mut call = new_call(kv, LockMode::Exclusive, 1);
@@ -205,7 +225,7 @@ fn session_joins_in_one_mode_only() {
     for (first, second) in modes.into_iter().flat_map(|first| modes.map(|second| (first, second))) {
         let kv = &mut Kv::new(Config::default());
         let holder = Contender::join(kv, "n", first, 1);
-        let request = new_call(kv, second, 1).request_as_only_claim();
+        let request = new_call(kv, second, 1).request_as_only_claim(true);
         let reply = run(kv, request);
 
         assert_eq!(reply.succeeded, first == second, "{first}, {second}");
