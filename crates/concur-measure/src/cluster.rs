@@ -14,6 +14,9 @@ pub struct ClusterMeasurements {
     pub unreachable: Vec<UnreachableNode>,
     /// Whether the cluster has a directory.
     pub has_directory: bool,
+    /// Whether an upgrade is unfinished, so that a switch to direct votes may be refused.
+    #[serde(skip)]
+    pub lacks_direct_votes: bool,
     /// The nodes that may take further namespaces.
     pub active_nodes: Vec<String>,
     /// The nodes that are being drained or removed.

@@ -18,6 +18,9 @@ impl Measurements for NativeFrontend {
         let window = if window_ms == 0 { WINDOW_MAX } else { Duration::from_millis(window_ms.into()) };
         let survey = self.shared.surveyor.survey(window, Some(namespace.as_str()).filter(|name| !name.is_empty())).await;
         let survey = survey.ok_or_else(|| Status::unavailable("this node is stopping, or one of its threads does not respond"))?;
-        Ok(Response::new(pb::MeasureReply { survey: (SURVEY_FORMAT, survey).to_bytes() }))
+        let mut response = Response::new(pb::MeasureReply { survey: (SURVEY_FORMAT, survey).to_bytes() });
+        // The survey's format is fixed, because every release must read it.
+        response.metadata_mut().insert("concur-feature-level", self.shared.surveyor.feature_level().await.into());
+        Ok(response)
     }
 }

@@ -72,6 +72,12 @@ impl Surveyor {
         Self { directory, resources, certificates, permits, status_permits, measurement_permits, report_permits }
     }
 
+    /// The lowest feature level of this node's groups, which include the directory; 0 if it is unknown.
+    pub async fn feature_level(&self) -> u32 {
+        let Ok(snapshot) = self.directory.0.control.snapshot().await else { return 0 };
+        snapshot.groups.values().map(|group| group.configuration.level).min().unwrap_or(0)
+    }
+
     /// The round trip to the farthest peer.
     pub fn farthest_round_trip(&self) -> Duration {
         let emulated = self.directory.0.node.config.emulated_rtts.values().max();

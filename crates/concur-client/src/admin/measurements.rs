@@ -32,7 +32,7 @@ impl Admin {
         Ok(join_rules(survey, view.as_ref().ok()))
     }
 
-    async fn survey(&self, request: &MeasureRequest) -> Result<Survey> {
+    async fn survey(&self, request: &MeasureRequest) -> Result<ClusterMeasurements> {
         let (mut connector, last_connection) = (self.connector.clone(), self.measuring_connection.lock().await.clone());
         if let Some(connection) = last_connection {
             if let Ok(survey) = fetch_survey(&connection, request.clone()).await {
@@ -60,7 +60,7 @@ impl Admin {
     }
 }
 
-async fn fetch_survey(connection: &Connection, request: MeasureRequest) -> Result<Survey> {
+async fn fetch_survey(connection: &Connection, request: MeasureRequest) -> Result<ClusterMeasurements> {
     let endpoint = &connection.endpoint;
     let reply = tokio::time::timeout(connection.timeout, client!(MeasurementsClient, connection).measure(request)).await;
     let reply = reply.map_err(|_| Error::unreachable(format!("{endpoint} did not respond within --timeout")))?;
@@ -71,14 +71,17 @@ async fn fetch_survey(connection: &Connection, request: MeasureRequest) -> Resul
         }
         _ => Error::unreachable(format!("no measurements from {endpoint}: {}", status.message())),
     })?;
+    let level = reply.metadata().get("concur-feature-level").and_then(|level| level.to_str().ok()?.parse::<u32>().ok());
+    let lacks_direct_votes = level.unwrap_or(0) < concur_peers::SHORTCUT_LEVEL;
     match <(u8, Survey)>::from_bytes(&reply.into_inner().survey) {
-        Ok((SURVEY_FORMAT, survey)) => Ok(survey),
+        Ok((SURVEY_FORMAT, survey)) => {
+            Ok(ClusterMeasurements { nodes: survey.nodes, unreachable: survey.unreachable, lacks_direct_votes, ..Default::default() })
+        }
         _ => Err(Error::failed(format!("cannot decode the measurements of {endpoint}; use the cluster's release of concur"))),
     }
 }
 
-fn join_rules(survey: Survey, view: Option<&ClusterView>) -> ClusterMeasurements {
-    let mut measurements = ClusterMeasurements { nodes: survey.nodes, unreachable: survey.unreachable, ..Default::default() };
+fn join_rules(mut measurements: ClusterMeasurements, view: Option<&ClusterView>) -> ClusterMeasurements {
     if let Some(view) = view {
         let active_nodes = view.nodes.iter().filter(|node| node.state == NodeState::Active && node.has_joined);
         let namespaces = view.namespaces.iter().filter(|namespace| namespace.state != NamespaceState::Abandoned);

@@ -174,7 +174,7 @@ fn compare(
 fn search_setups(model: &Model<'_>, measurements: &ClusterMeasurements, notes: &mut Vec<String>) -> Vec<(ChangeKind, Setup)> {
     let has_samples = model.profile.counters.sampled_writes >= SAMPLES_MIN;
     notes.extend((!has_samples).then(|| "too few writes were sampled for conflicts to propose a leaderless strategy".into()));
-    let strategies = model.other_strategies().into_iter().filter(|setup| setup.leader.is_some() || has_samples);
+    let strategies = model.other_strategies(measurements).into_iter().filter(|setup| setup.leader.is_some() || has_samples);
     let placement = measurements.rules.get(&model.profile.view.name).and_then(|rules| model.other_placement(measurements, rules));
     let mut setups = Vec::from_iter(model.other_quorums().map(|setup| (ChangeKind::Quorums, setup)));
     setups.extend(strategies.map(|setup| (ChangeKind::Strategy, setup)));

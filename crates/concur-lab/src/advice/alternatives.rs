@@ -58,7 +58,7 @@ impl Model<'_> {
     }
 
     /// Each other leaderless strategy, and direct votes. Protocols with a leader wait for the same messages, so one represents them.
-    pub(super) fn other_strategies(&self) -> Vec<Setup> {
+    pub(super) fn other_strategies(&self, measurements: &ClusterMeasurements) -> Vec<Setup> {
         let present = &self.profile.setup;
         let with_strategy = |name: &str, leader| Setup { strategy: name.into(), leader, quorum_sizes: None, ..present.clone() };
         let leaderless =
@@ -72,7 +72,7 @@ impl Model<'_> {
         setups.retain(|setup| !setup.quorums_by_region && self.survives_as_much(setup));
 
         let led_setup = [present].into_iter().chain(&setups).find(|setup| setup.leader.is_some());
-        setups.extend(led_setup.and_then(|setup| self.with_direct_votes(setup)));
+        setups.extend(led_setup.filter(|_| !measurements.lacks_direct_votes).and_then(|setup| self.with_direct_votes(setup)));
         setups
     }
 

@@ -156,6 +156,9 @@ fn direct_votes_are_advised_for_writers_around_a_central_leader() {
     let advice = advice_for(&measurements);
     let command = advice.recommendation().map(|alternative| alternative.commands[0].as_str());
     assert_eq!(command, Some("concur strategy switch raft-direct --namespace orders"), "{advice:#?}");
+
+    measurements.lacks_direct_votes = true;
+    assert_eq!(advice_for(&measurements).verdict, Verdict::NothingToGain);
 }
 
 #[test]
