@@ -27,6 +27,8 @@ struct Transaction {
     parts: Vec<Part>,
     /// Each store's position when a snapshot last began to unlock.
     instant: Option<Vec<usize>>,
+    /// The attempts whose client has released a part without a vote.
+    abandoned: BTreeSet<TxnId>,
     has_written: bool,
     is_reported_failed: bool,
 }
@@ -73,7 +75,13 @@ impl Ledger {
         };
         let parts = groups.iter().enumerate().map(part).collect();
         let index = self.transactions.len() as u128;
-        self.transactions.push(Transaction { parts, instant: None, has_written: false, is_reported_failed: false });
+        self.transactions.push(Transaction {
+            parts,
+            instant: None,
+            abandoned: BTreeSet::new(),
+            has_written: false,
+            is_reported_failed: false,
+        });
         index << 64 | index << 32
     }
 
@@ -121,7 +129,11 @@ impl Ledger {
                 match (account, votes.is_empty()) {
                     (Account::Node, true) => "resolver aborted a part",
                     (Account::Node, false) => "resolver committed a part",
-                    _ => return Ok(()),
+                    (_, true) => {
+                        self.transactions[index_of(id)].abandoned.insert(id);
+                        return Ok(());
+                    }
+                    (_, false) => return Ok(()),
                 }
             }
             (CrossCommand::Prepare { id, .. }, CrossReply::Prepared { .. }) if self.commits.contains_key(&id) => "prepare after the commit",
@@ -145,6 +157,11 @@ impl Ledger {
         require(!transaction.has_written, "atomicity", || format!("{id} committed twice"))?;
         transaction.has_written = transaction.parts.iter().any(|part| !part.txn.is_read_only());
         transaction.check_report(id)?;
+        // A client that only reads releases its parts without a decision. A late commit then has no effect, and must not be reported.
+        if !transaction.has_written && transaction.abandoned.contains(&id) {
+            return Ok(());
+        }
+
         let mut reads = Vec::new();
         for part in transaction.parts.clone() {
             let (group, state) = (part.group, self.latest(part.group));
