@@ -145,6 +145,8 @@ func (r *functionRunner) commit(ctx context.Context, parts []*partState) (hasTur
 		case CauseOf(failure.err) == causeLeasedKey && mayChangeHome:
 			r.leaseHome = failure.part.Store
 			continue
+		case CauseOf(failure.err) == causeLeasedKey:
+			failure.err = rejectf(codes.InvalidArgument, "a function that writes may touch leased keys in only one namespace or shard")
 		case failure.err == errConditionFailed:
 			failure.err = ErrConflict
 		}
@@ -153,11 +155,11 @@ func (r *functionRunner) commit(ctx context.Context, parts []*partState) (hasTur
 	return false, unsentError(ctx, errInterrupted)
 }
 
-// chooseHome prefers the store with a leased key, and then the first that is written.
+// chooseHome prefers the store with a leased key, and then that of the first write.
 func (r *functionRunner) chooseHome(parts []*partState) *partState {
 	index := slices.IndexFunc(parts, func(p *partState) bool { return p.Store == r.leaseHome })
 	if index < 0 {
-		index = max(slices.IndexFunc(parts, (*partState).hasWrites), 0)
+		index = max(slices.IndexFunc(parts, func(p *partState) bool { return p.IsHome }), 0)
 	}
 	return parts[index]
 }

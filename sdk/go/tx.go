@@ -81,6 +81,8 @@ func (tx *Tx) Delete(key string) error { return tx.write(key, clientv3.OpDelete(
 func (tx *Tx) write(key string, op clientv3.Op) error {
 	return tx.access([]span{{key: key}}, func(targets []partSpan) error {
 		targets[0].part.writes[key] = op
+		tx.run.firstWritten = cmp.Or(tx.run.firstWritten, targets[0].part)
+		tx.run.firstWritten.IsHome = true
 		return nil
 	})
 }
@@ -164,6 +166,7 @@ type trackedRun struct {
 	err   error
 
 	parts        map[string]*trackedPart
+	firstWritten *trackedPart
 	requestCount int
 	// wideSpans were read from the shards in wideSplits, but extend beyond one route. No condition notices a new route in them.
 	wideSpans  []span

@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 impl Store {
     /// Runs a function as a strictly serializable transaction, on this store and [others of its scope](TransactionView::store).
     ///
+    /// The store of its first write is the home, which decides the transaction.
+    ///
     /// After a conflict, the function waits for its turn and runs again, until the timeout. It should therefore have no other effects. A run
     /// may see data that never coexisted, but its writes, its result and its error are then discarded.
     ///
@@ -117,6 +119,7 @@ impl Runner {
             txn.success.retain(|_| keeps_writes);
             parts.extend((txn != Txn::default()).then_some(Part { client, ticket, txn, guard }));
         }
+        parts.sort_by_key(|part| [self.leased_store, record.first_written].map(|home| home != Some(part.ticket.id.home)));
 
         let has_writes = parts.iter().any(|part| !part.txn.is_read_only());
         if has_writes && !record.wide_ranges.is_empty() {
@@ -135,9 +138,9 @@ impl Runner {
         Ok(true)
     }
 
-    async fn commit(&mut self, mut parts: Vec<Part>) -> Result<bool, ClientError> {
+    /// The first part is the home's.
+    async fn commit(&mut self, parts: Vec<Part>) -> Result<bool, ClientError> {
         parts.iter().try_for_each(Part::check_size)?;
-        parts.sort_by_key(|part| (self.leased_store != Some(part.ticket.id.home), part.txn.is_read_only(), part.ticket.id.home));
 
         let mut completion = self.coordinate(&parts, 0).await?;
         if let (Err(error), Some(part)) = (&completion.result, completion.refused_part)

@@ -5,7 +5,7 @@ use crate::keyspace::router::{Router, refused, split};
 use crate::watch::prefix_range;
 use crate::{Client, ClientError, Level, Store};
 use bytes::Bytes;
-use concur_kv::cross_txn::TrackedPart;
+use concur_kv::cross_txn::{StoreId, TrackedPart};
 use concur_kv::keyspace::KeyspaceMap;
 use concur_kv::{LeaseId, Put, RangeQuery};
 use futures_util::future::try_join_all;
@@ -35,6 +35,7 @@ pub(super) enum Source {
 pub(super) struct RunRecord {
     pub(super) parts: BTreeMap<String, (Client, Ticket, TrackedPart)>,
     pub(super) read_count: usize,
+    pub(super) first_written: Option<StoreId>,
     /// The ranges to which a new route would add keys.
     pub(super) wide_ranges: Vec<(Arc<Router>, Arc<KeyspaceMap>, Bytes, Bytes)>,
     pub(super) error: Option<ClientError>,
@@ -137,7 +138,10 @@ impl TransactionView {
             Source::Store(client) => self.enlist(client.clone()).await,
             Source::Keyspace(router) => Box::pin(router.with_shard(key, |client| self.enlist(client))).await,
         };
-        self.note_error(enlisted.and_then(|(client, ticket)| self.with_part(&client, ticket, write)))
+        let (client, ticket) = self.note_error(enlisted)?;
+
+        self.with_record(|record| record.first_written = record.first_written.or(Some(ticket.id.home)))?;
+        self.note_error(self.with_part(&client, ticket, write))
     }
 
     async fn read_shards(

@@ -334,3 +334,25 @@ def test_go_transactions(bank, node, protected_bank):
     environment = {**os.environ, "CGO_ENABLED": "0", "CONCUR_TEST_BANK": node.address, "CONCUR_TEST_PROTECTED_BANK": protected_bank[0].address}
     run("go", "test", "-count=1", "-run=OnARealCluster", cwd=ROOT / "sdk/go", env=environment)
     assert all(store.get("go") for store in bank)
+
+
+def test_home_of_a_function_is_the_store_of_its_first_write(stores, node):
+    for first, second in (stores[:2], stores[1::-1]):
+        requests = []
+        node.on_request = requests.append
+        run_function([second, first], lambda second, first: (first.put("first", ""), second.put("second", "")))
+        assert {b"Zmlyc3Q=" in request for request in requests if b"txn/commit" in request} == {True}
+
+
+def test_write_that_is_not_awaited_commits_nothing(bank, shared_node):
+    async def transfer(txn):
+        await txn.put("debit", "")
+        txn.put("credit", "").close()
+
+    async def main():
+        async with concurdb.aio.connect(shared_node.target, timeout=60, endpoints_only=True) as cluster:
+            await (await cluster.namespace("eu")).run(transfer)
+
+    with pytest.raises(RuntimeError, match="has not awaited"):
+        asyncio.run(main())
+    assert not bank[0].get("debit")

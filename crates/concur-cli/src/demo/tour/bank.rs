@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 pub(in crate::demo) const NEXT_STEPS: &str = "concur txn --then 'eu: get account/0' --then 'us: get account/0'";
-/// Each namespace is named after its jurisdiction. The first has the lower id, and so is the home of all transfers.
+/// Each namespace is named after its jurisdiction. Transfers write them in this order, so the first is their home.
 const NAMESPACES: [&str; 2] = ["eu", "us"];
 const ACCOUNTS_PER_NAMESPACE: u64 = 10;
 const OPENING_BALANCE: i64 = 100;

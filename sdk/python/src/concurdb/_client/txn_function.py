@@ -3,8 +3,8 @@
 import contextlib
 import os
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from typing import Any, Protocol, TypeVar
 
 from .._error import ConcurError
 from .coordinator import Outcome
@@ -76,20 +76,28 @@ class Transaction:
                 run.wide_ranges.append((self._source, whole, split))
         return dict(sorted(visible.items())[: limit or None])
 
-    async def put(self, key: Data, value: Data, *, lease: int = 0) -> None:
+    def put(self, key: Data, value: Data, *, lease: int = 0) -> Coroutine[Any, Any, None]:
         """Writes a key. `lease` is the id of a lease of its store."""
         key = to_bytes(key)
-        await self._write(key, Put(key, to_bytes(value), lease=lease))
+        return self._begin_write(key, Put(key, to_bytes(value), lease=lease))
 
-    async def delete(self, key: Data) -> None:
+    def delete(self, key: Data) -> Coroutine[Any, Any, None]:
         """Deletes a key."""
         key = to_bytes(key)
-        await self._write(key, Delete(key))
+        return self._begin_write(key, Delete(key))
+
+    def _begin_write(self, key: bytes, write: Put | Delete) -> Coroutine[Any, Any, None]:
+        """Counts the write before it is awaited, so that a missing `await` cannot commit half of a transaction."""
+        with self._run.recording():
+            self._run.unfinished_write_count += 1
+        return self._write(key, write)
 
     async def _write(self, key: bytes, write: Put | Delete) -> None:
         [[store]] = await self._run.open(self._source, [Span(key, b"")])
         with self._run.recording():
             self._run.parts[store].write(key, write)
+            self._run.unfinished_write_count -= 1
+            self._run.first_written = self._run.first_written or store
 
 
 async def run_function(sources: Sequence[Source], function: Callable[..., Awaitable[T]]) -> T:
@@ -105,6 +113,7 @@ async def run_function(sources: Sequence[Source], function: Callable[..., Awaita
                 # Inconsistent reads may have caused the error.
                 for part in run.parts.values():
                     part.writes.clear()
+                run.unfinished_write_count = 0
                 if await run.commit():
                     raise
             else:
@@ -123,6 +132,8 @@ class _Run:
         self.wide_ranges: list[tuple[Source, Span, Split]] = []
         # The store that must be the home, because it has leased keys.
         self.leased_store = leased_store
+        self.first_written: Participant | None = None
+        self.unfinished_write_count = 0
 
     def close(self) -> None:
         with self._mutex:
@@ -155,14 +166,17 @@ class _Run:
         """Returns False if the function must run again."""
         if self._failure:
             raise self._failure
+        if self.unfinished_write_count:
+            raise RuntimeError("the transaction function has not awaited a `put` or `delete`; nothing was written")
+
         parts = [Part(store, txn, part.guard) for store, part in self.parts.items() if (txn := part.to_txn()).compare or txn.success]
-        written = [part.store for part in parts if part.txn.success]
+        has_writes = any(part.txn.success for part in parts)
         _check_limits(parts)
-        if written and self.wide_ranges:
+        if has_writes and self.wide_ranges:
             raise Rejected("a function that writes cannot read a range beyond one route; read each route's prefix separately", Code.INVALID_ARGUMENT)
 
-        needs_commit = written or (parts and self._read_count > 1)
-        if needs_commit and not await self._commit_parts(parts, written):
+        needs_commit = has_writes or (parts and self._read_count > 1)
+        if needs_commit and not await self._commit_parts(parts):
             return False
 
         has_current_routes = all([await source._split([span], confirmed=True) == [split] for source, span, split in self.wide_ranges])
@@ -170,17 +184,19 @@ class _Run:
             raise Conflict("the keyspace's routes changed during the transaction; retry")
         return has_current_routes
 
-    async def _commit_parts(self, parts: list[Part], written: list[Participant]) -> bool:
+    async def _commit_parts(self, parts: list[Part]) -> bool:
         if self._pid != os.getpid():
             raise RuntimeError("a forked child cannot commit its parent's transaction")
         stores = [part.store for part in parts]
-        home = self.leased_store if self.leased_store and self.leased_store in stores else min(written or stores, key=lambda store: store.id)
+        home = next((store for store in (self.leased_store, self.first_written) if store and store in stores), stores[0])
 
         commit = await self._driver.commit(parts, home)
         refusal = commit.coordinator.result
         if refusal.outcome is Outcome.REFUSED and refusal.error and refusal.error.cause == "leased_key":
             self.leased_store = stores[refusal.part]
             commit = await self._driver.commit(parts, self.leased_store)
+            if (error := commit.coordinator.result.error) and error.cause == "leased_key":
+                error.args = ("a function that writes may touch leased keys in only one namespace or shard",)
 
         has_committed = commit.coordinator.result.outcome is Outcome.OK
         if not has_committed and not self._driver.reserved:
