@@ -307,6 +307,7 @@ impl Caller {
         let (reply, epoch) = result?;
         if reply.succeeded {
             let abandonment = call.abandon(&reply).filter(|_| takes_free_lock);
+            let taken = taken.filter(|(taken, _)| AcquireCall::entry_position(taken) == AcquireCall::entry_position(&reply));
             let (reply, epoch) = taken.unwrap_or((reply, epoch));
             return Ok(Step { reply, epoch, abandonment });
         }

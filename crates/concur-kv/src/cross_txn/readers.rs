@@ -20,7 +20,8 @@ const SENIORITY_MS_MAX: u64 = 1000;
 impl Kv {
     /// Whether a part would lock keys for a user without write permission.
     pub fn is_readers_part(&self, account: &Account, part: &Txn) -> bool {
-        self.auth.is_reader(user_name(account)) && *part != Txn::default() && self.authorise_part(part, account).is_ok()
+        let user = user_name(account);
+        self.auth.is_reader(user) && !self.auth.lacks_permissions(user) && self.authorise_part(part, account).is_ok()
     }
 
     pub(super) fn is_limited_reader(&self, call: &Call) -> bool {
@@ -38,16 +39,15 @@ impl Kv {
         self.auth.is_reader(user) && (self.cross.is_paused(user) || !has_room())
     }
 
-    /// Whether the sender is a reader that may not lock or reserve these keys now.
-    pub(super) fn refuses_readers_keys(&self, keys: &Footprint, age: Age, call: &Call) -> bool {
+    /// Whether the sender is a reader whose age would put it ahead of a transaction that has waited too long.
+    pub(super) fn is_overtaking_reader(&self, keys: &Footprint, age: Age, call: &Call) -> bool {
         if !self.is_limited_reader(call) {
             return false;
         }
 
         let is_queued = self.cross.reservations.get(&age).is_some_and(|own| own.keys == *keys && own.owner == call.user_name());
         let oldest_credible = Age { started_ms: call.time_ms.saturating_sub(SENIORITY_MS_MAX), nonce: 0 };
-        let is_overtaking = !is_queued && self.cross.predecessor(keys, oldest_credible) >= Some(age);
-        is_overtaking || self.refuses_reader(call.user_name())
+        !is_queued && self.cross.predecessor(keys, oldest_credible) >= Some(age)
     }
 
     /// Whether the sender is a reader whose part or decision might take the last of the quota.

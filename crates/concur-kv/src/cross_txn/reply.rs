@@ -27,7 +27,7 @@ pub enum CrossReply {
     },
     /// A condition of the participant's part is false.
     ConditionFailed,
-    /// The keys are locked or reserved, or the store is at its limit of locks. A reservation conflicts only with an overdue part.
+    /// The keys are locked or reserved, or the store is at its limit of locks. A reservation conflicts only if waiting is futile.
     Conflict,
     /// The home has decided.
     Decided {

@@ -84,10 +84,15 @@ impl Kv {
         }
         self.check_reservation_owner(age, call)?;
 
-        // `Conflict` would make the reader's client give up, although it only has to wait.
+        // `Conflict` makes the client give up. Waiting behind a transaction that it precedes in another store would be a deadlock.
         let keys = part.footprint();
         self.record_comparisons(&keys);
-        if self.refuses_readers_keys(&keys, age, call) || self.cross.reserve(age, call.user_name(), keys, call.time_ms) {
+        if self.is_overtaking_reader(&keys, age, call) {
+            return Ok(CrossReply::Conflict);
+        }
+
+        let is_ignored = !call.is_legacy && self.refuses_reader(call.user_name());
+        if is_ignored || self.cross.reserve(age, call.user_name(), keys, call.time_ms) {
             return Ok(CrossReply::Done { revision: self.store.visible_revision() });
         }
         Ok(CrossReply::Conflict)
@@ -95,8 +100,11 @@ impl Kv {
 
     pub(super) fn can_lock(&self, keys: &Footprint, age: Age, call: &Call) -> bool {
         self.record_comparisons(keys);
-        let is_admitted = self.cross.has_room(1) && !self.refuses_readers_keys(keys, age, call);
-        is_admitted && !self.cross.is_locked(keys) && self.cross.predecessor(keys, age).is_none()
+        let is_admitted = self.cross.has_room(1) && (call.is_legacy || !self.refuses_reader(call.user_name()));
+        is_admitted
+            && !self.is_overtaking_reader(keys, age, call)
+            && !self.cross.is_locked(keys)
+            && self.cross.predecessor(keys, age).is_none()
     }
 
     pub(super) fn record_comparisons(&self, keys: &Footprint) {

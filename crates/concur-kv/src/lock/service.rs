@@ -74,7 +74,13 @@ impl AcquireCall {
         Some(when(conditions, vec![delete(&claim.entry_key()), Op::Txn(free_name)], vec![]))
     }
 
-    /// As [`Acquisition::follow_up`].
+    /// The revision that created the claim's entry, as the reply to a request or a follow-up shows it.
+    pub fn entry_position(reply: &TxnReply) -> Option<Revision> {
+        Some(ranges(reply).nth(1)?.kvs.first()?.create_revision)
+    }
+
+    /// As [`Acquisition::follow_up`]. Its reply counts only if it has the request's [`entry_position`](Self::entry_position), because another
+    /// call may abandon its own entry.
     pub fn follow_up(&self) -> Option<Txn> {
         self.acquisition.follow_up()
     }
@@ -98,8 +104,7 @@ impl AcquireCall {
         }
         let position = self.acquisition.position;
         // A later entry belongs to another call, which may abandon it.
-        let entry = ranges(reply).nth(1).and_then(|range| range.kvs.first());
-        if position != Revision(0) && entry.is_some_and(|entry| entry.create_revision != position) {
+        if position != Revision(0) && Self::entry_position(reply).is_some_and(|found| found != position) {
             return None;
         }
 

@@ -94,7 +94,7 @@ fn reader_overtakes_only_a_writer_that_has_just_begun() {
     for (started_ms, may_overtake) in [(4500, true), (3500, false)] {
         let mut store = ScopedStore::protected(PARTICIPANT);
         store.call("root", Reserve { age: Age { started_ms, nonce: 0 }, part: write("k") });
-        store.call("ann", Reserve { age: AGE, part: read() });
+        assert_eq!(store.call("ann", Reserve { age: AGE, part: read() }) != CrossReply::Conflict, may_overtake);
         assert_eq!(store.kv().reservations().count() == 2, may_overtake);
         assert_eq!(store.call("ann", lock(1)) != CrossReply::Conflict, may_overtake);
     }
