@@ -25,6 +25,7 @@ from testkit import in_background
 ROUTES = {"eu/": "raft", "us/": "multipaxos"}
 ACCOUNTS = [f"eu/account/{number}" for number in range(8)]
 DOCTORS = [f"us/on-call/{number}" for number in range(8)]
+INVARIANTS = {"total": ["audit", "transfer"], "unique name": ["claim"], "write skew": ["join", "leave"]}
 EMPTY_REQUEST = {"key": "", "prefix": "", "min": 0, "max": 0, "add": {}, "delete": []}
 
 
@@ -36,7 +37,7 @@ def main():
         deployment.start()
 
         control = Workload(deployment, "control", {"unchecked": commands["released"]}, 4)
-        wait_for("the control to break each invariant", lambda: control.violations.keys() >= {"total", "unique name", "write skew"})
+        wait_for("the control to break each invariant", lambda: control.violations.keys() >= INVARIANTS.keys())
         control.stop()
         print(f"the control fails, as it must: {control.violations}")
 
@@ -78,7 +79,7 @@ class Workload:
             assert not self.violations, self.violations
             for _, _, thread in self._workers:
                 assert not thread.done(), thread.result()
-            return all((language, kind) in self._progress for language in self._commands for kind in list_operations(language))
+            return all((language, kind) in self._progress for language in self._commands for kind in self._list_operations(language))
 
         wait_for("progress in every language", has_progressed)
 
@@ -110,12 +111,12 @@ class Workload:
             process = subprocess.Popen(self._commands[language], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
         deployment.callback(process.kill)
         driver, endpoints = Driver(language, process), random.sample(deployment.endpoints, len(deployment.endpoints))
-        driver.call("connect", endpoints=endpoints, namespace="", keyspace=self.keyspace.name, timeout_ms=next(self._timeouts_ms[language]))
+        options = {"endpoints": endpoints, "namespace": "", "keyspace": self.keyspace.name, "timeout_ms": next(self._timeouts_ms[language])}
+        wait_for(f"{language} to connect", lambda: "error" not in driver.attempt("connect", **options))
 
         def work():
-            kinds = list_operations(language)
             try:
-                while True:
+                while kinds := self._list_operations(language):
                     for kind in random.sample(kinds, len(kinds)):
                         self._perform(driver, kind)
             except (AssertionError, BrokenPipeError):
@@ -131,6 +132,13 @@ class Workload:
             process.kill()
             process.wait()
             thread.result()
+
+    def _list_operations(self, language):
+        if language == "unchecked":
+            # All workers of the control race on one invariant until it breaks.
+            return next((kinds for invariant, kinds in INVARIANTS.items() if invariant not in self.violations), [])
+        # The released client has no condition that notices a deletion in a range.
+        return [kind for invariant, kinds in INVARIANTS.items() for kind in kinds if (language, invariant) != ("released", "write skew")]
 
     def _create_request(self, kind):
         name, amount, (payer, payee) = f"us/name/{self._free_name}", random.randint(1, 1000), random.sample(ACCOUNTS, 2)
@@ -183,11 +191,6 @@ class Workload:
     def _expect(self, invariant, holds, evidence):
         if not holds:
             self.violations.setdefault(invariant, evidence)
-
-
-def list_operations(language):
-    """The released client has no condition that notices a deletion in a range."""
-    return ["audit", "transfer", "claim"] + (["join", "leave"] if language != "released" else [])
 
 
 if __name__ == "__main__":
