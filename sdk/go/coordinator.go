@@ -49,8 +49,9 @@ type coordinator struct {
 	// isFunction makes a conflict or a false condition end in errHasTurn, instead of another attempt.
 	isFunction bool
 
-	id         string
-	retryCount int
+	id             string
+	retryCount     int
+	hasAwaitedTurn bool
 	// reserved has the parts that may hold a reservation, which is due for renewal at renewAt.
 	reserved []*partState
 	renewAt  time.Duration
@@ -285,7 +286,7 @@ func (c *coordinator) awaitStore(outage *partFailure) *partFailure {
 
 // reserve takes or renews a place in the queues, if that is due. The winner of a first conflict usually makes a condition false.
 func (c *coordinator) reserve() []*call {
-	needsReservation := c.isFunction || c.elapsed() >= reservationDelay || !c.isLegacy && c.retryCount > 1
+	needsReservation := c.isFunction || c.hasAwaitedTurn || c.isLegacy && c.elapsed() >= reservationDelay
 	if !needsReservation || c.elapsed() < c.renewAt {
 		return nil
 	}
@@ -297,6 +298,7 @@ func (c *coordinator) reserve() []*call {
 }
 
 func (c *coordinator) awaitTurn() []*call {
+	c.hasAwaitedTurn = true
 	wait := turnWaitMax
 	if len(c.reserved) == 0 {
 		wait = reservationDelay

@@ -38,6 +38,7 @@ pub struct Coordinator {
     renew_at: Duration,
     /// Each part's guard; `None` if a store is below [`SNAPSHOT_LEVEL`](super::SNAPSHOT_LEVEL).
     guards: Option<Vec<Guard>>,
+    has_awaited_turn: bool,
     is_function: bool,
     is_cancelled: bool,
 }
@@ -148,6 +149,7 @@ impl Coordinator {
             reserved: BTreeSet::new(),
             renew_at: Duration::ZERO,
             guards: None,
+            has_awaited_turn: false,
             is_function: false,
             is_cancelled: false,
         })

@@ -55,7 +55,7 @@ impl Coordinator {
 
     /// A first conflict reserves nothing unless a function runs again, because the winner usually makes a condition false.
     pub(super) fn queue(&mut self) -> Step<TxnOutcome> {
-        let needs_reservation = self.is_function || self.elapsed >= RESERVATION_DELAY || (self.guards.is_some() && self.retry_count > 1);
+        let needs_reservation = self.is_function || self.has_awaited_turn || (self.guards.is_none() && self.elapsed >= RESERVATION_DELAY);
         if !needs_reservation || self.elapsed < self.renew_at {
             return self.await_turn();
         }
@@ -78,6 +78,7 @@ impl Coordinator {
             return self.back_off(Phase::BeforeAttempt);
         }
 
+        self.has_awaited_turn = true;
         let wait = if self.reserved.is_empty() { RESERVATION_DELAY } else { TURN_WAIT_MAX };
         let wait_ms = wait.min(self.timeout.saturating_sub(self.elapsed)).as_millis() as u32;
         let command =

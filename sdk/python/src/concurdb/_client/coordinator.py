@@ -85,6 +85,7 @@ class Coordinator:
         self._has_reads = [any(isinstance(step, Range) for step in part.success) for part in parts]
         self._indexes = range(len(parts))
         self.is_cancelled, self._retry_count, self._renews_at_ms = False, 0, 0
+        self._has_awaited_turn = False
 
         # The stores that may hold a reservation. If any remain at the end, the function has its turn.
         self.reserved = set(self._indexes if has_turn else ())
@@ -215,6 +216,7 @@ class Coordinator:
                 yield self._backoff_ms()
                 return None
 
+            self._has_awaited_turn = True
             wait_ms = min(_TURN_WAIT_MS_MAX if self.reserved else _RESERVATION_DELAY_MS, max(self.timeout_ms - self.elapsed_ms, 0))
             fields = {"wait_ms": wait_ms, "checks_conditions": self.mode is Mode.PLAIN}
             answers = yield from _send([Call("await", part, fields) for part in self._indexes])
@@ -224,7 +226,7 @@ class Coordinator:
 
     def _needs_reservation(self) -> bool:
         """A first conflict reserves nothing unless a function runs again, because the winner usually makes a condition false."""
-        has_waited = self.elapsed_ms >= _RESERVATION_DELAY_MS or (self.mode is Mode.PLAIN and self._retry_count > 1)
+        has_waited = self._has_awaited_turn or (self.mode is Mode.LEGACY and self.elapsed_ms >= _RESERVATION_DELAY_MS)
         return (has_waited or self.mode is Mode.FUNCTION) and self.elapsed_ms >= self._renews_at_ms
 
     def _await_store(self, failure: Answer) -> Steps[Answer | None]:
