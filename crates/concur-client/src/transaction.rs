@@ -5,10 +5,11 @@ mod driver;
 mod function;
 mod history;
 mod reservations;
+mod ticket;
 mod view;
 
-pub(crate) use calls::Ticket;
 pub(crate) use history::read_in_pages;
+pub(crate) use ticket::Ticket;
 pub use view::TransactionView;
 
 use crate::client::Client;

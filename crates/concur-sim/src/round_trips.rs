@@ -88,7 +88,7 @@ fn idle_load(strategy: Strategy, topology: &Topology) -> Load {
         replicas: (0..topology.sites.len()).collect(),
         observers: vec![topology.sites.len().saturating_sub(1)],
         leader: Some(0),
-        ordering: concur_kv::Ordering::Total,
+        ordering: crate::store::Ordering::Total,
         heartbeat,
         election: heartbeat * 10,
         // Operations neither overlap nor keep in step with the heartbeats.

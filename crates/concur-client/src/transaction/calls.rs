@@ -1,14 +1,15 @@
 //! A transaction's calls to one namespace. They are idempotent, so they need no session.
 
+use super::ticket::Ticket;
 use crate::attempt::{RetryState, with_timeout};
 use crate::client::Client;
 use crate::error::{ClientError, rejection_reason, root_cause_message};
 use crate::pipeline::Call;
 use concur_core::{Epoch, GroupId};
-use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, SNAPSHOT_LEVEL, StoreId, TxnId};
-use concur_kv::{Account, Ordering};
+use concur_kv::Account;
+use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply, StoreId};
 use concur_proto::concur::admin::v1::rejection::Reason;
-use concur_proto::concur::txn::v1::{BeginRequest, BeginResponse};
+use concur_proto::concur::txn::v1::BeginRequest;
 use concur_proto::concur::v1::ExecuteRequest;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{MutexGuard, PoisonError};
@@ -19,31 +20,6 @@ use tonic::{Code, Status};
 pub(super) const TICKET_REUSE_TIME: Duration = Duration::from_secs(10);
 /// How long a commit searches for a member that accepts it. The other namespaces hold locks meanwhile.
 const COMMIT_SEARCH_TIME_MAX: Duration = Duration::from_millis(500);
-
-/// A namespace's answer to `Begin`.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Ticket {
-    /// An id without its nonce.
-    pub(super) id: TxnId,
-    pub(super) requested_at: Instant,
-    pub(super) has_scope: bool,
-    pub(super) has_snapshots: bool,
-    pub(super) ordering: Ordering,
-}
-
-impl Ticket {
-    fn parse(response: &BeginResponse, requested_at: Instant) -> Result<Self, ClientError> {
-        let id = format!("{}-0", response.ticket).parse().map_err(|_| ClientError::Malformed("the ticket"))?;
-        let ordering = if response.per_key { Ordering::PerKey } else { Ordering::Total };
-        Ok(Self {
-            id,
-            requested_at,
-            has_scope: !response.scope.is_empty(),
-            has_snapshots: response.feature_level >= SNAPSHOT_LEVEL,
-            ordering,
-        })
-    }
-}
 
 pub(super) fn is_commit(command: &CrossCommand) -> bool {
     matches!(command, CrossCommand::Commit { .. } | CrossCommand::CommitGuarded { .. })

@@ -1,8 +1,9 @@
 //! `Driver` sends the rounds of a [`Coordinator`]. It runs in a task, so that it releases its locks even if its caller is dropped.
 
 use super::TransactionOutcome;
-use super::calls::{Ticket, is_commit};
+use super::calls::is_commit;
 use super::reservations::Reservations;
+use super::ticket::Ticket;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::retry::random_nonzero;

@@ -1,9 +1,10 @@
 //! Runs a transaction function until a commit confirms its reads.
 
 use super::TransactionOutcome;
-use super::calls::{TICKET_REUSE_TIME, Ticket};
+use super::calls::TICKET_REUSE_TIME;
 use super::driver::{Completion, Driver, new_age};
 use super::reservations::Reservations;
+use super::ticket::Ticket;
 use super::view::{RunRecord, Source, TransactionView};
 use crate::keyspace::router::refused;
 use crate::{Client, ClientError, ErrorCause, Keyspace, Store};

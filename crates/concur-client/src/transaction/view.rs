@@ -1,6 +1,6 @@
 //! [`TransactionView`] routes and records the reads and writes of a transaction function.
 
-use super::calls::Ticket;
+use super::ticket::Ticket;
 use crate::keyspace::router::{Router, refused, split};
 use crate::watch::prefix_range;
 use crate::{Client, ClientError, Level, Store};

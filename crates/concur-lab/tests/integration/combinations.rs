@@ -5,7 +5,7 @@
 //! no transports, so the systems that differ only in their transport must give it the same settings.
 
 use concur::{Execution, Fanout, Link, Member, Network, Prediction, Quorums, Region, Strategy, System, Transport};
-use concur_core::{CommitPath, Phase, QuorumRule, nearest_quorum_rtt};
+use concur_core::QuorumRule;
 use concur_sim::load::{Clients, Load, run};
 use std::time::Duration;
 
@@ -159,17 +159,10 @@ fn validate(strategy: Strategy, choices: Choices) -> Option<(System, Prediction)
 
 /// The latencies that differ from their predictions.
 fn mispredictions(system: &System, prediction: &Prediction, measured: &Measurement) -> Vec<String> {
-    let (commit_path, quorums) = (system.decision_making.0.traits.delay, system.quorum_system());
-    let rtt = |a: usize, b: usize| if a == b { Duration::ZERO } else { round_trip(PLACES[a], PLACES[b]) };
-    let quorum_rtt = |phase, voter| nearest_quorum_rtt(&quorums, phase, &(0..PLACES.len()).map(|b| rtt(voter, b)).collect::<Vec<_>>());
     let mut problems = Vec::new();
     for (index, voter) in ENTRY_VOTERS.into_iter().enumerate() {
         let write = prediction.latencies[voter].usual;
-        let read = if commit_path == CommitPath::Leader {
-            rtt(voter, 0) + quorum_rtt(Phase::Accept, 0)
-        } else {
-            quorum_rtt(Phase::Prepare, voter)
-        };
+        let read = prediction.strong_reads[&system.members[voter].name];
         for (operation, predicted, measured) in [("write", write, measured.writes[index]), ("read", read, measured.reads[index])] {
             if predicted.abs_diff(measured) > DEVIATION_MAX {
                 problems.push(format!("a {operation} at n{voter} takes {measured:?}, and {predicted:?} was predicted"));
@@ -235,7 +228,7 @@ fn every_combination_takes_effect_or_is_refused() {
 #[test]
 #[ignore = "cargo xtask full matrix"]
 fn every_combination_takes_effect_or_is_refused_matrix() {
-    let simulated_choices = check_strategies(concur::strategies());
+    let simulated_choices = check_strategies(concur::all_strategies());
     for choices in all_choices().filter(|choices| (choices.volume, choices.execution) != (Fanout::Thrifty, Execution::Everywhere)) {
         assert!(simulated_choices.contains(&choices), "every strategy refuses {choices:?}");
     }

@@ -7,7 +7,7 @@ use concur_core::{ApplyContext, Corrupt, Footprint, Rng, StateMachine, Wire};
 use concur_kv::lock::{Acquisition, Claim, LockMode, Progress};
 use concur_kv::{Command, Config, Kv, LeaseId, Reply};
 use concur_sim::kind::{Checker, GeneratedOperation, History, Kind, Machine, OpId, OperationMix, Ordering, ReadQuery, Workload};
-use concur_sim::{Group, Operation, OperationKind, Options, Simulator, SweepConfig, Verdict, Violation};
+use concur_sim::{Group, Operation, OperationKind, Options, Simulator, Verdict, Violation};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -205,10 +205,15 @@ impl Checker for Fencing {
     }
 }
 
-fn sweep(kind: &Fencing, seed: u64) -> Vec<concur_sim::Failure> {
+fn simulate(kind: &Fencing, seed: u64) -> Verdict {
     let strategy = concur_decision::find(["raft", "epaxos", "multipaxos", "mencius"][seed as usize % 4]).unwrap();
     let options = Options { replicas: Some(3), ordering: Some(Ordering::Total), groups: 1, ..Options::new(strategy) };
-    Simulator::new(kind).sweep(&SweepConfig::new(options, seed, 1), |_| {}).failures
+    let simulator = Simulator::new(kind);
+
+    // The transaction that joins and takes a lock exceeds the smallest limit that a schedule may draw.
+    let mut schedule = simulator.generate(&options, seed);
+    schedule.tuning.message_bytes_max = schedule.tuning.message_bytes_max.max(4096);
+    simulator.run(&schedule).verdict
 }
 
 /// A round counts only if its holder's late write was rejected.
@@ -217,8 +222,8 @@ fn resource_never_accepts_an_earlier_holder_after_a_later_one() {
     let rounds = std::env::var("CONCUR_LOCK_SIMULATED_ROUNDS").map_or(20, |rounds| rounds.parse().unwrap());
     let kind = Fencing::default();
     for seed in 0..rounds * 4 {
-        let failures = sweep(&kind, seed);
-        assert!(failures.is_empty(), "{failures:?}");
+        let verdict = simulate(&kind, seed);
+        assert!(matches!(verdict, Verdict::Valid), "seed {seed}: {verdict:?}");
         if kind.rejected_count.load(Relaxed) >= rounds {
             return println!("{} late writers rejected in {} seeds", kind.rejected_count.load(Relaxed), seed + 1);
         }
@@ -229,6 +234,6 @@ fn resource_never_accepts_an_earlier_holder_after_a_later_one() {
 #[test]
 fn resource_that_ignores_the_token_is_caught() {
     let kind = Fencing { ignores_token: true, ..Fencing::default() };
-    let failure = (0..20).find_map(|seed| sweep(&kind, seed).pop()).expect("a late write is accepted");
-    assert_eq!(failure.violation.map(|violation| violation.kind), Some("fencing"));
+    let violation = (0..20).find_map(|seed| if let Verdict::Violated(violation) = simulate(&kind, seed) { Some(violation) } else { None });
+    assert_eq!(violation.map(|violation| violation.kind), Some("fencing"));
 }

@@ -75,7 +75,10 @@ impl Fixture {
             self.cases(STORE).into_iter().partition(|case| DISRUPTIVE_CALLS.contains(&&*case.call));
         // These wait the longest: a node sends one snapshot at a time.
         cases.sort_by_key(|case| (!case.call.ends_with("Snapshot"), !case.row.needs_directory));
-        self.check_all(&cases, &[0, 1], |_, _| true).await;
+        // All callers name the same reservation, which only `root` may take over from another user.
+        let goes_first = |case: &Case, caller| case.call == "Transactions.Reserve" && matches!(caller, Caller::User);
+        self.check_all(&cases, &[0, 1], goes_first).await;
+        self.check_all(&cases, &[0, 1], |case, caller| !goes_first(case, caller)).await;
         self.check_all(&disruptive, &[0, 1], lacks_right).await;
         cases.retain(|case| case.call == "Auth.AuthEnable");
         for (case, node) in disruptive.iter().flat_map(|case| [(case, 0), (case, 1)]) {
