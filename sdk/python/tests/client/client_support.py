@@ -62,7 +62,7 @@ class OnLoop:
         self._inner, self._loop = inner, loop
 
     def __getattr__(self, name):
-        if not inspect.iscoroutinefunction(attribute := getattr(self._inner, name)):
+        if not inspect.iscoroutinefunction(attribute := getattr(self._inner, name)) and name not in ("put", "delete"):
             return attribute
 
         def call(*args, **kwargs):
