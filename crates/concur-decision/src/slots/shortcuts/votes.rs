@@ -9,7 +9,7 @@
 //! - A vote covers a whole prefix, by the leader's own rule for counting ([`LeaderLog::accepted_prefix`]).
 //! - The origin counts only votes of one ballot, and decides only the values that it has itself accepted at that ballot.
 //!
-//! **The leader no longer learns first**, so a reply may precede its commit. Only the read index relied on that:
+//! **The origin may decide before the leader**, and reply first. Only the read index must allow for that:
 //!
 //! | mechanism | why it holds |
 //! | --- | --- |
