@@ -142,6 +142,7 @@ impl CheckArgs {
     fn simulation_options(&self) -> Result<Options, Failure> {
         let invalid_input = |message| Failure::new(ExitStatus::InvalidInput, message);
         let mut options = Options::new(self.strategy()?);
+        options.strategies = concur::find;
         options.replicas = self.replicas.map(usize::from);
         options.groups = self.groups.into();
         options.ordering = match self.order {

@@ -46,6 +46,7 @@ mod member;
 mod operator;
 mod output;
 mod password;
+mod program_registry;
 mod recover;
 mod serve;
 mod shell;
@@ -236,6 +237,14 @@ pub fn concur() -> ExitCode {
     syntax::suggestions::print_tip(std::env::args_os().collect(), exit_code);
     log_writer::flush();
     exit_code
+}
+
+/// Runs `concur` with the arguments of this process, and with a program's own protocols and state machines beside the built-in ones.
+pub fn main_with(registry: concur::Registry) -> ExitCode {
+    match program_registry::install(registry) {
+        Ok(()) => concur(),
+        Err(error) => serve::run_failure(error).print_and_exit_code(),
+    }
 }
 
 /// Runs `etcd` with the arguments of this process.

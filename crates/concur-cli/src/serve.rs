@@ -329,7 +329,8 @@ pub(crate) fn run_node(spec: &NodeSpec) -> Result<(), RunError> {
         tracing::info!("ready to serve client requests");
         notify_systemd();
     };
-    system.serve(name, options, shutdown_signal(), on_ready).inspect(|()| tracing::info!("stopped"))
+    let options = ServeOptions { registry: crate::program_registry::get(), ..options.clone() };
+    system.serve(name, &options, shutdown_signal(), on_ready).inspect(|()| tracing::info!("stopped"))
 }
 
 /// Parses `--auto-compaction-retention`.
@@ -390,7 +391,7 @@ pub(crate) fn parse_initial_cluster(initial_cluster: &[String]) -> CliResult<Vec
 pub(crate) fn parse_strategy(name: Option<&str>) -> CliResult<DecisionMaking> {
     let Some(name) = name else { return Ok(System::default().decision_making) };
     crate::strategies::find(name).map(Into::into).ok_or_else(|| {
-        let names: Vec<&str> = concur::strategies().iter().map(|strategy| strategy.traits.name).collect();
+        let names: Vec<&str> = concur::all_strategies().iter().map(|strategy| strategy.traits.name).collect();
         Failure::new(ExitStatus::InvalidInput, format!("error[C005]: unknown strategy `{name}`; the strategies are {}", names.join(", ")))
     })
 }

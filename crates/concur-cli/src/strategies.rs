@@ -16,7 +16,8 @@ pub(crate) struct StrategiesArgs {
 
 impl StrategiesArgs {
     pub(crate) fn run(self) -> CliResult {
-        let value = Value::Array(concur::strategies().iter().map(strategy_json).collect());
+        let variants = concur::all_strategies().iter().filter(|strategy| strategy.has_direct_votes());
+        let value = Value::Array(concur::strategies().iter().chain(variants).map(strategy_json).collect());
         self.output.print(&value, strategies_text)
     }
 }
@@ -54,6 +55,7 @@ pub(crate) fn strategy_json(strategy: &Strategy) -> Value {
     });
     json!({
         "name": traits.name,
+        "protocol": strategy.protocol_name(),
         "title": traits.title,
         "family": family_name(traits.family),
         "order": order_name(traits.order),

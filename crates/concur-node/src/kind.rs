@@ -107,7 +107,7 @@ pub struct GroupContext {
 }
 
 /// The kinds that a node can host, by name. The first is the default, for groups that name none.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Kinds(Vec<(&'static str, Arc<dyn AnyKind>)>);
 
 impl Kinds {
@@ -121,6 +121,18 @@ impl Kinds {
     pub fn with(mut self, name: &'static str, kind: impl Kind) -> Self {
         self.0.push((name, Arc::new(kind)));
         self
+    }
+
+    /// Registers every kind of `others`.
+    #[must_use]
+    pub fn with_all(mut self, others: &Self) -> Self {
+        self.0.extend_from_slice(&others.0);
+        self
+    }
+
+    /// The names of the kinds.
+    pub fn names(&self) -> Vec<&'static str> {
+        self.0.iter().map(|(name, _)| *name).collect()
     }
 
     /// The name of a group's kind, which is empty for the default.

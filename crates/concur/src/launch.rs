@@ -95,6 +95,11 @@ impl System {
             let members = members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
             RunError::NoSuchMember { name: name.into(), members }
         })?;
+        // Joins, reconfigurations and recoveries look a group's strategy up by name.
+        for group in self.groups() {
+            crate::known_strategies::find_or_insert(group.strategy.0);
+        }
+
         let data_dir = self.data_dir_of(name);
         Ok(NodeOptions {
             cluster_token: self.cluster_token.clone(),
@@ -103,7 +108,7 @@ impl System {
             joins: false,
             described_once: false,
             dynamic: self.peer_management == PeerManagement::Dynamic,
-            strategies: concur_decision::find,
+            strategies: crate::find,
             lead: self.lead.clone(),
             absence_max: (self.peer_management == PeerManagement::Dynamic).then_some(ABSENT_VOTER_TIMEOUT),
             data_dir,

@@ -43,6 +43,7 @@ mod explanations;
 mod finding;
 mod group_observer;
 mod group_spec;
+mod known_strategies;
 mod launch;
 #[cfg(feature = "serve")]
 mod node_list;
@@ -50,6 +51,7 @@ mod node_list;
 mod observers;
 mod prediction;
 pub mod regions;
+mod registry;
 mod round_trips;
 mod run_error;
 #[cfg(feature = "serve")]
@@ -79,7 +81,7 @@ pub use concur_core::{ApplyContext, Change, Consistency, Corrupt, Footprint, Fro
 pub use concur_core::{ApplyStep, Loader, ReplyNeeds, StateLost, StoredState};
 pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
 pub use concur_core::{parse_duration, parse_size};
-pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic, all_strategies, find, registry as strategies};
+pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic};
 #[cfg(feature = "serve")]
 pub use concur_http::{HttpRules, ServeLimits};
 pub use concur_kv as kv;
@@ -103,9 +105,11 @@ pub use concur_tls::{TlsError, TlsOptions, TlsPolicy, Version};
 pub use explanations::{Explanation, explain, explanations};
 pub use finding::{Finding, Location, Severity, ValidationError};
 pub use group_observer::GroupObserver;
+pub use known_strategies::{all_strategies, find, strategies};
 #[cfg(feature = "serve")]
 pub use node_list::NodeList;
 pub use prediction::{FailureOutcomes, Latency, Prediction};
+pub use registry::Registry;
 pub use round_trips::{RoundTrip, RoundTripSource, RoundTrips};
 pub use run_error::RunError;
 pub use scenario::{

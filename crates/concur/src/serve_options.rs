@@ -66,4 +66,6 @@ pub struct ServeOptions {
     pub trees: BTreeMap<String, TreeOptions>,
     /// The options of the trees that `trees` does not list. Their listen addresses are ignored.
     pub other_trees: TreeOptions,
+    /// The program's own protocols and kinds of namespaces.
+    pub registry: crate::Registry,
 }

@@ -43,6 +43,14 @@ impl System {
     }
 }
 
+impl crate::Registry {
+    /// Adds a kind of namespace that replicates an `M`.
+    #[must_use]
+    pub fn machine<M: Machine>(self, name: &'static str) -> Self {
+        self.kind(name, TypedKind::<M>(PhantomData))
+    }
+}
+
 fn typed_source<M: Machine>() -> StateMachineSource {
     StateMachineSource::Custom(Kinds::new(CUSTOM_KIND, TypedKind::<M>::new()))
 }

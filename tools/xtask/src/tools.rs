@@ -193,10 +193,11 @@ pub(crate) fn build_optimised_concur() -> Result<PathBuf> {
     Ok(target_path(&profile).join("concur"))
 }
 
-/// The names of the registered strategies.
+/// The names of the protocols, without their variants.
 pub(crate) fn strategies() -> Result<Vec<String>> {
     let strategy_list: Vec<serde_json::Value> =
         serde_json::from_str(&command(build_concur()?).args(["strategies", "-o", "json"]).read_stdout()?)?;
-    let names: Option<Vec<String>> = strategy_list.iter().map(|strategy| Some(strategy["name"].as_str()?.to_owned())).collect();
+    let protocols = strategy_list.iter().filter(|strategy| strategy["name"] == strategy["protocol"]);
+    let names: Option<Vec<String>> = protocols.map(|strategy| Some(strategy["name"].as_str()?.to_owned())).collect();
     names.filter(|names| !names.is_empty()).context("`concur strategies` lists no names")
 }

@@ -114,7 +114,8 @@ impl Protocol for MultiPaxos {
         delay: CommitPath::Leader,
         delays: "2 at the leader, 4 elsewhere",
         quorums: "a majority promises and a majority accepts; other sizes and weights if every phase 1 quorum intersects every phase 2 quorum",
-        reads: "read index: one round of heartbeats, shared by all waiting reads, once the values found in phase 1 are decided",
+        reads: "read index or quorum read: one round of heartbeats, shared by all waiting reads, once the values found in phase 1 are decided; \
+                a distant follower also asks a majority",
         choose: "a leader near its clients and a total order; any replica that reaches a majority can lead, however far behind it is, so \
                  it survives partitions that stop protocols whose leader must have the latest log",
         avoid: "clients are spread over distant regions; every write goes through the leader, whose failure stops writes until the next election",

@@ -80,7 +80,8 @@ impl Protocol for Raft {
         delays: "2 at the leader, 4 elsewhere",
         quorums: "a majority elects and a majority appends; other sizes and weights if every election quorum intersects every other \
                   election quorum and every append quorum",
-        reads: "read index: one round of heartbeats, shared by all waiting reads, once an entry of the leader's own term is committed",
+        reads: "read index or quorum read: one round of heartbeats, shared by all waiting reads, once an entry of the leader's own term is committed; \
+                a distant follower also asks a majority",
         choose: "a leader near its clients, a total order, the best-understood protocol and a low cost per command on a LAN",
         avoid: "clients are spread over distant regions; every write goes through the leader, whose failure stops writes until the next election",
         transitions: &[

@@ -79,7 +79,8 @@ impl Protocol for Zab {
         delays: "2 at the leader, 4 elsewhere",
         quorums: "a majority promises an epoch and a majority acknowledges; other sizes and weights if every discovery quorum intersects \
                   every other discovery quorum and every broadcast quorum",
-        reads: "read index: one round of heartbeats, shared by all waiting reads, once a quorum has adopted the leader's history",
+        reads: "read index or quorum read: one round of heartbeats, shared by all waiting reads, once a quorum has adopted the leader's history; \
+                a distant follower also asks a majority",
         choose: "a leader near its clients, a total order, and the protocol that ZooKeeper runs; a write waits for the same messages as in Raft",
         avoid: "clients are spread over distant regions; every write goes through the leader, whose failure stops writes until a quorum has \
                 synchronized with the next one",

@@ -86,7 +86,7 @@ impl World<'_> {
         let newcomer = Newcomer { peer: name.clone(), name, ..Newcomer::default() };
         let id = self.pick(&Vec::from_iter(self.run.configuration.voters().iter()));
         match fault {
-            Fault::Switch => Change::Switch { strategy: self.pick(concur_decision::registry()).traits.name.into() },
+            Fault::Switch => Change::Switch { strategy: self.pick(concur_decision::all_strategies()).traits.name.into() },
             Fault::Observer if is_spare_unused => Change::Add { newcomer, votes: false },
             Fault::Change if is_spare_unused && self.rng.chance(700_000) => Change::Replace { id, newcomer },
             _ => Change::Lead { id },

@@ -146,7 +146,7 @@ impl Field for DecisionMaking {
 
     fn from_value(value: Value) -> Option<Self> {
         let name = String::from_value(value)?;
-        concur_decision::find(&name).map(Self::from)
+        crate::find(&name).map(Self::from)
     }
 }
 

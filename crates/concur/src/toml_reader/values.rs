@@ -121,14 +121,14 @@ impl<'t> TomlReader<'t> {
     pub(super) fn find_strategy(&mut self, field: String, name: &str) -> Option<DecisionMaking> {
         let has_name =
             |strategy: &&concur_core::Strategy| eq_normalized(name, strategy.traits.name) || eq_normalized(name, strategy.traits.title);
-        let matching_strategy = concur_decision::all_strategies().iter().find(has_name).copied().map(DecisionMaking::from);
+        let matching_strategy = crate::all_strategies().iter().find(has_name).copied().map(DecisionMaking::from);
         let is_its_variant = |strategy: &&concur_core::Strategy| eq_normalized(name, &format!("{}-direct", strategy.traits.name));
         if let (None, Some(protocol)) = (matching_strategy, concur_decision::registry().iter().find(is_its_variant)) {
             let what = format!("{} has no variant with direct votes", protocol.traits.title);
             let why = "it has no leader, so every member already counts the votes for its own writes";
             self.findings.push(Finding::error("C005", field, what, why, format!("use `{}`", protocol.traits.name)));
         } else if matching_strategy.is_none() {
-            let names: Vec<&str> = concur_decision::registry().iter().map(|s| s.traits.name).collect();
+            let names: Vec<&str> = crate::all_strategies().iter().map(|s| s.traits.name).collect();
             let suggestion = closest_match(name, names.iter().copied()).map(|n| format!("; did you mean `{n}`?")).unwrap_or_default();
             let what = format!("unknown strategy `{name}`{suggestion}");
             let fix = format!("choose one of {}; `concur strategy list` describes them", format_choices(names));
