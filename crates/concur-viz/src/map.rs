@@ -29,9 +29,9 @@ pub struct Site {
     pub has_observer: bool,
     /// Whether it hosts the leader.
     pub is_leader: bool,
-    /// The site that commits its clients' writes: the leader's, or the nearest replica's.
+    /// The site that coordinates its clients' writes: the leader's, or the nearest replica's.
     pub coordinator: Option<usize>,
-    /// The sites of the quorum for which that coordinator waits, its own included.
+    /// The sites of the quorum that commits those writes first, the coordinator's included.
     pub quorum: Vec<usize>,
 }
 
@@ -99,7 +99,7 @@ impl Map {
     /// Draws the legend and each region's write route below the map. Returns the bottom edge of the text.
     fn draw_legend(&self, canvas: &mut Canvas, sites: &[Site], top: f64) -> f64 {
         const LEGEND: &str = "Dots are replicas, a ring marks the leader, and grey discs show the share of clients. Dotted lines lead from \
-                           clients to the replica that commits their writes, solid lines from there to its nearest quorum.";
+                           clients to the replica that coordinates their writes, solid lines from there to the fastest quorum.";
         let name = |index: &usize| self.sites.get(*index).map(|site| inline_name(&site.name));
         let route = |site: &Site| {
             let quorum: Vec<String> = site.quorum.iter().filter_map(name).collect();
@@ -107,7 +107,7 @@ impl Map {
                 (text::inline_name(&site.name), Unit::Share.text(site.client_share), name(&site.coordinator?)?);
             Some((
                 TextStyle::Plain,
-                format!("{site_name} ({share}): committed in {coordinator}, by a quorum in {}", join_with_and(&quorum)),
+                format!("{site_name} ({share}): coordinated in {coordinator}, committed by a quorum in {}", join_with_and(&quorum)),
             ))
         };
         let mut y = top;

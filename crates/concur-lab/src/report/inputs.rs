@@ -26,11 +26,14 @@ impl Comparison<'_> {
             let client_share =
                 space.clients.iter().find(|(client_region, _)| *client_region == region_index).map_or(0.0, |(_, share)| *share);
             let leader = candidate.leader_region().filter(|_| candidate.strategy.0.traits.delay == CommitPath::Leader);
-            let coordinator = leader.unwrap_or(
-                replicas[if observers.contains(&region_index) { 0 } else { space.nearest_replica(replicas, &[], region_index).1 }],
-            );
+            let origin = replicas[space.nearest_replica(replicas, &[], region_index).1];
+            let coordinator = leader.unwrap_or(origin);
+            let counts_own_votes = candidate.strategy.0.has_direct_votes() && !observers.contains(&region_index);
+            let vote_counter = if counts_own_votes { origin } else { coordinator };
+
+            let round_trips = &space.places.round_trips;
             let mut quorum = if is_by_region { candidate.regions() } else { replicas.clone() };
-            quorum.sort_by_key(|&region| (region != coordinator, space.places.round_trips[coordinator][region]));
+            quorum.sort_by_key(|&region| (region != coordinator, round_trips[coordinator][region] + round_trips[region][vote_counter]));
             quorum.truncate(quorum_size);
             quorum.dedup();
             Site {

@@ -192,3 +192,13 @@ fn thrifty_makes_local_reads_staler_outside_the_nearest_quorum() {
     assert_eq!(staleness_ms("thrifty", "ohio"), staleness_ms("broadcast", "ohio"));
     assert!(staleness_ms("thrifty", "ireland") >= staleness_ms("broadcast", "ireland") + 99.0);
 }
+
+#[test]
+fn map_shows_the_quorum_whose_direct_votes_arrive_first() {
+    let text = "candidates = { strategies = \"raft-direct\", replicas = 3 }\nclients = { virginia = 3, ireland = 2, tokyo = 2 }\n";
+    let scenario = Scenario::from_toml(&format!("{text}goals = {{ regions_lost = 1 }}")).unwrap();
+    let sites = search(&scenario).run().unwrap().map().sites;
+
+    let tokyo = sites.iter().find(|site| site.name == "tokyo").unwrap();
+    assert_eq!(tokyo.quorum.iter().map(|&index| &sites[index].name).collect::<Vec<_>>(), ["virginia", "tokyo"]);
+}
