@@ -301,13 +301,13 @@ impl Caller {
         let (claim, name) = (call.claim(), call.claim().name());
         let takes_free_lock = self.etcd.store.serving_state().feature_level() >= concur_peers::SHORTCUT_LEVEL;
         let follow_up = call.follow_up().filter(|_| takes_free_lock);
-        let follow_up = async { self.run(name, follow_up?).await.ok().filter(|(reply, _)| reply.succeeded) };
+        let follow_up = async { self.run(name, follow_up?).await.ok() };
         let (result, taken) = tokio::join!(biased; self.run(name, call.request_as_only_claim(takes_free_lock)), follow_up);
 
         let (reply, epoch) = result?;
         if reply.succeeded {
             let abandonment = call.abandon(&reply).filter(|_| takes_free_lock);
-            let taken = taken.filter(|(taken, _)| AcquireCall::entry_position(taken) == AcquireCall::entry_position(&reply));
+            let taken = taken.filter(|(taken, _)| AcquireCall::accepts_follow_up(&reply, taken));
             let (reply, epoch) = taken.unwrap_or((reply, epoch));
             return Ok(Step { reply, epoch, abandonment });
         }

@@ -75,14 +75,18 @@ impl AcquireCall {
     }
 
     /// The revision that created the claim's entry, as the reply to a request or a follow-up shows it.
-    pub fn entry_position(reply: &TxnReply) -> Option<Revision> {
+    fn entry_position(reply: &TxnReply) -> Option<Revision> {
         Some(ranges(reply).nth(1)?.kvs.first()?.create_revision)
     }
 
-    /// As [`Acquisition::follow_up`]. Its reply counts only if it has the request's [`entry_position`](Self::entry_position), because another
-    /// call may abandon its own entry.
+    /// As [`Acquisition::follow_up`]. Pass its reply to [`accepts_follow_up`](Self::accepts_follow_up).
     pub fn follow_up(&self) -> Option<Txn> {
         self.acquisition.follow_up()
+    }
+
+    /// Whether a follow-up has taken the lock with the entry that the request saw. A later entry belongs to a call that may abandon it.
+    pub fn accepts_follow_up(request_reply: &TxnReply, follow_up_reply: &TxnReply) -> bool {
+        follow_up_reply.succeeded && Self::entry_position(follow_up_reply) == Self::entry_position(request_reply)
     }
 
     /// As [`Acquisition::preview`].

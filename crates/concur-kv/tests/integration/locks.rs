@@ -161,7 +161,7 @@ fn new_call(kv: &mut Kv, mode: LockMode, lease: i64) -> AcquireCall {
 /// Runs the transactions of one commit.
 fn commit(kv: &mut Kv, call: &mut AcquireCall, epoch: Option<u64>) -> Progress {
     let reply = run(kv, call.request_as_only_claim(true));
-    let taken = call.follow_up().map(|txn| run(kv, txn)).filter(|reply| reply.succeeded);
+    let taken = call.follow_up().map(|txn| run(kv, txn)).filter(|taken| AcquireCall::accepts_follow_up(&reply, taken));
     call.advance_in_epoch(&taken.unwrap_or(reply), epoch).unwrap()
 }
 
@@ -209,6 +209,19 @@ fn join_that_arrives_after_its_release_is_undone_unless_a_repetition_has_returne
         assert_eq!(kv.get(b"n").is_some(), is_repeated, "{mode}");
         assert_eq!(Contender::join(kv, "n", LockMode::Exclusive, 2).sequencer().is_none(), is_repeated, "{mode}");
     }
+}
+
+#[test]
+fn follow_up_does_not_return_the_entry_of_a_later_call() {
+    let kv = &mut Kv::new(Config::default());
+    let call = new_call(kv, LockMode::Shared, 1);
+    let reply = run(kv, call.request_as_only_claim(true));
+    run(kv, call.claim().release());
+    let later_reply = run(kv, call.request_as_only_claim(true));
+
+    let taken = run(kv, call.follow_up().unwrap());
+    assert!(!AcquireCall::accepts_follow_up(&reply, &taken));
+    assert!(AcquireCall::accepts_follow_up(&later_reply, &taken));
 }
 
 #[test]
