@@ -13,7 +13,7 @@ use bytes::Bytes;
 pub use concur_core::Footprint;
 use concur_core::Freshness;
 use concur_kv::keyspace::{KeyspaceMap, ShardRange};
-pub use concur_typed::{Context, Machine, Map, Maps, Rejection};
+pub use concur_typed::{Context, Cursor, EffectId, Events, Machine, Map, Maps, Outbox, Rejection, Timers};
 use concur_typed::{decode_reply, encode_command, encode_query};
 use std::marker::PhantomData;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! The state machine that a group replicates.
 
-use crate::{Corrupt, EncodedEntries, Footprint, KeyLocks, StoredState};
+use crate::{Corrupt, EncodedEntries, Epoch, Footprint, GroupId, KeyLocks, StoredState};
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,6 +83,10 @@ pub trait StateMachine: 'static {
 
     /// Sets the [tolerance](Self::deadline_tolerance_ms) of the deadlines that later commands set.
     fn set_deadline_tolerance_ms(&mut self, _tolerance_ms: u64) {}
+
+    /// Called when the replica starts, and whenever it enters an epoch. All replicas apply a command under the same `context`. The machine
+    /// must not store it, and must keep it when it loads another state.
+    fn set_epoch_context(&mut self, _context: EpochContext) {}
 
     /// Evaluates a *query* against the current state: a read-only request, in this machine's own encoding.
     fn query(&self, query: &[u8]) -> Bytes;
@@ -284,6 +288,25 @@ pub struct ApplyContext {
     /// The proposer's wall clock when it created the batch, in milliseconds since 1970. In a total order it never decreases. In a partial
     /// order each batch keeps its own time, because non-conflicting commands must not observe each other's timestamps.
     pub time_ms: u64,
+}
+
+/// The properties of a group that change only between epochs. See [`StateMachine::set_epoch_context`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EpochContext {
+    /// The group.
+    pub group: GroupId,
+    /// The number of its history, which every restore and recovery raises.
+    pub history: Epoch,
+    /// Its feature level.
+    pub feature_level: u32,
+}
+
+impl EpochContext {
+    /// Creates a context.
+    pub fn new(group: GroupId, history: Epoch, feature_level: u32) -> Self {
+        Self { group, history, feature_level }
+    }
 }
 
 /// One change to the stored state.

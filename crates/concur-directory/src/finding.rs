@@ -98,6 +98,7 @@ causes! {
     MoveBlocked = "move_blocked", Error;
     OutsideRule = "outside_rule", Error;
     ShardsUnrouted = "shards_unrouted", Error;
+    MachineFailing = "machine_failing", Error;
     OtherError = "other_error", Error;
 
     CertificateExpiring = "certificate_expiring", Warning;
@@ -120,6 +121,7 @@ causes! {
     Open = "open", Warning;
     ClusterOpen = "cluster_open", Warning;
     CopiedRootHash = "copied_root_hash", Warning;
+    MachineDegraded = "machine_degraded", Warning;
     OtherWarning = "other_warning", Warning;
 }
 

@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::stored_state::{CONFIGURATION_KEY, MACHINE_PREFIX, MARK_KEY, REPLICA_PREFIX, with_prefix};
 use bytes::Bytes;
-use concur_core::{StateMachine, Wire};
+use concur_core::{EpochContext, StateMachine, Wire};
 use concur_execution::{AppliedTable, Level, Sequencer, Stamp};
 
 /// The state that results from the applied decisions.
@@ -15,6 +15,13 @@ pub(crate) struct AppliedState<M> {
 }
 
 impl<M: StateMachine> AppliedState<M> {
+    /// Tells the state machine about the current epoch.
+    pub(crate) fn share_epoch_context(&mut self, cx: &Context) {
+        let configuration = &cx.settings.configuration;
+        let history = configuration.token_history().unwrap_or(configuration.history);
+        self.machine.set_epoch_context(EpochContext::new(cx.settings.config.group, history, configuration.level));
+    }
+
     /// All state entries of the replica and its state machine.
     pub(crate) fn entries(&self, cx: &Context) -> Vec<(Bytes, Bytes)> {
         let configuration = (Bytes::from_static(CONFIGURATION_KEY), cx.settings.configuration.to_bytes());

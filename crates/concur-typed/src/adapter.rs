@@ -1,29 +1,47 @@
 //! `Typed` implements the byte-level `StateMachine` for a `Machine`.
 
-use crate::encoding::{Rejection, decode, decode_reply, decode_request, encode, encode_command, encode_reply, split_version};
-use crate::machine::{Context, Machine};
-use crate::map::{EntryWrite, Maps};
-use crate::versions::{ANNOUNCEMENT_MARKER, Versions};
+mod commands;
+mod ticks;
+mod transaction;
+
+use crate::collections::{Collection, Overview};
+use crate::encoding::{Rejection, decode, decode_reply, decode_request, encode};
+use crate::machine::Machine;
+use crate::map::Environment;
+use crate::monitor::{CallbackReport, GuardedDrop, Monitor, catch_panic};
+use crate::requests::{decode_command, encode_command, split_caller, with_caller};
+use crate::stored_entries::StoredEntries;
+use crate::versions::Versions;
 use bytes::Bytes;
-use concur_core::internal::{fnv1a, hash_field};
-use concur_core::{ApplyContext, Change, Corrupt, Footprint, Loader, Rng, StateMachine};
-use std::cell::RefCell;
+use concur_core::{ApplyContext, Change, Corrupt, EpochContext, Footprint, Loader, StateMachine};
+use std::any::TypeId;
+use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::resume_unwind;
+use std::time::Duration;
+use transaction::for_each_collection;
 
 /// The stored key of the [`Versions`]. It is the first, so an outdated member stops before it meets an entry that it cannot decode.
 const VERSIONS_KEY: &[u8] = b"\0versions";
+/// The stored key of the clock. It is absent until a collection has a deadline, so that earlier releases have the same state until then.
+const CLOCK_KEY: &[u8] = b"\0~clock";
 
 /// A [`Machine`] as a [`StateMachine`]. Start members with `System::node_typed` or its siblings: only those announce their versions.
 #[derive(Debug)]
 pub struct Typed<M> {
-    /// In a cell because `image` lists the maps, which needs `&mut M`.
-    state: RefCell<M>,
+    /// In a cell because a query may list the maps, which needs `&mut M`.
+    state: RefCell<GuardedDrop<M>>,
+    names: BTreeSet<&'static str>,
+    /// Whether it has collections other than maps.
+    needs_total_order: bool,
     versions: Versions,
     /// The active version of a state without announcements.
     initial_version: u32,
-    tracker: ChangeTracker,
+    stored: StoredEntries,
+    environment: Environment,
+    overview: Overview,
+    monitor: Monitor,
 }
 
 impl<M: Machine> Default for Typed<M> {
@@ -40,7 +58,7 @@ impl<M: Machine> Typed<M> {
 
     /// The application's state, such as for the closure of a read.
     pub fn state(&self) -> impl Deref<Target = M> {
-        self.state.borrow()
+        Ref::map(self.state.borrow(), GuardedDrop::get)
     }
 
     /// The highest version whose commands the group accepts.
@@ -58,7 +76,44 @@ impl<M: Machine> Typed<M> {
     ///
     /// Panics if a client could not decode the reply.
     pub fn execute(&mut self, command: &M::Command, time_ms: u64) -> Result<M::Reply, Rejection> {
-        decode_reply(&self.apply(&encode_command::<M>(command), &ApplyContext { time_ms })).expect("a reply must be deserialisable")
+        self.execute_as("", command, time_ms)
+    }
+
+    /// Like [`execute`](Self::execute), with a [caller](crate::Context::caller). It checks no permission.
+    ///
+    /// # Errors
+    ///
+    /// As for [`execute`](Self::execute).
+    pub fn execute_as(&mut self, caller: &str, command: &M::Command, time_ms: u64) -> Result<M::Reply, Rejection> {
+        let command = with_caller(caller, &encode_command::<M>(command)).ok_or(Rejection::Malformed)?;
+        decode_reply(&self.apply(&command, &ApplyContext { time_ms })).expect("a reply must be deserialisable")
+    }
+
+    /// Checks that the machine can be created, and can run in a namespace with this order.
+    #[doc(hidden)]
+    pub fn validate(is_ordered_per_key: bool) -> Result<(), String> {
+        let machine = catch_panic(Self::default).map_err(|message| format!("the machine's `default` or `maps` panics: {message}"))?;
+        if machine.needs_total_order && is_ordered_per_key {
+            return Err("the machine has timers, events or an outbox, which need a namespace with total order".into());
+        }
+        Ok(())
+    }
+
+    /// Makes the machine time its callbacks with a monotonic clock. That affects only its [report](Self::callback_report).
+    #[doc(hidden)]
+    pub fn with_stopwatch(mut self, stopwatch: fn() -> Duration) -> Self {
+        self.monitor.stopwatch = Some(stopwatch);
+        self
+    }
+
+    #[doc(hidden)]
+    pub fn callback_report(&self) -> CallbackReport {
+        *self.monitor.report.borrow()
+    }
+
+    #[doc(hidden)]
+    pub fn overview(&self) -> &Overview {
+        &self.overview
     }
 
     #[doc(hidden)]
@@ -66,38 +121,35 @@ impl<M: Machine> Typed<M> {
         &self.versions
     }
 
+    /// Whether no collection has an entry. Concur's own keys start with a zero byte.
+    #[doc(hidden)]
+    pub fn is_empty(&self) -> bool {
+        self.stored.entries.last_key_value().is_none_or(|(key, _)| key.starts_with(b"\0"))
+    }
+
     fn with_version(version: u32) -> Self {
         const { assert!(M::VERSION > 0, "`Machine::VERSION` starts at 1") };
-        let (mut state, mut names) = (M::default(), BTreeSet::new());
-        state.maps(&mut Maps(&mut |name, map| {
+        let (mut state, mut names, mut needs_total_order) = (GuardedDrop::new(M::default()), BTreeSet::new(), false);
+        for_each_collection(state.get_mut(), |name, mut collection| {
             assert!(!name.is_empty() && !name.contains('\0'), "the map name {name:?} is empty or contains a zero byte");
-            assert!(names.insert(name) && map.name_mut().is_empty(), "`Machine::maps` lists `{name}` twice");
-            *map.name_mut() = name;
-        }));
-        let versions = Versions { active: version, announced: BTreeMap::new() };
-        Self { state: RefCell::new(state), versions, initial_version: version, tracker: ChangeTracker::default() }
-    }
+            assert!(names.insert(name) && collection.bind(name), "`Machine::maps` lists `{name}` twice");
+            if let Collection::Timers(_, command_type) = collection {
+                assert!(command_type == TypeId::of::<M::Command>(), "the timers `{name}` must hold the type `Machine::Command`");
+            }
+            needs_total_order |= !matches!(collection, Collection::Map(_));
+        });
 
-    fn apply_command(&mut self, command: &[u8], time_ms: u64) -> Result<Bytes, Rejection> {
-        let (version, payload) = split_version(command)?;
-        if version == ANNOUNCEMENT_MARKER {
-            self.set_versions(self.versions.after(&decode_request(payload)?));
-            return Ok(encode_reply(()));
+        Self {
+            state: RefCell::new(state),
+            names,
+            needs_total_order,
+            versions: Versions { active: version, announced: BTreeMap::new() },
+            initial_version: version,
+            stored: StoredEntries::default(),
+            environment: Environment::default(),
+            overview: Overview::default(),
+            monitor: Monitor::default(),
         }
-        self.versions.require(version)?;
-        let context = Context { time_ms, version: self.versions.active };
-        self.write_atomically(|state| Ok(encode_reply(state.apply(decode_command::<M>(command)?, &context))))
-    }
-
-    /// Runs the application's code, and undoes its writes if it fails.
-    fn write_atomically<T>(&mut self, write: impl FnOnce(&mut M) -> Result<T, Rejection>) -> Result<T, Rejection> {
-        let (state, tracker) = (self.state.get_mut(), &mut self.tracker);
-        let result = reject_panic(|| write(state));
-        state.maps(&mut Maps(&mut |name, map| {
-            assert!(*map.name_mut() == name, "the map `{name}` was replaced, so its changes are unknown: use `Map::clear`");
-            if result.is_ok() { map.commit(&mut |write| tracker.record(write)) } else { map.roll_back() }
-        }));
-        result
     }
 
     fn set_versions(&mut self, versions: Versions) {
@@ -108,9 +160,8 @@ impl<M: Machine> Typed<M> {
                 "version {active} of the state machine is active, but this program has version {own}: upgrade it"
             )));
         }
-        let old_value = self.stored_versions();
         self.versions = versions;
-        self.tracker.record(EntryWrite { stored_key: VERSIONS_KEY.into(), old_value, new_value: self.stored_versions() });
+        self.stored.write(VERSIONS_KEY.into(), self.stored_versions());
     }
 
     fn stored_versions(&self) -> Option<Bytes> {
@@ -123,26 +174,44 @@ impl<M: Machine> Typed<M> {
             self.set_versions(decode(value).map_err(Corrupt::new)?);
             return Ok(());
         }
-        let (map_name, mut result) = (key.split(|byte| *byte == 0).next().unwrap_or_default(), None);
-        self.state.get_mut().maps(&mut Maps(&mut |name, map| {
-            if name.as_bytes() == map_name {
-                result = Some(map.load_entry(key, value));
-            }
-        }));
-        let value = result.unwrap_or_else(|| Err("`Machine::maps` does not list it".into())).map_err(|error| {
+        if key == CLOCK_KEY {
+            self.environment.clock = decode(value).map_err(Corrupt::new)?;
+            self.store_clock();
+            return Ok(());
+        }
+
+        let map_name = key.split(|byte| *byte == 0).next().unwrap_or_default();
+        let load = || {
+            let mut result = None;
+            for_each_collection(self.state.get_mut().get_mut(), |_, mut collection| {
+                collection.for_each_map(|map| {
+                    let prefix = &map.binding_mut().prefix;
+                    if !prefix.is_empty() && key.starts_with(prefix) {
+                        result = Some(map.load_entry(key, value));
+                    }
+                });
+            });
+            result.unwrap_or_else(|| Err("`Machine::maps` does not list it".into()))
+        };
+        let value = catch_panic(load).unwrap_or_else(Err).map_err(|error| {
             Corrupt::new(format!(
                 "this program cannot read the map `{}` ({error}); first try the program that wrote it",
                 map_name.escape_ascii()
             ))
         })?;
-        self.tracker.digest ^= hash_entry(key, &value);
+        self.stored.write(Bytes::copy_from_slice(key), Some(value));
         Ok(())
     }
 }
 
 impl<M: Machine> StateMachine for Typed<M> {
     fn footprint(&self, command: &[u8]) -> Footprint {
-        reject_panic(|| Ok(M::footprint(&decode_command::<M>(command)?))).unwrap_or(Footprint::Everything)
+        // A namespace that was created with per-key order at run time has not been validated.
+        if self.needs_total_order {
+            return Footprint::Everything;
+        }
+        let (_, command) = split_caller(command);
+        self.monitor.run("footprint", || Ok(M::footprint(&decode_command::<M>(command)?))).unwrap_or(Footprint::Everything)
     }
 
     fn apply(&mut self, command: &Bytes, context: &ApplyContext) -> Bytes {
@@ -150,34 +219,43 @@ impl<M: Machine> StateMachine for Typed<M> {
     }
 
     fn elapse(&mut self, elapsed_ms: u64) {
-        // No client waits for the result, and the panic hook has reported a failure.
-        let _ = self.write_atomically(|state| {
-            state.elapse(elapsed_ms);
-            Ok(())
-        });
+        self.tick(elapsed_ms);
     }
 
     fn awaits_time(&self) -> bool {
-        self.state().awaits_time()
+        self.machine_awaits_time() || self.overview.next_deadline_ms.is_some()
+    }
+
+    fn deadline_tolerance_ms(&self) -> Option<u64> {
+        self.stored.entries.contains_key(CLOCK_KEY).then_some(self.environment.clock.tolerance_ms)
+    }
+
+    fn set_deadline_tolerance_ms(&mut self, tolerance_ms: u64) {
+        if self.deadline_tolerance_ms().is_some() {
+            self.environment.clock.tolerance_ms = tolerance_ms;
+            self.store_clock();
+        }
+    }
+
+    fn set_epoch_context(&mut self, context: EpochContext) {
+        self.environment.epoch = context;
+        self.refresh_overview();
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
-        reject_panic(|| Ok(encode_reply(self.state().query(decode_request(query)?)))).unwrap_or_else(Bytes::from)
+        self.monitor.run("query", || self.answer(query)).unwrap_or_else(Bytes::from)
     }
 
     fn query_footprint(&self, query: &[u8]) -> Footprint {
-        reject_panic(|| Ok(M::query_footprint(&decode_request(query)?))).unwrap_or(Footprint::Everything)
+        self.monitor.run("query_footprint", || Ok(M::query_footprint(&decode_request(query)?))).unwrap_or(Footprint::Everything)
     }
 
     fn changes(&mut self) -> Vec<Change> {
-        std::mem::take(&mut self.tracker.changes).into_iter().map(|(key, value)| Change { key, value }).collect()
+        std::mem::take(&mut self.stored.changes).into_iter().map(|(key, value)| Change { key, value }).collect()
     }
 
     fn image(&self) -> Box<dyn Iterator<Item = (Bytes, Bytes)> + '_> {
-        let mut image = Vec::from_iter(self.stored_versions().map(|value| (Bytes::from_static(VERSIONS_KEY), value)));
-        self.state.borrow_mut().maps(&mut Maps(&mut |_, map| map.append_image(&mut image)));
-        image.sort_unstable();
-        Box::new(image.into_iter())
+        Box::new(self.stored.entries.iter().map(|(key, value)| (key.clone(), value.clone())))
     }
 
     fn load(&mut self, entries: &mut dyn Iterator<Item = (Bytes, Bytes)>) -> Result<(), Corrupt> {
@@ -187,11 +265,11 @@ impl<M: Machine> StateMachine for Typed<M> {
     }
 
     fn loader(&self) -> Box<dyn Loader<Self>> {
-        Box::new(TypedLoader(Self::with_version(self.initial_version)))
+        Box::new(TypedLoader(catch_panic(|| Self::with_version(self.initial_version)).map_err(Corrupt::new)))
     }
 
     fn digest(&self) -> u64 {
-        self.tracker.digest
+        self.stored.digest
     }
 
     fn digest_version(&self) -> Option<u32> {
@@ -199,46 +277,22 @@ impl<M: Machine> StateMachine for Typed<M> {
     }
 }
 
-struct TypedLoader<M>(Typed<M>);
+struct TypedLoader<M>(Result<Typed<M>, Corrupt>);
 
 impl<M: Machine> Loader<Typed<M>> for TypedLoader<M> {
     fn add(&mut self, entries: Vec<(Bytes, Bytes)>) -> Result<(), Corrupt> {
-        entries.iter().try_for_each(|(key, value)| self.0.load_entry(key, value))
+        let loaded = self.0.as_mut().map_err(|error| error.clone())?;
+        for (key, value) in entries {
+            loaded.load_entry(&key, &value)?;
+            loaded.stored.changes.clear();
+        }
+        Ok(())
     }
 
     fn finish(self: Box<Self>, machine: &mut Typed<M>) -> Result<(), Corrupt> {
-        *machine = self.0;
-        machine.tracker.changes.clear();
+        let previous = std::mem::replace(machine, self.0?);
+        machine.monitor = previous.monitor;
+        machine.set_epoch_context(previous.environment.epoch);
         Ok(())
     }
-}
-
-#[derive(Debug, Default)]
-struct ChangeTracker {
-    /// The latest value of each key that was written since the last call of `changes`.
-    changes: BTreeMap<Bytes, Option<Bytes>>,
-    /// The XOR of all entries' hashes.
-    digest: u64,
-}
-
-impl ChangeTracker {
-    fn record(&mut self, EntryWrite { stored_key, old_value, new_value }: EntryWrite) {
-        old_value.iter().chain(&new_value).for_each(|value| self.digest ^= hash_entry(&stored_key, value));
-        self.changes.insert(stored_key, new_value);
-    }
-}
-
-/// Members of different releases compare digests, so this cannot change. The last step keeps similar entries from cancelling out.
-fn hash_entry(key: &[u8], value: &[u8]) -> u64 {
-    Rng::new(hash_field(fnv1a(key), value)).next_u64()
-}
-
-/// A command that understates its version is malformed, as it is for the members that do not know it.
-fn decode_command<M: Machine>(command: &[u8]) -> Result<M::Command, Rejection> {
-    let (version, payload) = split_version(command)?;
-    Some(decode_request(payload)?).filter(|command| M::introduced_in(command).max(1) <= version).ok_or(Rejection::Malformed)
-}
-
-fn reject_panic<T>(run: impl FnOnce() -> Result<T, Rejection>) -> Result<T, Rejection> {
-    catch_unwind(AssertUnwindSafe(run)).unwrap_or(Err(Rejection::Panicked))
 }

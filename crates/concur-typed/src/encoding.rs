@@ -3,10 +3,10 @@
 //! A command starts with the version that it needs, as a little-endian `u32`, so that all members reject it alike whether or not they can
 //! decode it. The rest is MessagePack, as are queries, and replies, which are a `Result<T, Rejection>`.
 
-use crate::machine::Machine;
+use crate::lossy_option::has_lossy_option;
 use bytes::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Bounds the stack that decoding a recursive type takes. Logged commands depend on it, so it cannot change.
 const REQUEST_DEPTH_MAX: usize = 64;
@@ -31,16 +31,26 @@ pub enum Rejection {
     /// The machine panicked.
     #[error("the state machine panicked, and the request had no effect: see the member's standard error")]
     Panicked,
-}
-
-/// Encodes a command. If its `Serialize` fails, the machine rejects the result as [malformed](Rejection::Malformed).
-pub fn encode_command<M: Machine>(command: &M::Command) -> Bytes {
-    encode_versioned(M::introduced_in(command).max(1), command)
-}
-
-/// Encodes a query. If its `Serialize` fails, the machine rejects the result as [malformed](Rejection::Malformed).
-pub fn encode_query<M: Machine>(query: &M::Query) -> Bytes {
-    encode(query).unwrap_or_default()
+    /// The request contains a value such as `Some(None)` or `Some(())`.
+    #[error("the request contains `Some(None)` or `Some(())`, which would be decoded as `None`: use an enum instead")]
+    LossyOption,
+    /// The command would exceed the limit of an `Outbox`.
+    #[error("the outbox `{outbox}` has its limit of {limit} effects: retry when some have been delivered")]
+    OutboxFull {
+        /// The outbox's name.
+        outbox: String,
+        /// Its limit.
+        limit: u64,
+    },
+    /// An effect's claim has been replaced by a later one, or the effect is complete.
+    #[error("the claim of the effect is no longer valid")]
+    ClaimLost,
+    /// The events at a cursor have been dropped.
+    #[error("the events at the cursor were compacted: query the state and its cursor again")]
+    Compacted,
+    /// A cursor belongs to another namespace, or predates a restore or a recovery.
+    #[error("the cursor belongs to another history of the namespace: query the state and its cursor again")]
+    HistoryMismatch,
 }
 
 /// Decodes the response to a command or a query; `None` if it has another type.
@@ -48,8 +58,35 @@ pub fn decode_reply<T: DeserializeOwned>(reply: &[u8]) -> Option<Result<T, Rejec
     decode(reply).ok()
 }
 
+/// An application's value in its encoding, which can be stored, compared and sent without running the application's code.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Encoded(pub Bytes);
+
+impl Encoded {
+    /// The value; `None` if it has another type.
+    pub fn decode<T: DeserializeOwned>(&self) -> Option<T> {
+        decode(&self.0).ok()
+    }
+}
+
+impl Serialize for Encoded {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Encoded {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(|bytes| Self(Bytes::copy_from_slice(bytes)))
+    }
+}
+
 pub(crate) fn encode_versioned(version: u32, payload: &impl Serialize) -> Bytes {
-    [&version.to_le_bytes()[..], &encode(payload).unwrap_or_default()[..]].concat().into()
+    [&version.to_le_bytes()[..], &encode_request(payload)[..]].concat().into()
+}
+
+pub(crate) fn encode_request(request: &impl Serialize) -> Bytes {
+    encode(request).ok().filter(|_| !has_lossy_option(request)).unwrap_or_default()
 }
 
 pub(crate) fn split_version(command: &[u8]) -> Result<(u32, &[u8]), Rejection> {
@@ -79,7 +116,12 @@ pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes, String> {
     rmp_serde::to_vec_named(value).map(|bytes| bytes.into_boxed_slice().into()).map_err(|error| error.to_string())
 }
 
+#[cfg(test)]
+thread_local!(pub(crate) static DECODE_COUNT: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
+
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    #[cfg(test)]
+    DECODE_COUNT.set(DECODE_COUNT.get() + 1);
     rmp_serde::from_slice(bytes).map_err(|error| error.to_string())
 }
 

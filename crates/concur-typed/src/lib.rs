@@ -4,18 +4,38 @@
 //!
 //! An application implements [`Machine`] for a struct of [`Map`]s. [`Typed`] turns it into a [`StateMachine`](concur_core::StateMachine)
 //! that stores only its changes, maintains its digest, and rejects a new command until every member's [`Versions`] entry supports it.
-//! The whole state is in memory.
+//! The whole state is in memory. [`Timers`], [`Events`] and [`Outbox`] are collections that consist of maps.
 
 mod adapter;
+mod collections;
 mod encoding;
+mod events;
+mod lossy_option;
 mod machine;
 mod map;
+mod monitor;
+mod outbox;
+mod requests;
+mod stored_entries;
 #[cfg(test)]
 mod tests;
+mod timers;
 mod versions;
 
 pub use adapter::Typed;
-pub use encoding::{Rejection, decode_reply, encode_command, encode_query};
-pub use machine::{Context, Machine};
-pub use map::{Map, Maps};
+pub use collections::{Maps, Overview};
+pub use encoding::{Encoded, Rejection, decode_reply};
+pub use events::{Cursor, EventPage, Events};
+pub use lossy_option::has_lossy_option;
+pub use machine::{CALLER_BYTES_MAX, Context, Machine};
+pub use map::Map;
+pub use monitor::{CallbackReport, SLOW_CALLBACK_TIME};
+pub use outbox::{CLAIMS_MAX, Claim, ClaimedEffect, EffectId, Outbox};
+pub use requests::{
+    CollectionQuery, OutboxCommand, command_permissions, encode_command, encode_query, is_reserved, query_permission, with_caller,
+};
+pub use timers::Timers;
 pub use versions::{Announcement, Versions};
+
+/// The first feature level at which a command may name its caller, and a map refuses a `Some` that would be decoded as `None`.
+pub const CALLER_LEVEL: u32 = 6;

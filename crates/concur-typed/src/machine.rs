@@ -1,14 +1,18 @@
 //! `Machine` is the trait that an application implements.
 
-use crate::map::Maps;
+use crate::collections::Maps;
 use concur_core::Footprint;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+/// The longest name of a caller.
+pub const CALLER_BYTES_MAX: usize = u8::MAX as usize;
+
 /// A replicated application whose state is a struct of [`Map`](crate::Map)s. Its other fields are not stored, and must not change.
 ///
 /// Every method must be deterministic: it uses no clock, no randomness and no iteration in hash order. All types are encoded in
-/// MessagePack, with the names of their fields and variants. As in JSON, `Some(())` and `Some(None)` are decoded as `None`.
+/// MessagePack, with the names of their fields and variants. As in JSON, `Some(())` and `Some(None)` would be decoded as `None`,
+/// so a request or a stored value that contains one is rejected. A reply that contains one raises a warning.
 pub trait Machine: Default + 'static {
     /// A request that may change the state. Logs are replayed, so a released command keeps its fields and its effect.
     type Command: Serialize + DeserializeOwned;
@@ -25,7 +29,7 @@ pub trait Machine: Default + 'static {
     /// The version that introduced a command. The group rejects the command until every member has that [`VERSION`](Self::VERSION).
     fn introduced_in(command: &Self::Command) -> u32;
 
-    /// Lists every map, under the name with which it is stored.
+    /// Lists every map and other collection, under the name with which it is stored.
     fn maps(&mut self, maps: &mut Maps<'_>);
 
     /// Applies a command. If it panics, its writes are undone and the command is [rejected](crate::Rejection::Panicked).
@@ -45,7 +49,25 @@ pub trait Machine: Default + 'static {
         Footprint::Everything
     }
 
+    /// The permission that a command needs once authentication is enabled. A user has it if it may write the key `NAMESPACE/PERMISSION`
+    /// in the [user store](Self::user_store).
+    fn permission(_command: &Self::Command) -> &str {
+        "execute"
+    }
+
+    /// Like [`permission`](Self::permission), for a query. The user must be allowed to read the key.
+    fn query_permission(_query: &Self::Query) -> &str {
+        "query"
+    }
+
+    /// The store whose users may call a namespace; `None` for the primary namespace. Only nodes that host both serve those users.
+    fn user_store(_namespace: &str) -> Option<String> {
+        None
+    }
+
     /// Advances group time; see [`StateMachine::elapse`](concur_core::StateMachine::elapse). If it panics, its writes are undone.
+    ///
+    /// Prefer [`Timers`](crate::Timers). A machine that has them must count no deadlines here, because they may raise the tolerance.
     fn elapse(&mut self, _elapsed_ms: u64) {}
 
     /// Whether the state contains anything that expires, so that the group must call [`elapse`](Self::elapse).
@@ -59,7 +81,42 @@ pub trait Machine: Default + 'static {
 #[non_exhaustive]
 pub struct Context {
     /// The proposer's wall clock, in milliseconds since 1970. It may be earlier than the previous command's.
+    /// For a timer's command, it is the time at which the timer was set, plus the group time since then.
     pub time_ms: u64,
     /// The group's active version. A change to the effect of a released command must depend on it.
     pub version: u32,
+    caller: CallerName,
+}
+
+impl Context {
+    pub(crate) fn new(time_ms: u64, version: u32, caller: &[u8]) -> Self {
+        let mut bytes = [0; CALLER_BYTES_MAX];
+        bytes[..caller.len()].copy_from_slice(caller);
+        Self { time_ms, version, caller: CallerName { length: caller.len(), bytes } }
+    }
+
+    /// The user who sent the command; an operator acts as `root`. It is `None` for a timer's command, for a command from a member's
+    /// `Handle`, and while authentication is disabled.
+    pub fn caller(&self) -> Option<&str> {
+        self.caller.as_str()
+    }
+}
+
+/// A name that is stored inline, so that a [`Context`] is `Copy`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct CallerName {
+    length: usize,
+    bytes: [u8; CALLER_BYTES_MAX],
+}
+
+impl CallerName {
+    fn as_str(&self) -> Option<&str> {
+        str::from_utf8(&self.bytes[..self.length]).ok().filter(|name| !name.is_empty())
+    }
+}
+
+impl std::fmt::Debug for CallerName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.as_str().fmt(f)
+    }
 }

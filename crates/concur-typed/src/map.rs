@@ -3,11 +3,14 @@
 //! It holds its values encoded. A member that has restarted therefore reads the same values as one that has not, even if a type's
 //! `Serialize` omits something, and no value can change unrecorded.
 
+use crate::CALLER_LEVEL;
 use crate::encoding::{decode, encode};
+use crate::lossy_option::has_lossy_option;
+use crate::stored_entries::EntryWrite;
 use bytes::Bytes;
-use concur_core::Change;
-use serde::Serialize;
+use concur_core::{Change, DEADLINE_TOLERANCE_MS, Epoch, EpochContext, GroupId};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -16,34 +19,20 @@ use std::ops::RangeBounds;
 /// An ordered map in the state of a [`Machine`](crate::Machine). A `Map<(), V>` holds a single value.
 ///
 /// Each read decodes a value and each write encodes one, so prefer many small entries to a large one. Equal values must have equal
-/// encodings, which excludes `HashMap` and `HashSet`. A machine must not assign to a map or move it: that stops every member.
+/// encodings, which excludes `HashMap` and `HashSet`. Assigning a new map has the effect of [`clear`](Self::clear), but a
+/// command is rejected if it then writes to that map, or if it moves a map to another field.
 #[derive(Debug)]
 pub struct Map<K, V> {
-    /// Empty until the machine has listed the map.
-    name: &'static str,
+    pub(crate) binding: Binding,
     entries: BTreeMap<K, Bytes>,
     /// The writes of the current command.
     journal: Vec<(K, EntryWrite)>,
     value_type: PhantomData<fn() -> V>,
 }
 
-/// The list of a machine's maps; see [`Machine::maps`](crate::Machine::maps).
-pub struct Maps<'a>(pub(crate) &'a mut dyn FnMut(&'static str, &mut dyn AnyMap));
-
-impl Maps<'_> {
-    /// Lists a map. The name must be unique, non-empty and free of zero bytes, and cannot change once data is stored.
-    pub fn add<K, V>(&mut self, name: &'static str, map: &mut Map<K, V>)
-    where
-        K: Ord + Clone + Serialize + DeserializeOwned,
-        V: Serialize + DeserializeOwned,
-    {
-        (self.0)(name, map);
-    }
-}
-
 impl<K, V> Default for Map<K, V> {
     fn default() -> Self {
-        Self { name: "", entries: BTreeMap::new(), journal: Vec::new(), value_type: PhantomData }
+        Self { binding: Binding::default(), entries: BTreeMap::new(), journal: Vec::new(), value_type: PhantomData }
     }
 }
 
@@ -92,20 +81,29 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
     ///
     /// # Panics
     ///
-    /// Panics if the entry would not survive a restart: the machine does not list this map, or the key or the value cannot be decoded.
+    /// Panics if the entry would not survive a restart: the machine does not list this map, or the key or the value would not be decoded
+    /// as it is.
     pub fn insert(&mut self, key: K, value: V) {
-        assert!(!self.name.is_empty(), "this map is not stored: list it in `Machine::maps`, and run the machine through `Typed`");
+        assert!(
+            !self.binding.name.is_empty(),
+            "this map is not stored: list it in `Machine::maps`, run the machine through `Typed`, and use `Map::clear` instead of assigning"
+        );
+        let is_lossy = self.binding.environment.epoch.feature_level >= CALLER_LEVEL && has_lossy_option(&value);
+        assert!(!is_lossy, "the map `{}` would store `Some(None)` or `Some(())` as `None`: use an enum", self.binding.name);
         let value = encode(&value).and_then(|value| Self::normalise(&value));
-        let value = value.unwrap_or_else(|error| panic!("a value of the map `{}` cannot be stored: {error}", self.name));
+        let value = value.unwrap_or_else(|error| panic!("a value of the map `{}` cannot be stored: {error}", self.binding.name));
         // Equal keys may have different encodings.
         let key = self.entries.get_key_value(&key).map_or(key, |(existing_key, _)| existing_key.clone());
         let stored_key = self.stored_key(&key);
         // The removal of this key would make the member store its whole state from then on.
         let is_reserved = Change { key: stored_key.clone(), value: None }.is_full_state_marker();
         let is_storable = !is_reserved && self.decode_key(&stored_key).is_ok_and(|decoded| decoded == key);
-        assert!(is_storable, "a key of the map `{}` cannot be stored", self.name);
+        assert!(is_storable, "a key of the map `{}` cannot be stored", self.binding.name);
+
+        self.binding.unfinished_writes += 1;
         let old_value = self.entries.insert(key.clone(), value.clone());
         self.journal.push((key, EntryWrite { stored_key, old_value, new_value: Some(value) }));
+        self.binding.unfinished_writes -= 1;
     }
 
     /// Removes a key, and returns its value.
@@ -113,14 +111,29 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
     where
         K: Borrow<Q>,
     {
-        let (key, value) = self.entries.remove_entry(key)?;
-        self.record_removal(key, value.clone());
-        Some(Self::decode_value(&value))
+        self.remove_encoded(key).as_ref().map(Self::decode_value)
     }
 
     /// Removes all entries.
     pub fn clear(&mut self) {
+        self.binding.unfinished_writes += 1;
         std::mem::take(&mut self.entries).into_iter().for_each(|(key, value)| self.record_removal(key, value));
+        self.binding.unfinished_writes -= 1;
+    }
+
+    pub(crate) fn encoded(&self) -> &BTreeMap<K, Bytes> {
+        &self.entries
+    }
+
+    pub(crate) fn remove_encoded<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<Bytes>
+    where
+        K: Borrow<Q>,
+    {
+        let (key, value) = self.entries.remove_entry(key)?;
+        self.binding.unfinished_writes += 1;
+        self.record_removal(key, value.clone());
+        self.binding.unfinished_writes -= 1;
+        Some(value)
     }
 
     fn record_removal(&mut self, key: K, value: Bytes) {
@@ -128,13 +141,12 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         self.journal.push((key, EntryWrite { stored_key, old_value: Some(value), new_value: None }));
     }
 
-    /// The map's name, a zero byte, and the encoded key.
     fn stored_key(&self, key: &K) -> Bytes {
-        [self.name.as_bytes(), &[0], &encode(key).expect("a key must be serialisable")[..]].concat().into()
+        [&self.binding.prefix[..], &encode(key).expect("a key must be serialisable")[..]].concat().into()
     }
 
     fn decode_key(&self, stored_key: &[u8]) -> Result<K, String> {
-        let key = decode(stored_key.get(self.name.len() + 1..).unwrap_or_default())?;
+        let key = decode(stored_key.get(self.binding.prefix.len()..).unwrap_or_default())?;
         if self.stored_key(&key) == stored_key { Ok(key) } else { Err("the type of its keys has changed".into()) }
     }
 
@@ -148,28 +160,61 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
     }
 }
 
-/// One write of the stored state.
-#[derive(Debug)]
-pub(crate) struct EntryWrite {
-    pub(crate) stored_key: Bytes,
-    pub(crate) old_value: Option<Bytes>,
-    pub(crate) new_value: Option<Bytes>,
+/// A map's connection to its machine.
+#[derive(Debug, Default)]
+pub(crate) struct Binding {
+    /// Empty until the machine has listed the map.
+    pub(crate) name: &'static str,
+    /// The start of its stored keys.
+    pub(crate) prefix: Vec<u8>,
+    pub(crate) environment: Environment,
+    /// The number of writes that a panic has interrupted, and that the journal may therefore lack.
+    pub(crate) unfinished_writes: u32,
+}
+
+/// The inputs of a collection that are equal on all members.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Environment {
+    pub(crate) epoch: EpochContext,
+    pub(crate) clock: Clock,
+    /// The current command's `Context::time_ms`, or 0 outside commands.
+    pub(crate) time_ms: u64,
+}
+
+impl Default for Environment {
+    fn default() -> Self {
+        let clock = Clock { now_ms: 0, tolerance_ms: DEADLINE_TOLERANCE_MS };
+        Self { epoch: EpochContext::new(GroupId(0), Epoch(0), CALLER_LEVEL), clock, time_ms: 0 }
+    }
+}
+
+/// The group time that has passed while a collection had a deadline.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Clock {
+    pub(crate) now_ms: u64,
+    pub(crate) tolerance_ms: u64,
+}
+
+impl Clock {
+    /// The first reading at which `delay_ms` have certainly passed in real time.
+    pub(crate) fn deadline_after(self, delay_ms: u64) -> u64 {
+        self.now_ms.saturating_add(self.tolerance_ms).saturating_add(delay_ms)
+    }
 }
 
 /// A [`Map`] without its types.
 pub(crate) trait AnyMap {
-    fn name_mut(&mut self) -> &mut &'static str;
+    fn binding_mut(&mut self) -> &mut Binding;
     /// Keeps the current command's writes, and reports them in order.
     fn commit(&mut self, record: &mut dyn FnMut(EntryWrite));
     fn roll_back(&mut self);
-    fn append_image(&self, image: &mut Vec<(Bytes, Bytes)>);
     /// Adds a stored entry, and returns its normalised value.
     fn load_entry(&mut self, stored_key: &[u8], value: &[u8]) -> Result<Bytes, String>;
 }
 
 impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOwned> AnyMap for Map<K, V> {
-    fn name_mut(&mut self) -> &mut &'static str {
-        &mut self.name
+    fn binding_mut(&mut self) -> &mut Binding {
+        &mut self.binding
     }
 
     fn commit(&mut self, record: &mut dyn FnMut(EntryWrite)) {
@@ -185,13 +230,25 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
         }
     }
 
-    fn append_image(&self, image: &mut Vec<(Bytes, Bytes)>) {
-        image.extend(self.entries.iter().map(|(key, value)| (self.stored_key(key), value.clone())));
-    }
-
     fn load_entry(&mut self, stored_key: &[u8], value: &[u8]) -> Result<Bytes, String> {
         let (key, value) = (self.decode_key(stored_key)?, Self::normalise(value)?);
         self.entries.insert(key, value.clone());
         Ok(value)
+    }
+}
+
+/// A map of numbered events or effects, without their type. They are in a typed map so that loading normalises them.
+pub(crate) trait Payloads: AnyMap {
+    fn by_sequence(&self) -> &BTreeMap<u64, Bytes>;
+    fn discard(&mut self, sequence: u64);
+}
+
+impl<V: Serialize + DeserializeOwned> Payloads for Map<u64, V> {
+    fn by_sequence(&self) -> &BTreeMap<u64, Bytes> {
+        &self.entries
+    }
+
+    fn discard(&mut self, sequence: u64) {
+        self.remove_encoded(&sequence);
     }
 }

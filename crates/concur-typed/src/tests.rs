@@ -1,3 +1,6 @@
+mod collections;
+mod panics;
+
 use super::*;
 use bytes::Bytes;
 use concur_core::{ApplyContext, Change, StateMachine};
@@ -113,9 +116,15 @@ fn rejected_requests_change_nothing() {
 }
 
 #[test]
-#[should_panic(expected = "use `Map::clear`")]
-fn replacing_a_map_is_detected() {
-    let _ = Typed::<Table<1>>::default().execute(&Command::ReplaceMap, 0);
+fn assigning_a_map_clears_it() {
+    let [assigned, cleared] = [Command::ReplaceMap, Command::Clear].map(|command| {
+        let mut machine = Typed::<Table<2>>::for_tests();
+        [Command::Put(1, 1), command, Command::Put(2, 2)].iter().for_each(|command| machine.execute(command, 0).unwrap());
+        assert_eq!(machine.execute(&Command::PanicAfter(vec![Command::ReplaceMap]), 0), Err(Rejection::Panicked));
+        assert_eq!(machine.state().rows.iter().collect::<Vec<_>>(), [(&2, 2)]);
+        (machine.changes(), machine.digest())
+    });
+    assert_eq!(assigned, cleared);
 }
 
 #[test]
@@ -141,6 +150,6 @@ fn outdated_member_stops_at_the_activation() {
 #[should_panic(expected = "a key of the map `names` cannot be stored")]
 fn key_cannot_imitate_the_marker_of_a_full_state() {
     let mut names = Map::<String, ()>::default();
-    *map::AnyMap::name_mut(&mut names) = "names";
+    crate::collections::Collection::Map(&mut names).bind("names");
     names.insert(String::from_utf8(Change::full_state(std::iter::empty())[0].key.to_vec()).unwrap(), ());
 }

@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 
 /// The version field of an encoded announcement. No command has it.
 pub(crate) const ANNOUNCEMENT_MARKER: u32 = 0;
+/// No MessagePack value starts with this byte, so it distinguishes Concur's own requests and keys from announcements and the application's.
+pub(crate) const INTERNAL_MARKER: u8 = 0xc1;
 
 /// A member's statement of its version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +32,7 @@ impl Announcement {
 
     /// Whether a command is an announcement, which only members may send.
     pub fn matches(command: &[u8]) -> bool {
-        matches!(split_version(command), Ok((ANNOUNCEMENT_MARKER, _)))
+        matches!(split_version(command), Ok((ANNOUNCEMENT_MARKER, payload)) if payload.first() != Some(&INTERNAL_MARKER))
     }
 }
 
@@ -50,6 +52,11 @@ impl Versions {
         announced.retain(|name, _| members.contains(name));
         let common_version = members.iter().map(|name| announced.get(name).copied().unwrap_or(0)).min();
         Self { active: self.active.max(common_version.unwrap_or(0)), announced }
+    }
+
+    /// The version that a member has announced.
+    pub fn announced_by(&self, member: &str) -> Option<u32> {
+        self.announced.get(member).copied()
     }
 
     /// Checks that a version is active.

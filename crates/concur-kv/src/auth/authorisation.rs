@@ -75,6 +75,15 @@ impl Auth {
         self.check_keys(account, key, range_end, KeyAccess::Read)
     }
 
+    /// Checks that the account may write a key.
+    ///
+    /// # Errors
+    ///
+    /// As for [`check_read`](Self::check_read).
+    pub fn check_write(&self, account: &Account, key: &[u8]) -> Result<(), KvError> {
+        self.check_keys(account, key, &[], KeyAccess::Write)
+    }
+
     /// Whether auth is enabled, and this user may write no key. The empty name is no user's.
     pub(crate) fn is_reader(&self, name: &str) -> bool {
         self.lacks_access(name, KeyAccess::Write)

@@ -74,6 +74,7 @@ impl<M: StateMachine> Replica<M> {
         self.replication.thrifty.leave_epoch(&self.cx, out);
         self.feeds.sender.leave_epoch(&self.cx);
         self.membership.adopt_configuration(next, is_fresh_start, &mut self.cx);
+        self.state.share_epoch_context(&self.cx);
         drop_obsolete_reports(&mut self.state.applied_table, &self.cx);
         if enable_group_time(&mut self.state, &self.cx) {
             // Releases below feature level 1 did not always store a state machine's deletions.

@@ -154,6 +154,7 @@ impl<M: StateMachine> Replica<M> {
             housekeeping_at: now,
             cx,
         };
+        replica.state.share_epoch_context(&replica.cx);
         enable_group_time(&mut replica.state, &replica.cx);
         drop_obsolete_reports(&mut replica.state.applied_table, &replica.cx);
         replica.enforce_digest_verdict(out);

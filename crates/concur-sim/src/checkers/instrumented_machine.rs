@@ -162,6 +162,10 @@ impl StateMachine for InstrumentedMachine {
         self.inner.set_deadline_tolerance_ms(tolerance_ms);
     }
 
+    fn set_epoch_context(&mut self, context: concur_core::EpochContext) {
+        self.inner.set_epoch_context(context);
+    }
+
     fn query(&self, query: &[u8]) -> Bytes {
         let chains = self.chains.iter().map(|(&id, chain)| (id, chain.count)).collect();
         self.records.borrow_mut().queries.push(QueryRecord { query: Bytes::copy_from_slice(query), chains });

@@ -1,0 +1,138 @@
+//! `Timers` applies commands after delays in group time.
+
+use crate::encoding::{Encoded, encode};
+use crate::lossy_option::has_lossy_option;
+use crate::map::{AnyMap, Map};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::marker::PhantomData;
+use std::time::Duration;
+
+/// The delay before a timer whose command met a full outbox fires again.
+const POSTPONEMENT_MS: u64 = 1000;
+
+/// Commands of type `C` that the machine applies to itself later, each under a key.
+///
+/// A timer fires once, never early, and usually about half a second late. Timers fire in the order of their deadlines, and then in the order
+/// in which they were set. No time passes while the group cannot commit.
+///
+/// If a timer's command panics, the timer is *parked* and the members raise an alarm. It fires again when the machine's next version becomes
+/// active, unless a command sets or cancels it. A timer that meets a full outbox is postponed.
+#[derive(Debug)]
+pub struct Timers<K, C> {
+    pub(crate) queue: TimerQueue,
+    types: PhantomData<fn() -> (K, C)>,
+}
+
+impl<K, C> Default for Timers<K, C> {
+    fn default() -> Self {
+        Self { queue: TimerQueue::default(), types: PhantomData }
+    }
+}
+
+impl<K: Serialize + DeserializeOwned, C: Serialize> Timers<K, C> {
+    /// Sets a timer, and replaces any other with this key. Keys are equal if their encodings are.
+    ///
+    /// # Panics
+    ///
+    /// As for [`Map::insert`].
+    pub fn set(&mut self, key: K, delay: Duration, command: C) {
+        let environment = self.queue.timers.binding.environment;
+        let delay_ms = u64::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        let time_offset_ms = environment.time_ms.wrapping_sub(environment.clock.now_ms);
+
+        let timer = Timer { command: encode_exactly(&command), time_offset_ms };
+        self.queue.insert(encode_exactly(&key), timer, false, environment.clock.deadline_after(delay_ms));
+    }
+
+    /// Removes a timer, and returns whether it existed.
+    pub fn cancel(&mut self, key: &K) -> bool {
+        self.queue.remove(&encode_exactly(key))
+    }
+
+    /// Whether a timer is pending or parked.
+    pub fn contains_key(&self, key: &K) -> bool {
+        self.queue.timers.contains_key(&encode_exactly(key))
+    }
+
+    /// The keys of the parked timers.
+    pub fn parked(&self) -> impl Iterator<Item = K> {
+        self.queue.parked.iter().filter_map(|(_, key)| key.decode())
+    }
+}
+
+fn encode_exactly(value: &impl Serialize) -> Encoded {
+    assert!(!has_lossy_option(value), "a timer would store `Some(None)` or `Some(())` as `None`: use an enum");
+    Encoded(encode(value).expect("a timer's key and command must be serialisable"))
+}
+
+/// A timer's rank, and its sequence number among the timers of that rank.
+type Position = (u64, u64);
+
+/// Timers in their encoded form, so that parking one cannot fail as its command did.
+#[derive(Debug, Default)]
+pub(crate) struct TimerQueue {
+    /// Each key's timer, whether it is parked, and its position.
+    timers: Map<Encoded, (Timer, bool, Position)>,
+    /// The keys, ranked by their deadlines.
+    pub(crate) pending: Map<Position, Encoded>,
+    /// The keys, ranked by the version in which they failed.
+    pub(crate) parked: Map<Position, Encoded>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Timer {
+    pub(crate) command: Encoded,
+    /// The wall clock minus the machine's clock when it was set.
+    pub(crate) time_offset_ms: u64,
+}
+
+impl TimerQueue {
+    pub(crate) fn maps(&mut self) -> [&mut dyn AnyMap; 3] {
+        [&mut self.timers, &mut self.pending, &mut self.parked]
+    }
+
+    pub(crate) fn next_deadline_ms(&self, active_version: u32) -> Option<u64> {
+        self.first_key(active_version).map(|(deadline_ms, _)| deadline_ms)
+    }
+
+    /// The next timer to fire, with its key.
+    pub(crate) fn first(&self, active_version: u32) -> Option<(Encoded, Timer)> {
+        let (_, key) = self.first_key(active_version)?;
+        self.timers.get(&key).map(|(timer, ..)| (key, timer))
+    }
+
+    pub(crate) fn remove(&mut self, key: &Encoded) -> bool {
+        let Some((_, is_parked, position)) = self.timers.remove(key) else { return false };
+        self.index(is_parked).remove(&position);
+        true
+    }
+
+    pub(crate) fn postpone(&mut self, key: Encoded, timer: Timer) {
+        self.insert(key, timer, false, self.timers.binding.environment.clock.now_ms.saturating_add(POSTPONEMENT_MS));
+    }
+
+    pub(crate) fn park(&mut self, key: Encoded, timer: Timer, active_version: u32) {
+        self.insert(key, timer, true, active_version.into());
+    }
+
+    /// A timer that was parked in an earlier version is due at once.
+    fn first_key(&self, active_version: u32) -> Option<(u64, Encoded)> {
+        let resumed = self.parked.range(..(active_version.into(), 0)).map(|(_, key)| (0, key));
+        resumed.chain(self.pending.iter().map(|((deadline_ms, _), key)| (*deadline_ms, key))).next()
+    }
+
+    fn insert(&mut self, key: Encoded, timer: Timer, is_parked: bool, rank: u64) {
+        self.remove(&key);
+
+        let index = self.index(is_parked);
+        let last_of_rank = index.encoded().range((rank, 0)..=(rank, u64::MAX)).next_back();
+        let position = (rank, last_of_rank.map_or(0, |((_, sequence), _)| sequence + 1));
+        index.insert(position, key.clone());
+        self.timers.insert(key, (timer, is_parked, position));
+    }
+
+    fn index(&mut self, is_parked: bool) -> &mut Map<Position, Encoded> {
+        if is_parked { &mut self.parked } else { &mut self.pending }
+    }
+}
