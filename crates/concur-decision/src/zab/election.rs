@@ -27,7 +27,7 @@ impl Zab {
         }
     }
 
-    fn start_election(&mut self, attempt: Attempt, cx: &mut Context<Self>) {
+    pub(super) fn start_election(&mut self, attempt: Attempt, cx: &mut Context<Self>) {
         self.fail_forwarded_reads(cx);
         let supporters = ReplicaSet::one(cx.config.me);
         self.role = Role::Candidate(Candidate { supporters, accepted_epoch_max: self.accepted_epoch, attempt });
@@ -50,10 +50,12 @@ impl Zab {
     }
 
     pub(super) fn handle_notification(&mut self, from: ReplicaId, round: ZabEpoch, rank: HistoryRank, cx: &mut Context<Self>) {
-        if self.concede_discovery(from, round, rank, cx) {
-            return;
-        }
-        if self.has_live_leader(cx) {
+        self.concede_discovery(from, round, rank, cx);
+
+        // A candidate of the promised epoch shows that its discovery is contested or abandoned.
+        let is_in_discovery = matches!(&self.role, Role::Follower(follower) if follower.is_leader_prospective);
+        let may_replace_discovery = is_in_discovery && round == self.accepted_epoch && rank >= self.rank();
+        if self.has_live_leader(cx) && !may_replace_discovery {
             return cx.note(CANDIDATE_REJECTED, None);
         }
         let own_rank = self.rank();
@@ -79,16 +81,14 @@ impl Zab {
     }
 
     /// Ends this replica's discovery if a better rival stands in the same epoch. The two may have split the promises, so the rival is told
-    /// to start the next epoch without waiting for a timeout.
-    fn concede_discovery(&mut self, rival: ReplicaId, round: ZabEpoch, rank: HistoryRank, cx: &mut Context<Self>) -> bool {
+    /// to stand again without waiting for a timeout.
+    fn concede_discovery(&mut self, rival: ReplicaId, round: ZabEpoch, rank: HistoryRank, cx: &mut Context<Self>) {
         let is_contested = matches!(self.role, Role::ProspectiveLeader(_)) && round == self.accepted_epoch;
-        let concedes = is_contested && (rank, rival) > (self.rank(), cx.config.me);
-        if concedes {
+        if is_contested && (rank, rival) > (self.rank(), cx.config.me) {
             cx.note(CANDIDATE_YIELDED, None);
             self.become_follower(cx);
             self.send_handover(rival, cx);
         }
-        concedes
     }
 
     pub(super) fn handle_follower_info(&mut self, from: ReplicaId, round: ZabEpoch, accepted_epoch: ZabEpoch, cx: &mut Context<Self>) {

@@ -1,7 +1,7 @@
 //! Leadership transfer: a leader that is about to stop names its successor, which skips the election.
 
 use super::messages::{Message, ZabEpoch};
-use super::state::{Role, Transfer, Zab};
+use super::state::{Attempt, Role, Transfer, Zab};
 use concur_core::{Context, ReplicaId, ReplicaSet};
 
 impl Zab {
@@ -34,11 +34,18 @@ impl Zab {
         cx.send_after(self.accepted_epoch_ticket, ReplicaSet::one(successor), Message::Handover { epoch: self.accepted_epoch });
     }
 
-    /// Begins discovery with all voters, at the request of this replica's leader or prospective leader, or of a rival that concedes.
+    /// Begins discovery with all voters, at the request of this replica's leader. A prospective leader that concedes only starts an
+    /// election here: a third replica may have established the epoch, and even an unsupported later epoch would depose it.
     pub(super) fn handle_handover(&mut self, from: ReplicaId, epoch: ZabEpoch, cx: &mut Context<Self>) {
+        if epoch != self.accepted_epoch {
+            return;
+        }
+
         let is_from_leader = matches!(&self.role, Role::Follower(follower) if follower.leader == Some(from));
-        if epoch == self.accepted_epoch && (is_from_leader || matches!(self.role, Role::ProspectiveLeader(_))) {
+        if self.leader() == Some(from) {
             self.start_discovery(epoch, cx.config.voters(), true, cx);
+        } else if is_from_leader || matches!(self.role, Role::ProspectiveLeader(_)) {
+            self.start_election(Attempt::Repeated, cx);
         }
     }
 }

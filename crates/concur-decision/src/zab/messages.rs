@@ -84,7 +84,7 @@ pub enum Message {
         /// The sender's accepted epoch.
         epoch: ZabEpoch,
     },
-    /// The leader, or the prospective leader, instructs the receiver to begin discovery without an election.
+    /// The leader instructs the receiver to begin discovery without an election, or a prospective leader concedes to it.
     Handover {
         /// The sender's epoch.
         epoch: ZabEpoch,

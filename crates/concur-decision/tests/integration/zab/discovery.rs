@@ -1,7 +1,8 @@
 //! Discovery: the choice of the epoch, and what a promise means.
 
 use super::world::{Setup, World, records, replica_id, world_before_synchronization, world_led_by_first, zxid};
-use concur_decision::zab::{HistoryRank, Message, ZabEpoch};
+use concur_core::Input;
+use concur_decision::zab::{HistoryRank, Message, Timer, ZabEpoch};
 
 #[test]
 fn new_epoch_exceeds_every_supporters_accepted_epoch() {
@@ -76,6 +77,27 @@ fn proposal_of_an_old_epoch_is_ignored_after_the_promise() {
     assert_eq!(world.history(1), []);
     world.deliver_all();
     assert_eq!((world.leader(), world.decided_end()), (Some(2), 0));
+}
+
+/// r2, r3 and r4 all propose epoch 2. r2 establishes it, and r3 concedes to r4 before either has heard of that.
+#[test]
+fn concession_does_not_depose_an_established_leader() {
+    let mut world = World::from_records(Setup::with_voters(5), vec![records(1, 1, &[1]); 5]);
+    for candidate in 2..5 {
+        world.campaign(candidate);
+        world.deliver_all_but(|message| matches!(message, Message::NewEpoch { .. }));
+    }
+    world.isolate(&[3, 4]);
+    world.deliver_all();
+    assert_eq!((world.leader(), world.decided_end()), (Some(2), 1));
+
+    world.cut_links.clear();
+    world.step(4, Input::Expired(Timer::Heartbeat));
+    world.deliver_all_but(|message| matches!(message, Message::Handover { .. }));
+    assert_eq!(world.in_flight, [(replica_id(3), replica_id(4), Message::Handover { epoch: ZabEpoch(2) })]);
+
+    world.run_for_ms(500);
+    assert_eq!((world.leader(), world.current_epoch(4)), (Some(2), 2));
 }
 
 /// r1 supports r2, and then helps the old leader to commit an entry before it promises.
