@@ -102,3 +102,22 @@ fn zab_voter_does_not_vote_before_it_adopts_the_epoch() {
     world.deliver_all_except(|_, to, _| to == replica_id(2));
     assert_eq!(world.nodes[1].applied_count(), 1);
 }
+
+/// Only r0 and r1 hold the committed entry, and neither remembers its commit. The world checks their bounds after every step.
+#[test]
+fn zab_trunc_keeps_the_read_bound_above_a_committed_slot() {
+    let mut world = established_world::<Zab>(setup(3, Shortcuts::QuorumReads));
+    for (number, isolated) in [(1, 2), (2, 0)] {
+        world.isolate(&[isolated]);
+        world.submit(0, number);
+        world.deliver_all();
+    }
+    (0..2).for_each(|voter| world.reboot(voter));
+
+    world.cut_links.retain(|&(_, to)| to == replica_id(0));
+    world.campaign(1);
+    world.deliver_all_but(|message| matches!(message, zab::Message::AckEpoch { .. }));
+    world.cut_links.clear();
+    world.deliver_all_except(|_, to, _| to == replica_id(2));
+    assert_eq!((world.note_count("suffix truncated"), world.decided_end(), world.history(0)), (1, 1, vec![1]));
+}

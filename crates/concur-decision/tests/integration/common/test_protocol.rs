@@ -3,6 +3,7 @@
 use super::World;
 use bytes::Bytes;
 use concur_core::*;
+use concur_decision::slots::Shortcut;
 use std::time::Duration;
 
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -14,6 +15,8 @@ pub(crate) trait TestProtocol: Protocol<Record: PartialEq> {
     /// Whether restarting from a durable checkpoint can decide further slots, so that checkpoints are comparable only after a second
     /// recovery.
     const CHECKPOINT_NEEDS_SECOND_RECOVERY: bool = false;
+    /// Wraps a message of the shortcuts, if the protocol has them.
+    const SHORTCUT_MESSAGE: Option<fn(Shortcut) -> Self::Message> = None;
 
     /// The position that a read starting now must cover, if the order is total.
     fn required_read_position(world: &World<Self>) -> u64 {

@@ -3,6 +3,7 @@
 use super::single_replica::SingleReplica;
 use super::test_protocol::{Setup, TestProtocol, config, replica_id};
 use concur_core::*;
+use concur_decision::slots::Shortcut;
 use concur_execution::Sequencer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,6 +31,8 @@ pub(crate) struct World<P: TestProtocol> {
     pub(crate) pending_reads: BTreeMap<(ReplicaId, ReadId), Frontier>,
     pub(crate) trace_note_counts: BTreeMap<&'static str, u64>,
     leaders: BTreeMap<u64, ReplicaId>,
+    /// Each voter's bound for quorum reads, after its last step.
+    read_bounds: BTreeMap<ReplicaId, u64>,
     /// The durable votes, by replica, slot and ballot.
     durable_votes: BTreeMap<(usize, u64, Ballot), Value>,
     boot_count: u64,
@@ -77,6 +80,7 @@ impl<P: TestProtocol> World<P> {
             pending_reads: BTreeMap::new(),
             trace_note_counts: BTreeMap::new(),
             leaders: BTreeMap::new(),
+            read_bounds: BTreeMap::new(),
             durable_votes: BTreeMap::new(),
             boot_count: 0,
         };
@@ -159,6 +163,7 @@ impl<P: TestProtocol> World<P> {
         }
         if P::TRAITS.has_leader {
             self.check_leader(i);
+            self.check_read_bounds(i);
         }
         self.release_messages(i);
         if self.nodes[i].has_instant_sync {
@@ -218,6 +223,32 @@ impl<P: TestProtocol> World<P> {
         if inspection.is_leader() {
             let first_seen = *self.leaders.entry(inspection.ballot).or_insert(replica_id(i));
             assert_eq!(first_seen, replica_id(i), "seed {}: two leaders at {}", self.setup.seed, inspection.ballot);
+        }
+    }
+
+    /// Checks that an accept quorum's bounds stay above every decided slot, through truncations, snapshots and restarts. A voter whose
+    /// vote was not counted may still lose its entry to a deposed leader.
+    fn check_read_bounds(&mut self, i: usize) {
+        let Some(bound) = self.probe_read_bound(i) else { return };
+        self.read_bounds.insert(replica_id(i), bound);
+
+        let (end, bounds, quorums) = (self.decided_end(), &self.read_bounds, &self.setup.quorums);
+        let holders = quorums.voters.iter().filter(|id| bounds.get(id).is_none_or(|&bound| bound >= end)).collect();
+        assert!(quorums.is_quorum(Phase::Accept, holders), "seed {}: the read bounds {bounds:?} fall below {end}", self.setup.seed);
+    }
+
+    /// The bound with which a copy of the voter responds to a quorum read.
+    fn probe_read_bound(&self, i: usize) -> Option<u64> {
+        let wrap = P::SHORTCUT_MESSAGE.filter(|_| self.setup.shortcuts > Shortcuts::None)?;
+        let message = wrap(Shortcut::ReadRequest { id: ReadId { boot: BootCount(0), number: 0 } });
+        let mut cx = Context::new(self.now, Rng::new(0), self.nodes[i].cx.config.clone());
+        self.nodes[i].protocol.clone()?.step(Input::Receive { from: replica_id(i), message }, &mut cx);
+
+        let Some(Effect::Send { message, .. }) = cx.take_effects().pop() else { panic!("voter {i} ignores a quorum read") };
+        // The first byte is the protocol's tag for the shortcuts.
+        match Shortcut::from_bytes(&message.to_bytes().slice(1..)) {
+            Ok(Shortcut::ReadResponse { vote_end, .. }) => Some(vote_end),
+            _ => panic!("voter {i} responds to a quorum read with {message:?}"),
         }
     }
 

@@ -3,12 +3,15 @@
 use crate::common::TestProtocol;
 use concur_core::{Ballot, Corrupt, Input, Mark, QuorumRule, QuorumSystem, ReplicaSet, Value};
 use concur_decision::multipaxos::{Message, MultiPaxos, Record, Timer};
+use concur_decision::slots::Shortcut;
 
 pub(crate) use crate::common::{HEARTBEAT_INTERVAL, Setup, batch, replica_id};
 
 pub(crate) type World = crate::common::World<MultiPaxos>;
 
 impl TestProtocol for MultiPaxos {
+    const SHORTCUT_MESSAGE: Option<fn(Shortcut) -> Self::Message> = Some(Self::Message::Shortcut);
+
     /// No client has a reply for a decision that no replica has applied.
     fn required_read_position(world: &World) -> u64 {
         world.applied_count_max

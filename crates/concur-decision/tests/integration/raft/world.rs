@@ -3,13 +3,16 @@
 use crate::common::TestProtocol;
 use concur_core::{Corrupt, Input, Mark, Protocol};
 use concur_decision::raft::{Entry, LogPosition, Message, Raft, Record, Term, Timer};
+use concur_decision::slots::Shortcut;
 use std::sync::Arc;
 
 pub(crate) use crate::common::{HEARTBEAT_INTERVAL, Setup, batch, replica_id};
 
 pub(crate) type World = crate::common::World<Raft>;
 
-impl TestProtocol for Raft {}
+impl TestProtocol for Raft {
+    const SHORTCUT_MESSAGE: Option<fn(Shortcut) -> Self::Message> = Some(Self::Message::Shortcut);
+}
 
 /// Creates entries with these terms. Each value encodes its position and term.
 pub(crate) fn entries(terms: &[u64]) -> Vec<Entry> {

@@ -2,6 +2,7 @@
 
 use crate::common::TestProtocol;
 use concur_core::{Input, Protocol};
+use concur_decision::slots::Shortcut;
 use concur_decision::zab::{Entry, Message, Record, Timer, Zab, ZabEpoch, Zxid};
 use std::sync::Arc;
 
@@ -9,7 +10,9 @@ pub(crate) use crate::common::{Setup, batch, batch_id, mark, replica_id};
 
 pub(crate) type World = crate::common::World<Zab>;
 
-impl TestProtocol for Zab {}
+impl TestProtocol for Zab {
+    const SHORTCUT_MESSAGE: Option<fn(Shortcut) -> Self::Message> = Some(Self::Message::Shortcut);
+}
 
 pub(crate) fn zxid(epoch: u64, length: u64) -> Zxid {
     Zxid { epoch: ZabEpoch(epoch), length }
