@@ -1,6 +1,7 @@
 //! `RetryState` runs the attempts of one request: it chooses each attempt's member, backs off, and tracks whether a write may be applied.
 
 use crate::client::{Client, ClientInner};
+use crate::connections::PING_TIMEOUT;
 use crate::error::{ClientError, ErrorClass, classify, proves_not_applied, rejection_reason, root_cause_message};
 use crate::legacy::texts::{Cause, DecodeCause};
 use crate::members::NodeChannel;
@@ -23,10 +24,20 @@ const TIMEOUT_GRACE: Duration = Duration::from_millis(200);
 /// How long a member may reject every call as overloaded before the client leaves it. Leaving at once would spread a burst.
 const OVERLOAD_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// Whether a query can occupy its member for long.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum QueryCost {
+    /// Stores and trees limit the work of each step.
+    Bounded,
+    /// An application's query could stall one member after another. It is repeated only once its member has responded or disconnected.
+    Unbounded,
+}
+
 /// The retry state of one request.
 pub(crate) struct RetryState<'s> {
     client: &'s Arc<ClientInner>,
     pub(crate) route: Route,
+    pub(crate) cost: QueryCost,
     deadline: Instant,
     /// The generation of the auth token when the current attempt began.
     token_generation: u64,
@@ -62,6 +73,7 @@ impl<'s> RetryState<'s> {
         Self {
             client: inner,
             route: Route::Quorum,
+            cost: QueryCost::Bounded,
             deadline,
             token_generation: 0,
             was_anonymous: false,
@@ -89,10 +101,34 @@ impl<'s> RetryState<'s> {
     /// Sends one attempt to the current member.
     pub(crate) async fn send_attempt(&mut self, request: impl Fn() -> Request<Call>) -> Result<pb::CallResult, Status> {
         let (node, timeout) = self.begin_attempt();
-        let result = with_timeout(timeout, std::pin::pin!(node.call(request, self.retry_count > 0))).await?;
+        let call = std::pin::pin!(node.call(request, self.retry_count > 0));
+        let result = match self.cost {
+            QueryCost::Bounded => with_timeout(timeout, call).await?,
+            QueryCost::Unbounded => Box::pin(self.await_unbounded(&node, timeout, call)).await?,
+        };
         node.clear_overload();
         self.client.token_tracker.record_namespace_id(result.namespace_id);
         Ok(result)
+    }
+
+    /// Awaits a query until the request's deadline, and prevents a retry if the member may still be running it.
+    async fn await_unbounded(
+        &mut self,
+        node: &NodeChannel,
+        connect_timeout: Duration,
+        call: impl Future<Output = Result<pb::CallResult, Status>>,
+    ) -> Result<pb::CallResult, Status> {
+        with_timeout(connect_timeout, node.member_client()).await?;
+
+        let sent_at = Instant::now();
+        let result = with_timeout(self.deadline.saturating_duration_since(sent_at) + TIMEOUT_GRACE, call).await;
+
+        // The client or a proxy closes a silent connection, and the query may occupy the thread that answers pings.
+        let is_unanswered = result.as_ref().is_err_and(|status| !proves_not_applied(status, false));
+        if is_unanswered && sent_at.elapsed() >= PING_TIMEOUT {
+            self.deadline = Instant::now();
+        }
+        result
     }
 
     /// Chooses the node and the timeout of the next attempt.

@@ -1,6 +1,6 @@
 //! [`Client`]: access to one namespace through any available member.
 
-use crate::attempt::{RetryState, with_timeout};
+use crate::attempt::{QueryCost, RetryState, with_timeout};
 use crate::auth_state::AuthState;
 use crate::cluster_check::ClusterCheck;
 use crate::distance::Distance;
@@ -265,23 +265,28 @@ impl Client {
 
     /// Reads with the given options; the defaults use the namespace's level. Also returns the level served.
     ///
+    /// The query is not sent to a second member while the first may still be running it. If that member stays silent, this read fails,
+    /// and the next one uses another member.
+    ///
     /// # Errors
     ///
     /// - [`ClientError::NotDone`] if the timeout or the retry budget ran out.
     /// - [`ClientError::Refused`] if the request was rejected and a retry cannot help, for example because the read token belongs to
     ///   another history.
     pub async fn read_with(&self, options: ReadOptions, query: Bytes) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
-        self.read_until(options, query, self.deadline()).await
+        self.read_until(options, query, QueryCost::Unbounded, self.deadline()).await
     }
 
     pub(crate) async fn read_until(
         &self,
         options: ReadOptions,
         query: Bytes,
+        cost: QueryCost,
         deadline: Instant,
     ) -> Result<(Stamped<Bytes>, Freshness), ClientError> {
         let level = options.level.unwrap_or(Freshness::Strong);
         let mut retry_state = RetryState::start(self, deadline, false).await?;
+        retry_state.cost = cost;
         if level != Freshness::Strong || (options.level.is_none() && self.inner.is_default_level_weak.load(Ordering::Relaxed)) {
             retry_state.route = Route::Member;
         }

@@ -65,6 +65,7 @@ mod link;
 mod lock;
 mod lock_queue;
 mod login;
+mod member_clients;
 mod members;
 mod nearest;
 mod options;
@@ -102,6 +103,7 @@ pub use keyspace::{Keyspace, KeyspaceTxnReply, KeyspaceWatcher, Pages, ShardChan
 pub use lease::Lease;
 pub use lock::{FencingToken, Lock, LockError, LockOptions, LockState, ParseFencingTokenError};
 pub use lock_queue::{LockContender, LockQueue};
+pub use member_clients::MemberClients;
 pub use options::{Login, Options};
 pub use store::Store;
 pub use transaction::{Transaction, TransactionOutcome, TransactionView};

@@ -1,5 +1,6 @@
 //! [`Store`]: typed commands and queries for a key-value namespace.
 
+use crate::attempt::QueryCost;
 use crate::client::{Client, ReadOptions, Stamped};
 use crate::error::ClientError;
 use crate::lease::Lease;
@@ -313,7 +314,7 @@ impl Store {
     async fn query_with(&self, options: ReadOptions, query: Query) -> Result<(Stamped<Answer>, Freshness), ClientError> {
         let (query, deadline) = (query.to_bytes(), self.client.deadline());
         let read = || async {
-            let (Stamped { value, stamp }, level) = self.client.read_until(options, query.clone(), deadline).await?;
+            let (Stamped { value, stamp }, level) = self.client.read_until(options, query.clone(), QueryCost::Bounded, deadline).await?;
             Ok((Stamped { value: decode_answer(&value)?, stamp }, level))
         };
         self.client.inner.with_login(deadline, read).await

@@ -3,6 +3,7 @@
 //! A native client has no ZooKeeper session, so it cannot create ephemeral nodes. It gets the identities that the member verifies: its IP
 //! address, its certificate, and the credential of a [`digest_token`] in [`Options::token`].
 
+use crate::attempt::QueryCost;
 use crate::{Client, ClientError, Options, ReadOptions, Stamped, Watcher};
 use bytes::Bytes;
 use concur_core::{Freshness, Wire};
@@ -189,7 +190,8 @@ impl Tree {
     }
 
     async fn query(&self, read: Read, options: ReadOptions) -> Result<(Stamped<Outcome>, Freshness), ClientError> {
-        let (response, level) = self.client.read_with(options, encode_request(&Operation::Read(read))).await?;
+        let query = encode_request(&Operation::Read(read));
+        let (response, level) = self.client.read_until(options, query, QueryCost::Bounded, self.client.deadline()).await?;
         Ok((decode(response)?, level))
     }
 }

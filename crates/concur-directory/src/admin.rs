@@ -148,6 +148,15 @@ pub enum AdminRequest {
 }
 
 impl AdminRequest {
+    /// Empties the kind of a new namespace if it is the nodes' default, which is how every release records that kind.
+    pub fn omit_default_kind(&mut self, default_kind: &str) {
+        if let Self::CreateNamespace { kind, .. } = self
+            && kind == default_kind
+        {
+            kind.clear();
+        }
+    }
+
     /// The namespace whose settings this request checks, if it is an update without changes.
     pub fn checked_namespace(&self) -> Option<&str> {
         match self {
@@ -711,11 +720,16 @@ impl AdminReply {
 
 /// Checks the choices that depend on whether a namespace is a store.
 fn check_kind(kind: &str, is_per_key: bool, settings: &NamespaceSettings) -> Result<(), DirectoryError> {
-    if kind.is_empty() {
+    if kind.is_empty() || kind == crate::STORE_KIND {
         let error = || Invalid("ZooKeeper's clients need a tree, but the namespace is a store; create one with --kind tree".into());
         return settings.zookeeper_port().map_or(Ok(()), |_| Err(error()));
     }
     check_name("kind", kind, NAME_CHARS_MAX)?;
+    if kind != "tree" {
+        let has_unused_setting = settings.quota_bytes.is_some() || settings.own_port().is_some();
+        let error = || Invalid(format!("a {kind} is a custom state machine, which has no quota and no port of its own"));
+        return if has_unused_setting { Err(error()) } else { Ok(()) };
+    }
     if is_per_key {
         return Err(Invalid(format!("a {kind} is ordered totally, under every strategy; omit --order")));
     }

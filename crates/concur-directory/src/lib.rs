@@ -131,3 +131,6 @@ pub const NAMESPACES_MAX: usize = 4096;
 pub const NAMESPACES_PER_NODE_MAX: usize = 512;
 /// The maximum number of voters of a namespace.
 pub const REPLICAS_PER_NAMESPACE_MAX: usize = 9;
+
+/// The kind of a key-value store. A namespace records it only in a cluster whose default kind is an application's machine.
+pub const STORE_KIND: &str = "store";

@@ -10,12 +10,10 @@ pub use configuration::{change_reason, configuration_from_proto, configuration_t
 pub use keyspace::route_to_proto;
 pub use requests::{creation_to_proto, update_to_proto};
 
+use crate::STORE_KIND;
 use crate::{DirectoryError, NamespaceSettings, RegionRule, Survival};
 use concur_proto::concur::admin::v1 as pb;
 use pb::rejection::Reason;
-
-/// The name of the kind that the directory stores as an empty string.
-const STORE_KIND: &str = "store";
 
 /// The reason with which the API reports an error.
 pub fn error_reason(error: &DirectoryError) -> Reason {

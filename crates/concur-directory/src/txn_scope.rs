@@ -86,7 +86,9 @@ impl Directory {
         }
         let Some(new_scope) = &scope else { return Ok(Some(Command::SetTxnScope { id, scope })) };
         check_txn_scope_name(new_scope)?;
-        if !namespace.configuration.kind.is_empty() {
+        let kind = &namespace.configuration.kind;
+        let is_store = if kind.is_empty() { environment.has_stores } else { kind == crate::STORE_KIND };
+        if !is_store {
             return Err(Invalid(format!("the namespace `{name}` is not a key-value store, so it cannot join a transaction scope")));
         }
         if environment.feature_level.min(namespace.configuration.level) < TRANSACTION_LEVEL {

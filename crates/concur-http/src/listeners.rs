@@ -122,10 +122,8 @@ impl Listeners {
     }
 
     /// Adds a listener for clients in this process.
-    pub fn with_in_process_endpoint(mut self) -> (Self, InProcessEndpoint) {
-        let (endpoint, queue) = InProcessEndpoint::with_queue();
-        self.sockets.push((BoundSocket::InProcess(queue), None));
-        (self, endpoint)
+    pub fn add_in_process(&mut self, endpoint: &InProcessEndpoint) {
+        self.sockets.push((BoundSocket::InProcess(endpoint.listen()), None));
     }
 
     /// Whether no address is bound.

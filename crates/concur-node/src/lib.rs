@@ -109,3 +109,6 @@ pub use protection_query::{ProtectionSurvey, ReportedProtection};
 pub use recorders::{RequestRecorder, measurement_time};
 #[cfg(feature = "serve")]
 pub use surveyor::Surveyor;
+
+/// The subdirectory of a data directory for the working files of state machines. Every start removes it.
+pub const MACHINE_FILES_DIR: &str = "machine-files";

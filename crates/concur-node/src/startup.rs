@@ -50,6 +50,8 @@ pub(crate) fn open_storage(mut config: NodeConfig, kinds: Kinds, transport: &Pee
     let mut data_dir = open_data_dir(&config, &cluster_identity, clock)?;
     // Record this first: opening the log modifies it, and leases must count from the earlier time.
     metadata_files::record_last_alive(&data_dir, last_alive_ms)?;
+    // The lock is held, so these files belong to machines of an earlier run. They are never read again.
+    let _ = std::fs::remove_dir_all(data_dir.root().join(crate::MACHINE_FILES_DIR));
     region::fix_region(&mut data_dir, &mut config)?;
     let (log, mut recovered_log) = open_log(&config, &mut data_dir)?;
     let engine = engine::open_engine(&data_dir, recovered_log.groups.values().any(|records| !records.is_empty()))?;

@@ -3,6 +3,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
@@ -11,7 +12,7 @@ const BACKLOG: usize = 64;
 
 /// The client endpoint of a member in this process. It needs no port or certificate, and other processes cannot reach it.
 #[derive(Debug, Clone)]
-pub struct InProcessEndpoint(mpsc::Sender<std::net::TcpStream>);
+pub struct InProcessEndpoint(Arc<Mutex<mpsc::Sender<std::net::TcpStream>>>);
 
 impl InProcessEndpoint {
     /// The address that stands for the endpoint in options and error messages. No host has this name.
@@ -21,14 +22,23 @@ impl InProcessEndpoint {
     #[doc(hidden)]
     pub fn with_queue() -> (Self, mpsc::Receiver<std::net::TcpStream>) {
         let (sender, receiver) = mpsc::channel(BACKLOG);
-        (Self(sender), receiver)
+        (Self(Arc::new(Mutex::new(sender))), receiver)
+    }
+
+    /// Replaces the queue, so that the clients of a restarted member can reconnect.
+    #[doc(hidden)]
+    pub fn listen(&self) -> mpsc::Receiver<std::net::TcpStream> {
+        let (sender, receiver) = mpsc::channel(BACKLOG);
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = sender;
+        receiver
     }
 
     pub(crate) async fn connect(&self) -> io::Result<TcpStream> {
         // A connected Unix socket uses the same system calls as a TCP socket.
         let wrap = |socket: UnixStream| socket.set_nonblocking(true).map(|()| std::net::TcpStream::from(OwnedFd::from(socket)));
         let (client, server) = UnixStream::pair()?;
-        self.0.send(wrap(server)?).await.map_err(|_| io::Error::new(io::ErrorKind::ConnectionRefused, "the member has stopped"))?;
+        let queue = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        queue.send(wrap(server)?).await.map_err(|_| io::Error::new(io::ErrorKind::ConnectionRefused, "the member has stopped"))?;
         TcpStream::from_std(wrap(client)?)
     }
 }

@@ -1,11 +1,13 @@
-//! Assembles a node from its kinds, listeners and frontends. Every way of starting ends here, standalone or embedded.
+//! Assembles a node from its kinds, listeners and frontends, and runs it. Every way of starting ends here, standalone or embedded.
 
-use crate::{RunError, System};
-use concur_core::StateMachine;
-use concur_node::{GroupOptions, Kinds, Node, NodeConfig, PeerTransport};
+use crate::{Registry, RunError, System};
+use concur_node::{DirectoryHandle, Groups, Node, NodeConfig, PeerTransport};
 use concur_server::NodeOptions;
 use concur_tree_service::{TreeKind, TreeOptions, with_trees};
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
+use tokio::sync::watch;
 #[cfg(feature = "serve")]
 use {
     crate::observers::ObserverRegistration,
@@ -14,33 +16,42 @@ use {
     concur_node::start::{Clearance, EnsembleTasks, StartCheck, StopSignal},
     concur_node::{NodeError, NodeMember},
     concur_server::{ClientFrontend, ConfiguredTrees},
-    concur_tls::ServerTls,
+    concur_tls::{InProcessEndpoint, ServerTls},
     concur_tree_service::ZooKeeperFrontend,
+    std::net::SocketAddr,
     std::sync::Arc,
-    tokio::sync::watch,
 };
 
-/// The name of the kind of an application's state machines. Data directories record it.
-pub(crate) const CUSTOM_KIND: &str = "custom";
-
-/// The source of a member's state machines: the built-in key-value store, or the application's factory.
-#[derive(Clone)]
-pub(crate) enum StateMachineSource {
-    Stores { quota_bytes: u64 },
-    Custom(Kinds),
+/// A member's link to the code that has started it. It outlives a node that must be assembled again.
+pub(crate) struct Owner {
+    #[cfg(feature = "serve")]
+    pub(crate) stop: StopSignal,
+    #[cfg(not(feature = "serve"))]
+    pub(crate) stop: watch::Receiver<bool>,
+    #[cfg(feature = "serve")]
+    pub(crate) endpoint: Option<InProcessEndpoint>,
+    pub(crate) on_open: Box<dyn FnMut(NodeHandles)>,
+    pub(crate) on_first_ready: Rc<Cell<Option<Callback>>>,
 }
 
-impl StateMachineSource {
-    /// Returns a source that calls `factory` with each namespace's name.
-    pub(crate) fn custom<M: StateMachine>(factory: impl Fn(&str) -> M + Send + Sync + 'static) -> Self {
-        Self::Custom(Kinds::new(CUSTOM_KIND, move |group: &GroupOptions| factory(&group.name)))
-    }
+type Callback = Box<dyn FnOnce()>;
+
+/// The handles of an open node.
+#[derive(Debug, Clone)]
+pub(crate) struct NodeHandles {
+    pub(crate) groups: Groups,
+    pub(crate) directory: DirectoryHandle,
+    #[cfg(feature = "serve")]
+    pub(crate) client_addresses: Vec<SocketAddr>,
+    /// Closes when the node stops.
+    pub(crate) readiness: watch::Receiver<bool>,
 }
 
 /// A member whose addresses are bound.
 pub(crate) struct BoundMember {
     pub(crate) name: String,
     pub(crate) transport: PeerTransport,
+    pub(crate) options: NodeOptions,
     #[cfg(feature = "serve")]
     pub(crate) services: Services,
 }
@@ -60,35 +71,68 @@ pub(crate) struct Services {
 }
 
 impl System {
-    /// Waits until a member may start, and opens its node. Returns `None` if it was stopped first, or its cluster has removed it.
-    pub(crate) fn assemble_node(
-        &self,
-        member: BoundMember,
-        options: &NodeOptions,
-        state_machines: StateMachineSource,
-        #[cfg(feature = "serve")] stop: &mut StopSignal,
-    ) -> Result<Option<Node>, RunError> {
+    /// Waits until a member may start, and runs its node on this thread until it stops. Returns false if the node never opened, because
+    /// the member was stopped first, or its cluster has removed it.
+    pub(crate) fn run_node(&self, member: BoundMember, registry: &Registry, owner: &mut Owner) -> Result<bool, RunError> {
+        let name = member.name.clone();
+        #[cfg(feature = "serve")]
+        let (client_addresses, must_restart) = (member.services.clients.addresses(), member.services.must_restart.clone());
+        let Some(node) = self.assemble_node(member, registry, owner)? else { return Ok(false) };
+        (owner.on_open)(NodeHandles {
+            groups: node.groups().clone(),
+            directory: node.directory(),
+            #[cfg(feature = "serve")]
+            client_addresses,
+            readiness: node.ready_sender(),
+        });
+
+        #[cfg(feature = "serve")]
+        let end = {
+            let (stop_signal, mut restart_signal) = (owner.stop.wait(), must_restart.subscribe());
+            async move {
+                tokio::select! {
+                    () = stop_signal => {}
+                    _ = restart_signal.changed() => {}
+                }
+            }
+        };
+        #[cfg(not(feature = "serve"))]
+        let end = wait_for_stop(owner.stop.clone());
+
+        let on_first_ready = owner.on_first_ready.clone();
+        let on_ready = move || on_first_ready.take().into_iter().for_each(|callback| callback());
+        node.run_until(Box::new(on_ready), Box::pin(end)).map_err(|error| RunError::Node { name, error })?;
+        Ok(true)
+    }
+
+    #[cfg_attr(not(feature = "serve"), expect(unused_variables))]
+    fn assemble_node(&self, member: BoundMember, registry: &Registry, owner: &mut Owner) -> Result<Option<Node>, RunError> {
+        let options = &member.options;
+        let own_groups =
+            options.groups.iter().filter(|group| group.quorums.voters.contains(options.me) || group.observers.contains(options.me));
+        registry.check_machines(&Vec::from_iter(own_groups))?;
+
         let node_error = |error| RunError::Node { name: member.name.clone(), error };
         let config = NodeConfig {
             jurisdictions: self.jurisdictions_by_region(),
             namespace_jurisdictions: self.jurisdictions_by_group(),
             ..options.node_config()
         };
-        let kinds = match state_machines {
-            StateMachineSource::Stores { quota_bytes } => options.store_kinds(quota_bytes),
-            StateMachineSource::Custom(kinds) => kinds,
-        };
+        let kinds = registry.kinds(options.store_kinds(self.limits.quota_bytes), &options.data_dir);
         let trees = TreeKind { trees: BTreeMap::new(), other_trees: TreeOptions::default(), quota_bytes: self.limits.quota_bytes };
 
         #[cfg(not(feature = "serve"))]
         let node = Node::open(config, with_trees(kinds, trees), member.transport).map_err(node_error)?;
         #[cfg(feature = "serve")]
         let node = {
-            let Services { options: serve_options, clients, metrics, client_tls, has_remote_peers, must_restart } = member.services;
+            let Services { options: serve_options, mut clients, metrics, client_tls, has_remote_peers, must_restart } = member.services;
             let mut config = NodeConfig { threads_max: serve_options.group_threads.unwrap_or(1), ..config };
             let other_trees = TreeOptions { listen: Vec::new(), ..serve_options.other_trees };
             let trees = TreeKind { trees: serve_options.trees, other_trees, ..trees };
 
+            if let Some(endpoint) = &owner.endpoint {
+                clients.add_in_process(endpoint);
+            }
             let zookeeper = ZooKeeperFrontend::new(clients.hosts(), client_tls, &trees.trees).map_err(node_error)?;
             let mut frontend = self.client_frontend(options, clients).map_err(node_error)?;
             frontend.admin_listeners = metrics;
@@ -99,6 +143,7 @@ impl System {
             let observers = Vec::from_iter(serve_options.observers.iter().cloned().map(to_node_member));
             let is_ensemble = serve_options.admits_listed_members && config.members.len() + observers.len() > 1;
             let probes = [&frontend.client_listeners, &frontend.admin_listeners];
+            let stop = &mut owner.stop;
             let clearance = match (&member.transport, &serve_options.node_list) {
                 (PeerTransport::Streams(peers, _), Some(list)) => list.enrol(self, &mut config, peers, probes, stop)?,
                 (PeerTransport::Streams(peers, _), None) if has_remote_peers => {
@@ -141,4 +186,9 @@ impl System {
             self.namespaces.iter().filter(|namespace| namespace.members.is_empty() && namespace.jurisdiction.is_empty());
         unrestricted_namespaces.map(|namespace| namespace.name.clone()).chain(["default".to_owned()]).collect()
     }
+}
+
+/// Waits until the value is true, or its sender is dropped.
+pub(crate) async fn wait_for_stop(mut stop: watch::Receiver<bool>) {
+    let _ = stop.wait_for(|stop| *stop).await;
 }

@@ -1,16 +1,16 @@
 //! In-process members. Each runs on its own thread with its own runtime.
 
-use crate::assembly::{BoundMember, StateMachineSource};
+use crate::assembly::{NodeHandles, Owner};
 use crate::group_observer::GroupObserver;
-use crate::{RunError, System};
+use crate::{Registry, RunError, System};
 use concur_core::{Freshness, StateMachine};
 use concur_kv_service::StoreHandle;
 use concur_node::handle::Handle;
 #[cfg(feature = "serve")]
 use concur_node::start::StopSignal;
-use concur_node::{DirectoryHandle, Groups, NodeError};
-
-use concur_server::NodeOptions;
+use concur_node::{DirectoryHandle, GroupEntry, InProcessTransport, NodeError};
+#[cfg(feature = "serve")]
+use concur_tls::InProcessEndpoint;
 use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::marker::PhantomData;
@@ -18,6 +18,7 @@ use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use tempfile::TempDir;
 use tokio::sync::{oneshot, watch};
@@ -26,6 +27,10 @@ use tokio::sync::{oneshot, watch};
 #[derive(Debug)]
 pub struct Cluster<M> {
     pub(crate) members: Vec<RunningMember<M>>,
+    /// The system, with the bound addresses and the data directory.
+    pub(crate) system: System,
+    pub(crate) registry: Registry,
+    pub(crate) network: InProcessTransport,
     /// Removed after the members have stopped.
     pub(crate) _temp_dir: Option<TempDir>,
 }
@@ -34,7 +39,12 @@ pub struct Cluster<M> {
 #[derive(Debug)]
 pub struct RunningMember<M> {
     name: String,
-    node: NodeHandles,
+    /// Changes when the member assembles its node again, as after it has set its data aside.
+    node: watch::Receiver<NodeHandles>,
+    #[cfg(feature = "serve")]
+    client_addresses: Vec<SocketAddr>,
+    #[cfg(feature = "serve")]
+    endpoint: InProcessEndpoint,
     machine: PhantomData<fn() -> M>,
     /// The default read level of each namespace.
     pub(crate) default_read_levels: BTreeMap<String, Freshness>,
@@ -62,93 +72,6 @@ impl std::fmt::Display for StopReason {
             Self::Removed => "the member was removed from the cluster",
             Self::Failed(message) => message,
         })
-    }
-}
-
-/// The handles that a node's thread sends back once the node is open.
-#[derive(Debug)]
-struct NodeHandles {
-    groups: Groups,
-    directory: DirectoryHandle,
-    #[cfg(feature = "serve")]
-    client_addresses: Vec<SocketAddr>,
-    #[cfg(feature = "serve")]
-    endpoint: concur_tls::InProcessEndpoint,
-    readiness: watch::Receiver<bool>,
-}
-
-/// Spawns a thread, and opens and runs a node on it.
-pub(crate) async fn start_member<M: StateMachine>(
-    system: &System,
-    member: BoundMember,
-    options: NodeOptions,
-    state_machines: StateMachineSource,
-) -> Result<RunningMember<M>, RunError> {
-    let name = member.name.clone();
-    let (stop, stop_receiver) = watch::channel(false);
-    let (sender, handles) = oneshot::channel();
-    let (node_name, node_system) = (name.clone(), system.clone());
-    let run_node = move || {
-        let node_error = |error| RunError::Node { name: node_name.clone(), error };
-        #[cfg(not(feature = "serve"))]
-        let node = node_system.assemble_node(member, &options, state_machines)?;
-        #[cfg(feature = "serve")]
-        let (node, client_addresses, endpoint) = {
-            let mut member = member;
-            let (clients, endpoint) = member.services.clients.with_in_process_endpoint();
-            let client_addresses = clients.addresses();
-            member.services.clients = clients;
-
-            // A caller that drops its future drops the sender, which ends the wait for the cluster.
-            let mut stop_receiver = stop_receiver.clone();
-            let mut stop = StopSignal::new(Box::pin(async move { drop(stop_receiver.wait_for(|stop| *stop).await) }));
-            (node_system.assemble_node(member, &options, state_machines, &mut stop)?, client_addresses, endpoint)
-        };
-        let node = node.ok_or_else(|| node_error(NodeError::Join { why: StopReason::Removed.to_string() }))?;
-
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|source| RunError::Io { what: "cannot start a runtime".into(), source })?;
-        let handles = NodeHandles {
-            groups: node.groups().clone(),
-            directory: node.directory(),
-            #[cfg(feature = "serve")]
-            client_addresses,
-            #[cfg(feature = "serve")]
-            endpoint,
-            readiness: node.ready_sender(),
-        };
-        let _ = sender.send(handles);
-        runtime.block_on(node.run(stop_receiver)).map_err(node_error)
-    };
-    let ((reason_sender, stop_reason), is_stop_requested, node_name) = (watch::channel(None), stop.subscribe(), name.clone());
-    let run_node = move || {
-        let result = catch_unwind(AssertUnwindSafe(run_node)).unwrap_or_else(|payload| {
-            let message = payload.downcast_ref::<String>().map(String::as_str).or_else(|| payload.downcast_ref::<&str>().copied());
-            Err(RunError::Io { what: format!("{node_name} panicked"), source: std::io::Error::other(message.unwrap_or("no message")) })
-        });
-        reason_sender.send_replace(Some(match &result {
-            Ok(()) if *is_stop_requested.borrow() => StopReason::Requested,
-            Ok(()) => StopReason::Removed,
-            Err(error) => StopReason::Failed(error.to_string()),
-        }));
-        result
-    };
-    let thread = std::thread::Builder::new().name(format!("concur-{name}")).spawn(run_node);
-    let thread = thread.map_err(|source| RunError::Io { what: "cannot start a thread".into(), source })?;
-    match handles.await {
-        Ok(handles) => Ok(RunningMember {
-            name,
-            node: handles,
-            machine: PhantomData,
-            default_read_levels: system.read_levels(),
-            stop,
-            stop_reason,
-            thread: Some(thread),
-        }),
-        Err(_) => Err(match thread.join() {
-            Ok(Err(error)) => error,
-            _ => RunError::Io { what: format!("{name} stopped during startup"), source: std::io::ErrorKind::Other.into() },
-        }),
     }
 }
 
@@ -205,16 +128,21 @@ impl<M> RunningMember<M> {
         }
     }
 
+    /// Returns a handle to a namespace, if this member has it and it runs an `N`.
+    pub fn machine_handle<N: StateMachine>(&self, namespace: &str) -> Option<Handle<N>> {
+        self.group(namespace)?.handle()
+    }
+
     /// Observes this member's role, leader and members in a namespace, if it hosts the namespace.
     pub fn observe(&self, namespace: &str) -> Option<GroupObserver> {
-        self.node.groups.get(namespace).map(|_| GroupObserver::new(self.node.groups.clone(), namespace, self.node.readiness.clone()))
+        self.group(namespace).map(|_| GroupObserver::new(self.node.clone(), namespace))
     }
 
     /// Returns the endpoint for `concur_client::Options::in_process`. It serves the same API as a client address, with the same
     /// permissions and limits.
     #[cfg(feature = "serve")]
-    pub fn endpoint(&self) -> concur_tls::InProcessEndpoint {
-        self.node.endpoint.clone()
+    pub fn endpoint(&self) -> InProcessEndpoint {
+        self.endpoint.clone()
     }
 }
 
@@ -226,7 +154,7 @@ impl<M: StateMachine> RunningMember<M> {
 
     /// Returns a handle to a namespace, if this member votes in it. The namespace `default` always exists.
     pub fn handle(&self, namespace: &str) -> Option<Handle<M>> {
-        self.node.groups.get(namespace)?.handle()
+        self.machine_handle(namespace)
     }
 
     /// Waits until the member knows the leader of each of its namespaces, or is in contact with a quorum in leaderless ones.
@@ -235,10 +163,18 @@ impl<M: StateMachine> RunningMember<M> {
     ///
     /// Returns [`RunError::Io`] with the [reason](Self::stopped) if the member has stopped, even if it was ready before.
     pub async fn ready(&self) -> Result<(), RunError> {
-        let was_ready = self.node.readiness.clone().wait_for(|ready| *ready).await.is_ok();
-        if was_ready && self.node.readiness.has_changed().is_ok() {
-            return Ok(());
+        let mut node = self.node.clone();
+        loop {
+            let mut readiness = node.borrow_and_update().readiness.clone();
+            let was_ready = readiness.wait_for(|ready| *ready).await.is_ok();
+            if was_ready && readiness.has_changed().is_ok() {
+                return Ok(());
+            }
+            if node.changed().await.is_err() {
+                break;
+            }
         }
+
         let reason = self.stopped().await.to_string();
         Err(RunError::Io { what: format!("{} has stopped", self.name), source: std::io::Error::other(reason) })
     }
@@ -246,7 +182,7 @@ impl<M: StateMachine> RunningMember<M> {
     /// Returns the addresses of the client listeners.
     #[cfg(feature = "serve")]
     pub fn client_addresses(&self) -> &[SocketAddr] {
-        &self.node.client_addresses
+        &self.client_addresses
     }
 
     /// Stops the member gracefully: it transfers leadership, responds to pending requests and makes its state durable.
@@ -255,30 +191,109 @@ impl<M: StateMachine> RunningMember<M> {
     ///
     /// Returns the error that the node failed with, or [`RunError::Io`] if its thread panicked.
     pub async fn stop(mut self) -> Result<(), RunError> {
-        self.request_stop();
-        match self.thread.take() {
-            Some(thread) => join_thread(thread).await,
-            None => Ok(()),
-        }
+        self.stop_in_place().await
+    }
+}
+
+#[cfg(feature = "serve")]
+impl<M> AsRef<InProcessEndpoint> for RunningMember<M> {
+    fn as_ref(&self) -> &InProcessEndpoint {
+        &self.endpoint
     }
 }
 
 impl<M> RunningMember<M> {
+    /// Calls `run` on a new thread, and waits until it has opened a node. The member takes over the in-process clients of `previous`.
+    #[cfg_attr(not(feature = "serve"), expect(unused_variables))]
+    pub(crate) async fn spawn(
+        system: System,
+        name: String,
+        previous: Option<&Self>,
+        run: impl FnOnce(&System, &str, &mut Owner) -> Result<(), RunError> + Send + 'static,
+    ) -> Result<Self, RunError> {
+        // A caller that drops this future drops `stop`, which ends the wait for the cluster.
+        let (stop, stop_receiver) = watch::channel(false);
+        let (reason_sender, stop_reason) = watch::channel(None);
+        let (node_sender, node) = oneshot::channel();
+        let (default_read_levels, node_name) = (system.read_levels(), name.clone());
+        #[cfg(feature = "serve")]
+        let endpoint = previous.map_or_else(|| InProcessEndpoint::with_queue().0, Self::endpoint);
+        #[cfg(feature = "serve")]
+        let node_endpoint = endpoint.clone();
+
+        let run_member = move || {
+            let mut owner = Owner {
+                #[cfg(feature = "serve")]
+                stop: StopSignal::new(Box::pin(crate::assembly::wait_for_stop(stop_receiver.clone()))),
+                #[cfg(not(feature = "serve"))]
+                stop: stop_receiver.clone(),
+                #[cfg(feature = "serve")]
+                endpoint: Some(node_endpoint),
+                on_open: Box::new(node_publisher(node_sender)),
+                on_first_ready: Default::default(),
+            };
+            let result = catch_panic(&node_name, || run(&system, &node_name, &mut owner));
+            drop(owner);
+            reason_sender.send_replace(Some(match &result {
+                Ok(()) if *stop_receiver.borrow() => StopReason::Requested,
+                Ok(()) => StopReason::Removed,
+                Err(error) => StopReason::Failed(error.to_string()),
+            }));
+            result
+        };
+        let thread = std::thread::Builder::new().name(format!("concur-{name}")).spawn(run_member);
+        let thread = thread.map_err(|source| RunError::Io { what: "cannot start a thread".into(), source })?;
+
+        let Ok(node) = node.await else {
+            join_thread(thread).await?;
+            return Err(RunError::Node { name, error: NodeError::Join { why: StopReason::Removed.to_string() } });
+        };
+        #[cfg(feature = "serve")]
+        let client_addresses = node.borrow().client_addresses.clone();
+        Ok(Self {
+            name,
+            node,
+            #[cfg(feature = "serve")]
+            client_addresses,
+            #[cfg(feature = "serve")]
+            endpoint,
+            machine: PhantomData,
+            default_read_levels,
+            stop,
+            stop_reason,
+            thread: Some(thread),
+        })
+    }
+
+    pub(crate) async fn stop_in_place(&mut self) -> Result<(), RunError> {
+        self.request_stop();
+        if let Some(thread) = self.thread.take() {
+            return join_thread(thread).await;
+        }
+        // An earlier call may have been cancelled.
+        self.stopped().await;
+        Ok(())
+    }
+
+    fn group(&self, namespace: &str) -> Option<Arc<GroupEntry>> {
+        self.node.borrow().groups.get(namespace)
+    }
+
     pub(crate) fn directory_handle(&self) -> DirectoryHandle {
-        self.node.directory.clone()
+        self.node.borrow().directory.clone()
     }
 
     /// The default read level in a namespace's settings, which overrides the system's.
     pub(crate) fn own_read_level(&self, namespace: &str) -> Option<Freshness> {
-        self.node.groups.get(namespace)?.settings().reads?.parse().ok()
+        self.group(namespace)?.settings().reads?.parse().ok()
     }
 
     pub(crate) fn tree_handle(&self, namespace: &str) -> Option<concur_tree_service::TreeHandle> {
-        self.node.groups.get(namespace)?.service().cloned()
+        self.group(namespace)?.service().cloned()
     }
 
     pub(crate) fn store_handle(&self, namespace: &str) -> Option<StoreHandle> {
-        self.node.groups.get(namespace)?.service().cloned()
+        self.group(namespace)?.service().cloned()
     }
 }
 
@@ -296,6 +311,25 @@ impl<M> Drop for Cluster<M> {
         // Signal all members first, so that they stop in parallel.
         self.members.iter().for_each(RunningMember::request_stop);
     }
+}
+
+/// Returns a function that publishes nodes in a channel. Its first call sends that channel to `first`.
+fn node_publisher(first: oneshot::Sender<watch::Receiver<NodeHandles>>) -> impl FnMut(NodeHandles) {
+    let (mut first, mut channel) = (Some(first), None);
+    move |node| {
+        let channel = channel.get_or_insert_with(|| watch::Sender::new(node.clone()));
+        channel.send_replace(node);
+        if let Some(first) = first.take() {
+            let _ = first.send(channel.subscribe());
+        }
+    }
+}
+
+fn catch_panic(name: &str, run: impl FnOnce() -> Result<(), RunError>) -> Result<(), RunError> {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|payload| {
+        let message = payload.downcast_ref::<String>().map(String::as_str).or_else(|| payload.downcast_ref::<&str>().copied());
+        Err(RunError::Io { what: format!("{name} panicked"), source: std::io::Error::other(message.unwrap_or("no message")) })
+    })
 }
 
 /// Joins a thread without blocking the caller's runtime.

@@ -1,6 +1,7 @@
 //! `GroupObserver` reports the changes of a member's role, leader and members in one namespace.
 
-use concur_node::{GroupView, Groups};
+use crate::assembly::NodeHandles;
+use concur_node::GroupView;
 use tokio::sync::watch;
 
 /// A stream of [`GroupView`]s. A slow reader skips to the latest view, so it never delays the member.
@@ -9,26 +10,27 @@ use tokio::sync::watch;
 /// state `Removed`, and no leader or members.
 #[derive(Debug, Clone)]
 pub struct GroupObserver {
-    groups: Groups,
     namespace: String,
     /// Closes when the member stops.
-    readiness: watch::Receiver<bool>,
+    node: watch::Receiver<NodeHandles>,
     last_view: Option<GroupView>,
 }
 
 impl GroupObserver {
-    pub(crate) fn new(groups: Groups, namespace: &str, readiness: watch::Receiver<bool>) -> Self {
-        Self { groups, namespace: namespace.into(), readiness, last_view: None }
+    pub(crate) fn new(node: watch::Receiver<NodeHandles>, namespace: &str) -> Self {
+        Self { namespace: namespace.into(), node, last_view: None }
     }
 
     /// Returns the current view at the first call, and then waits for a change. Returns `None` once the member has stopped. Cancelling a
     /// call loses no view.
     pub async fn next(&mut self) -> Option<GroupView> {
-        let mut group_changes = self.groups.subscribe();
         loop {
-            self.readiness.has_changed().ok()?;
+            self.node.has_changed().ok()?;
+            let groups = self.node.borrow_and_update().groups.clone();
+            let mut group_changes = groups.subscribe();
+
             // The last view of a stopped group could still say that this member leads.
-            let mut views = self.groups.get(&self.namespace).and_then(|group| group.views()).filter(|views| views.has_changed().is_ok());
+            let mut views = groups.get(&self.namespace).and_then(|group| group.views()).filter(|views| views.has_changed().is_ok());
             let view = Some(views.as_mut().map_or_else(view_without_copy, |views| views.borrow_and_update().clone()));
             if view != self.last_view {
                 self.last_view.clone_from(&view);
@@ -37,7 +39,7 @@ impl GroupObserver {
             tokio::select! {
                 Some(_) = async { Some(views.as_mut()?.changed().await) } => {}
                 _ = group_changes.changed() => {}
-                _ = self.readiness.changed() => {}
+                _ = self.node.changed() => {}
             }
         }
     }

@@ -9,7 +9,8 @@ use concur_directory::NamespaceSettings;
 #[derive(Debug, Clone)]
 pub(crate) struct GroupSpec {
     pub(crate) name: String,
-    pub(crate) kind: NamespaceKind,
+    /// The name of the kind; empty for the node's default.
+    pub(crate) kind: String,
     pub(crate) strategy: DecisionMaking,
     pub(crate) order: Order,
     pub(crate) volume: Fanout,
@@ -66,7 +67,7 @@ impl System {
         let observers = self.members_named(&self.observers);
         GroupSpec {
             name: "default".into(),
-            kind: NamespaceKind::Store,
+            kind: String::new(),
             strategy: self.decision_making,
             order: self.order,
             volume: match self.network {
@@ -92,7 +93,10 @@ impl System {
         let inherits_quorums = namespace.members.is_empty() && strategy == default.strategy;
         GroupSpec {
             name: namespace.name.clone(),
-            kind: namespace.kind,
+            kind: match namespace.kind {
+                NamespaceKind::Store => namespace.machine.clone(),
+                NamespaceKind::Tree => concur_tree::KIND.into(),
+            },
             strategy,
             order: namespace.order,
             volume: namespace.volume.unwrap_or(default.volume),

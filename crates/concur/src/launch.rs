@@ -2,18 +2,16 @@
 //!
 //! Each member has its own thread and runtime, so a cluster is independent of the caller's runtime, and handles work from any runtime.
 
-#[cfg(not(feature = "serve"))]
 use crate::assembly::BoundMember;
-use crate::assembly::StateMachineSource;
-use crate::cluster::{Cluster, create_temp_dir, start_member};
+use crate::cluster::{Cluster, RunningMember, create_temp_dir};
 use crate::group_spec::GroupSpec;
-use crate::{Execution, Member, NamespaceKind, Order, PeerManagement, RunError, System};
+use crate::{Execution, Member, Order, PeerManagement, Registry, RunError, System};
 use concur_core::{GroupId, Ordering, ReplicaId, StateMachine};
 use concur_kv::{Kv, Retention};
 use concur_kv_service::watch::WatchLimits;
 #[cfg(not(feature = "serve"))]
 use concur_node::PeerTransport;
-use concur_node::{GroupOptions, NodeMember, group_id};
+use concur_node::{GroupOptions, InProcessTransport, NodeMember, group_id};
 use concur_server::NodeOptions;
 use std::path::PathBuf;
 
@@ -50,7 +48,7 @@ impl System {
     /// # }
     /// ```
     pub async fn concur(&self) -> Result<Cluster<Kv>, RunError> {
-        self.start_all(self.store_state_machines()).await
+        self.cluster().start().await
     }
 
     /// Runs all members in this process. `factory` receives a namespace's name and creates its state machine.
@@ -81,7 +79,7 @@ impl System {
         M: StateMachine,
         F: Fn(&str) -> M + Send + Sync + 'static,
     {
-        self.start_all(StateMachineSource::custom(factory)).await
+        self.cluster().registry(&Registry::of_factory(factory)).start_as().await
     }
 
     /// Returns the node options of the member `name`.
@@ -149,10 +147,6 @@ impl System {
         if self.data_dir.as_os_str().is_empty() { PathBuf::from(format!("{name}.concur")) } else { self.data_dir.join(name) }
     }
 
-    pub(crate) fn store_state_machines(&self) -> StateMachineSource {
-        StateMachineSource::Stores { quota_bytes: self.limits.quota_bytes }
-    }
-
     fn etcd_group_id(&self) -> GroupId {
         group_id(if self.etcd_namespace.is_empty() { "default" } else { &self.etcd_namespace })
     }
@@ -161,10 +155,7 @@ impl System {
         let members = self.numbered_members();
         let options = |group: GroupSpec| GroupOptions {
             id: group_id(&group.name),
-            kind: match group.kind {
-                NamespaceKind::Store => String::new(),
-                NamespaceKind::Tree => concur_tree::KIND.into(),
-            },
+            kind: group.kind.clone(),
             strategy: group.strategy.0,
             order: match group.order {
                 Order::Total => Ordering::Total,
@@ -183,46 +174,75 @@ impl System {
     }
 
     /// Starts every member.
-    pub(crate) async fn start_all<M: StateMachine>(&self, state_machines: StateMachineSource) -> Result<Cluster<M>, RunError> {
+    pub(crate) async fn start_all<M>(mut self, registry: Registry) -> Result<Cluster<M>, RunError> {
+        registry.install()?;
         self.validate()?;
 
-        let mut system = self.clone();
         let temp_dir = if self.data_dir.as_os_str().is_empty() { Some(create_temp_dir()?) } else { None };
         if let Some(temp_dir) = &temp_dir {
-            system.data_dir = temp_dir.path().into();
+            self.data_dir = temp_dir.path().into();
         }
-        system.members = self.numbered_members();
-        #[cfg(feature = "serve")]
-        let (transports, dialer) = system.bind_members()?;
-        #[cfg(not(feature = "serve"))]
-        let transports = system.bind_members()?;
-        let mut members = Vec::new();
-        for member in transports {
-            let options = NodeOptions {
-                segment_bytes: IN_PROCESS_SEGMENT_BYTES,
-                reserve_bytes: 0,
-                #[cfg(feature = "serve")]
-                dialer: dialer.clone(),
-                ..system.node_options(&member.name)?
-            };
-            members.push(start_member(self, member, options, state_machines.clone()).await?);
+        self.members = self.numbered_members();
+        let network = InProcessTransport::default();
+        let bound_members = (0..self.members.len()).map(|index| self.bind_local_member(index, &network)).collect::<Result<Vec<_>, _>>()?;
+
+        let mut cluster = Cluster { members: Vec::new(), system: self, registry, network, _temp_dir: temp_dir };
+        for member in bound_members {
+            let member = cluster.spawn_member(member, None).await?;
+            cluster.members.push(member);
         }
-        Ok(Cluster { members, _temp_dir: temp_dir })
+        Ok(cluster)
     }
 
-    /// Connects the members through an in-process network.
+    /// Connects a member to the in-process network.
     #[cfg(not(feature = "serve"))]
-    fn bind_members(&self) -> Result<Vec<BoundMember>, RunError> {
+    fn bind_local_member(&self, index: usize, network: &InProcessTransport) -> Result<BoundMember, RunError> {
         if self.network != crate::Network::InProcess {
             let what = "`network` is a stream network, but this binary was built without the `serve` feature".to_owned();
             return Err(RunError::Io { what, source: std::io::ErrorKind::Unsupported.into() });
         }
-        let network = concur_node::InProcessTransport::default();
-        Ok(self
-            .members
-            .iter()
-            .map(|member| BoundMember { name: member.name.clone(), transport: PeerTransport::InProcess(network.clone()) })
-            .collect())
+        let name = self.members[index].name.clone();
+        Ok(BoundMember { options: self.node_options(&name)?, name, transport: PeerTransport::InProcess(network.clone()) })
+    }
+}
+
+impl<M> Cluster<M> {
+    /// Stops one member gracefully, and keeps its data. It stays among the [members](Self::members).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RunError::NoSuchMember`], or an error of [`RunningMember::stop`].
+    pub async fn stop_member(&mut self, name: &str) -> Result<(), RunError> {
+        let index = self.index_of(name)?;
+        self.members[index].stop_in_place().await
+    }
+
+    /// Starts a member again with its data and its addresses, after stopping it if it runs. Its clients reconnect, but a
+    /// [`Handle`](crate::Handle) or a [`Store`](crate::Store) must be opened again.
+    ///
+    /// # Errors
+    ///
+    /// As for [`stop_member`](Self::stop_member), or if the member cannot start.
+    pub async fn restart_member(&mut self, name: &str) -> Result<(), RunError> {
+        self.stop_member(name).await?;
+
+        let index = self.index_of(name)?;
+        let member = self.system.bind_local_member(index, &self.network)?;
+        self.members[index] = self.spawn_member(member, Some(&self.members[index])).await?;
+        Ok(())
+    }
+
+    fn index_of(&self, name: &str) -> Result<usize, RunError> {
+        Ok(self.system.node_options(name)?.me.0.into())
+    }
+
+    async fn spawn_member(&self, mut member: BoundMember, previous: Option<&RunningMember<M>>) -> Result<RunningMember<M>, RunError> {
+        // Other members may have got their ports after this one was bound.
+        let members = self.system.members.iter().cloned().map(to_node_member).collect();
+        member.options = NodeOptions { members, segment_bytes: IN_PROCESS_SEGMENT_BYTES, reserve_bytes: 0, ..member.options };
+
+        let (system, name, registry) = (self.system.clone(), member.name.clone(), self.registry.clone());
+        RunningMember::spawn(system, name, previous, move |system, _, owner| system.run_node(member, &registry, owner).map(drop)).await
     }
 }
 

@@ -18,10 +18,10 @@
 //!
 //! | to run | call |
 //! | --- | --- |
-//! | all members in this process | [`System::concur`] |
-//! | one member | [`System::node`] |
-//! | your own [`typed::Machine`] instead of the key-value store | [`System::concur_typed`] |
-//! | your own byte-level [`StateMachine`] | [`System::concur_with`] |
+//! | all members in this process | [`System::cluster`] |
+//! | one member | [`System::member`] |
+//! | your own [`typed::Machine`] beside the stores and trees | [`Builder::machine`] |
+//! | your own byte-level [`StateMachine`] | [`Builder::byte_machine`] |
 //!
 //! A [`Store`] provides put, get, delete and watch; a [`Handle`] sends commands and queries to a custom state machine. The package's
 //! `examples/` directory shows both.
@@ -35,6 +35,8 @@ mod aliases;
 mod assembly;
 #[cfg(feature = "serve")]
 mod backup;
+mod builder;
+mod byte_machine;
 #[cfg(feature = "serve")]
 mod certificates;
 mod cluster;
@@ -76,9 +78,13 @@ pub mod typed;
 mod validation;
 
 pub use aliases::*;
+#[cfg(feature = "serve")]
+pub use builder::OneMember;
+pub use builder::{AllMembers, Builder};
+pub use byte_machine::{MachineContext, PrivateDirectory};
 pub use cluster::{Cluster, RunningMember, StopReason};
 pub use concur_core::{ApplyContext, Change, Consistency, Corrupt, Footprint, Frontier, ReplicaId, Span, StateMachine, Strategy};
-pub use concur_core::{ApplyStep, Loader, ReplyNeeds, StateLost, StoredState};
+pub use concur_core::{ApplyStep, EpochContext, Loader, ReplyNeeds, StateLost, StoredState};
 pub use concur_core::{Confirmation, Freshness, HistoryMismatch, Level, ReadToken};
 pub use concur_core::{parse_duration, parse_size};
 pub use concur_decision::{Ballots, Classic, DecisionMaking, Leadership, Optimistic};

@@ -1,12 +1,17 @@
 //! [`Registry`] lists the protocols and state machines that a program adds to Concur's own.
 
 use crate::RunError;
+use crate::byte_machine::{IsolatedKind, MachineContext, SharedFilesKind};
 use crate::known_strategies::find_or_insert;
-use concur_core::{Protocol, Strategy};
-use concur_node::{Kind, Kinds};
+use concur_core::{Ordering, Protocol, StateMachine, Strategy};
+use concur_node::{GroupOptions, Kind, Kinds};
 use std::io::{Error, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
 
-const RESERVED_KINDS: [&str; 3] = ["store", concur_tree::KIND, "directory"];
+/// An application's machine of this name is its node's default kind.
+pub(crate) const CUSTOM_KIND: &str = "custom";
+pub(crate) const RESERVED_KINDS: [&str; 3] = ["store", concur_tree::KIND, "directory"];
 const NAME_BYTES_MAX: usize = 64;
 
 /// The protocols and the kinds of namespaces that a program adds to the built-in ones. `concur_cli::main_with` runs the whole command
@@ -16,7 +21,22 @@ const NAME_BYTES_MAX: usize = 64;
 #[derive(Debug, Clone, Default)]
 pub struct Registry {
     protocols: Vec<Strategy>,
-    pub(crate) kinds: Kinds,
+    machines: Vec<RegisteredMachine>,
+}
+
+type Validator = fn(is_ordered_per_key: bool) -> Result<(), String>;
+
+#[derive(Clone)]
+struct RegisteredMachine {
+    name: &'static str,
+    validate: Validator,
+    kind_for_data_dir: Arc<dyn Fn(&Path) -> Kinds + Send + Sync>,
+}
+
+impl std::fmt::Debug for RegisteredMachine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name)
+    }
 }
 
 // `ServeOptions` contains a registry, and was released with these traits. Nothing changes a registry through a shared reference.
@@ -36,9 +56,64 @@ impl Registry {
         self
     }
 
-    pub(crate) fn kind(mut self, name: &'static str, kind: impl Kind) -> Self {
-        self.kinds = self.kinds.with(name, kind);
+    /// Adds a kind of namespace that replicates a byte-level machine. Instances must share no state; see [`MachineContext`].
+    #[must_use]
+    pub fn byte_machine<M: StateMachine>(
+        mut self,
+        name: &'static str,
+        factory: impl Fn(&MachineContext<'_>) -> M + Send + Sync + 'static,
+    ) -> Self {
+        let factory = Arc::new(factory);
+        let kind = move |data_dir: &Path| Kinds::new(name, IsolatedKind { factory: factory.clone(), data_dir: data_dir.into() });
+        self.machines.push(RegisteredMachine { name, validate: |_| Ok(()), kind_for_data_dir: Arc::new(kind) });
         self
+    }
+
+    /// The registry of [`System::concur_with`](crate::System::concur_with) and its siblings.
+    pub(crate) fn of_factory<M: StateMachine>(factory: impl Fn(&str) -> M + Send + Sync + 'static) -> Self {
+        Self::new().kind(CUSTOM_KIND, SharedFilesKind(factory), |_| Ok(()))
+    }
+
+    pub(crate) fn kind(mut self, name: &'static str, kind: impl Kind, validate: Validator) -> Self {
+        let kind = Kinds::new(name, kind);
+        self.machines.push(RegisteredMachine { name, validate, kind_for_data_dir: Arc::new(move |_| kind.clone()) });
+        self
+    }
+
+    pub(crate) fn with_all(mut self, other: &Self) -> Self {
+        self.protocols.extend_from_slice(&other.protocols);
+        self.machines.extend_from_slice(&other.machines);
+        self
+    }
+
+    /// Checks that the program has the machines of these groups, and that they can run, before a data directory records the groups.
+    pub(crate) fn check_machines(&self, groups: &[&GroupOptions]) -> Result<(), RunError> {
+        let refusal = |name: &str, reason: String| RunError::Io {
+            what: format!("cannot run the machine `{name}`"),
+            source: Error::new(ErrorKind::InvalidInput, reason),
+        };
+
+        let is_known = |kind: &str| ["", concur_tree::KIND].contains(&kind) || self.machines.iter().any(|machine| machine.name == kind);
+        if let Some(group) = groups.iter().find(|group| !is_known(&group.kind)) {
+            return Err(refusal(&group.kind, format!("namespace `{}` names it, but this program does not register it", group.name)));
+        }
+
+        for machine in &self.machines {
+            let kind = if machine.name == CUSTOM_KIND { "" } else { machine.name };
+            let is_ordered_per_key = groups.iter().any(|group| group.kind == kind && group.order != Ordering::Total);
+            (machine.validate)(is_ordered_per_key).map_err(|reason| refusal(machine.name, reason))?;
+        }
+        Ok(())
+    }
+
+    /// The kinds of a node with this data directory. The first is its default.
+    pub(crate) fn kinds(&self, built_in: Kinds, data_dir: &Path) -> Kinds {
+        // The program may change its working directory.
+        let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.into());
+        self.machines.iter().fold(built_in, |kinds, machine| {
+            let kind = (machine.kind_for_data_dir)(&data_dir);
+            if machine.name == CUSTOM_KIND { kind.with_all(&kinds) } else { kinds.with_all(&kind) }
+        })
     }
 
     /// Checks the names, and makes the protocols known to [`find`](crate::find), and so to configuration files, clients and the lab in the
@@ -48,7 +123,7 @@ impl Registry {
     ///
     /// Returns [`RunError::Io`] if a name is malformed or taken. Installing the same protocol again is not an error.
     pub fn install(&self) -> Result<(), RunError> {
-        let kinds = self.kinds.names();
+        let kinds = Vec::from_iter(self.machines.iter().map(|machine| machine.name));
         for (index, name) in kinds.iter().enumerate() {
             check_name("kind", name, || RESERVED_KINDS.contains(name) || kinds[..index].contains(name))?;
         }

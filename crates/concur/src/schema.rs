@@ -143,6 +143,7 @@ pub(crate) const LINK: &[Key<Link>] = &[
 pub(crate) const NAMESPACE: &[Key<Namespace>] = &[
     key!("name", Text, Namespace.name, "The namespace's unique name").required(),
     key!("kind", KINDS, Namespace.kind, "Whether the namespace is a key-value store or a tree"),
+    key!("machine", Text, Namespace.machine, "The application's state machine that runs instead of a store"),
     key!("decision_making", Strategy, Namespace.decision_making, "The namespace's consensus protocol"),
     key!("order", ORDERS, Namespace.order, "The order of commands"),
     key!("volume", VOLUMES, Namespace.volume, "Whether messages go to all voters or only to a quorum"),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The options of a member that runs as a standalone process.
+/// The options of a member whose peers run in other processes.
 #[derive(Debug, Clone, Default)]
 pub struct ServeOptions {
     /// The data directory; if `None`, the system's default for this member.

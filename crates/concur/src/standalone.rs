@@ -1,10 +1,10 @@
 //! Runs a single member with network listeners, either as a standalone process or embedded in an application.
 
-use crate::assembly::{BoundMember, Services, StateMachineSource};
+use crate::assembly::{BoundMember, Owner, Services};
 use crate::certificates::NodeTls;
-use crate::cluster::{RunningMember, start_member};
+use crate::cluster::RunningMember;
 use crate::security::ListenerKind;
-use crate::{Network, NodeList, RunError, ServeOptions, System, Transport};
+use crate::{Network, NodeList, Registry, RunError, ServeOptions, System, Transport};
 use concur_core::StateMachine;
 use concur_http::Listeners;
 use concur_kv::Kv;
@@ -13,7 +13,6 @@ use concur_node::start::StopSignal;
 use concur_node::{InProcessTransport, NodeError, PeerTransport, StreamProtocol};
 use concur_server::offline::{self, Backup, FileOptions, RestoredBackup, RestoredNamespace};
 use concur_server::{NodeOptions, SPLIT_TXN_OPS_MAX};
-use concur_tls::Dialer;
 use std::cell::Cell;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -45,23 +44,23 @@ impl System {
         stop: impl Future<Output = ()> + Send + 'static,
         on_ready: impl FnOnce() + Send + 'static,
     ) -> Result<(), RunError> {
-        self.serve_until(name, serve_options, StopSignal::new(Box::pin(stop)), Box::new(on_ready))
+        let mut owner = Owner {
+            stop: StopSignal::new(Box::pin(stop)),
+            endpoint: None,
+            on_open: Box::new(drop),
+            on_first_ready: Rc::new(Cell::new(Some(Box::new(on_ready)))),
+        };
+        self.serve_until(name, serve_options, &mut owner)
     }
 
-    /// The non-generic body of [`System::serve`], so that the node's code is compiled in this crate, at its optimisation level.
-    fn serve_until(
-        &self,
-        name: &str,
-        serve_options: &ServeOptions,
-        mut stop: StopSignal,
-        on_ready: Box<dyn FnOnce()>,
-    ) -> Result<(), RunError> {
-        let node_error = |error| RunError::Node { name: name.into(), error };
-        let on_ready = Rc::new(Cell::new(Some(on_ready)));
+    /// Runs a member until it stops for good. It is not generic, so that the node's code is compiled at this crate's optimisation level.
+    pub(crate) fn serve_until(&self, name: &str, serve_options: &ServeOptions, owner: &mut Owner) -> Result<(), RunError> {
+        serve_options.registry.install()?;
         loop {
-            let (member, options) = self.bind_member(name, serve_options)?;
+            let member = self.bind_member(name, serve_options)?;
+            let data_dir = member.options.data_dir.clone();
             if serve_options.force_new_cluster {
-                for recovered_group in offline::force_new_cluster(&options.data_dir, options.strategies)? {
+                for recovered_group in offline::force_new_cluster(&data_dir, member.options.strategies)? {
                     let (members, revision) = (recovered_group.before.members.len(), recovered_group.revision);
                     tracing::warn!(
                         members,
@@ -71,43 +70,41 @@ impl System {
                 }
             }
             let must_restart = member.services.must_restart.clone();
-            let Some(node) = self.assemble_node(member, &options, self.store_state_machines(), &mut stop)? else { return Ok(()) };
-
-            let (stop_signal, mut restart_signal, on_ready) = (stop.wait(), must_restart.subscribe(), on_ready.clone());
-            let end = async move {
-                tokio::select! {
-                    () = stop_signal => {}
-                    _ = restart_signal.changed() => {}
-                }
-            };
-            let on_first_ready = move || on_ready.take().into_iter().for_each(|on_ready| on_ready());
-            node.run_until(Box::new(on_first_ready), Box::pin(end)).map_err(node_error)?;
+            let has_opened = self.run_node(member, &serve_options.registry, owner)?;
 
             match &serve_options.node_list {
-                _ if stop.is_set() => return Ok(()),
+                _ if !has_opened || owner.stop.is_set() => return Ok(()),
                 _ if *must_restart.borrow() => {}
-                Some(_) if concur_node::set_aside::is_requested(&options.data_dir) => {}
-                Some(list) => return list.check_exit(name, &options.data_dir).map_err(node_error),
+                Some(_) if concur_node::set_aside::is_requested(&data_dir) => {}
+                Some(list) => return list.check_exit(name, &data_dir).map_err(|error| RunError::Node { name: name.into(), error }),
                 None => return Ok(()),
             }
         }
     }
 
+    pub(crate) fn member_data_dir(&self, name: &str, options: &ServeOptions) -> PathBuf {
+        match (&options.data_dir, &options.node_list) {
+            (Some(data_dir), _) => data_dir.clone(),
+            (None, Some(_)) => NodeList::default_data_dir(self, name),
+            (None, None) => self.data_dir_of(name),
+        }
+    }
+
     /// Validates the system, and binds the addresses of a member whose peers run elsewhere.
-    fn bind_member(&self, name: &str, serve_options: &ServeOptions) -> Result<(BoundMember, NodeOptions), RunError> {
+    fn bind_member(&self, name: &str, serve_options: &ServeOptions) -> Result<BoundMember, RunError> {
         let node_error = |error| RunError::Node { name: name.into(), error };
         let mut options = if let Some(list) = &serve_options.node_list {
             list.check(self, serve_options).map_err(node_error)?;
             // The preferred leaders cannot be validated, because the other nodes' regions are unknown.
             let system = Self { lead: Vec::new(), ..self.clone() };
             system.validate()?;
-            NodeOptions { lead: self.lead.clone(), data_dir: NodeList::default_data_dir(self, name), ..system.node_options(name)? }
+            NodeOptions { lead: self.lead.clone(), ..system.node_options(name)? }
         } else {
             self.validate()?;
             self.node_options(name)?
         };
 
-        options.data_dir = serve_options.data_dir.clone().unwrap_or(options.data_dir);
+        options.data_dir = self.member_data_dir(name, serve_options);
         options.retention = serve_options.retention;
         options.auth = serve_options.auth.clone();
         options.joins = serve_options.joins;
@@ -154,7 +151,7 @@ impl System {
             ..Services::default()
         };
         let transport = PeerTransport::Streams(peers, self.stream_protocol());
-        Ok((BoundMember { name: name.into(), transport, services }, options))
+        Ok(BoundMember { name: name.into(), transport, options, services })
     }
 
     /// Runs one member in this process, with key-value stores. The other members run elsewhere.
@@ -179,7 +176,7 @@ impl System {
     /// # }
     /// ```
     pub async fn node(&self, name: &str) -> Result<RunningMember<Kv>, RunError> {
-        self.start_single_member(name, self.store_state_machines(), false).await
+        self.member(name).start().await
     }
 
     /// Runs one member in this process, with state machines from `factory`. The other members run elsewhere.
@@ -192,7 +189,7 @@ impl System {
         M: StateMachine,
         F: Fn(&str) -> M + Send + Sync + 'static,
     {
-        self.start_single_member(name, StateMachineSource::custom(factory), false).await
+        self.member(name).registry(&Registry::of_factory(factory)).start_as().await
     }
 
     /// Runs one member in this process, with key-value stores, and joins a running cluster.
@@ -219,7 +216,7 @@ impl System {
     /// # }
     /// ```
     pub async fn join(&self, name: &str) -> Result<RunningMember<Kv>, RunError> {
-        self.with_all_members_voting().start_single_member(name, self.store_state_machines(), true).await
+        self.member(name).join().start().await
     }
 
     /// Runs one member that [joins](System::join) a cluster, with state machines from `factory`.
@@ -232,13 +229,7 @@ impl System {
         M: StateMachine,
         F: Fn(&str) -> M + Send + Sync + 'static,
     {
-        self.with_all_members_voting().start_single_member(name, StateMachineSource::custom(factory), true).await
-    }
-
-    /// Sets `quorum_size` to the number of listed members, so that validation passes. A joining node learns the real voters from the
-    /// cluster.
-    pub(crate) fn with_all_members_voting(&self) -> Self {
-        Self { quorum_size: self.members.len(), ..self.clone() }
+        self.member(name).registry(&Registry::of_factory(factory)).join().start_as().await
     }
 
     /// Creates the data directory of a new cluster's member from snapshots, at most one per namespace.
@@ -344,47 +335,28 @@ impl System {
         tls_result.map_err(|error| RunError::Node { name: name.into(), error: error.into() })
     }
 
-    pub(crate) async fn start_single_member<M: StateMachine>(
-        &self,
-        name: &str,
-        state_machines: StateMachineSource,
-        joins: bool,
-    ) -> Result<RunningMember<M>, RunError> {
-        let (member, options) = self.bind_member(name, &ServeOptions { joins, ..ServeOptions::default() })?;
-        if options.members[usize::from(options.me.0)].peer.is_empty() {
-            return Err(RunError::NoAddress { name: name.into() });
-        }
-        start_member(self, member, options, state_machines).await
-    }
-
-    /// Binds every member's listeners, and assigns free ports to members without addresses.
-    pub(crate) fn bind_members(&mut self) -> Result<(Vec<BoundMember>, Dialer), RunError> {
-        let in_process_network = InProcessTransport::default();
+    /// Binds the listeners of a member whose peers run in this process. If it has no addresses, it gets free ports.
+    pub(crate) fn bind_local_member(&mut self, index: usize, network: &InProcessTransport) -> Result<BoundMember, RunError> {
+        let name = self.members[index].name.clone();
+        let node_error = |error| RunError::Node { name: name.clone(), error };
         let (client, peer) = self.members.iter().map(|member| (member.client.clone(), member.peer.clone())).collect::<(Vec<_>, Vec<_>)>();
-        reject_etcd_directory(&self.data_dir).map_err(|error| RunError::Node { name: self.members[0].name.clone(), error })?;
-        let tls = self.security.load_tls(&self.data_dir, &client, &peer, &[]);
-        let tls = tls.map_err(|error| RunError::Node { name: self.members[0].name.clone(), error: error.into() })?;
+        reject_etcd_directory(&self.data_dir).map_err(node_error)?;
+        let tls = self.security.load_tls(&self.data_dir, &client, &peer, &[]).map_err(|error| node_error(error.into()))?;
+
         let (is_in_process, protocol) = (self.network == Network::InProcess, self.stream_protocol());
-        let mut transports = Vec::new();
-        for member in &mut self.members {
-            let node_error = |error| RunError::Node { name: member.name.clone(), error };
-            let transport = if is_in_process {
-                PeerTransport::InProcess(in_process_network.clone())
-            } else {
-                PeerTransport::Streams(
-                    bind_and_update_address(&mut member.peer, |peer| tls.bind_peers(peer)).map_err(node_error)?,
-                    protocol,
-                )
-            };
-            let node_error = |error| RunError::Node { name: member.name.clone(), error };
-            let has_client_listener = !is_in_process || !member.client.is_empty();
-            let mut services = Services::default();
-            if has_client_listener {
-                services.clients = bind_and_update_address(&mut member.client, |client| tls.bind_clients(client)).map_err(node_error)?;
-            }
-            transports.push(BoundMember { name: member.name.clone(), transport, services });
+        let member = &mut self.members[index];
+        let transport = if is_in_process {
+            PeerTransport::InProcess(network.clone())
+        } else {
+            PeerTransport::Streams(bind_and_update_address(&mut member.peer, |peer| tls.bind_peers(peer)).map_err(node_error)?, protocol)
+        };
+        let mut services = Services::default();
+        if !is_in_process || !member.client.is_empty() {
+            services.clients = bind_and_update_address(&mut member.client, |client| tls.bind_clients(client)).map_err(node_error)?;
         }
-        Ok((transports, tls.dialer))
+
+        let options = NodeOptions { dialer: tls.dialer, ..self.node_options(&name)? };
+        Ok(BoundMember { name, transport, options, services })
     }
 }
 

@@ -109,12 +109,12 @@ pub enum WatchError {
     Gone(String),
 }
 
-impl RunningMember<Kv> {
+impl<M> RunningMember<M> {
     /// Returns the store of a namespace, if this member votes in it.
     pub fn store(&self, namespace: &str) -> Option<Store> {
         let default_read_level = self.own_read_level(namespace).or(self.default_read_levels.get(namespace).copied()).unwrap_or_default();
         Some(Store {
-            handle: self.handle(namespace)?,
+            handle: self.machine_handle(namespace)?,
             store_handle: self.store_handle(namespace),
             default_read_level,
             timeout: REQUEST_TIMEOUT,

@@ -184,6 +184,8 @@ pub struct Namespace {
     pub name: String,
     /// The state machine. It cannot change once the namespace has data.
     pub kind: NamespaceKind,
+    /// The name under which the program has [registered](crate::Builder::machine) the machine that runs instead of a store, or empty.
+    pub machine: String,
     /// The strategy; if `None`, the system's strategy.
     pub decision_making: Option<DecisionMaking>,
     /// The order of commands.
@@ -336,6 +338,7 @@ impl Namespace {
         Self {
             name: name.into(),
             kind: NamespaceKind::Store,
+            machine: String::new(),
             decision_making: None,
             order: Order::Total,
             members: Vec::new(),
@@ -352,6 +355,11 @@ impl Namespace {
             zookeeper_port: None,
             quorums: None,
         }
+    }
+
+    /// Creates a namespace of a [registered](crate::Builder::machine) state machine, in which all members vote.
+    pub fn machine(name: impl Into<String>, machine: impl Into<String>) -> Self {
+        Self { machine: machine.into(), ..Self::new(name) }
     }
 
     /// Creates a tree in which all members vote.

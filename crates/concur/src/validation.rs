@@ -7,6 +7,7 @@ mod consensus;
 mod observers;
 
 use crate::regions::canonical_name;
+use crate::registry::{CUSTOM_KIND, RESERVED_KINDS};
 use crate::schema::{self, Field};
 use crate::security::ListenerKind;
 use crate::spelling::closest_match;
@@ -573,6 +574,7 @@ fn check_namespace_settings(system: &System, i: usize, findings: &mut Vec<Findin
         let (what, fix) = ("the quota is 0".to_owned(), "set a size, or remove the key to use `limits.quota_bytes`");
         findings.push(Finding::error("C054", format!("namespace[{i}].quota_bytes"), what, "the namespace would reject every write", fix));
     }
+    check_machine(system, i, findings);
     let ports =
         [("etcd_port", namespace.etcd_port, NamespaceKind::Store), ("zookeeper_port", namespace.zookeeper_port, NamespaceKind::Tree)];
     for (key, port, kind) in ports {
@@ -600,6 +602,26 @@ fn check_namespace_settings(system: &System, i: usize, findings: &mut Vec<Findin
     if namespace.kind == NamespaceKind::Tree && namespace.name == system.etcd_namespace {
         let (what, why) = (format!("namespace `{}` is a tree", namespace.name), "etcd's clients need a store");
         findings.push(Finding::error("C054", "etcd.namespace", what, why, "name a store, or remove the key"));
+    }
+}
+
+fn check_machine(system: &System, i: usize, findings: &mut Vec<Finding>) {
+    let namespace = &system.namespaces[i];
+    let (field, machine) = (format!("namespace[{i}].machine"), namespace.machine.as_str());
+    if RESERVED_KINDS.contains(&machine) || machine == CUSTOM_KIND {
+        let (what, why) = (format!("`{machine}` is a reserved name"), "the key names a state machine that your program registers");
+        findings.push(Finding::error("C054", &field, what, why, "remove the key; `kind` chooses between a store and a tree"));
+    }
+
+    let store_settings = [
+        ("kind", namespace.kind != NamespaceKind::Store),
+        ("quota_bytes", namespace.quota_bytes.is_some()),
+        ("etcd_port", namespace.etcd_port.is_some()),
+        ("etcd.namespace", namespace.name == system.etcd_namespace),
+    ];
+    for (key, _) in store_settings.into_iter().filter(|(_, is_set)| *is_set && !machine.is_empty()) {
+        let what = format!("`{key}` does not apply to namespace `{}`", namespace.name);
+        findings.push(Finding::error("C054", &field, what, "a custom state machine is not a store or a tree", "remove one of the keys"));
     }
 }
 

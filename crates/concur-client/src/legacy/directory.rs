@@ -3,11 +3,14 @@
 use crate::directory::transport::{AttemptError, DirectoryReply};
 use crate::members::NodeChannel;
 use concur_core::Wire;
-use concur_directory::{AdminReply, AdminRequest, DirectoryError};
+use concur_directory::{AdminReply, AdminRequest, DirectoryError, STORE_KIND};
 use concur_proto::concur::v1::AdministerRequest;
 use tonic::{Code, Status};
 
 pub(crate) async fn send(node: &NodeChannel, request: &AdminRequest, dry_run: bool) -> Result<DirectoryReply, AttemptError> {
+    let mut request = request.clone();
+    request.omit_default_kind(STORE_KIND);
+
     let reply = match node.directory_client().await?.administer(AdministerRequest { request: request.to_bytes(), dry_run }).await {
         Err(status) if status.code() == Code::Unimplemented => {
             let message = format!("{} runs a release without namespace commands; upgrade every member first", node.address);

@@ -3,6 +3,7 @@
 mod admin;
 mod auth;
 mod bad_endpoints;
+mod builder;
 mod cache;
 mod cluster;
 mod conflicting_metadata;

@@ -1,8 +1,7 @@
 //! The requests that create and update a namespace.
 
 use super::{
-    kind_from_proto, name_list, pb, rule_from_proto, rule_to_proto, settings_from_proto, settings_to_proto, survival_from_proto,
-    survival_to_proto,
+    name_list, pb, rule_from_proto, rule_to_proto, settings_from_proto, settings_to_proto, survival_from_proto, survival_to_proto,
 };
 use crate::DirectoryError::{self, Invalid};
 use crate::{AdminRequest, NamespaceSpec, NamespaceUpdate, Placement, RegionRule};
@@ -57,7 +56,7 @@ impl TryFrom<pb::CreateNamespaceRequest> for AdminRequest {
         Ok(Self::CreateNamespace {
             id: GroupId(id),
             name,
-            kind: kind_from_proto(kind),
+            kind,
             strategy: if strategy.is_empty() { FIRST_STRATEGIES[0].into() } else { strategy },
             is_per_key: per_key,
             spec: NamespaceSpec {

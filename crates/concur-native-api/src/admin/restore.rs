@@ -122,7 +122,10 @@ impl NativeFrontend {
             return Err(rejection(Reason::Invalid, "a restore cannot have `include_cluster`; call GetCluster"));
         }
 
-        let creation = creation.clone().map(AdminRequest::try_from).transpose().map_err(directory_error_status)?;
+        let mut creation = creation.clone().map(AdminRequest::try_from).transpose().map_err(directory_error_status)?;
+        if let Some(creation) = &mut creation {
+            creation.omit_default_kind(self.shared.directory.default_kind());
+        }
         let Some(AdminRequest::CreateNamespace { id, name, kind, strategy, is_per_key, spec, members }) = creation else {
             return Err(rejection(Reason::Invalid, "the target of the restore needs `creation`"));
         };

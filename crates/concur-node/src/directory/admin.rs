@@ -85,11 +85,12 @@ impl DirectoryHandle {
     /// [`AdminError::Rejected`] if the request is invalid or impossible, and [`AdminError::Unavailable`] without a quorum.
     pub async fn request(
         &self,
-        request: AdminRequest,
+        mut request: AdminRequest,
         is_dry_run: bool,
         initial_commands: Vec<Bytes>,
         operator: &str,
     ) -> Result<AdminReply, AdminError> {
+        request.omit_default_kind(self.default_kind());
         let (context, is_read_only) = (&self.0, is_dry_run || request.is_read_only());
         let deadline = Instant::now() + context.timeout() * FOUNDING_TIMEOUTS;
         let snapshot = self.snapshot().await?;
@@ -158,6 +159,11 @@ impl DirectoryHandle {
         let snapshot = self.snapshot().await?;
         let directory = if self.0.handle().is_ok() { self.0.read().await? } else { self.preview_directory(&snapshot) };
         Ok(directory.restore_nodes(request, &self.environment(&directory, &snapshot, Vec::new()))?)
+    }
+
+    /// The kind of the namespaces that name none.
+    pub fn default_kind(&self) -> &'static str {
+        self.0.custom_default_kind.unwrap_or(concur_directory::STORE_KIND)
     }
 
     /// The file from which this node seeds a restored group. It is deleted once the state is installed, or the order withdrawn.
@@ -372,11 +378,6 @@ fn check_custom_settings(directory: &Directory, request: &AdminRequest) -> Resul
         AdminRequest::UpdateNamespace { name, update }
         | AdminRequest::ChangeNamespace { name, change: NamespaceChange::Update(update), .. } => {
             (name, directory.namespace(name).map(|(_, namespace)| &namespace.configuration.kind), &update.settings)
-        }
-        AdminRequest::SetTxnScope { name, scope: Some(_) } => {
-            return Err(DirectoryError::Invalid(format!(
-                "the namespace `{name}` is not a key-value store, so it cannot join a transaction scope"
-            )));
         }
         _ => return Ok(()),
     };

@@ -111,7 +111,7 @@ impl Upload {
         entries: impl Iterator<Item = Result<(Bytes, Bytes), SnapshotError>>,
     ) -> Result<(), Box<dyn Error + Send + Sync>> {
         let (context, group) = (&self.directory.0, self.group_options().ok_or("this node does not know the strategy")?);
-        if saved.kind != group.kind {
+        if context.seeder.launcher.kinds.name_of(&saved.kind) != self.kind() {
             return Err(format!("the snapshot does not hold a {}", self.kind()).into());
         }
         let file = concur_store::create_private_file(&self.directory.seed_path(group.id))?;
@@ -128,7 +128,7 @@ impl Upload {
         writer.finish()?;
         file.sync_all()?;
         File::open(&context.node.config.data_dir)?.sync_all()?;
-        self.request.configuration = Configuration { strategy: group.strategy.traits.name.into(), ..saved };
+        self.request.configuration = Configuration { strategy: group.strategy.traits.name.into(), kind: group.kind, ..saved };
         Ok(())
     }
 

@@ -89,8 +89,12 @@ impl RestorePlan<'_> {
     pub(super) fn fallback_namespace(&self) -> NewNamespace {
         let (mut namespace, outline) = (NewNamespace::new(self.name), self.saved.outline.clone().unwrap_or_default());
         namespace.placement = self.saved.placement.clone().unwrap_or_default().fallback(self.allowed_nodes().count());
-        // An application's own machine is its cluster's default kind.
-        namespace.kind = if outline.kind == "custom" { String::new() } else { outline.kind };
+        namespace.kind = match outline.kind.as_str() {
+            // A machine of this name is its cluster's default kind.
+            "custom" => String::new(),
+            "" => concur_directory::STORE_KIND.into(),
+            _ => outline.kind,
+        };
         (namespace.strategy, namespace.is_per_key, namespace.settings) = (outline.strategy, outline.is_per_key, self.settings());
         namespace.regions = if self.replaced.is_some() { RegionRule::Anywhere } else { self.rule.clone() };
         if let RegionRule::Regions(regions) = &mut namespace.regions {

@@ -1,0 +1,192 @@
+//! [`Builder`] starts members with a program's own state machines and protocols, beside stores and trees.
+
+use crate::byte_machine::MachineContext;
+use crate::cluster::Cluster;
+use crate::registry::Registry;
+use crate::{RunError, System};
+use concur_core::{Protocol, StateMachine};
+use concur_kv::Kv;
+use concur_typed::Machine;
+#[cfg(feature = "serve")]
+use {
+    crate::ServeOptions,
+    crate::backup::{MergedBackup, SavedBackup},
+    crate::cluster::RunningMember,
+    concur_server::offline::{FileOptions, RecoveryOptions, RecoveryReport, RestoredBackup},
+    std::path::{Path, PathBuf},
+};
+
+/// The machines, protocols and options with which one member, or a whole cluster, starts in this process.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example<Scheduler: concur::typed::Machine>() -> Result<(), concur::RunError> {
+/// use concur::{Namespace, System};
+///
+/// let system = System { namespaces: vec![Namespace::machine("jobs", "scheduler")], ..System::default() };
+/// let mut cluster = system.cluster().machine::<Scheduler>("scheduler").start().await?;
+/// cluster.restart_member("n2").await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Builder<Target> {
+    system: System,
+    registry: Registry,
+    target: Target,
+}
+
+/// The target of [`System::cluster`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct AllMembers;
+
+/// The target of [`System::member`].
+#[cfg(feature = "serve")]
+#[derive(Debug, Clone)]
+pub struct OneMember {
+    name: String,
+    options: ServeOptions,
+    joins: bool,
+}
+
+impl System {
+    /// Prepares all members, to run in this process.
+    pub fn cluster(&self) -> Builder<AllMembers> {
+        Builder { system: self.clone(), registry: Registry::new(), target: AllMembers }
+    }
+
+    /// Prepares one member, to run in this process. The other members run elsewhere.
+    #[cfg(feature = "serve")]
+    pub fn member(&self, name: &str) -> Builder<OneMember> {
+        let target = OneMember { name: name.into(), options: ServeOptions::default(), joins: false };
+        Builder { system: self.clone(), registry: Registry::new(), target }
+    }
+}
+
+impl<Target> Builder<Target> {
+    /// Adds a typed machine, as a kind that [`Namespace::machine`](crate::Namespace::machine()) and `concur namespace create --kind` can
+    /// name. Data directories record the name, so it must not change.
+    ///
+    /// A machine named `custom` replaces the store as the default kind, as under [`System::concur_typed`].
+    pub fn machine<M: Machine>(self, name: &'static str) -> Self {
+        Self { registry: self.registry.machine::<M>(name), ..self }
+    }
+
+    /// Like [`machine`](Self::machine), for a byte-level machine. Instances must share no state; see [`MachineContext`].
+    pub fn byte_machine<M: StateMachine>(
+        self,
+        name: &'static str,
+        factory: impl Fn(&MachineContext<'_>) -> M + Send + Sync + 'static,
+    ) -> Self {
+        Self { registry: self.registry.byte_machine(name, factory), ..self }
+    }
+
+    /// Adds a protocol, to which namespaces can then switch.
+    pub fn protocol<P: Protocol>(self) -> Self {
+        Self { registry: self.registry.protocol::<P>(), ..self }
+    }
+
+    /// Adds all machines and protocols of a registry.
+    pub fn registry(self, registry: &Registry) -> Self {
+        Self { registry: self.registry.with_all(registry), ..self }
+    }
+}
+
+impl Builder<AllMembers> {
+    /// Starts every member on its own thread. Without a `data_dir`, their data lasts as long as the cluster.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RunError::Invalid`] if the system fails validation, and [`RunError::Node`] or [`RunError::Io`] if a member cannot start.
+    pub async fn start(self) -> Result<Cluster<Kv>, RunError> {
+        self.start_as().await
+    }
+
+    /// `M` is the machine of the default kind.
+    pub(crate) async fn start_as<M>(self) -> Result<Cluster<M>, RunError> {
+        self.system.start_all(self.registry).await
+    }
+}
+
+#[cfg(feature = "serve")]
+impl Builder<OneMember> {
+    /// Sets the options that `concur serve` takes from its flags, such as listen addresses and a list of nodes.
+    pub fn options(mut self, mut options: ServeOptions) -> Self {
+        let registry = std::mem::take(&mut options.registry);
+        self.target.options = options;
+        self.registry(&registry)
+    }
+
+    /// Makes an empty member join a running cluster. The system must list it and some of the cluster's members. Add it to the cluster
+    /// before or after it starts.
+    pub fn join(mut self) -> Self {
+        // The member learns the real voters from the cluster, but the system must pass validation.
+        self.system.quorum_size = self.system.members.len();
+        self.target.joins = true;
+        self
+    }
+
+    /// Starts the member on its own thread.
+    ///
+    /// A member without data first asks the others. If it could found a second cluster beside a member that has data, the call waits until
+    /// that cluster accepts it. Dropping the future ends the wait.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the system is invalid, the name is not a member's or lacks a peer address, or the node cannot start.
+    pub async fn start(self) -> Result<RunningMember<Kv>, RunError> {
+        self.start_as().await
+    }
+
+    /// Makes this stopped member the only voter of its namespaces, after the permanent loss of a quorum. Writes that it never received
+    /// are lost. Start it afterwards.
+    ///
+    /// # Errors
+    ///
+    /// As for [`offline::recover`](crate::offline::recover).
+    pub fn recover(&self, options: &RecoveryOptions) -> Result<RecoveryReport, RunError> {
+        self.registry.install()?;
+        Ok(crate::offline::recover_and_report(&self.data_dir(), crate::find, options)?)
+    }
+
+    /// Creates this member's data directory from a backup of `concur backup save`. Restore every member from the same backup, and then
+    /// start them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backup is unusable, and otherwise as [`System::restore_backup`], which has more options.
+    pub fn restore(&self, backup: &Path) -> Result<RestoredBackup, RunError> {
+        self.registry.install()?;
+
+        let unusable = |source| RunError::Io { what: format!("cannot restore {}", backup.display()), source };
+        let saved = [SavedBackup::open(backup).map_err(unusable)?];
+        let merged = MergedBackup::new(&saved).map_err(unusable)?;
+        merged.check_cuts().map_err(unusable)?;
+        let warnings = merged.warnings(None).map_err(unusable)?;
+
+        let mut restored =
+            self.system.restore_backup(&self.target.name, Some(self.data_dir()), &merged.to_backup(), FileOptions::default())?;
+        restored.warnings.extend(warnings);
+        Ok(restored)
+    }
+
+    /// `M` is the machine of the default kind.
+    pub(crate) async fn start_as<M>(self) -> Result<RunningMember<M>, RunError> {
+        let OneMember { name, options, joins } = self.target;
+        let options = ServeOptions { registry: self.registry, joins: joins || options.joins, ..options };
+        let has_no_address = self.system.numbered_members().iter().any(|member| member.name == name && member.peer.is_empty());
+        if has_no_address && options.listen_peer.is_empty() {
+            self.system.validate()?;
+            return Err(RunError::NoAddress { name });
+        }
+
+        RunningMember::spawn(self.system, name, None, move |system, name, owner| system.serve_until(name, &options, owner)).await
+    }
+
+    fn data_dir(&self) -> PathBuf {
+        self.system.member_data_dir(&self.target.name, &self.target.options)
+    }
+}
