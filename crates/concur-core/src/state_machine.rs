@@ -74,6 +74,20 @@ pub trait StateMachine: 'static {
         false
     }
 
+    /// The group time until the nearest deadline, or 0 if a deadline was set since the last [`elapse`](Self::elapse). While it is distant,
+    /// the group ticks rarely, and passes most time to [`skip_time`](Self::skip_time). With the default, 0, it never does.
+    fn skippable_time_ms(&self) -> u64 {
+        0
+    }
+
+    /// Advances group time by a part of the [skippable time](Self::skippable_time_ms). Deadlines that were set since the last
+    /// [`elapse`](Self::elapse) must be postponed by as much, because the time may have passed before they were set. An `elapse` follows.
+    fn skip_time(&mut self, _skipped_ms: u64) {}
+
+    /// Tells the machine how much time the next tick would [skip](Self::skip_time) by now, for queries that report a remaining time. It
+    /// differs between replicas, so it must not affect the state or the reply to a command.
+    fn set_pending_skip_ms(&mut self, _skipped_ms: u64) {}
+
     /// The tolerance added to new deadlines, if the group may change it; `None` if it is always [`DEADLINE_TOLERANCE_MS`]. With a fixed
     /// tolerance, group time falls behind if a commit takes more than 250 ms. The value is replicated state, and starts at
     /// [`DEADLINE_TOLERANCE_MS`].
