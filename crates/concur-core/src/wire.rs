@@ -177,10 +177,12 @@ thread_local! {
 }
 
 /// The largest scratch buffer that is retained.
-const SCRATCH_BYTES_MAX: usize = 256 << 10;
+const SCRATCH_BYTES_MAX: usize = 16 << 10;
+/// The room for the fields after a large payload. Without it, they would double the buffer and copy the payload again.
+const TRAILER_BYTES: usize = 1 << 10;
 
-/// Returns the bytes that `put` appends, in one allocation of the exact size. Growing a vector and converting it into [`Bytes`] would
-/// allocate at least twice and keep the unused capacity.
+/// Returns the bytes that `put` appends. A small encoding is copied into one allocation of the exact size, which is cheaper than growing a
+/// vector. A large one keeps the buffer that has grown for it.
 pub fn encode_to_bytes(put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut out = SCRATCH_BUFFER.take();
     put(&mut out);
@@ -315,6 +317,9 @@ impl Wire for Bytes {
     #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         put_varint(self.len() as u64, out);
+        if self.len() > out.capacity() - out.len() && self.len() > SCRATCH_BYTES_MAX / 2 {
+            out.reserve(self.len() + TRAILER_BYTES);
+        }
         out.extend_from_slice(self);
     }
     #[inline]
@@ -515,6 +520,18 @@ mod tests {
         assert!(Vec::<u64>::from_bytes(&huge_length).is_err());
         assert!(Bytes::from_bytes(&huge_length).is_err());
         assert!(Sample::from_bytes(&Bytes::from_static(&[9])).is_err());
+    }
+
+    #[test]
+    fn large_payload_stays_where_it_was_encoded() {
+        let mut address = std::ptr::null();
+        let encoding = encode_to_bytes(|out| {
+            Bytes::from(vec![7; 100_000]).put(out);
+            address = out.as_ptr();
+            u64::MAX.put(out);
+        });
+        assert_eq!(encoding.as_ptr(), address);
+        assert!(Vec::from(encoding).capacity() < 102_000);
     }
 
     #[test]
