@@ -312,7 +312,7 @@ impl OfflineRecoveryArgs {
         let mut options = RecoveryOptions::default();
         options.accept_divergence = self.accept_divergence;
         (options.ignore_quorum, options.root_password) = (self.ignore_quorum, self.password_args.read()?.map(RootPassword::new));
-        let report = offline::recover_and_report(&data_dir, concur::find, &options).map_err(|error| offline_failure(error.into()))?;
+        let report = crate::program_registry::get().recover(&data_dir, &options).map_err(offline_failure)?;
         let recovered = report.groups;
         let residency_warnings = recovered.iter().filter_map(|recovered| summary::residency_warning(&data_dir, recovered));
         for warning in residency_warnings.chain(report.warnings) {

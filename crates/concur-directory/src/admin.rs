@@ -310,8 +310,7 @@ impl Directory {
                 check_kind(&kind, is_per_key, &spec.settings)?;
                 // The initial commands are a store's.
                 let initial_commands = if kind.is_empty() { environment.initial_commands.clone() } else { Vec::new() };
-                let configuration =
-                    Configuration { kind, ..self.first_configuration(&strategy, is_per_key, &spec, &members, environment)? };
+                let configuration = self.first_configuration(&kind, &strategy, is_per_key, &spec, &members, environment)?;
                 let group = GroupReport { id, name, is_per_key, configuration };
                 self.check_spec(id, &spec)?;
                 self.check_observers(&spec, &BTreeSet::new())?;
@@ -594,6 +593,7 @@ impl Directory {
 
     pub(crate) fn first_configuration(
         &self,
+        kind: &str,
         strategy_name: &str,
         is_per_key: bool,
         spec: &NamespaceSpec,
@@ -617,13 +617,18 @@ impl Directory {
         let voters = match spec.placement {
             Placement::Pinned => self.check_members(members, spec, &BTreeSet::new())?,
             Placement::Planned { .. } if !members.is_empty() => return Err(Invalid("name either the members or their number".into())),
-            Placement::Planned { .. } => choose_voters(self, spec, &BTreeSet::new(), &environment.availability)?,
+            Placement::Planned { .. } => {
+                environment.availability.among_fit_nodes(kind, strategy_name, |nodes| choose_voters(self, spec, &BTreeSet::new(), nodes))?
+            }
         };
+        environment.availability.missing_extensions.check(kind, strategy_name, voters.iter().chain(spec.observers.iter().flatten()))?;
+
         let member = |(id, name): (u8, String)| {
             let Node { peer, client, region, incarnation, .. } = self.nodes[&name].clone();
             Member { id: ReplicaId(id), name, role: Role::Voter, weight: 1, incarnation, peer, client, region, member_id: 0 }
         };
         let mut configuration = Configuration::initial(strategy.traits.name, (0..).zip(voters).map(member).collect());
+        configuration.kind = kind.into();
         configuration.cluster_id = environment.cluster_id;
         configuration.level = environment.feature_level;
         configuration.allowed_regions = self.allowed_regions(&spec.regions).map(Vec::from_iter);
@@ -666,6 +671,11 @@ impl Directory {
                 spec.observers = Some(observers.into_iter().filter(|name| self.allows_node(&spec.regions, name)).collect());
             }
         }
+        let Configuration { kind, strategy, .. } = &namespace.configuration;
+        let named_nodes = update.members.iter().flatten().chain(spec.observers.iter().flatten());
+        let newcomers = named_nodes.filter(|name| namespace.configuration.member_by_name(name).is_none());
+        environment.availability.missing_extensions.check(kind, strategy, newcomers)?;
+
         let target = match (update.members, &spec.placement) {
             (Some(members), _) => Some(self.check_members(&members, &spec, &voters)?),
             (None, _) if is_placed_alike => namespace.target.clone(),
@@ -680,7 +690,9 @@ impl Directory {
                     weight: 1,
                     ..Member::default()
                 };
-                configuration.members = (0..).zip(choose_voters(self, &spec, &voters, &environment.availability)?).map(voter).collect();
+                let chosen =
+                    environment.availability.among_fit_nodes(kind, strategy, |nodes| choose_voters(self, &spec, &voters, nodes))?;
+                configuration.members = (0..).zip(chosen).map(voter).collect();
                 if let Some(strategy) = (environment.find_strategy)(&configuration.strategy) {
                     configuration.check_strategy(&strategy).map_err(|error| Impossible(error.to_string()))?;
                 }

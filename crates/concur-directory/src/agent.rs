@@ -8,7 +8,7 @@ use crate::leader::LeaderView;
 use crate::operation::{Operation, RunningGroup};
 use crate::{
     Availability, Command, DIRECTORY_NAME, Directory, GroupReport, HostedRecord, HostingAction, HostingState, Lifecycle, LocalCopy,
-    Namespace,
+    MissingExtensions, Namespace,
 };
 use concur_core::{GroupId, Time};
 use concur_peers::{Configuration, Newcomer, Role};
@@ -49,6 +49,8 @@ pub struct LocalNode {
     pub unreachable: BTreeSet<String>,
     /// The nodes whose disks are full or have failed.
     pub out_of_space: BTreeSet<String>,
+    /// The nodes that lack a kind or a strategy.
+    pub missing_extensions: MissingExtensions,
     /// The regions of its configuration, with their jurisdictions.
     pub regions: BTreeMap<String, BTreeSet<String>>,
     /// The jobs that have not finished.
@@ -266,6 +268,7 @@ impl Agent {
             down: keys_older_than(&self.unreachable_since, stall_timeout, now),
             out_of_space: out_of_space.clone(),
             short_of_space: self.out_of_space_at.keys().cloned().collect(),
+            missing_extensions: node.missing_extensions.clone(),
             idle_moves: keys_older_than(&self.idle_since, stall_timeout, now),
         }
     }

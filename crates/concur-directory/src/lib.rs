@@ -43,6 +43,7 @@ mod cluster_identity;
 mod commands;
 mod directory_recovery;
 mod error;
+mod extensions;
 pub mod finding;
 mod goal;
 #[cfg(feature = "proto")]
@@ -93,6 +94,7 @@ pub use commands::{Command, GroupReport, KeyspaceStep};
 pub use concur_peers::TRANSACTION_LEVEL;
 pub use directory_recovery::{DIRECTORY_HISTORY_MAX, DirectoryRecoveryPlan, DirectoryReport, plan_directory_recovery};
 pub use error::DirectoryError;
+pub use extensions::{MissingExtensions, kind_extension, strategy_extension};
 pub use goal::{Goal, Progress};
 pub use hosting::{HostedRecord, HostingAction, HostingState, LocalCopy, hosting_action, may_join_with_empty_disk};
 pub use leader::LeaderView;

@@ -35,7 +35,7 @@ impl Directory {
     /// The outages of the namespaces, as seen by a node with this `availability`.
     pub fn outages(&self, availability: &Availability, find_strategy: fn(&str) -> Option<Strategy>) -> BTreeMap<GroupId, Outage> {
         let outage = |(id, namespace): (GroupId, &Namespace)| {
-            let quorum_loss = || self.quorum_loss(namespace, availability, &find_strategy(&namespace.configuration.strategy)?);
+            let quorum_loss = || self.quorum_loss(namespace, availability, find_strategy);
             let succession = self.succession(&namespace.name).map(|(_, succession)| Outage {
                 is_data_lost: false,
                 message: format!("namespace {} is being {}", namespace.name, succession.participle()),
@@ -79,7 +79,12 @@ impl Directory {
         available == 0 || (!namespace.configuration.quorums_by_region && 2 * available <= voters().map(|voter| voter.weight).sum())
     }
 
-    pub(crate) fn quorum_loss(&self, namespace: &Namespace, availability: &Availability, strategy: &Strategy) -> Option<Outage> {
+    pub(crate) fn quorum_loss(
+        &self,
+        namespace: &Namespace,
+        availability: &Availability,
+        find_strategy: fn(&str) -> Option<Strategy>,
+    ) -> Option<Outage> {
         let (mut available_voters, mut causes) = (ReplicaSet::default(), Vec::new());
         for voter in namespace.configuration.members.iter().filter(|member| member.role.votes()) {
             if let Some(fault) = self.voter_fault(voter, availability) {
@@ -90,7 +95,11 @@ impl Directory {
         }
         let (name, causes) = (&namespace.name, causes.join(", "));
         let message = format!("namespace {name} has no quorum: {causes}. If that is permanent, see `concur namespace recover {name}`");
-        namespace.configuration.quorum_error(strategy, available_voters).map(|_| Outage { is_data_lost: false, message })
+        let is_lost = match find_strategy(&namespace.configuration.strategy) {
+            Some(strategy) => namespace.configuration.quorum_error(&strategy, available_voters).is_some(),
+            None => self.lacks_quorum(namespace, availability),
+        };
+        is_lost.then_some(Outage { is_data_lost: false, message })
     }
 }
 

@@ -7,8 +7,8 @@
 //! The planner runs on a node's main thread, so it numbers the nodes and works on bit sets.
 
 use crate::{
-    Directory, DirectoryError, Holder, Lifecycle, NAMESPACES_PER_NODE_MAX, Namespace, NamespaceSpec, NodeState, Placement, RegionRule,
-    Survival,
+    Directory, DirectoryError, Holder, Lifecycle, MissingExtensions, NAMESPACES_PER_NODE_MAX, Namespace, NamespaceSpec, NodeState,
+    Placement, RegionRule, Survival,
 };
 use concur_core::{GroupId, Malformed, Reader, Wire, wire_struct};
 use concur_peers::Role;
@@ -37,6 +37,30 @@ pub struct Availability {
     pub out_of_space: BTreeSet<String>,
     /// Those, and the nodes whose disks were full recently. Other nodes are preferred, because a move would probably fill them again.
     pub short_of_space: BTreeSet<String>,
+    /// The nodes that lack a kind or a strategy. They get no namespace that needs it.
+    pub missing_extensions: MissingExtensions,
+}
+
+impl Availability {
+    /// Lets `choose` place a namespace on the nodes that can run it. Its error also names the others.
+    pub(crate) fn among_fit_nodes<T>(
+        &self,
+        kind: &str,
+        strategy: &str,
+        choose: impl FnOnce(&Self) -> Result<T, DirectoryError>,
+    ) -> Result<T, DirectoryError> {
+        let (mut narrowed, mut notes) = (self.clone(), String::new());
+        for (node, extension) in self.missing_extensions.unfit_nodes(kind, strategy) {
+            if narrowed.unreachable.insert(node.clone()) {
+                notes += &format!("; {node} lacks the {extension}");
+            }
+        }
+
+        choose(&narrowed).map_err(|error| match error {
+            DirectoryError::Impossible(reason) => DirectoryError::Impossible(reason + &notes),
+            error => error,
+        })
+    }
 }
 
 /// A change of one namespace's voters.
@@ -118,6 +142,9 @@ pub fn plan(directory: &Directory, availability: &Availability) -> Plan {
     for group in planner.groups.iter().filter(|group| group.is_planned() || !directory.replaces_own_voters(group.id)) {
         if let Some(reason) = planner.unmet_need(group).filter(|_| plan.moves.len() < PLAN_STEPS_MAX || !group.is_planned()) {
             let remedy = match group.is_planned() {
+                true if group.unsupporting & planner.receivers() != 0 => {
+                    "no other node can take it: add one with its kind and its strategy"
+                }
                 true => "no other node can take it: add one in an allowed region",
                 false if directory.is_on_every_node(group.id) => "it keeps three voters: add a node",
                 false => "its members are pinned: change them, or let the planner choose with `--replicas`",
@@ -220,6 +247,8 @@ struct Group<'a> {
     newcomers: NodeSet,
     allowed: NodeSet,
     diverged: NodeSet,
+    /// The nodes that lack its kind or its strategy.
+    unsupporting: NodeSet,
     lacks_quorum: bool,
     /// The number of a shard's route.
     route: Option<usize>,
@@ -306,6 +335,7 @@ impl<'a> Planner<'a> {
                 planner.route_loads.resize_with(routes.len(), || vec![0; transfers.len()]);
                 nodes_in(voters).for_each(|node| planner.route_loads[route][node] += 1);
             }
+            let unfit_nodes = availability.missing_extensions.unfit_nodes(&namespace.configuration.kind, &namespace.configuration.strategy);
             planner.groups.push(Group {
                 route,
                 id,
@@ -314,6 +344,7 @@ impl<'a> Planner<'a> {
                 newcomers,
                 allowed: planner.allowed_nodes(&namespace.spec.regions),
                 diverged,
+                unsupporting: planner.set_of(unfit_nodes.into_keys()),
                 lacks_quorum: directory.succession(&namespace.name).is_some()
                     || current & (planner.unreachable | rebuilt) != 0 && directory.lacks_quorum(namespace, availability),
             });
@@ -566,7 +597,7 @@ impl<'a> Planner<'a> {
     }
 
     fn candidates(&self, group: &Group<'_>) -> NodeSet {
-        self.receivers() & group.allowed & !group.voters & !group.diverged
+        self.receivers() & group.allowed & !group.voters & !group.diverged & !group.unsupporting
     }
 
     fn allowed_nodes(&self, rule: &RegionRule) -> NodeSet {

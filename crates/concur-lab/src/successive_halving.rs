@@ -86,7 +86,8 @@ impl Runner<'_> {
         let mut remaining: Vec<CandidateResult> =
             self.filter_by_capacity(space, select_candidates(space, ranked))?.into_iter().map(CandidateResult::new).collect();
         let (mut eliminated, mut seeds_start) = (Vec::new(), 0_u64);
-        for &(count, seeds) in rounds {
+        for (round, &(count, seeds)) in rounds.iter().enumerate() {
+            let count = if round == 0 { count.max(space.scenario.candidates.strategies.len() + 1) } else { count };
             eliminated.splice(0..0, remaining.split_off(count.min(remaining.len())));
             let runs = remaining.iter().flat_map(|result| result.after.iter().map(|(_, trials)| trials).chain([&result.now]));
             let events_per_seed: f64 = runs.filter_map(|trials| trials.first()).map(|trial| trial.events as f64).sum();
@@ -192,8 +193,9 @@ impl Runner<'_> {
     }
 }
 
-/// The candidates to simulate: first the best of each protocol family (same commit path and order), then the best of each other size and
-/// quorum. Custom quorums are left out if their best candidate only ties with one of the same family and size.
+/// The candidates to simulate: first the best of each protocol family (same commit path and order) and of each strategy that the scenario
+/// names, then the best of each other size and quorum. Custom quorums are left out if their best candidate only ties with one of the same
+/// family and size.
 fn select_candidates(space: &SearchSpace<'_>, ranked: &[RankedCandidate]) -> Vec<RankedCandidate> {
     let family = |ranked: &RankedCandidate| (ranked.candidate.write_path(), ranked.candidate.order == Order::Total);
     let size = |ranked: &RankedCandidate| (family(ranked), ranked.candidate.replicas.len());
@@ -221,7 +223,18 @@ fn select_candidates(space: &SearchSpace<'_>, ranked: &[RankedCandidate]) -> Vec
     // The simplest candidate may be recommended, so it is always simulated.
     let least_complexity = ranked.iter().map(|ranked| ranked.candidate.complexity()).min();
     variants.sort_by_key(|ranked| Some(ranked.candidate.complexity()) != least_complexity);
-    family_leaders.into_iter().chain(variants).take(DEFAULT_ROUNDS[0].0).cloned().collect()
+
+    let named = &space.scenario.candidates.strategies;
+    let mut selected: Vec<&RankedCandidate> = family_leaders;
+    for candidate in ranked.iter().filter(|ranked| named.contains(&ranked.candidate.strategy)) {
+        if selected.iter().all(|other| other.candidate.strategy != candidate.candidate.strategy) {
+            variants.retain(|variant| variant.candidate != candidate.candidate);
+            selected.push(candidate);
+        }
+    }
+
+    let variant_count = DEFAULT_ROUNDS[0].0.saturating_sub(selected.len()).max(1);
+    selected.into_iter().chain(variants.into_iter().take(variant_count)).cloned().collect()
 }
 
 impl fmt::Debug for Runner<'_> {

@@ -247,7 +247,6 @@ impl Admin for NativeFrontend {
         let pb::SwitchStrategyRequest { namespace, namespace_id, epoch, strategy } = request.get_ref();
         let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
         let change = Change::Switch { strategy: self.strategy_name(strategy) };
-        self.check_cluster_supports(&change).await?;
         call.propose(change).await
     }
 

@@ -63,7 +63,6 @@ use concur_kv_grpc::{
     AdminScope, Protection, RequestMeter, check_namespace_id, namespace_response, paced, planned_members_message, token_rejection_status,
 };
 use concur_proto::cause::ErrorCause;
-use concur_proto::concur::admin::v1::rejection::Reason;
 
 use bytes::Bytes;
 use concur_core::{Freshness, ReadToken, SessionId, Wire};
@@ -164,7 +163,6 @@ impl Concur for NativeFrontend {
         let change = Change::from_bytes(&request.change);
         self.shared.access.authorize_admin(&group, &credentials, change.as_ref().map_or(AdminScope::Node, access::scope_of)).await?;
         let change = change.map_err(|_| Status::invalid_argument("cannot decode the membership change"))?;
-        self.check_cluster_supports(&change).await?;
         let (outcome, stamp) = propose_change(&group, change, request.epoch, self.timeout(request.deadline_ms)).await?;
         let outcome = match Outcome::from_bytes(&outcome) {
             Ok(Outcome::Done(configuration)) => Outcome::Done(configuration.for_clients()).to_bytes(),
@@ -295,11 +293,6 @@ impl Concur for NativeFrontend {
 }
 
 impl NativeFrontend {
-    async fn check_cluster_supports(&self, change: &Change) -> Result<(), Status> {
-        let Change::Switch { strategy } = change else { return Ok(()) };
-        self.shared.directory.check_strategy_is_known(strategy).await.map_err(|error| concur_kv_grpc::rejection(Reason::NotReady, error))
-    }
-
     async fn handle_execute(&self, context: &CallContext, request: pb::ExecuteRequest) -> Result<pb::CallResult, Status> {
         let CallContext { metadata, credentials, .. } = context;
         let group = self.find_group(&request.namespace)?;

@@ -15,7 +15,7 @@ use concur_replica::Settings;
 use concur_store::dir::DataDir;
 #[cfg(feature = "serve")]
 use concur_tls::Dialer;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,6 +109,8 @@ pub struct NodeConfig {
     pub dynamic_membership: bool,
     /// Looks up a strategy by the name that a configuration uses.
     pub find_strategy: fn(&str) -> Option<Strategy>,
+    /// The kinds and strategies that this node announces, because others may lack them; see [`concur_directory::kind_extension`].
+    pub extensions: BTreeSet<String>,
     /// The preferred leaders, as regions or members, most preferred first.
     pub preferred_leaders: Vec<String>,
     /// In a leaderless group, a voter that is absent for longer than this becomes an observer until it returns.
@@ -118,9 +120,9 @@ pub struct NodeConfig {
     /// The groups. The node skips those of which it is not a member.
     pub groups: Vec<GroupOptions>,
     /// The jurisdictions of each region, in lower case. The directory adopts them.
-    pub jurisdictions: std::collections::BTreeMap<String, std::collections::BTreeSet<String>>,
+    pub jurisdictions: BTreeMap<String, BTreeSet<String>>,
     /// The jurisdiction of each group that has one. It applies until the group has recorded a rule, and the directory adopts it.
-    pub namespace_jurisdictions: std::collections::BTreeMap<GroupId, String>,
+    pub namespace_jurisdictions: BTreeMap<GroupId, String>,
     /// The group whose ids identify the node to clients, and whose peer addresses take precedence. It cannot be stopped by itself.
     pub primary_group: GroupId,
     /// The heartbeat interval of an idle leader.

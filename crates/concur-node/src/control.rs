@@ -92,6 +92,8 @@ pub(crate) struct NodeSnapshot {
     pub(crate) peer_incarnations: BTreeMap<u64, u64>,
     /// The region that each peer last announced.
     pub(crate) peer_regions: BTreeMap<u64, String>,
+    /// The kinds and strategies that each peer last announced.
+    pub(crate) peer_extensions: BTreeMap<u64, Arc<BTreeSet<String>>>,
     /// The directory's configuration as a peer reported it, if this node has no replica of the directory.
     pub(crate) discovered_directory: Option<(GroupId, Configuration)>,
     /// The highest history among the directories of the connected peers.

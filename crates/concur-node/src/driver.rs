@@ -11,6 +11,7 @@
 //!
 //! A driver makes no node-wide decisions, and groups never move between drivers.
 
+mod change_support;
 mod clock;
 mod event_loop;
 mod fair_shares;

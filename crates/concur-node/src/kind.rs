@@ -135,6 +135,16 @@ impl Kinds {
         self.0.iter().map(|(name, _)| *name).collect()
     }
 
+    /// Like [`replay_state`], with a new machine of the group's kind.
+    ///
+    /// # Errors
+    ///
+    /// Also fails if the kind is unknown.
+    pub fn replay_state(&self, group: &GroupOptions, settings: Settings, state: RecoveredState) -> Result<ReplayedState, Corrupt> {
+        let (_, kind) = self.kind_of(group).map_err(|error| Corrupt::new(error.to_string()))?;
+        kind.replay_state(group, settings, state)
+    }
+
     /// The name of a group's kind, which is empty for the default.
     pub(crate) fn name_of<'a>(&self, kind: &'a str) -> &'a str {
         self.0.first().filter(|_| kind.is_empty()).map_or(kind, |(name, _)| name)
@@ -164,6 +174,19 @@ impl fmt::Debug for Kinds {
     }
 }
 
+/// A replica's entries at the end of its log, its last term, and the number of decisions in its last epoch.
+pub type ReplayedState = (Vec<(Bytes, Bytes)>, u64, u64);
+
+/// Applies a stopped replica's log to its stored state, in memory.
+///
+/// # Errors
+///
+/// Fails if the state or the log cannot be decoded.
+pub fn replay_state(machine: impl StateMachine, settings: Settings, state: RecoveredState) -> Result<ReplayedState, Corrupt> {
+    let replica = concur_replica::replay_log(settings, state, None, machine)?.replica;
+    Ok((replica.snapshot().1, replica.term(), replica.mark().frontier.count()))
+}
+
 /// The startup inputs of one group. Unlike a replica, they can be sent to another thread.
 pub(crate) struct UnstartedGroup {
     pub(crate) options: GroupOptions,
@@ -190,6 +213,7 @@ pub(crate) trait AnyKind: Send + Sync {
     fn start_group(&self, group: UnstartedGroup, memory_share: Arc<MemoryShare>) -> Result<StartedGroup, NodeError>;
     /// Applies a group's whole log in memory; `None` if it has no state.
     fn replay_group(&self, group: UnstartedGroup) -> Result<Option<SealedCopy>, NodeError>;
+    fn replay_state(&self, group: &GroupOptions, settings: Settings, state: RecoveredState) -> Result<ReplayedState, Corrupt>;
     fn write_seed(&self, seed: &Seed, scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>) -> Result<(), Corrupt>;
 }
 
@@ -257,6 +281,10 @@ impl<K: Kind> AnyKind for K {
         };
         let copy = SealedCopy { position, stored_state: (!log.is_full_state).then_some(stored_state), changes: log.changes };
         Ok(log.replica.has_state().then_some(copy))
+    }
+
+    fn replay_state(&self, group: &GroupOptions, settings: Settings, state: RecoveredState) -> Result<ReplayedState, Corrupt> {
+        replay_state(self.create_machine(group), settings, state)
     }
 
     fn write_seed(&self, seed: &Seed, scan: &EntryScan<'_>, emit: &mut EntryVisitor<'_>) -> Result<(), Corrupt> {

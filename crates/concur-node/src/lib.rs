@@ -94,7 +94,7 @@ pub use frontend::{Frontend, FrontendContext};
 pub use group_table::{GroupCallHandler, GroupEntry, Groups};
 pub use group_view::GroupView;
 pub use ids::{Identity, group_id, is_directory_id};
-pub use kind::{Attachment, EntryScan, EntryVisitor, GroupContext, Kind, Kinds};
+pub use kind::{Attachment, EntryScan, EntryVisitor, GroupContext, Kind, Kinds, ReplayedState, replay_state};
 pub use lineage::record_forced_recovery;
 pub use node::Node;
 #[cfg(feature = "serve")]

@@ -76,6 +76,8 @@ impl Node {
 
         let (directory_sender, local_copy) = watch::channel(None);
         let other_kinds = kinds.other_names();
+        // Earlier releases have trees, and announce nothing.
+        config.extensions.extend(other_kinds.iter().filter(|name| **name != "tree").map(|name| concur_directory::kind_extension(name)));
         let custom_default_kind = Some(kinds.name_of("")).filter(|name| *name != "store");
         let OpenedStorage { data_dir, log, engine, launcher, launches, stopped_groups, hosted, identity: public_identity } =
             open_storage(config, kinds.with(DIRECTORY_KIND, DirectoryKind(directory_sender.clone())), &transport)?;

@@ -204,6 +204,7 @@ fn build_local_identity(config: &NodeConfig, cluster_identity: &ClusterIdentity,
         peer_address: own_member.peer.clone(),
         region: own_member.region.clone(),
         feature_level: FEATURE_LEVEL,
+        extensions: Arc::new(config.extensions.clone()),
         display_name: if own_member.name == *name { String::new() } else { own_member.name.clone() },
     }
 }

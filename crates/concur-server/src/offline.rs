@@ -30,7 +30,8 @@ pub use concur_etcd_api::storage_format::{EtcdChoice, EtcdImportError, EtcdMembe
 pub use concur_node::etcd_guard::{EtcdDirectory, reject_etcd_directory};
 pub use concur_node::{SavedPlacement, group_id};
 pub use force_new_cluster::{
-    RecoveredGroup, RecoveryOptions, RecoveryReport, force_new_cluster, recover, recover_and_report, recover_as_sole_member, recover_with,
+    RecoveredGroup, RecoveryOptions, RecoveryReport, force_new_cluster, force_new_cluster_with_kinds, recover, recover_and_report,
+    recover_as_sole_member, recover_with, recover_with_kinds,
 };
 pub use inspection::{SnapshotInfo, Summary, inspect_file, inspect_snapshot};
 pub use installation::RestoredNamespace;

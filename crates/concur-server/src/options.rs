@@ -118,6 +118,7 @@ impl NodeOptions {
             initial_cluster_only_at_bootstrap: self.described_once,
             dynamic_membership: self.dynamic,
             find_strategy: self.strategies,
+            extensions: Default::default(),
             preferred_leaders: self.lead.clone(),
             absence_timeout: self.absence_max,
             data_dir: self.data_dir.clone(),

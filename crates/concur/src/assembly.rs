@@ -116,6 +116,7 @@ impl System {
         let config = NodeConfig {
             jurisdictions: self.jurisdictions_by_region(),
             namespace_jurisdictions: self.jurisdictions_by_group(),
+            extensions: crate::known_strategies::extensions(),
             ..options.node_config()
         };
         let kinds = registry.kinds(options.store_kinds(self.limits.quota_bytes), &options.data_dir);

@@ -148,8 +148,7 @@ impl Builder<OneMember> {
     ///
     /// As for [`offline::recover`](crate::offline::recover).
     pub fn recover(&self, options: &RecoveryOptions) -> Result<RecoveryReport, RunError> {
-        self.registry.install()?;
-        Ok(crate::offline::recover_and_report(&self.data_dir(), crate::find, options)?)
+        self.registry.recover(&self.data_dir(), options)
     }
 
     /// Creates this member's data directory from a backup of `concur backup save`. Restore every member from the same backup, and then

@@ -4,6 +4,7 @@
 //! process. It only grows, so a name never changes its meaning while a node or a simulation runs.
 
 use concur_core::Strategy;
+use std::collections::BTreeSet;
 use std::sync::{LazyLock, PoisonError, RwLock};
 
 struct Table {
@@ -40,4 +41,11 @@ pub(crate) fn find_or_insert(strategy: Strategy) -> Strategy {
     table.protocols = [table.protocols, &[strategy]].concat().leak();
     table.with_variants = [table.with_variants, &[strategy]].concat().leak();
     strategy
+}
+
+/// Announces the strategies that another node may lack: the variants, which earlier releases do not have, and the program's own.
+pub(crate) fn extensions() -> BTreeSet<String> {
+    let is_universal = |name: &str| concur_decision::registry().iter().any(|protocol| protocol.traits.name == name);
+    let names = all_strategies().iter().map(|strategy| strategy.traits.name);
+    names.filter(|name| !is_universal(name)).map(concur_directory::strategy_extension).collect()
 }

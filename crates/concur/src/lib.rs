@@ -76,6 +76,7 @@ mod toml_writer;
 pub mod tree;
 pub mod typed;
 mod validation;
+mod workload_sample;
 
 pub use aliases::*;
 #[cfg(feature = "serve")]

@@ -5,6 +5,8 @@ use crate::byte_machine::{IsolatedKind, MachineContext, SharedFilesKind};
 use crate::known_strategies::find_or_insert;
 use concur_core::{Ordering, Protocol, StateMachine, Strategy};
 use concur_node::{GroupOptions, Kind, Kinds};
+#[cfg(feature = "serve")]
+use concur_server::offline::{RecoveryOptions, RecoveryReport, recover_with_kinds};
 use std::io::{Error, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
@@ -123,7 +125,7 @@ impl Registry {
     ///
     /// Returns [`RunError::Io`] if a name is malformed or taken. Installing the same protocol again is not an error.
     pub fn install(&self) -> Result<(), RunError> {
-        let kinds = Vec::from_iter(self.machines.iter().map(|machine| machine.name));
+        let kinds = self.kind_names();
         for (index, name) in kinds.iter().enumerate() {
             check_name("kind", name, || RESERVED_KINDS.contains(name) || kinds[..index].contains(name))?;
         }
@@ -133,6 +135,22 @@ impl Registry {
             check_name("protocol", strategy.traits.name, is_taken)?;
         }
         Ok(())
+    }
+
+    /// The names of the added kinds.
+    pub fn kind_names(&self) -> Vec<&'static str> {
+        self.machines.iter().map(|machine| machine.name).collect()
+    }
+
+    /// Makes the stopped node that owns `data_dir` the only member of its namespaces, which may use this registry's protocols and kinds.
+    ///
+    /// # Errors
+    ///
+    /// As for [`offline::recover`](crate::offline::recover).
+    #[cfg(feature = "serve")]
+    pub fn recover(&self, data_dir: &Path, options: &RecoveryOptions) -> Result<RecoveryReport, RunError> {
+        self.install()?;
+        Ok(recover_with_kinds(data_dir, crate::find, options, &self.kinds(Kinds::default(), data_dir))?)
     }
 }
 

@@ -60,7 +60,8 @@ impl System {
             let member = self.bind_member(name, serve_options)?;
             let data_dir = member.options.data_dir.clone();
             if serve_options.force_new_cluster {
-                for recovered_group in offline::force_new_cluster(&data_dir, member.options.strategies)? {
+                let kinds = serve_options.registry.kinds(Default::default(), &data_dir);
+                for recovered_group in offline::force_new_cluster_with_kinds(&data_dir, member.options.strategies, &kinds)? {
                     let (members, revision) = (recovered_group.before.members.len(), recovered_group.revision);
                     tracing::warn!(
                         members,

@@ -59,9 +59,9 @@ pub(crate) enum NamespaceCommand {
 pub(crate) struct CreateArgs {
     /// Name of the namespace
     name: String,
-    /// Whether the namespace is a key-value store, or a tree with ZooKeeper's semantics
-    #[arg(long, env = "CONCUR_KIND", value_enum, default_value = "store", value_name = "KIND")]
-    kind: KindArg,
+    /// State machine of the namespace, such as a key-value store, or a tree with ZooKeeper's semantics [default: store]
+    #[arg(long, env = "CONCUR_KIND", value_parser = kind_names(), value_name = "KIND")]
+    kind: Option<String>,
     /// Consensus strategy (see `concur strategy list`) [default: Raft]
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME")]
     strategy: Option<String>,
@@ -186,10 +186,8 @@ pub(super) struct SpecArgs {
     txn_scope: Option<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum KindArg {
-    Store,
-    Tree,
+fn kind_names() -> Vec<&'static str> {
+    [vec!["store", concur_tree::KIND], crate::program_registry::get().kind_names()].concat()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -253,26 +251,30 @@ impl SpecArgs {
 impl CreateArgs {
     async fn run(self) -> CliResult {
         let Self { name, kind, strategy, order, password_args, spec, progress } = self;
+        let kind = kind.unwrap_or_default();
         let scope = spec.scope_change().flatten();
         if let Some(Err(error)) = scope.as_deref().map(concur_client::directory::check_txn_scope_name) {
             return Err(Failure::new(ExitStatus::InvalidInput, error.to_string()));
         }
-        if kind == KindArg::Tree && scope.is_some() {
-            return Err(Failure::new(ExitStatus::InvalidInput, "a tree is not a key-value store, so it cannot join a transaction scope"));
+        if !is_store(&kind) && scope.is_some() {
+            return Err(Failure::new(
+                ExitStatus::InvalidInput,
+                format!("a {kind} is not a key-value store, so it cannot join a transaction scope"),
+            ));
         }
         let (mut new, update) = (NewNamespace::new(&name), spec.into_update(&Placement::default(), 0));
         // The cluster may support strategies that this binary does not know.
         let strategy = strategy.unwrap_or_else(|| new.strategy.clone());
         new.strategy = crate::strategies::find(&strategy).map_or(strategy, |strategy| strategy.traits.name.to_owned());
         (new.is_per_key, new.members) = (order == OrderArg::PerKey, update.members.unwrap_or_default());
-        new.kind = if kind == KindArg::Tree { "tree".into() } else { String::new() };
+        new.kind.clone_from(&kind);
         new.observers = update.observers.unwrap_or_default();
         (new.placement, new.regions, new.settings) =
             (update.placement.unwrap_or_default(), update.regions.unwrap_or_default(), update.settings);
         let admin = progress.request.admin()?;
         let (root_password, mut is_new) = (password_args.read()?, true);
         if root_password.is_some() {
-            check_root_password_applies(&progress, &admin, kind).await?;
+            check_root_password_applies(&progress, &admin, &kind).await?;
         }
         let view = match admin.send(progress.request.prepare(DirectoryRequest::create_namespace(new.clone()))).await {
             Err(error) if matches!(error.downcast_ref(), Some(DirectoryError::AlreadyExists(_))) => {
@@ -286,7 +288,7 @@ impl CreateArgs {
             }
             result => result?,
         };
-        if kind == KindArg::Tree && admin.is_protected().await.unwrap_or(false) {
+        if kind == concur_tree::KIND && admin.is_protected().await.unwrap_or(false) {
             print_message(
                 MessageKind::Warning,
                 "authentication does not cover a tree: it is guarded only by its ACLs, which are open by default",
@@ -313,9 +315,16 @@ impl CreateArgs {
     }
 }
 
-async fn check_root_password_applies(progress: &ProgressArgs, admin: &Admin, kind: KindArg) -> CliResult {
-    if kind == KindArg::Tree {
+fn is_store(kind: &str) -> bool {
+    matches!(kind, "" | "store")
+}
+
+async fn check_root_password_applies(progress: &ProgressArgs, admin: &Admin, kind: &str) -> CliResult {
+    if kind == concur_tree::KIND {
         return Err(Failure::new(ExitStatus::InvalidInput, "a tree has no `root` password: protect its nodes with ACLs"));
+    }
+    if !is_store(kind) {
+        return Err(Failure::new(ExitStatus::InvalidInput, format!("a {kind} is not a key-value store, so it has no `root` password")));
     }
     if !progress.waits() && !progress.request.dry_run {
         return Err(Failure::new(ExitStatus::UsageError, "the `root` password is set once the namespace has started: omit --wait false"));
@@ -354,7 +363,7 @@ fn is_same_namespace(existing: &NamespaceView, new: &NewNamespace) -> bool {
             .observers
             .iter()
             .all(|name| existing.learners.contains(name) || existing.spec.observers.iter().flatten().any(|listed| listed == name))
-        && (existing.kind == concur_tree::KIND) == (new.kind == concur_tree::KIND)
+        && (kind_name(existing) == new.kind || new.kind.is_empty() && ["", "custom"].contains(&existing.kind.as_str()))
         && (&existing.strategy, existing.is_per_key) == (&new.strategy, new.is_per_key)
         && (&existing.spec.regions, &existing.spec.settings) == (&new.regions, &new.settings)
 }

@@ -14,9 +14,13 @@ fn snapshot_position(summary: &Summary) -> String {
     if summary.is_custom() { "custom state machine".into() } else { format_position(&summary.configuration, summary.revision) }
 }
 
-/// A store's revision, or a tree's zxid.
+/// A store's revision, a tree's zxid, or another machine's number of decisions.
 fn format_position(configuration: &Configuration, revision: i64) -> String {
-    if configuration.kind.is_empty() { format!("revision {revision}") } else { format!("zxid {revision:#x}") }
+    match configuration.kind.as_str() {
+        "" | "store" => format!("revision {revision}"),
+        concur_tree::KIND => format!("zxid {revision:#x}"),
+        _ => format!("decision {revision}"),
+    }
 }
 
 pub(super) fn format_members(configuration: &Configuration) -> String {

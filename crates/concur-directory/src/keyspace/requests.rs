@@ -142,10 +142,12 @@ impl Directory {
         let random = |index: u32| fnv1a((index, fnv1a(seed.to_le_bytes())).to_bytes());
         let route = Route { id: random(u32::MAX) as u32, prefix, shard_count, has_stores: environment.has_stores, is_removing: false };
         let (pinned, mut shards) = (NamespaceSpec { placement: Placement::Pinned, ..spec.clone() }, Vec::new());
-        for (name, voters) in route.shard_names(name).zip(choose_shard_voters(self, &spec, shard_count, &environment.availability)?) {
+        let chosen =
+            environment.availability.among_fit_nodes("", &strategy, |nodes| choose_shard_voters(self, &spec, shard_count, nodes))?;
+        for (name, voters) in route.shard_names(name).zip(chosen) {
             let id = GroupId(random(shards.len() as u32));
             self.check_new_namespace(id, &name)?;
-            let configuration = self.first_configuration(&strategy, false, &pinned, &Vec::from_iter(voters), environment)?;
+            let configuration = self.first_configuration("", &strategy, false, &pinned, &Vec::from_iter(voters), environment)?;
             shards.push(GroupReport { id, name, is_per_key: false, configuration });
         }
         Ok(Some(KeyspaceStep::AddRoute { route, shards, spec, initial_commands: environment.initial_commands.clone() }))

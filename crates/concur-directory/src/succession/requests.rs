@@ -70,8 +70,7 @@ impl Directory {
         }
         let ((predecessor, namespace), availability) = (self.require_namespace(name)?, &environment.availability);
         self.check_succession(id, name, environment)?;
-        let strategy = (environment.find_strategy)(&namespace.configuration.strategy);
-        if !ignores_quorum && strategy.and_then(|strategy| self.quorum_loss(namespace, availability, &strategy)).is_none() {
+        if !ignores_quorum && self.quorum_loss(namespace, availability, environment.find_strategy).is_none() {
             return Err(NotReady(format!(
                 "a quorum of the voters of `{name}` is reachable, so it needs no recovery. If it still cannot serve, pass --ignore-quorum"
             )));
@@ -196,7 +195,8 @@ impl Directory {
         // The planner pauses after a large loss, so the order itself names as many voters as the cluster has room for.
         let choose = |replicas| {
             let spec = NamespaceSpec { placement: Placement::Planned { replicas, survive: Survival::Node }, ..namespace.spec.clone() };
-            choose_voters(self, &spec, &remaining, availability).ok()
+            let (kind, strategy) = (&namespace.configuration.kind, &namespace.configuration.strategy);
+            availability.among_fit_nodes(kind, strategy, |nodes| choose_voters(self, &spec, &remaining, nodes)).ok()
         };
         succession.voters = (1..=replicas_max).rev().find_map(choose).unwrap_or(remaining);
         succession.base.level = succession.base.level.max(environment.feature_level);

@@ -1,6 +1,6 @@
 //! `DirectoryHandle` carries out operators' requests. The first request that changes something bootstraps the directory.
 
-use super::agent::{own_node, unreachable_nodes};
+use super::agent::{missing_extensions, own_node, unreachable_nodes};
 use super::{AdminError, DirectoryContext, HostedGroups, PendingPlacements, directory_id};
 use crate::control::{LocalGroup, NodeSnapshot};
 use crate::group_table::GroupEntry;
@@ -11,7 +11,6 @@ use concur_core::{Footprint, GroupId, Wire};
 use concur_directory::{
     AdminReply, AdminRequest, Availability, Command, Directory, DirectoryError, Environment, NamespaceChange, Node, RestoreRequest,
 };
-use concur_peers::SHORTCUT_LEVEL;
 use concur_peers::{Change, ChangeError, Configuration, Outcome};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -241,22 +240,6 @@ impl DirectoryHandle {
         directory.prepare(request, environment)
     }
 
-    /// Checks that every node knows a strategy. Those outside its namespace need it too, to report outages and to plan recoveries.
-    ///
-    /// # Errors
-    ///
-    /// [`DirectoryError::NotReady`] during an upgrade.
-    pub async fn check_strategy_is_known(&self, name: &str) -> Result<(), DirectoryError> {
-        let is_new = (self.0.node.config.find_strategy)(name).is_some_and(|strategy| strategy.has_direct_votes());
-        let level = self.snapshot().await.ok().and_then(|snapshot| Some(snapshot.directory()?.configuration.level));
-        if is_new && level.is_some_and(|level| level < SHORTCUT_LEVEL) {
-            return Err(DirectoryError::NotReady(format!(
-                "the strategy {name} needs feature level {SHORTCUT_LEVEL}; upgrade and start every node"
-            )));
-        }
-        Ok(())
-    }
-
     async fn snapshot(&self) -> Result<NodeSnapshot, Refused> {
         self.0.control.snapshot().await.map_err(|_| Refused::Stopping)
     }
@@ -268,7 +251,11 @@ impl DirectoryHandle {
     }
 
     fn availability(&self, directory: &Directory, snapshot: &NodeSnapshot) -> Availability {
-        Availability { unreachable: unreachable_nodes(&self.0, directory, snapshot), ..self.0.availability.borrow().clone() }
+        Availability {
+            unreachable: unreachable_nodes(&self.0, directory, snapshot),
+            missing_extensions: missing_extensions(&self.0, directory, snapshot),
+            ..self.0.availability.borrow().clone()
+        }
     }
 
     pub(crate) fn environment(&self, directory: &Directory, snapshot: &NodeSnapshot, initial_commands: Vec<Bytes>) -> Environment {

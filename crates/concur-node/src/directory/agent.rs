@@ -5,7 +5,7 @@ use super::leader_duties::JobRunner;
 use super::{DirectoryContext, HostedGroups, directory_id};
 use crate::control::{LocalGroup, NodeSnapshot};
 use crate::ids::{directory_id_of, member_id};
-use concur_directory::{Directory, HostingState, Job, JobId, LocalNode, Namespace, Pass, Placement, RunningGroup};
+use concur_directory::{Directory, HostingState, Job, JobId, LocalNode, MissingExtensions, Namespace, Pass, Placement, RunningGroup};
 use concur_peers::{Configuration, Newcomer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl Agent {
 
     /// Starts this node's replica of the directory, once it may.
     async fn start_directory(&mut self, snapshot: &NodeSnapshot) -> Result<(), String> {
-        let node = self.local_node(snapshot, BTreeSet::new());
+        let node = self.local_node(snapshot, &Directory::default());
         let Some(hosting) =
             self.decisions.plan_directory(&node, snapshot.discovered_directory.as_ref().map(|(id, it)| (*id, it)), &self.hosted)
         else {
@@ -108,7 +108,7 @@ impl Agent {
     }
 
     async fn run_pass(&mut self, directory: &Directory, snapshot: &NodeSnapshot) -> Result<(), String> {
-        let node = self.local_node(snapshot, unreachable_nodes(&self.context, directory, snapshot));
+        let node = self.local_node(snapshot, directory);
         let Pass { hosting, availability, newer_configurations, jobs } =
             self.decisions.plan_pass(directory, &node, &self.hosted, self.context.node.clock.now());
         self.context.availability.send_replace(Arc::unwrap_or_clone(availability));
@@ -131,7 +131,7 @@ impl Agent {
         Ok(())
     }
 
-    fn local_node(&self, snapshot: &NodeSnapshot, unreachable: BTreeSet<String>) -> LocalNode {
+    fn local_node(&self, snapshot: &NodeSnapshot, directory: &Directory) -> LocalNode {
         let running_group = |LocalGroup { entry, configuration, is_per_key, is_leader, is_removed, .. }| RunningGroup {
             name: entry.name.clone(),
             is_per_key,
@@ -143,7 +143,8 @@ impl Agent {
             identity: own_node(&self.context, snapshot),
             incarnation: self.context.node.local_identity.disk.incarnation,
             groups: snapshot.groups.iter().map(|(&id, group)| (id, running_group(group.clone()))).collect(),
-            unreachable,
+            unreachable: unreachable_nodes(&self.context, directory, snapshot),
+            missing_extensions: missing_extensions(&self.context, directory, snapshot),
             // Every node is a member of the directory.
             out_of_space: snapshot.directory().map(LocalGroup::names_out_of_space).unwrap_or_default(),
             regions: self.context.node.config.jurisdictions.clone(),
@@ -209,6 +210,15 @@ impl Agent {
 pub(super) fn own_node(context: &DirectoryContext, snapshot: &NodeSnapshot) -> Newcomer {
     let (name, peer) = (context.name().to_owned(), context.node.local_identity.peer_address.clone());
     Newcomer { name, peer, client: snapshot.client_address.clone(), region: context.node.config.region().to_owned() }
+}
+
+pub(super) fn missing_extensions(context: &DirectoryContext, directory: &Directory, snapshot: &NodeSnapshot) -> MissingExtensions {
+    let identity = &context.node.local_identity;
+    let announced_by = |name: &str| match name == context.name() {
+        true => Some(&*identity.extensions),
+        false => snapshot.peer_extensions.get(&member_id(identity.link_cluster_id, name)).map(Arc::as_ref),
+    };
+    MissingExtensions::among(directory.nodes.keys().map(|name| (name, announced_by(name))))
 }
 
 /// The other nodes to which this one has no connection.

@@ -23,7 +23,7 @@ use concur_replica::{
     ClientId, CommandOptions, Consistency, Event, Level, Output, Priority, Refused, Replica, Reply, Request, RequestId, Stamp,
 };
 use slab::Slab;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
@@ -70,6 +70,8 @@ pub struct LocalReplica<M> {
     pub(crate) is_stopping: bool,
     gate: GroupGate,
     pub(crate) cluster_level: ClusterLevel,
+    /// The kinds and strategies that this node announces.
+    pub(super) extensions: Arc<BTreeSet<String>>,
     /// The requests that wait for the gate's verdict, with their deadlines.
     held_requests: Vec<(RequestId, Event, Instant)>,
     /// The replies that wait for it, with the members that have not confirmed them.
@@ -196,6 +198,7 @@ impl<M: StateMachine> LocalReplica<M> {
             is_stopping: false,
             gate,
             cluster_level: ClusterLevel::default(),
+            extensions: identity.extensions.clone(),
             held_requests: Vec::new(),
             held_replies: Vec::new(),
             engine_requests: Vec::new(),

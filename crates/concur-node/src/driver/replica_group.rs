@@ -1,6 +1,7 @@
 //! `ReplicaGroup` implements [`Group`] for one type of state machine: it connects a replica to its handle and its background tasks, and
 //! performs its effects.
 
+use super::change_support::{KnownPeers, missing_upgrade};
 use super::clock::{Clock, ConnectedNodes};
 use super::group::{Group, GroupIo, GroupNotice, NodeLoad, StorageStatus, TICK_INTERVAL, next_tick};
 use super::group_tasks::{GroupTasks, Urgency};
@@ -13,10 +14,9 @@ use crate::memory_budget::MemoryShare;
 use crate::peers::PeerInfo;
 use bytes::Bytes;
 use concur_core::{Records, StateMachine, Time, Wire};
-use concur_peers::{Change, ChangeError, Outcome};
+use concur_peers::{ChangeError, Outcome};
 use concur_replica::{ClientId, Event, MemberState, Output, Refused, Reply, Request, ResourceLoad, ViewChunk, ViewRequest};
 use concur_store::engine::EngineError;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -60,8 +60,7 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     is_flush_requested: bool,
     /// All client streams must close.
     is_closing: bool,
-    /// The node id and the highest supported feature level of each peer, by name.
-    peer_levels: BTreeMap<String, (u64, u32)>,
+    peers: KnownPeers,
     memory_share: Arc<MemoryShare>,
     /// The replica's applied bytes that the share has counted.
     counted_bytes: u64,
@@ -305,7 +304,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
             used_resources_at: None,
             is_flush_requested: false,
             is_closing: false,
-            peer_levels: BTreeMap::new(),
+            peers: KnownPeers::new(),
         }
     }
 
@@ -360,15 +359,8 @@ impl<M: StateMachine> ReplicaGroup<M> {
                 let _ = reply.send(Ok(Reply { body, stamp }));
             }
             GroupRequest::Change { change, epoch, deadline, reply } => {
-                // A node below the level of one of its groups loses the links of all its groups.
-                let level = local.replica.settings().configuration.level;
-                if let Change::Add { newcomer, .. } | Change::Replace { newcomer, .. } = &change
-                    && self
-                        .peer_levels
-                        .get(&newcomer.name)
-                        .is_some_and(|(node, supported)| *supported < level && nodes.node_ids.contains(node))
-                {
-                    let error = ChangeError::UnderWay { what: format!("the upgrade of {} to feature level {level}", newcomer.name) };
+                if let Some(what) = missing_upgrade(&change, local, &self.peers, nodes) {
+                    let error = ChangeError::UnderWay { what };
                     let _ = reply.send(Ok(Reply { body: Outcome::Refused(error).to_bytes(), stamp: local.replica.current_stamp() }));
                     return;
                 }
@@ -422,7 +414,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
     }
 
     fn handle_peer_info(&mut self, node: u64, peer_info: &PeerInfo) {
-        self.peer_levels.insert(peer_info.name.clone(), (node, peer_info.feature_level));
+        self.peers.insert(peer_info.name.clone(), (node, peer_info.clone()));
         self.local.enqueue_event(Event::PeerIdentity(peer_info.name.clone(), peer_info.identity.clone()));
         self.local.offer_event_from(node, |id| Event::PeerFeatureLevel(id, peer_info.feature_level));
         let own_cluster_id = self.local.replica.settings().configuration.cluster_id;
@@ -565,8 +557,8 @@ impl<M: StateMachine> ReplicaGroup<M> {
         let Some(configuration) = self.output.configuration.take() else { return };
         self.local.member_ids.add_members(&configuration);
         // A new member's node may have connected earlier, and reports its level only once. An absent one may return with another release.
-        for &(node, level) in self.peer_levels.values().filter(|(node, _)| io.connected_nodes.node_ids.contains(node)) {
-            self.local.offer_event_from(node, |id| Event::PeerFeatureLevel(id, level));
+        for (node, peer) in self.peers.values().filter(|(node, _)| io.connected_nodes.node_ids.contains(node)) {
+            self.local.offer_event_from(*node, |id| Event::PeerFeatureLevel(id, peer.feature_level));
         }
         if configuration.epoch.0 > 0 {
             let members: Vec<String> =

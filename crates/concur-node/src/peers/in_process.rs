@@ -38,6 +38,7 @@ impl InProcessTransport {
             name: identity.name.clone(),
             identity: peer_identity,
             feature_level: FEATURE_LEVEL,
+            extensions: identity.extensions.clone(),
             cluster_id: 0,
             directory_history: Default::default(),
         };

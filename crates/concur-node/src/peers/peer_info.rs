@@ -31,6 +31,7 @@ pub(crate) struct LocalIdentity {
     pub(crate) region: String,
     /// The highest feature level that this binary supports.
     pub(crate) feature_level: u32,
+    pub(crate) extensions: Arc<BTreeSet<String>>,
     /// The name that the node was started with, if the member list has a different one; otherwise empty.
     pub(crate) display_name: String,
 }
@@ -137,6 +138,8 @@ pub(crate) struct PeerInfo {
     pub(crate) identity: PeerIdentity,
     /// The highest feature level that the peer supports.
     pub(crate) feature_level: u32,
+    /// The kinds and strategies that it has announced.
+    pub(crate) extensions: Arc<BTreeSet<String>>,
     /// The history of the directory that the peer runs, or 0.
     pub(crate) directory_history: concur_core::Epoch,
     /// The cluster id in the peer's configuration, or 0.

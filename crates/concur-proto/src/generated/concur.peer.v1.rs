@@ -66,6 +66,9 @@ pub struct Hello {
     /// The sender's `Lineage` in Concur's binary encoding, which identifies its history. Empty if its release has none.
     #[prost(bytes = "bytes", tag = "22")]
     pub lineage: ::prost::bytes::Bytes,
+    /// The kinds and strategies that the sender has and other nodes may lack, such as `kind scheduler` and `strategy viewstamped`.
+    #[prost(string, repeated, tag = "23")]
+    pub extensions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DecisionRules {

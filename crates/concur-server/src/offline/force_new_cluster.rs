@@ -11,6 +11,7 @@
 //! Every group is checked before the first is rewritten. From then until the end, a marker file keeps the node from starting, and each step
 //! may be repeated.
 
+use super::inspection::{CUSTOM_KIND, kind_name};
 use super::ownership::OwnerGuard;
 use super::root_password::{RootPassword, RootState, check_no_references, replace_reference};
 use super::{CACHE_BYTES, OfflineError, begin_history, state_summary};
@@ -23,13 +24,11 @@ use concur_node::metadata_files::{
 };
 use concur_node::random::random_id;
 use concur_node::{
-    HostedGroups, HostedRecord, NodeError, PendingPlacements, Placement, RestoreGap, RestoreGapKind, Survival, add_pending_gaps,
-    directory_id, is_directory_id, record_forced_recovery,
+    GroupOptions, HostedGroups, HostedRecord, Kinds, NodeError, PendingPlacements, Placement, ReplayedState, RestoreGap, RestoreGapKind,
+    Survival, add_pending_gaps, directory_id, is_directory_id, record_forced_recovery, replay_state,
 };
 use concur_peers::{Configuration, Role};
-use concur_replica::{
-    RecoveredState, Settings, configuration_of, is_diverged, machine_key, read_replica_entries, rebase_to_epoch, replay_log,
-};
+use concur_replica::{RecoveredState, Settings, configuration_of, is_diverged, machine_key, read_replica_entries, rebase_to_epoch};
 use concur_store::dir::{DataDir, Identity};
 use concur_store::engine::{Engine, EngineError, RedbEngine};
 use concur_store::log::Log;
@@ -45,8 +44,19 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 type StateEntries = Vec<(Bytes, Bytes)>;
 /// Calls [`Survivor::replay_log`] with an application's own state machine.
-type CustomReplay<'a> =
-    dyn Fn(&Survivor<'_>, Configuration, concur_kv::Ordering, StateEntries, Vec<Bytes>) -> Result<(StateEntries, u64, u64), Corrupt> + 'a;
+type Replay<'a> = dyn Fn(&GroupOptions, Settings, RecoveredState) -> Result<ReplayedState, Corrupt> + 'a;
+
+/// Replays the logs of an application's own kinds.
+struct CustomReplay<'a> {
+    kinds: Vec<&'static str>,
+    replay: Box<Replay<'a>>,
+}
+
+impl<'a> CustomReplay<'a> {
+    fn of(kinds: &'a Kinds) -> Self {
+        Self { kinds: kinds.names(), replay: Box::new(|group, settings, state| kinds.replay_state(group, settings, state)) }
+    }
+}
 
 /// The result of a forced recovery for one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -136,10 +146,20 @@ pub fn recover_with<M: StateMachine>(
     options: &RecoveryOptions,
     factory: impl Fn(&str) -> M,
 ) -> Result<Vec<RecoveredGroup>, OfflineError> {
-    let replay: &CustomReplay<'_> = &|survivor, configuration, ordering, entries, records| {
-        survivor.replay_log(factory(&super::namespace_name(data_dir, survivor.group)), configuration, ordering, entries, records)
-    };
-    recover_with_options(data_dir, find_strategy, options, Some(replay)).map(|report| report.groups)
+    let replay = Box::new(|group: &GroupOptions, settings, state| replay_state(factory(&group.name), settings, state));
+    let custom_replay = CustomReplay { kinds: vec![CUSTOM_KIND], replay };
+    recover_with_options(data_dir, find_strategy, options, Some(&custom_replay)).map(|report| report.groups)
+}
+
+/// Like [`recover_and_report`], with an application's kinds.
+#[doc(hidden)]
+pub fn recover_with_kinds(
+    data_dir: &Path,
+    find_strategy: fn(&str) -> Option<Strategy>,
+    options: &RecoveryOptions,
+    kinds: &Kinds,
+) -> Result<RecoveryReport, OfflineError> {
+    recover_with_options(data_dir, find_strategy, options, Some(&CustomReplay::of(kinds)))
 }
 
 fn recover_with_options(
@@ -166,10 +186,21 @@ fn recover_with_options(
 ///
 /// Returns [`OfflineError::Node`] if the directory cannot be opened or its data is corrupt.
 pub fn force_new_cluster(data_dir: &Path, find_strategy: fn(&str) -> Option<Strategy>) -> Result<Vec<RecoveredGroup>, OfflineError> {
+    force_new_cluster_with_kinds(data_dir, find_strategy, &Kinds::default())
+}
+
+/// Like [`force_new_cluster`], with an application's kinds.
+#[doc(hidden)]
+pub fn force_new_cluster_with_kinds(
+    data_dir: &Path,
+    find_strategy: fn(&str) -> Option<Strategy>,
+    kinds: &Kinds,
+) -> Result<Vec<RecoveredGroup>, OfflineError> {
     if DataDir::peek_identity(data_dir)?.is_none() {
         Ok(Vec::new())
     } else {
-        recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter, false, None, None).map(|report| report.groups)
+        recover_groups(data_dir, find_strategy, Mode::SkipSoleVoter, false, None, Some(&CustomReplay::of(kinds)))
+            .map(|report| report.groups)
     }
 }
 
@@ -217,7 +248,7 @@ fn recover_groups(
                 replayed.entries.iter().for_each(|(key, value)| root.observe(key, value));
                 has_operator |= root.provides_operator() && !replayed.configuration.directory_founders.is_empty();
                 referring_namespaces.extend(root.needs_operator().then(|| super::namespace_name(data_dir, group)));
-                if root_hash.is_some() && replayed.configuration.kind.is_empty() {
+                if root_hash.is_some() && kind_name(&replayed.configuration.kind) == "store" {
                     warnings.extend(root.unused_password_warning(&super::namespace_name(data_dir, group)));
                 }
                 last_replayed = Some(replayed);
@@ -456,24 +487,30 @@ impl<'a> StoppedNode<'a> {
             (None, Some(record)) => record.configuration.clone(),
             (None, None) => return Err(corruption_error(Corrupt::new("the state has no membership"))),
         };
-        let custom_replay = custom_replay.filter(|_| before.kind != concur_tree::KIND);
+
+        let (namespace, kind) = (super::namespace_name(self.dir.root(), group), kind_name(&before.kind));
+        let custom_replay = custom_replay.filter(|custom| custom.kinds.contains(&registered_name(&before.kind)));
+        if custom_replay.is_none() && !["store", concur_tree::KIND].contains(&kind) {
+            let reason =
+                format!("{namespace} has the kind `{kind}`, and only its own state machine can apply its log: use a program that has it");
+            return Err(NodeError::Io { what: "nothing was recovered".into(), source: std::io::Error::other(reason) }.into());
+        }
+
         let summarise = |entries: &StateEntries| match ordering_and_revision(&before.kind, entries, record) {
             _ if custom_replay.is_some() => self.recorded_ordering(group).map(|ordering| (ordering, 0)),
             Err(error) if before.kind != concur_tree::KIND => Err(self.custom_machine_error(group, &error)),
             result => result.map_err(corruption_error),
         };
         let (ordering, kept_revision) = summarise(&entries)?;
-        let survivor = Survivor { identity, has_joined, group, find_strategy: self.find_strategy };
+        let survivor = Survivor { identity, has_joined, group, namespace, find_strategy: self.find_strategy };
         let records = self.records.get(&group).cloned().unwrap_or_default();
-        let replayed = if let Some(replay) = custom_replay {
-            catch_unwind(AssertUnwindSafe(|| replay(&survivor, before.clone(), ordering, entries, records)))
-                .map_err(|payload| panic_error(&*payload))?
-        } else if before.kind == concur_tree::KIND {
-            survivor.replay_log(Tree::new(), before.clone(), ordering, entries, records)
-        } else {
-            let store = Kv::new(concur_kv::Config { ordering, ..concur_kv::Config::default() });
-            survivor.replay_log(store, before.clone(), ordering, entries, records)
+        let replay_built_in = |_: &GroupOptions, settings, state| match kind {
+            concur_tree::KIND => replay_state(Tree::new(), settings, state),
+            _ => replay_state(Kv::new(concur_kv::Config { ordering, ..concur_kv::Config::default() }), settings, state),
         };
+        let replay = custom_replay.map_or::<&Replay<'_>, _>(&replay_built_in, |custom| &*custom.replay);
+        let replayed = catch_unwind(AssertUnwindSafe(|| survivor.replay_log(replay, before.clone(), ordering, entries, records)))
+            .map_err(|payload| panic_error(&*payload))?;
         let (entries, term, decision_count) = replayed.map_err(corruption_error)?;
         let configuration = configuration_of(&entries).map_err(corruption_error)?.unwrap_or_default();
         let revision = if custom_replay.is_some() { i64::try_from(decision_count).unwrap_or(i64::MAX) } else { summarise(&entries)?.1 };
@@ -516,6 +553,11 @@ impl<'a> StoppedNode<'a> {
     }
 }
 
+/// The name under which an application would have registered a group's kind.
+fn registered_name(kind: &str) -> &str {
+    if kind.is_empty() { CUSTOM_KIND } else { kind }
+}
+
 /// Replaces the engine's state with a snapshot. The last changed entry is the mark. Without entries, this erases the group.
 fn install_state(engine: &mut RedbEngine, group: GroupId, entries: StateEntries, changed_entries: StateEntries) -> Result<(), EngineError> {
     let mark = changed_entries.last().map(|(_, mark)| mark.clone()).unwrap_or_default();
@@ -549,6 +591,7 @@ struct Survivor<'a> {
     /// Whether this incarnation of its disk began by joining.
     has_joined: bool,
     group: GroupId,
+    namespace: String,
     find_strategy: fn(&str) -> Option<Strategy>,
 }
 
@@ -556,19 +599,31 @@ impl Survivor<'_> {
     /// Applies the log's records to the stored state. Also returns the last term, and the number of decisions in the last epoch.
     fn replay_log(
         &self,
-        machine: impl StateMachine,
+        replay: &Replay<'_>,
         configuration: Configuration,
         ordering: concur_kv::Ordering,
         entries: StateEntries,
         records: Vec<Bytes>,
-    ) -> Result<(StateEntries, u64, u64), Corrupt> {
+    ) -> Result<ReplayedState, Corrupt> {
         let strategy = (self.find_strategy)(&configuration.strategy).ok_or_else(|| {
             Corrupt::new(format!("the group uses the strategy `{}`, which this binary does not support", configuration.strategy))
         })?;
         let Some(me) = configuration.member_by_name(&self.identity.name).map(|member| member.id) else { return Ok((entries, 0, 0)) };
         let settings = self.settings(me, &configuration, strategy, ordering);
-        let replica = replay_log(settings, RecoveredState { records, state_entries: entries }, None, machine)?.replica;
-        Ok((replica.snapshot().1, replica.term(), replica.mark().frontier.count()))
+        let group = GroupOptions {
+            id: self.group,
+            name: self.namespace.clone(),
+            kind: registered_name(&configuration.kind).into(),
+            strategy,
+            order: settings.order,
+            quorums: configuration.quorums(&strategy),
+            observers: Default::default(),
+            volume: Default::default(),
+            executes_everywhere: false,
+            settings: Default::default(),
+            checkpoint_bytes: u64::MAX,
+        };
+        replay(&group, settings, RecoveredState { records, state_entries: entries })
     }
 
     fn settings(&self, me: ReplicaId, configuration: &Configuration, strategy: Strategy, ordering: concur_kv::Ordering) -> Settings {

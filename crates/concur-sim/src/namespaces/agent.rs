@@ -426,6 +426,7 @@ impl World<'_> {
             groups: replicas.iter().filter_map(|(&group, local)| Some((group, running_group(local, self.replica(node, group)?)))).collect(),
             unreachable: names.filter(|name| !reaches(node_index(name))).cloned().collect(),
             out_of_space: Default::default(),
+            missing_extensions: Default::default(),
             running_jobs: jobs.keys().filter_map(|key| if let JobKey::Agent(id) = key { Some(*id) } else { None }).collect(),
             regions: regions.map(|(region, jurisdiction)| (region.into(), [jurisdiction.into()].into())).collect(),
         }

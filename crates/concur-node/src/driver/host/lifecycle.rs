@@ -69,6 +69,7 @@ impl Host {
             connected_nodes: self.connected_nodes.clone(),
             peer_incarnations: self.peer_info.iter().map(|(&node, info)| (node, info.identity.incarnation)).collect(),
             peer_regions: self.peer_info.iter().filter_map(|(&node, info)| Some((node, info.identity.region.clone()?))).collect(),
+            peer_extensions: self.peer_info.iter().map(|(&node, info)| (node, info.extensions.clone())).collect(),
             newest_peer_directory: self.connected_nodes.iter().filter_map(|node| Some(self.peer_info.get(node)?.directory_history)).max(),
             discovered_directory: self.membership.discovered_directory.clone(),
             client_address: self

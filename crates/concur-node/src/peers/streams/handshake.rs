@@ -28,6 +28,8 @@ pub(super) const GRPC_VERSION: u32 = 1;
 pub(super) const REJECTION_METADATA_KEY: &str = "concur-refused";
 /// Precedes the code of a rejection if the rejecting node has compared both lineages.
 pub(super) const CHECKED_PREFIX: &str = "checked:";
+/// A peer's further extensions count as missing.
+const EXTENSIONS_MAX: usize = 1024;
 
 /// The peers that this node accepts, and the groups that it reports to joining nodes.
 #[derive(Debug, Default)]
@@ -184,7 +186,8 @@ impl SharedPeerState {
         let region = hello.region.as_ref().map(|region| if is_valid_region(region) { region.clone() } else { String::new() });
         let identity = PeerIdentity { region, incarnation: hello.incarnation };
         let directory_history = hello.rules.iter().find_map(|rules| directory_history_of(GroupId(rules.group))).unwrap_or_default();
-        Ok(PeerInfo { name, identity, directory_history, feature_level: hello.level, cluster_id: hello.cluster_id })
+        let extensions = Arc::new(hello.extensions.iter().take(EXTENSIONS_MAX).cloned().collect());
+        Ok(PeerInfo { name, identity, extensions, directory_history, feature_level: hello.level, cluster_id: hello.cluster_id })
     }
 
     /// Keeps two processes from acting as one node. A fresh copy of a disk looks like a restart, so the process that still answers wins,
@@ -312,6 +315,7 @@ impl SharedPeerState {
             cluster_id: directory.cluster_id(),
             memberships: directory.groups.iter().filter(|group| !group.is_bootstrapping).filter_map(membership).collect(),
             lineage: self.lineage.current().to_bytes(),
+            extensions: identity.extensions.iter().cloned().collect(),
             reverse: false,
             grpc_version: GRPC_VERSION,
             accepts_fragments: true,
@@ -491,6 +495,7 @@ mod tests {
             peer_address: String::new(),
             region: String::new(),
             feature_level: FEATURE_LEVEL,
+            extensions: Arc::default(),
             display_name: String::new(),
         }
     }
