@@ -55,6 +55,7 @@ mod quorums;
 mod recipes;
 mod recovery;
 mod registers;
+mod registry;
 mod released_data;
 mod restarts;
 #[cfg(target_os = "linux")]

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-fn main() -> ExitCode {
+pub(crate) fn main() -> ExitCode {
     let is_etcd = std::env::args_os().next().is_some_and(|name| Path::new(&name).file_name().is_some_and(|name| name == "etcd"));
     if is_etcd { concur_cli::etcd() } else { concur_cli::concur() }
 }

@@ -1,7 +1,7 @@
 //! Every command against every kind of namespace. The table in `docs/kinds.md` says which cells work, and `commands.txt` runs them.
 
 use crate::divergence::Counter;
-use crate::{BINARY, cluster, concur, repository_path};
+use crate::{BINARY, cluster, concur, registry, repository_path};
 use concur::{RunningMember, StateMachine, System};
 use concur_testkit::{Cluster, CommandExt, POLL_INTERVAL, Process, clean_command};
 use std::collections::BTreeMap;
@@ -17,6 +17,8 @@ const KINDS: [(&str, &[&str]); 4] = [
 
 /// A command that takes longer hangs.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
+
+type Variables = [(&'static str, &'static str)];
 
 fn read_file(path: &str) -> String {
     std::fs::read_to_string(repository_path(path)).unwrap()
@@ -82,10 +84,10 @@ fn every_command_and_kind_has_its_cells() {
 }
 
 /// Runs a shell command until it exits, or prints `awaited_text`, which counts as success. The code is `None` if it hangs.
-fn run_shell(cluster: &Cluster, line: &str, awaited_text: Option<&str>) -> (Option<i32>, String) {
+fn run_shell(cluster: &Cluster, env: &Variables, line: &str, awaited_text: Option<&str>) -> (Option<i32>, String) {
     let (mut command, log) = (clean_command("sh", "sh"), cluster.dir().join("output"));
     command.args(["-c", line]).current_dir(cluster.dir().join("")).env("CONCUR", BINARY).env("CONCUR_TIMEOUT", "30s");
-    command.env("CONCUR_ENDPOINTS", cluster.client_address(0));
+    command.env("CONCUR_ENDPOINTS", cluster.client_address(0)).envs(env.iter().copied());
     command.envs((0..cluster.size()).map(|i| (format!("PEER{i}"), cluster.peer_address(i))));
     std::fs::write(&log, "").unwrap();
     let (mut process, deadline) = (Process::start_with_output(&mut command, &log), Instant::now() + COMMAND_TIMEOUT);
@@ -102,14 +104,14 @@ fn run_shell(cluster: &Cluster, line: &str, awaited_text: Option<&str>) -> (Opti
 }
 
 /// Runs a command of the script, and describes how it differs from its cell.
-fn check_cell(cluster: &Cluster, table: &Table, column: usize, line: &str) -> Option<String> {
+fn check_cell(cluster: &Cluster, env: &Variables, table: &Table, column: usize, line: &str) -> Option<String> {
     let awaited = line.split_once(" ~> ");
     let (arguments, expected_text) = awaited.or(line.split_once(" => ")).unwrap_or((line, ""));
     let (shell_line, is_supported) = match arguments.strip_prefix("$ ") {
         Some(shell_line) => (shell_line.to_owned(), true),
         None => (format!("exec \"$CONCUR\" {arguments}"), table.is_supported(arguments, column)),
     };
-    let (code, output) = run_shell(cluster, &shell_line, awaited.map(|(_, text)| text));
+    let (code, output) = run_shell(cluster, env, &shell_line, awaited.map(|(_, text)| text));
     let description = format!("{line}\nexit code {code:?}\n{output}");
     println!("{description}");
     let has_result = match is_supported {
@@ -137,7 +139,7 @@ async fn check_column<M: StateMachine>(column: usize, start: impl AsyncFn(&Syste
                 let count = Counter::increment(cluster.client_address(0), "app").await.map(|count| count.to_string());
                 failures.extend((count.as_deref() != Ok(expected)).then(|| format!("{line}\n{count:?}")));
             }
-            _ => failures.extend(check_cell(&cluster, &table, column, &line)),
+            _ => failures.extend(check_cell(&cluster, &[], &table, column, &line)),
         }
     }
     assert!(failures.is_empty(), "{} cells failed:\n\n{}", failures.len(), failures.join("\n"));
@@ -169,4 +171,28 @@ async fn matrix_holds_for_a_tree() {
 #[ignore = "cargo xtask full matrix"]
 async fn matrix_holds_for_a_custom_machine() {
     check_column(3, async |system: &System, name: &str| system.node_with(name, |_| Counter::default()).await.unwrap()).await;
+}
+
+/// Runs the column of stores against processes whose namespaces use a protocol from another crate.
+#[test]
+#[ignore = "cargo xtask full matrix"]
+fn matrix_holds_for_a_registered_protocol() {
+    let config = "[system]\ndecision_making = \"viewstamped\"\n";
+    let (mut cluster, table) = (cluster("kinds", 3).with_config(config).with_env(registry::VARIABLE, "1"), Table::read());
+    let env = [(registry::VARIABLE, "1"), ("STRATEGY", "viewstamped")];
+
+    let mut failures = Vec::new();
+    for line in script_for("store") {
+        match line.split_once(' ').unwrap_or_default() {
+            ("-", _) => {}
+            ("!start", name) => {
+                let member = name[1..].parse().unwrap();
+                cluster.start_with(member, &["--data-dir", &cluster.dir().file(&format!("data/{name}"))]);
+                cluster.wait_for_probe(member, "HTTP");
+            }
+            ("!stop", name) => cluster.kill_if_running(name[1..].parse().unwrap()),
+            _ => failures.extend(check_cell(&cluster, &env, &table, 0, &line)),
+        }
+    }
+    assert!(failures.is_empty(), "{} cells failed:\n\n{}", failures.len(), failures.join("\n"));
 }

@@ -366,6 +366,7 @@ fn run_upgrade_tests(options: &Options) -> Result<()> {
     // Release 87b69355 has a directory, and holds its namespaces at feature level 4.
     script("tests/released/added_member.py").arg(released::build_binary("87b69355")?).arg(&current_binary).run()?;
     script("tests/released/restore_during_upgrade.py").arg(released::build_binary("769740c5")?).arg(&current_binary).run()?;
+    script("tests/released/direct_votes.py").arg(released::build_binary("769740c5")?).arg(&current_binary).run()?;
     // Release 87b69355 expands all ACLs of a multi at once.
     script("tests/released/large_multi.py").arg(released::build_binary("87b69355")?).arg(&current_binary).run()?;
     // Release 0458f46 builds every response in memory, without a size limit.

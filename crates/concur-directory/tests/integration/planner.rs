@@ -2,7 +2,8 @@
 
 use crate::model::{Model, names};
 use concur_directory::{
-    Directory, DirectoryRequest, Namespace, NamespaceUpdate, NodeState, Placement, RegionRule, Survival, plan, plan_step,
+    Directory, DirectoryRequest, MissingExtensions, Namespace, NamespaceUpdate, NodeState, Placement, RegionRule, Survival, kind_extension,
+    plan, plan_step,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -164,4 +165,30 @@ fn largest_cluster_is_planned() {
     }
     let (min, max) = (loads.values().min().unwrap(), loads.values().max().unwrap());
     assert!(10 * (max - min) <= *max && plan.moves.len() <= 1550, "{} moves: {loads:?}", plan.moves.len());
+}
+
+#[test]
+fn namespace_never_moves_to_a_node_without_its_kind() {
+    let mut model = Model::with_nodes(&["a"; 5]);
+    let (nodes, announced) = (Vec::from_iter(model.directory.nodes.keys().cloned()), BTreeSet::from([kind_extension("tally")]));
+    let announcements = nodes.iter().map(|name| (name, (*name != nodes[0]).then_some(&announced)));
+    model.availability.missing_extensions = MissingExtensions::among(announcements);
+    model.create("app", |namespace| namespace.kind = "tally".into()).unwrap();
+    assert_eq!(Vec::from_iter(model.namespace("app").voters()), nodes[1..4]);
+
+    model.send(DirectoryRequest::drain_node(&nodes[1])).unwrap();
+    assert_eq!(plan_step(&model.directory, &model.availability).unwrap().to.as_ref(), Some(&nodes[4]));
+
+    model.send(DirectoryRequest::drain_node(&nodes[4])).unwrap();
+    assert!(plan(&model.directory, &model.availability).blocked[0].1.contains("with its kind"));
+}
+
+#[test]
+fn outage_is_reported_without_the_strategy() {
+    let mut model = Model::with_nodes(&["a"; 3]);
+    let id = model.create("app", |_| {}).unwrap();
+    for (voter, is_lost) in model.namespace("app").voters().into_iter().zip([false, true]) {
+        model.availability.unreachable.insert(voter);
+        assert_eq!(model.directory.outages(&model.availability, |_| None).contains_key(&id), is_lost);
+    }
 }
