@@ -2,7 +2,11 @@
 //!
 //! The module also has the items that define a [`Machine`], so that a client program need not depend on the `concur` crate.
 
-use crate::client::{Client, Stamped};
+mod delivery;
+mod subscription;
+
+use crate::attempt::QueryCost;
+use crate::client::{Client, ReadOptions, Stamped};
 use crate::error::ClientError;
 use crate::keyspace::Keyspace;
 use crate::keyspace::router::{Router, try_join_all};
@@ -13,11 +17,14 @@ use bytes::Bytes;
 pub use concur_core::Footprint;
 use concur_core::Freshness;
 use concur_kv::keyspace::{KeyspaceMap, ShardRange};
+use concur_typed::{CollectionQuery, decode_reply, encode_command, encode_query, has_lossy_option};
 pub use concur_typed::{Context, Cursor, EffectId, Events, Machine, Map, Maps, Outbox, Rejection, Timers};
-use concur_typed::{decode_reply, encode_command, encode_query};
+pub use delivery::Effect;
+use serde::de::DeserializeOwned;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+pub use subscription::Subscription;
 
 const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -61,7 +68,11 @@ impl<M: Machine> TypedClient<M> {
     ///
     /// A [`Rejection`], or any error of [`Client::execute`].
     pub async fn execute(&self, command: &M::Command) -> Result<Stamped<M::Reply>, TypedError> {
-        let (command, deadline) = (encode_command::<M>(command), self.client.deadline());
+        self.execute_encoded(checked_command::<M>(command)?).await
+    }
+
+    async fn execute_encoded<T: DeserializeOwned>(&self, command: Bytes) -> Result<Stamped<T>, TypedError> {
+        let deadline = self.client.deadline();
         let wait_until = deadline - self.client.inner.options.timeout / 2;
         loop {
             let (Stamped { value, stamp }, _) = self.client.execute_until(command.clone(), deadline).await?;
@@ -79,7 +90,7 @@ impl<M: Machine> TypedClient<M> {
     ///
     /// A [`Rejection`], or any error of [`Client::read`].
     pub async fn query(&self, level: impl Into<Freshness>, query: &M::Query) -> Result<Stamped<M::Answer>, TypedError> {
-        decode_answer::<M>(self.client.read(level, encode_query::<M>(query)).await?)
+        decode_answer::<M>(self.client.read(level, checked_query::<M>(query)?).await?)
     }
 }
 
@@ -138,7 +149,7 @@ impl<M: Machine> TypedKeyspace<M> {
         level: impl Into<Freshness>,
         query: &M::Query,
     ) -> Result<Stamped<M::Answer>, TypedError> {
-        let (level, query) = (level.into(), &encode_query::<M>(query));
+        let (level, query) = (level.into(), &checked_query::<M>(query)?);
         decode_answer::<M>(self.router.with_shard(&key.into(), |client| async move { client.read(level, query.clone()).await }).await?)
     }
 
@@ -153,7 +164,7 @@ impl<M: Machine> TypedKeyspace<M> {
         level: impl Into<Freshness>,
         query: &M::Query,
     ) -> Result<Vec<Stamped<M::Answer>>, TypedError> {
-        let (range, level, query) = (&prefix_range(&prefix.into()), level.into(), &encode_query::<M>(query));
+        let (range, level, query) = (&prefix_range(&prefix.into()), level.into(), &checked_query::<M>(query)?);
         let read_all = |map: Arc<KeyspaceMap>| {
             let read = |share: ShardRange| {
                 let (client, query) = (self.router.client(&share.shard), query.clone());
@@ -175,6 +186,20 @@ impl<M> std::fmt::Debug for TypedKeyspace<M> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("TypedKeyspace").field(&self.router).finish()
     }
+}
+
+fn checked_command<M: Machine>(command: &M::Command) -> Result<Bytes, Rejection> {
+    if has_lossy_option(command) { Err(Rejection::LossyOption) } else { Ok(encode_command::<M>(command)) }
+}
+
+fn checked_query<M: Machine>(query: &M::Query) -> Result<Bytes, Rejection> {
+    if has_lossy_option(query) { Err(Rejection::LossyOption) } else { Ok(encode_query::<M>(query)) }
+}
+
+async fn query_collection<T: DeserializeOwned>(client: &Client, query: CollectionQuery) -> Result<T, TypedError> {
+    let options = ReadOptions { level: Some(Freshness::Strong), degrade: false };
+    let (answer, _) = client.read_until(options, query.to_query(), QueryCost::Bounded, client.deadline()).await?;
+    Ok(decode_reply(&answer.value).ok_or(MISMATCHED_REPLY)??)
 }
 
 fn decode_answer<M: Machine>(Stamped { value, stamp }: Stamped<Bytes>) -> Result<Stamped<M::Answer>, TypedError> {

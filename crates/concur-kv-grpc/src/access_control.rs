@@ -9,6 +9,7 @@
 //! | `identification` | who is the caller? |
 //! | `protection` | is the cluster protected? |
 //! | `authorization` | may this caller make this call? |
+//! | `machine_access` | may this caller send this request to an application's machine? |
 //! | `revocation` | may a call that has begun continue? |
 //! | `access_log`, `backups` | what does the audit log record of it? |
 //! | `operator_mirror` | how does the directory learn of the primary namespace's administrators? |

@@ -12,6 +12,7 @@ mod credentials;
 mod identification;
 mod keyspaces;
 mod login;
+mod machine_access;
 mod metadata;
 mod namespaces;
 mod operator_mirror;
@@ -33,6 +34,7 @@ pub use backups::{BackupDestination, BackupRecorder};
 pub use credentials::credentials_from;
 pub use identification::{StoreAccess, VerifiedOperator};
 pub use login::{Grant, Login};
+pub use machine_access::MachineRequest;
 pub use metadata::{
     check_namespace_id, directory_error_status, namespace_response, not_applied, parse_timeout, rejection, requested_namespace_id,
 };

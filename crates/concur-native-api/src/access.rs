@@ -1,7 +1,7 @@
 //! Authentication and authorisation for the native API.
 //!
-//! A store checks its calls once its auth is enabled. A tree checks its ACLs, and other state machines accept all clients.
-//! A request cannot specify its own user: it
+//! A store checks its calls once its auth is enabled. A tree checks its ACLs, and a typed machine uses a store's users.
+//! Other state machines accept all clients. A request cannot specify its own user: it
 //! runs as the user that its token identifies. [`AccessControl`](concur_kv_grpc::AccessControl) has the rules for administrative calls.
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tonic::{Request, Status};
 use super::NativeFrontend;
 use crate::tree_access::tree_of;
 pub(super) use concur_kv_grpc::is_auth_enabled;
-use concur_kv_grpc::{AdminScope, Protection, QuorumCheck, StoreAccess, TransactionStore, check_namespace_id};
+use concur_kv_grpc::{AdminScope, MachineRequest, Protection, QuorumCheck, StoreAccess, TransactionStore, check_namespace_id};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
@@ -99,7 +99,7 @@ impl NativeFrontend {
             return Box::pin(self.tree_command(group, tree, credentials, command)).await;
         }
         if store_of(group).is_none() {
-            return Ok(command.clone());
+            return Box::pin(self.shared.access.admit_machine_command(group, credentials, command)).await;
         }
         reject_tree_request(group, command)?;
         if CrossCommand::is_encoded(command) {
@@ -146,6 +146,7 @@ impl NativeFrontend {
             return Box::pin(self.tree_query(group, tree, credentials, &query)).await;
         }
         if store_of(group).is_none() {
+            Box::pin(self.shared.access.authorize_machine(group, credentials, MachineRequest::Query(&query))).await?;
             return Ok(query);
         }
         reject_tree_request(group, &query)?;

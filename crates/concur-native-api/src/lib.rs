@@ -60,7 +60,8 @@ use frontend::{NativeFrontend, Shared};
 use concur_http::overload::{OverloadCause, overload_status};
 use concur_http::scheduling::{admit_in_order, connection_id, is_overdue, record_success};
 use concur_kv_grpc::{
-    AdminScope, Protection, RequestMeter, check_namespace_id, namespace_response, paced, planned_members_message, token_rejection_status,
+    AdminScope, MachineRequest, Protection, RequestMeter, check_namespace_id, namespace_response, paced, planned_members_message,
+    token_rejection_status,
 };
 use concur_proto::cause::ErrorCause;
 
@@ -69,6 +70,7 @@ use concur_core::{Freshness, ReadToken, SessionId, Wire};
 use concur_directory::health::{open_cluster_warning, open_namespace_warning};
 use concur_kv::cross_txn::{CrossCommand, CrossError};
 use concur_kv::{Command, Oversized};
+use concur_kv_service::auth::Credentials;
 use concur_node::handle::{ClientId, GroupStatus, MemberStatus, ReadOptions, TokenRequest};
 use concur_node::{GroupEntry, Identity};
 use concur_peers::{Change, Outcome};
@@ -217,6 +219,7 @@ impl Concur for NativeFrontend {
         check_namespace_id(metadata.as_ref(), None, &group)?;
         let (name, handle) = (group.name.as_str(), group.any_handle());
         self.shared.access.authorize_user(&group, &credentials).await?;
+        self.shared.access.authorize_machine(&group, &credentials, MachineRequest::OpenSession).await?;
         if request.session == 0 {
             return Err(Status::invalid_argument("the session id must not be 0"));
         }
@@ -361,11 +364,28 @@ impl NativeFrontend {
         Ok(pb::CallResult { payload: reply.body, stamp, namespace_id: Some(group.id.0), level: String::new() })
     }
 
+    /// Delays a subscriber's or a deliverer's query until it has an answer. An idle one then costs no message between the members, and
+    /// a member that is cut off fails it as any strong read.
+    async fn await_news(&self, group: &GroupEntry, credentials: &Credentials, request: &mut pb::ReadRequest) -> Result<(), Status> {
+        let (started_at, timeout) = (Instant::now(), self.timeout(request.deadline_ms));
+        let Some(wait) = group.machine_service().and_then(|machine| machine.await_news(&request.query, timeout / 2)) else { return Ok(()) };
+        self.shared.access.authorize_machine(group, credentials, MachineRequest::Query(&request.query)).await?;
+
+        if wait.await {
+            request.set_level(pb::Level::Eventual);
+        }
+        request.deadline_ms = u32::try_from(timeout.saturating_sub(started_at.elapsed()).as_millis()).unwrap_or(u32::MAX).max(1);
+        Ok(())
+    }
+
     /// `None` if the call is pipelined and its answer needs a stream of its own.
-    async fn handle_read(&self, context: &CallContext, request: pb::ReadRequest) -> Result<Option<ReadResult>, Status> {
+    async fn handle_read(&self, context: &CallContext, mut request: pb::ReadRequest) -> Result<Option<ReadResult>, Status> {
         let CallContext { metadata, credentials, .. } = context;
         let group = self.find_group(&request.namespace)?;
         check_namespace_header(metadata, &group)?;
+        if group.machine_service().is_some() {
+            Box::pin(self.await_news(&group, credentials, &mut request)).await?;
+        }
         let (name, handle, meter) = (group.name.as_str(), group.any_handle(), RequestMeter::start(&group, metadata.as_ref()));
         let level = match pb::Level::try_from(request.level) {
             Ok(pb::Level::Strong) => Freshness::Strong,

@@ -2,6 +2,7 @@
 
 use crate::group_view::GroupView;
 use crate::handle::{AnyHandle, Handle};
+use crate::machine_service::MachineService;
 #[cfg(feature = "serve")]
 use crate::recorders::RequestRecorder;
 use bytes::Bytes;
@@ -175,6 +176,11 @@ impl GroupEntry {
     /// The interface that the group's kind offers to frontends, if it is an `S`.
     pub fn service<S: Any>(&self) -> Option<&S> {
         self.service.as_ref()?.downcast_ref()
+    }
+
+    /// The service of an application's machine.
+    pub fn machine_service(&self) -> Option<&dyn MachineService> {
+        self.service::<Box<dyn MachineService>>().map(Box::as_ref)
     }
 }
 

@@ -41,6 +41,7 @@ mod launcher;
 mod lineage;
 #[cfg(feature = "serve")]
 pub mod log_loss;
+mod machine_service;
 mod memberships;
 mod memory_budget;
 pub mod metadata_files;
@@ -96,6 +97,7 @@ pub use group_view::GroupView;
 pub use ids::{Identity, group_id, is_directory_id};
 pub use kind::{Attachment, EntryScan, EntryVisitor, GroupContext, Kind, Kinds, ReplayedState, replay_state};
 pub use lineage::record_forced_recovery;
+pub use machine_service::MachineService;
 pub use node::Node;
 #[cfg(feature = "serve")]
 pub use peers::StreamProtocol;

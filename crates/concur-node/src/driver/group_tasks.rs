@@ -28,6 +28,10 @@ pub trait GroupTasks<M> {
     /// Receives the responses to [`LocalReplica::submit_for_tasks`], each with its tag, in the order of applying. All responses of a step
     /// arrive in one call, before any other method sees that step's state.
     fn handle_responses(&mut self, _responses: &mut Vec<(u64, Answer)>, _local: &mut LocalReplica<M>) {}
+    /// Whether clients' commands must wait before they are submitted. Called only while there is such a command.
+    fn holds_commands(&mut self, _local: &LocalReplica<M>) -> bool {
+        false
+    }
     /// Called before a client's command with this timeout is submitted, so that the tasks can submit one ahead of it.
     fn before_command(&mut self, _local: &mut LocalReplica<M>, _timeout: Duration) {}
     /// Called after the state or the known leader has changed.

@@ -275,6 +275,12 @@ impl<M: StateMachine> LocalReplica<M> {
         self.gate.verdict() == Verdict::Refuse
     }
 
+    /// Whether this member votes, serves clients, and reaches its leader and a quorum, as of the last status refresh.
+    pub fn is_serving_voter(&self) -> bool {
+        let view = self.views.borrow();
+        view.leader.is_some() && view.has_quorum && self.gate.verdict() == Verdict::Serve
+    }
+
     /// The directory publishes its feature level, and any other group reads it.
     pub(crate) fn share_cluster_level(&mut self) {
         if self.name == concur_directory::DIRECTORY_NAME {
@@ -644,7 +650,7 @@ impl<M: StateMachine> LocalReplica<M> {
     }
 }
 
-fn timeout_of(request: &mut Request) -> &mut Duration {
+pub(super) fn timeout_of(request: &mut Request) -> &mut Duration {
     let (Request::Command { timeout, .. }
     | Request::CommandAfter { timeout, .. }
     | Request::OpenSession { timeout, .. }

@@ -5,7 +5,7 @@ use super::change_support::{KnownPeers, missing_upgrade};
 use super::clock::{Clock, ConnectedNodes};
 use super::group::{Group, GroupIo, GroupNotice, NodeLoad, StorageStatus, TICK_INTERVAL, next_tick};
 use super::group_tasks::{GroupTasks, Urgency};
-use super::local_replica::{LocalReplica, Waiter};
+use super::local_replica::{LocalReplica, Waiter, timeout_of};
 use super::reports::{EngineRequest, GroupCondition, Report};
 use super::write_behind::WriteBehindQueue;
 use crate::handle::token::TokenWaiter;
@@ -41,6 +41,7 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     tasks: Option<Box<dyn GroupTasks<M>>>,
     requests: mpsc::Receiver<GroupRequest<M>>,
     request_buffer: Vec<GroupRequest<M>>,
+    held_commands: Vec<HeldCommand<M>>,
     output: Output,
     /// `output` holds effects that have not been performed.
     has_effects: bool,
@@ -69,12 +70,22 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     write_deadline: Instant,
 }
 
+/// A client's command that the group's tasks [hold](GroupTasks::holds_commands).
+struct HeldCommand<M> {
+    waiter: Waiter<M>,
+    request: Request,
+    urgency: Urgency,
+    client: ClientId,
+    deadline: Instant,
+}
+
 impl<M: StateMachine> Group for ReplicaGroup<M> {
     fn poll(&mut self, cx: &mut Context<'_>, now: Instant, nodes: &ConnectedNodes) -> bool {
         self.local.now = now;
         self.local.check_gate(now);
         let has_task_requests = self.tasks.as_mut().is_some_and(|tasks| tasks.poll(cx, &mut self.local));
         self.needs_tick |= has_task_requests;
+        self.release_held_commands();
         let mut requests = std::mem::take(&mut self.request_buffer);
         let _ = self.requests.poll_recv_many(cx, &mut requests, REQUESTS_PER_POLL_MAX);
         let has_requests = !requests.is_empty();
@@ -223,6 +234,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
                 tasks.close();
             }
         }
+        self.release_held_commands();
         let condition = self.local.condition();
         self.needs_tick |= !condition.has_leader || self.local.is_stopping || self.local.is_holding();
         if std::mem::replace(&mut self.reported_condition, condition) != condition {
@@ -292,6 +304,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
             tasks,
             requests,
             request_buffer: Vec::new(),
+            held_commands: Vec::new(),
             output,
             has_effects: true,
             has_changed: true,
@@ -386,7 +399,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
     }
 
     /// Submits a client's command, unless the group's kind rejects it as oversized.
-    fn admit_command(&mut self, waiter: Waiter<M>, request: Request, urgency: Urgency, client: ClientId) {
+    fn admit_command(&mut self, waiter: Waiter<M>, mut request: Request, urgency: Urgency, client: ClientId) {
         let local = &mut self.local;
         if let Request::Command { session, body, .. } | Request::CommandAfter { session, body, .. } = &request
             && let Some(body) = self.tasks.as_ref().and_then(|tasks| tasks.reject_oversized(body, local.replica.machine()))
@@ -396,10 +409,43 @@ impl<M: StateMachine> ReplicaGroup<M> {
                 if session.is_some() { Err(Refused::TooLarge) } else { Ok(Reply { body, stamp: local.replica.current_stamp() }) };
             return local.respond(waiter, response, None);
         }
+        if self.holds_commands() {
+            if self.held_commands.len() >= self.local.replica.settings().pending_commands_max {
+                return self.local.respond(waiter, Err(Refused::Busy), None);
+            }
+            let deadline = self.local.now + *timeout_of(&mut request);
+            return self.held_commands.push(HeldCommand { waiter, request, urgency, client, deadline });
+        }
+
+        let local = &mut self.local;
         if let (Some(tasks), Request::Command { timeout, .. } | Request::CommandAfter { timeout, .. }) = (&mut self.tasks, &request) {
             tasks.before_command(local, *timeout);
         }
         local.submit_command(waiter, request, urgency, client);
+    }
+
+    fn holds_commands(&mut self) -> bool {
+        let local = &self.local;
+        self.tasks.as_mut().is_some_and(|tasks| tasks.holds_commands(local)) && !local.is_stopping && !local.is_removed()
+    }
+
+    /// Refuses the held commands that have expired, and submits the others once the tasks allow it.
+    fn release_held_commands(&mut self) {
+        if self.held_commands.is_empty() {
+            return;
+        }
+        let (now, is_holding) = (self.local.now, self.holds_commands());
+        self.needs_tick = true;
+
+        let released: Vec<_> = self.held_commands.extract_if(.., |command| !is_holding || command.deadline <= now).collect();
+        for HeldCommand { waiter, mut request, urgency, client, deadline } in released {
+            if deadline <= now {
+                self.local.respond(waiter, Err(Refused::Expired), None);
+            } else {
+                *timeout_of(&mut request) = deadline - now;
+                self.admit_command(waiter, request, urgency, client);
+            }
+        }
     }
 
     fn deliver_task_responses(&mut self) {

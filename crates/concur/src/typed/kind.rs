@@ -1,15 +1,20 @@
 //! A typed machine as a kind of group.
 
-use bytes::Bytes;
-use concur_node::handle::{Answer, GroupStatus, Handle, MemberState};
-use concur_node::{Attachment, GroupContext, GroupOptions, GroupTasks, Kind, LocalReplica, Urgency};
-use concur_typed::{Announcement, Machine, Rejection, Typed};
-use std::marker::PhantomData;
-use std::time::Duration;
+mod announcer;
+mod health;
+mod service;
 
-/// The tags of an announcement's two requests.
-const BARRIER_TAG: u64 = 0;
-const ANNOUNCEMENT_TAG: u64 = 1;
+use announcer::{VersionAnnouncer, lacks_first_version};
+use bytes::Bytes;
+use concur_node::handle::{Answer, GroupStatus, Handle};
+use concur_node::{Attachment, GroupContext, GroupOptions, GroupTasks, Kind, LocalReplica, MachineService};
+use concur_typed::{Announcement, Machine, Rejection, Typed};
+use health::MachineHealth;
+use service::{PublishedState, TypedService};
+use std::marker::PhantomData;
+use std::sync::LazyLock;
+use std::time::Instant;
+use tokio::sync::watch;
 
 pub(crate) struct TypedKind<M>(PhantomData<fn() -> M>);
 
@@ -23,44 +28,38 @@ impl<M: Machine> Kind for TypedKind<M> {
     type Machine = Typed<M>;
 
     fn create_machine(&self, _: &GroupOptions) -> Typed<M> {
-        Typed::default()
+        static STARTED_AT: LazyLock<Instant> = LazyLock::new(Instant::now);
+        Typed::default().with_stopwatch(|| STARTED_AT.elapsed())
     }
 
-    fn attach(&self, context: &GroupContext, _: &Handle<Typed<M>>, _: &mut LocalReplica<Typed<M>>) -> Option<Attachment<Typed<M>>> {
-        let announcer = VersionAnnouncer { timeout: context.config.election_timeout * 3, is_in_flight: false };
-        Some(Attachment { tasks: Box::new(announcer), service: Box::new(()) })
+    fn attach(&self, context: &GroupContext, _: &Handle<Typed<M>>, local: &mut LocalReplica<Typed<M>>) -> Option<Attachment<Typed<M>>> {
+        let (published, state) = watch::channel(PublishedState::of(local));
+        let service: Box<dyn MachineService> = Box::new(TypedService::<M>::new(local.name(), state));
+        let announcer = VersionAnnouncer::new(context.config.election_timeout);
+        let tasks = TypedTasks { announcer, health: MachineHealth::default(), published };
+        Some(Attachment { tasks: Box::new(tasks), service: Box::new(service) })
     }
 }
 
-/// Announces this member's version whenever that would change the group's record. A read barrier comes first, because a lagging member's
-/// list of members could activate a version that a newer member lacks.
-struct VersionAnnouncer {
-    timeout: Duration,
-    is_in_flight: bool,
+struct TypedTasks {
+    announcer: VersionAnnouncer,
+    health: MachineHealth,
+    published: watch::Sender<PublishedState>,
 }
 
-fn due_announcement<M: Machine>(local: &LocalReplica<Typed<M>>) -> Option<Announcement> {
-    let (settings, versions) = (local.replica().settings(), local.replica().machine().versions());
-    let is_member = matches!(local.replica().role(), MemberState::Voter | MemberState::Observer) && !local.is_stopping();
-    let member = settings.configuration.member(settings.config.me).filter(|_| is_member)?.name.clone();
-    let members = settings.configuration.members.iter().map(|member| member.name.clone()).collect();
-    Some(Announcement { member, version: M::VERSION, members }).filter(|announcement| versions.after(announcement) != *versions)
-}
-
-impl<M: Machine> GroupTasks<Typed<M>> for VersionAnnouncer {
+impl<M: Machine> GroupTasks<Typed<M>> for TypedTasks {
     fn tick(&mut self, local: &mut LocalReplica<Typed<M>>, _: u64) {
-        if !self.is_in_flight && local.leader().is_some() && !local.rejects_growth() && due_announcement(local).is_some() {
-            self.is_in_flight = true;
-            local.probe_quorum_for_tasks(BARRIER_TAG, self.timeout);
-        }
+        self.announcer.tick(local);
+        self.health.log_new_faults(local.name(), &local.replica().machine().callback_report(), local.now());
     }
 
     fn handle_responses(&mut self, responses: &mut Vec<(u64, Answer)>, local: &mut LocalReplica<Typed<M>>) {
-        let announcement = due_announcement(local).filter(|_| matches!(responses[..], [(BARRIER_TAG, Ok(_))]));
-        self.is_in_flight = announcement.is_some();
-        if let Some(announcement) = announcement {
-            local.submit_for_tasks(ANNOUNCEMENT_TAG, announcement.to_command(), Urgency::Paced, None, self.timeout);
-        }
+        self.announcer.handle_responses(responses, local);
+    }
+
+    fn holds_commands(&mut self, local: &LocalReplica<Typed<M>>) -> bool {
+        self.announcer.has_held_command = lacks_first_version(local);
+        self.announcer.has_held_command
     }
 
     /// A client's announcement could stop every member.
@@ -69,7 +68,7 @@ impl<M: Machine> GroupTasks<Typed<M>> for VersionAnnouncer {
     }
 
     fn fill_status(&self, machine: &Typed<M>, status: &mut GroupStatus) {
-        status.gauges.extend([("machine_version", u64::from(M::VERSION)), ("machine_active_version", machine.active_version().into())]);
+        self.health.fill_status(machine, status);
     }
 
     /// A malformed query conflicts with everything.
@@ -93,7 +92,9 @@ impl<M: Machine> GroupTasks<Typed<M>> for VersionAnnouncer {
         false
     }
 
-    fn after_step(&mut self, _: &mut LocalReplica<Typed<M>>) {}
+    fn after_step(&mut self, local: &mut LocalReplica<Typed<M>>) {
+        self.published.send_if_modified(|state| std::mem::replace(state, PublishedState::of(local)) != *state);
+    }
 
     fn set_disk_full(&self, _: bool) {}
 

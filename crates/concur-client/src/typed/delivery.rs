@@ -1,0 +1,112 @@
+//! Delivers the effects of an outbox. The replicated claims decide who runs an effect, so a deliverer is an ordinary client.
+
+use super::{TypedClient, TypedError, checked_command, query_collection};
+use crate::lock::FencingToken;
+use concur_typed::{CLAIMS_MAX, Claim, ClaimedEffect, CollectionQuery, EffectId, Encoded, Machine, OutboxCommand, Rejection};
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
+
+type HandlerError = Box<dyn std::error::Error + Send + Sync>;
+
+/// One attempt to perform an effect. See [`TypedClient::deliver`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Effect<E> {
+    /// The same in every attempt, so that the outside resource can ignore duplicates.
+    pub id: EffectId,
+    /// Larger in every later attempt of the outbox, also after a restore, so that the resource can reject a delayed one.
+    pub token: FencingToken,
+    /// The number of the attempt, from 1.
+    pub attempt: u32,
+    /// The value that the machine has pushed.
+    pub value: E,
+}
+
+impl<M: Machine> TypedClient<M> {
+    /// Runs `handler` for each committed effect of the [`Outbox`](super::Outbox) with this name, at least once and up to 16 at a time. It may
+    /// return a follow-up command, which is applied once, together with the effect's removal.
+    ///
+    /// If the handler fails, panics or exceeds `timeout`, or its follow-up is rejected, the effect is retried with backoff. Any number of
+    /// processes may deliver one outbox. If one dies, or drops this future, the others take its effects over after twice `timeout`.
+    ///
+    /// It continues through outages, and returns only an error that no retry can fix, such as an unknown name or a missing permission.
+    pub async fn deliver<E, F>(
+        &self,
+        outbox: &str,
+        timeout: Duration,
+        handler: impl Fn(Effect<E>) -> F + Send + Sync + 'static,
+    ) -> TypedError
+    where
+        E: DeserializeOwned,
+        F: Future<Output = Result<Option<M::Command>, HandlerError>> + Send + 'static,
+    {
+        let start_handler = Arc::new(move |Claim { id, token: (epoch, revision), attempt }, value: Encoded| {
+            Some(handler(Effect { id, token: FencingToken { epoch, revision }, attempt, value: value.decode()? }))
+        });
+        let (lease, mut attempts) = (timeout.saturating_mul(2), JoinSet::new());
+
+        loop {
+            if attempts.len() >= CLAIMS_MAX {
+                attempts.join_next().await;
+            }
+            while attempts.try_join_next().is_some() {}
+
+            let (effects, claimed_at) = match self.claim_due_effects(outbox, CLAIMS_MAX.saturating_sub(attempts.len()), lease).await {
+                Ok(claimed) => claimed,
+                Err(TypedError::Client(error)) if error.is_transient() => {
+                    tokio::time::sleep(self.client.inner.options.backoff_max).await;
+                    continue;
+                }
+                Err(error) => return error,
+            };
+
+            for (claim, value) in effects {
+                let (client, outbox, start_handler) = (self.clone(), outbox.to_owned(), start_handler.clone());
+                let run_handler = async move {
+                    let lease_left = lease.checked_sub(claimed_at.elapsed()).ok_or("the claim arrived after its lease")?;
+                    let handling = start_handler(claim, value).ok_or("the effect does not have the handler's type")?;
+                    let follow_up = tokio::time::timeout(timeout.min(lease_left), handling).await??;
+                    Ok(follow_up.as_ref().map(checked_command::<M>).transpose()?.map(Encoded))
+                };
+                attempts.spawn(async move { client.settle(&outbox, claim, contain_panic(run_handler).await).await });
+            }
+        }
+    }
+
+    /// Also returns a time before the lease began.
+    async fn claim_due_effects(
+        &self,
+        outbox: &str,
+        count_max: usize,
+        lease: Duration,
+    ) -> Result<(Vec<ClaimedEffect>, Instant), TypedError> {
+        let has_due_effects = query_collection(&self.client, CollectionQuery::HasDueEffects(outbox.into())).await?;
+        let claim = OutboxCommand::Claim { count_max, lease_ms: u64::try_from(lease.as_millis()).unwrap_or(u64::MAX) };
+
+        let sent_at = Instant::now();
+        let effects = if has_due_effects { self.execute_encoded(claim.to_command(outbox)).await?.value } else { Vec::new() };
+        Ok((effects, sent_at))
+    }
+
+    /// Reports the outcome of an attempt. If the report is lost, the lease ends and the effect runs again.
+    async fn settle(&self, outbox: &str, claim: Claim, outcome: Result<Option<Encoded>, HandlerError>) {
+        let error = match outcome {
+            Ok(follow_up) => match self.execute_encoded::<()>(OutboxCommand::Complete(claim, follow_up).to_command(outbox)).await {
+                Ok(_) | Err(TypedError::Rejected(Rejection::ClaimLost)) => return,
+                Err(error) => error.into(),
+            },
+            Err(error) => error,
+        };
+        tracing::warn!(outbox, id = %claim.id, attempt = claim.attempt, "an effect has failed, and will be retried: {error}");
+        let _ = self.execute_encoded::<()>(OutboxCommand::Retry(claim).to_command(outbox)).await;
+    }
+}
+
+/// Runs a future in a task of its own, which ends when this future is dropped.
+async fn contain_panic<T: Send + 'static>(
+    future: impl Future<Output = Result<T, HandlerError>> + Send + 'static,
+) -> Result<T, HandlerError> {
+    JoinSet::from_iter([future]).join_next().await.ok_or("the handler has not started")??
+}

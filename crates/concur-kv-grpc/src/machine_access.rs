@@ -1,0 +1,148 @@
+//! Authorises the callers of an application's state machine, which has no users of its own.
+//!
+//! It names a *user store*, in which a permission is the key `NAMESPACE/PERMISSION`. This node's replica of that store decides.
+
+use crate::access_control::{AccessControl, applied_version, read_auth};
+use crate::protection::{Protection, QuorumCheck};
+use crate::status::kv_error_status;
+use bytes::Bytes;
+use concur_kv::{Account, Auth};
+use concur_kv_service::auth::Credentials;
+use concur_kv_service::{ROOT, StoreHandle};
+use concur_node::handle::Level;
+use concur_node::{GroupEntry, MachineService};
+use concur_proto::cause::ErrorCause;
+use std::sync::Arc;
+use tonic::Status;
+
+/// A client's request to a machine.
+#[derive(Debug, Clone, Copy)]
+pub enum MachineRequest<'a> {
+    /// Opening a session, which every user may do.
+    OpenSession,
+    /// A command.
+    Command(&'a [u8]),
+    /// A query.
+    Query(&'a [u8]),
+}
+
+impl AccessControl {
+    /// Authorises a client's command for a group that is neither a store nor a tree, and adds its caller.
+    pub async fn admit_machine_command(&self, group: &GroupEntry, credentials: &Credentials, command: &Bytes) -> Result<Bytes, Status> {
+        let Some(machine) = group.machine_service() else { return Ok(command.clone()) };
+        if machine.is_reserved(command) {
+            return Err(Status::invalid_argument("a client's command must not announce a version or name its caller"));
+        }
+        match self.authorize_machine(group, credentials, MachineRequest::Command(command)).await? {
+            Some(caller) => machine.with_caller(&caller, command).map_err(Status::invalid_argument),
+            None => Ok(command.clone()),
+        }
+    }
+
+    /// Authorises a request, and returns its caller; `None` if the group is open, or has no [`MachineService`].
+    pub async fn authorize_machine(
+        &self,
+        group: &GroupEntry,
+        credentials: &Credentials,
+        request: MachineRequest<'_>,
+    ) -> Result<Option<String>, Status> {
+        let Some(machine) = group.machine_service() else { return Ok(None) };
+        let users = self.user_store(machine);
+        let store = match &users {
+            Some(users) => self.trusted_store(users).await,
+            None => None,
+        };
+        let Some((users, store)) = users.as_ref().zip(store) else {
+            return self.authorize_without_users(group, machine, credentials).await;
+        };
+        if !applied_version(store).is_enabled {
+            return Ok(None);
+        }
+        if self.is_operator(credentials).await && self.admit_as_superuser(group, credentials).await? {
+            return Ok(Some(ROOT.into()));
+        }
+
+        // The application's code sees only the requests of its users.
+        let account = self.check_user(users, credentials, Auth::check_user).await?;
+        let Account::User { name, .. } = account.clone() else { return Ok(None) };
+        let permissions = match request {
+            MachineRequest::OpenSession => Ok(Vec::new()),
+            MachineRequest::Command(command) => machine.command_permissions(command),
+            MachineRequest::Query(query) => machine.query_permission(query).map(|permission| vec![permission]),
+        };
+        let keys: Vec<_> = permissions.map_err(Status::invalid_argument)?.iter().map(|name| format!("{}/{name}", group.name)).collect();
+
+        let is_command = matches!(request, MachineRequest::Command(_));
+        let check = move |auth: &Auth| {
+            let mut keys = keys.iter().map(String::as_bytes);
+            keys.try_for_each(|key| if is_command { auth.check_write(&account, key) } else { auth.check_read(&account, key, &[]) })
+        };
+        read_auth(store, Level::Eventual, self.timeout, check).await?.map_err(kv_error_status)?;
+        if is_command {
+            self.check_caller_residency(group, users)?;
+        }
+        Ok(Some(name))
+    }
+
+    /// This node's replica of the namespace that has a machine's users.
+    pub(crate) fn user_store(&self, machine: &dyn MachineService) -> Option<Arc<GroupEntry>> {
+        let users = match machine.user_store().ok()? {
+            Some(name) => self.namespaces.groups.get(name),
+            None => self.namespaces.primary(),
+        };
+        users.filter(|users| users.service::<StoreHandle>().is_some() && self.namespaces.is_listed_holder(users.id))
+    }
+
+    /// A replica that starts, joins or lags may not know that auth is enabled.
+    async fn trusted_store<'g>(&self, users: &'g GroupEntry) -> Option<&'g StoreHandle> {
+        let is_open = self.store_with_auth(users).await.is_none();
+        let store: &StoreHandle = users.service()?;
+        let lags = is_open && self.namespaces.is_primary(users.id) && applied_version(store).max(self.mirrored_version()).is_enabled;
+
+        let state = store.serving_state();
+        (state.is_member() && !state.is_diverged() && !state.is_holding_clients() && !lags).then_some(store)
+    }
+
+    /// Without a usable replica of the users, only the directory can tell that the cluster is open, or that the client is an `admin`.
+    async fn authorize_without_users(
+        &self,
+        group: &GroupEntry,
+        machine: &dyn MachineService,
+        credentials: &Credentials,
+    ) -> Result<Option<String>, Status> {
+        let (store_name, has_replica) = (machine.user_store().map_err(Status::invalid_argument)?, self.user_store(machine).is_some());
+        if store_name.is_none() && !has_replica && !self.mirrored_version().is_enabled {
+            // A node that has just started may lack its copy of the directory.
+            let is_known = self.namespaces.directory.local_copy().is_some();
+            if is_known || matches!(self.protection(QuorumCheck::Skip).await, Protection::Open | Protection::Unconfirmed) {
+                return Ok(None);
+            }
+        }
+        if self.admit_as_superuser(group, credentials).await? {
+            return Ok(Some(ROOT.into()));
+        }
+
+        let store = store_name.map_or("the primary namespace".into(), |name| format!("the store `{name}`"));
+        let message =
+            format!("this node cannot verify the caller, because it does not serve {store}; use a member of `{}` that does", group.name);
+        Err(ErrorCause::UnverifiableCaller.attach(if has_replica {
+            Status::unavailable(message)
+        } else {
+            Status::failed_precondition(message)
+        }))
+    }
+
+    /// The machine's log has the names of its callers, so it must stay within the regions of their store.
+    fn check_caller_residency(&self, group: &GroupEntry, users: &GroupEntry) -> Result<(), Status> {
+        let allowed_regions = |group: &GroupEntry| {
+            let configuration = group.views()?.borrow().configuration.clone();
+            configuration.effective_regions(self.namespaces.configured_regions(group.id).map(Vec::as_slice)).map(<[String]>::to_vec)
+        };
+        let Some(limit) = allowed_regions(users) else { return Ok(()) };
+        if allowed_regions(group).is_some_and(|regions| regions.iter().all(|region| limit.contains(region))) {
+            return Ok(());
+        }
+        let (machine, store) = (&group.name, &users.name);
+        Err(Status::permission_denied(format!("`{machine}` would log the users of `{store}`: restrict it to the regions of that store")))
+    }
+}
