@@ -90,7 +90,7 @@ impl Kv {
 
     /// The size of the records cached in memory, excluding the index, as the quota counts them.
     pub fn cached_bytes(&self) -> usize {
-        self.store.values.cached_bytes
+        self.store.values.cached_bytes()
     }
 
     /// The number of commands other than lease renewals that a replica has applied since the store was loaded.

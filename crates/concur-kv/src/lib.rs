@@ -53,6 +53,7 @@ pub mod keyspace;
 mod kv;
 mod last_erasure;
 mod lease;
+mod live_cache;
 pub mod lock;
 mod outline;
 mod portable;

@@ -14,6 +14,8 @@ use bytes::Bytes;
 
 /// How many bytes of a [`LazyRange`] are read from disk eagerly.
 const EAGER_READ_BYTES_MAX: usize = 64 << 10;
+/// A range with more keys does not add its values to the cache.
+const CACHED_RANGE_KEYS_MAX: usize = 64;
 
 /// A range response in which some values are not read yet, so that it may be larger than memory.
 #[derive(Debug, Clone, Default)]
@@ -167,6 +169,7 @@ impl Kv {
         count: u64,
         eager_bytes: usize,
     ) -> LazyRange {
+        let fills_cache = !has_more && query.read_revision().is_none() && self.is_worth_caching(&key_versions);
         let (mut eager_values, mut deferred_values, mut response_bytes) = (Vec::new(), Vec::new(), 0);
         let to_key_value = |(index, (key, version)): (usize, KeyVersion<'_>)| {
             let without_value = |lease| KeyValue {
@@ -182,6 +185,12 @@ impl Kv {
                 return without_value(if query.sort_target == SortTarget::Value { version.lease } else { LeaseId::NONE });
             }
             response_bytes += version.record_bytes();
+            if fills_cache {
+                return self.store.values.live_record(key, version).key_value();
+            }
+            if let Some(record) = self.store.values.cached_record(version) {
+                return record.key_value();
+            }
             let Some(value) = self.store.values.defer_read(key, version) else { return self.store.record((key, version)).key_value() };
             let values = if response_bytes > eager_bytes { &mut deferred_values } else { &mut eager_values };
             values.push((index, value));
@@ -192,6 +201,16 @@ impl Kv {
             load_values(&mut kvs, &eager_values);
         }
         LazyRange { answer: RangeAnswer { revision: self.store.visible_revision(), kvs, more: has_more, count }, stored: deferred_values }
+    }
+
+    /// Gets and short ranges fill the cache. A listing would flush it, and is faster as one scan of the stored state.
+    fn is_worth_caching(&self, key_versions: &[KeyVersion<'_>]) -> bool {
+        if key_versions.len() > CACHED_RANGE_KEYS_MAX {
+            return false;
+        }
+
+        let bytes = key_versions.iter().map(|(_, version)| version.record_bytes()).sum();
+        (key_versions.len() == 1 || bytes <= EAGER_READ_BYTES_MAX) && self.store.values.can_admit(bytes)
     }
 }
 

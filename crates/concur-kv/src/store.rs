@@ -184,7 +184,7 @@ impl Store {
 
     /// The key's current record, if the key is live.
     pub(crate) fn live_record(&self, key: &[u8]) -> Option<Record> {
-        self.live_version(key).map(|version| self.record((key, version)))
+        self.live_version(key).map(|version| self.values.live_record(key, version))
     }
 
     /// The record of a version. This may read the disk.
@@ -245,7 +245,7 @@ impl Store {
             let record = Record::new(view, &mut self.scratch);
             self.pending_changes.push(PendingChange::Put(record.clone()));
             self.written_records.push(record.clone());
-            let version = self.values.add(record, &view);
+            let version = self.values.add(record, &view, live_version);
             self.digest = self.digest.wrapping_add(version.hash);
             self.live_digest = self.live_digest.wrapping_add(version.live_hash());
             self.used_bytes += version.size_bytes();

@@ -175,7 +175,7 @@ impl StoreBuilder {
             self.fill_log_before(record.revision());
             self.open_records.push(record.clone());
         }
-        self.kv.store.values.insert_cached(serial, record);
+        self.kv.store.values.insert_cached(serial, record, None);
     }
 
     /// Appends the revisions before `end` to the log. All their records must be cached.

@@ -1,15 +1,15 @@
-//! The record cache: the latest records are in memory, and the others are read from the stored state.
+//! The record cache: the latest writes and the live values that fit are in memory, and the others are read from the stored state.
 //!
-//! Records get serial numbers in the order in which they go to the engine. When the cache exceeds its limit, the store probes the stored
-//! state for one of the oldest records. If that record is stored, so are all earlier ones, and they are evicted. Without stored state,
-//! nothing is evicted.
+//! Records get serial numbers in the order in which they go to the engine. The *window* holds the latest ones, for watches and until they
+//! are stored. When it exceeds its share of the cache, the store probes the stored state for one of its oldest records. If that record is
+//! stored, so are all earlier ones, and they move to the [`LiveCache`], where each replaces its key's previous version. Without stored
+//! state, nothing is evicted.
 //!
 //! A record that is read back is verified against its hash in the index. A missing or corrupt record stops the node ([`StateLost`]).
-//!
-//! Records that were read back are not cached here, because the engine and the operating system have caches.
 
 use crate::hash::hash;
 use crate::index::Version;
+use crate::live_cache::{CacheKey, LiveCache};
 use crate::record::RecordView;
 use crate::state_key::{parse_version_id, state_key};
 use crate::{KeyValue, Ordering, Record, Revision};
@@ -17,11 +17,13 @@ use bytes::Bytes;
 use concur_core::internal::shrink_if_sparse;
 use concur_core::{Corrupt, StateLost, StoredState};
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+/// The window's share of the cache is one in this many.
+const WINDOW_DIVISOR: usize = 8;
 /// The number of bytes evicted per probe of the stored state.
 const EVICTION_BYTES: usize = 128 << 10;
-/// A probe reads a whole record, so it evicts this many large ones, up to an eighth of the cache. Probing every other record takes
+/// A probe reads a whole record, so it evicts this many large ones, up to half of the window. Probing every other record takes
 /// about 5% of a 100 kB put's CPU time.
 const EVICTION_RECORDS: usize = 32;
 
@@ -35,13 +37,23 @@ const SCAN_SKIP_BYTES: usize = 2 << 10;
 pub(crate) struct Values {
     ordering: Ordering,
     /// Sorted by serial number. A removed record leaves a gap, until half of the slots are gaps.
-    cache: VecDeque<(u64, Option<Record>)>,
+    window: VecDeque<WindowSlot>,
     gap_count: usize,
-    pub(crate) cached_bytes: usize,
+    window_bytes: usize,
+    /// Behind a mutex because reads change it through `&self`. It never affects a result.
+    live_cache: Mutex<LiveCache>,
     next_serial: u64,
     /// How many records were removed since the store was loaded.
     removed_count: u64,
     pub(crate) stored_state: Option<Arc<dyn StoredState>>,
+}
+
+#[derive(Debug)]
+struct WindowSlot {
+    serial: u64,
+    record: Option<Record>,
+    /// The version that this one supersedes. Watches may still ask for its value.
+    previous: Option<CacheKey>,
 }
 
 /// A handle to a value that is only on disk. It can be read later, on any thread.
@@ -55,12 +67,13 @@ pub struct StoredValue {
 
 impl Values {
     pub(crate) fn new(ordering: Ordering) -> Self {
-        Self { ordering, cache: VecDeque::new(), gap_count: 0, cached_bytes: 0, next_serial: 0, removed_count: 0, stored_state: None }
+        let (window, live_cache) = Default::default();
+        Self { ordering, window, gap_count: 0, window_bytes: 0, live_cache, next_serial: 0, removed_count: 0, stored_state: None }
     }
 
-    pub(crate) fn add(&mut self, record: Record, view: &RecordView<'_>) -> Version {
+    pub(crate) fn add(&mut self, record: Record, view: &RecordView<'_>, previous: Option<&Version>) -> Version {
         let version = Version::from_record(record.bytes(), view, self.allocate_serial());
-        self.insert_cached(version.serial, record);
+        self.insert_cached(version.serial, record, previous.map(|previous| self.cache_key(previous)));
         version
     }
 
@@ -70,9 +83,13 @@ impl Values {
     }
 
     /// Caches a record. Its serial number must be above all cached ones.
-    pub(crate) fn insert_cached(&mut self, serial: u64, record: Record) {
-        self.cached_bytes += record.size_bytes() as usize;
-        self.cache.push_back((serial, Some(record)));
+    pub(crate) fn insert_cached(&mut self, serial: u64, record: Record, previous: Option<CacheKey>) {
+        self.window_bytes += record.size_bytes() as usize;
+        self.window.push_back(WindowSlot { serial, record: Some(record), previous });
+    }
+
+    pub(crate) fn cached_bytes(&self) -> usize {
+        self.window_bytes + self.live_cache().size_bytes
     }
 
     /// The number of records, cached or not.
@@ -87,31 +104,70 @@ impl Values {
 
     pub(crate) fn remove(&mut self, version: &Version) {
         self.removed_count += 1;
-        if let Some(record) = self.cache_position(version).and_then(|index| self.cache[index].1.take()) {
-            self.cached_bytes -= record.size_bytes() as usize;
+        self.live_cache().remove(self.cache_key(version));
+        if let Some(record) = self.window_position(version).and_then(|index| self.window[index].record.take()) {
+            self.window_bytes -= record.size_bytes() as usize;
             self.gap_count += 1;
         }
-        if self.gap_count > self.cache.len() / 2 {
-            self.cache.retain(|(_, record)| record.is_some());
+        if self.gap_count > self.window.len() / 2 {
+            self.window.retain(|slot| slot.record.is_some());
             self.gap_count = 0;
         }
     }
 
-    /// The position of a version's record in the cache, if it is cached.
-    fn cache_position(&self, version: &Version) -> Option<usize> {
+    fn window_position(&self, version: &Version) -> Option<usize> {
         // The guessed index is exact unless earlier gaps were closed.
-        let guessed_index = usize::try_from(version.serial.checked_sub(self.cache.front()?.0)?).unwrap_or(usize::MAX);
-        if self.cache.get(guessed_index).is_some_and(|(serial, _)| *serial == version.serial) {
+        let guessed_index = usize::try_from(version.serial.checked_sub(self.window.front()?.serial)?).unwrap_or(usize::MAX);
+        if self.window.get(guessed_index).is_some_and(|slot| slot.serial == version.serial) {
             return Some(guessed_index);
         }
-        self.cache.binary_search_by_key(&version.serial, |(serial, _)| *serial).ok()
+        self.window.binary_search_by_key(&version.serial, |slot| slot.serial).ok()
+    }
+
+    fn cache_key(&self, version: &Version) -> CacheKey {
+        CacheKey::new(self.ordering, version.id(), version.serial)
+    }
+
+    fn live_cache(&self) -> MutexGuard<'_, LiveCache> {
+        self.live_cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn live_cache_bytes_max(&self) -> usize {
+        self.stored_state().cache_bytes_max() / WINDOW_DIVISOR * (WINDOW_DIVISOR - 1)
+    }
+
+    /// The record of an indexed version, if it is in memory.
+    pub(crate) fn cached_record(&self, version: &Version) -> Option<Record> {
+        match self.window_position(version) {
+            Some(index) => self.window[index].record.clone(),
+            None => self.live_cache().get(self.cache_key(version)),
+        }
     }
 
     /// The record of an indexed version.
     pub(crate) fn record(&self, key: &[u8], version: &Version) -> Record {
-        if let Some(record) = self.cache_position(version).and_then(|index| self.cache[index].1.as_ref()) {
-            return record.clone();
-        }
+        self.cached_record(version).unwrap_or_else(|| self.read_record(key, version))
+    }
+
+    /// The record of a key's latest version, which is cached for the next read.
+    pub(crate) fn live_record(&self, key: &[u8], version: &Version) -> Record {
+        self.cached_record(version).unwrap_or_else(|| {
+            let record = self.read_record(key, version);
+            if self.can_admit(version.record_bytes()) {
+                let mut live_cache = self.live_cache();
+                live_cache.insert(self.cache_key(version), record.clone(), true);
+                live_cache.shrink_to(self.live_cache_bytes_max());
+            }
+            record
+        })
+    }
+
+    /// Whether one read may add this much to the cache.
+    pub(crate) fn can_admit(&self, bytes: usize) -> bool {
+        self.stored_state.is_some() && bytes <= self.live_cache_bytes_max() / 2
+    }
+
+    fn read_record(&self, key: &[u8], version: &Version) -> Record {
         let read_result = self
             .stored_state()
             .get(&state_key(self.ordering, key, version.id()))
@@ -119,10 +175,10 @@ impl Values {
         read_result.unwrap_or_else(|error| StateLost(error).stop())
     }
 
-    /// A handle to a version's value, unless it is cached. With per-key ordering a later write would overwrite the value on disk, so the
+    /// A handle to a value that is not cached. With per-key ordering a later write would overwrite the value on disk, so the
     /// read cannot be deferred.
     pub(crate) fn defer_read(&self, key: &[u8], version: &Version) -> Option<StoredValue> {
-        if self.ordering == Ordering::PerKey || self.cache_position(version).is_some() {
+        if self.ordering == Ordering::PerKey {
             return None;
         }
         Some(StoredValue {
@@ -137,26 +193,38 @@ impl Values {
         self.stored_state.as_ref().expect("records are evicted only if there is stored state")
     }
 
-    /// Evicts some of the oldest records, if the cache is over its limit and the engine has stored them. Returns the revision of the last
-    /// one.
+    /// Moves some of the oldest records out of the window, if it is over its limit and the engine has stored them. Returns the revision of
+    /// the last one.
     pub(crate) fn evict(&mut self) -> Option<Revision> {
-        shrink_if_sparse(&mut self.cache);
+        shrink_if_sparse(&mut self.window);
         let stored_state = self.stored_state.as_ref()?;
-        let bytes_max = Some(stored_state.cache_bytes_max()).filter(|&bytes_max| self.cached_bytes > bytes_max)?;
-        let (mut evicted_bytes, target_bytes) = (0, EVICTION_BYTES.min(bytes_max));
-        let mut records = self.cache.iter().enumerate().filter_map(|(index, (_, record))| Some((index, record.as_ref()?)));
+        self.live_cache().shrink_to(self.live_cache_bytes_max());
+
+        let bytes_max = Some(stored_state.cache_bytes_max() / WINDOW_DIVISOR).filter(|&bytes_max| self.window_bytes > bytes_max)?;
+        let (mut evicted_bytes, target_bytes) = (0, EVICTION_BYTES.min(bytes_max / 2));
+        let mut records = self.window.iter().enumerate().filter_map(|(index, slot)| Some((index, slot.record.as_ref()?)));
         let (index, last_record) = records.find(|(_, record)| {
             evicted_bytes += record.size_bytes() as usize;
-            evicted_bytes >= target_bytes.max(record.bytes().len().saturating_mul(EVICTION_RECORDS).min(bytes_max / 8))
+            evicted_bytes >= target_bytes.max(record.bytes().len().saturating_mul(EVICTION_RECORDS).min(bytes_max / 2))
         })?;
         // Records that cannot be read back stay in memory, whatever the reason.
         let stored_record = stored_state.get(&state_key(self.ordering, last_record.key(), last_record.version_id())).ok().flatten();
         if stored_record.as_deref() != Some(last_record.bytes()) {
             return None;
         }
+
         let revision = last_record.revision();
-        self.gap_count -= self.cache.drain(..=index).filter(|(_, record)| record.is_none()).count();
-        self.cached_bytes -= evicted_bytes;
+        let live_cache = self.live_cache.get_mut().unwrap_or_else(PoisonError::into_inner);
+        for slot in self.window.drain(..=index) {
+            self.gap_count -= usize::from(slot.record.is_none());
+            if let Some(previous) = slot.previous {
+                live_cache.remove(previous);
+            }
+            if let Some(record) = slot.record.filter(|record| !record.is_delete()) {
+                live_cache.insert(CacheKey::new(self.ordering, record.version_id(), slot.serial), record, false);
+            }
+        }
+        self.window_bytes -= evicted_bytes;
         Some(revision)
     }
 }

@@ -109,6 +109,46 @@ fn idle_store_evicts_records_once_they_are_stored() {
     assert_eq!(kv.get(b"0").unwrap().value.len(), 100_000);
 }
 
+/// Writes values of 1,000 bytes, which the engine stores at once.
+fn store_values(kv: &mut Kv, engine: &TestEngine, keys: impl Iterator<Item = String>) {
+    for key in keys {
+        kv.execute(&Command::Put(put(&key, &"v".repeat(1000))), 0);
+        engine.write(kv.changes());
+    }
+}
+
+#[test]
+fn superseded_versions_do_not_evict_live_values() {
+    let (mut kv, engine) = install_copy(&filled_store(0, ""), 400_000);
+    store_values(&mut kv, &engine, (0..200).map(|number| format!("k{number}")));
+    store_values(&mut kv, &engine, (0..1000).map(|_| "hot".into()));
+    assert!(kv.cached_bytes() < 300_000);
+
+    engine.entries.lock().unwrap().clear();
+    assert_eq!(kv.range(&range("k", "l")).unwrap().kvs.len(), 200);
+}
+
+#[test]
+fn values_that_were_read_outlast_later_writes_and_listings() {
+    for ordering in [Ordering::Total, Ordering::PerKey] {
+        let (mut kv, engine) = install_copy(&Kv::new(Config { ordering, ..Config::default() }), 100_000);
+        let read_some = |kv: &Kv| [range("k000", ""), range("k010", "k020")].map(|query| kv.range(&query).unwrap().kvs);
+        store_values(&mut kv, &engine, (0..300).map(|number| format!("k{number:03}")));
+        for number in 100..300 {
+            assert!(kv.get(format!("k{number}").as_bytes()).is_some() && kv.cached_bytes() <= 100_000);
+        }
+
+        for round in 0..20 {
+            read_some(&kv);
+            store_values(&mut kv, &engine, (0..20).map(|number| format!("m{round}-{number}")));
+        }
+        let listing = kv.range(&range("k", "n")).unwrap().kvs;
+
+        engine.entries.lock().unwrap().clear();
+        assert_eq!(read_some(&kv), [&listing[..1], &listing[10..20]]);
+    }
+}
+
 #[test]
 fn large_range_defers_reading_values() {
     let in_memory_store = filled_store(300, &"v".repeat(1000));
