@@ -87,6 +87,10 @@ pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 /// How many recycled segments are kept beyond the target number of spares: about as many as one checkpoint frees.
 const EXTRA_SPARES_MAX: usize = 2;
 
+/// The total size of the spares, which a member can still log on a full disk. Segments below a quarter of it are meant for small disks,
+/// and keep their configured number.
+const SPARE_BYTES_MIN: u64 = 64 << 20;
+
 /// Segments with this bit in their number are spares, without content.
 const SPARE_BIT: u64 = 1 << 63;
 
@@ -334,6 +338,8 @@ impl<D: Disk> Log<D> {
     /// Returns whether it wrote a frame.
     pub fn attest(&mut self) -> Result<bool, LogError> {
         self.check_not_poisoned()?;
+        // An idle log has no syncs that would complete its spares.
+        self.fill_spares()?;
         if self.pending_frame.is_empty() && self.pending_frame.capacity() > IDLE_BUFFER_BYTES_MAX {
             self.pending_frame = AlignedBuffer::default();
         }
@@ -601,9 +607,14 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
+    fn scale_spare_count(&self, count: usize) -> usize {
+        let is_small = self.segment_bytes < SPARE_BYTES_MIN / 4;
+        if is_small { count } else { count.max(SPARE_BYTES_MIN.div_ceil(self.segment_bytes) as usize) }
+    }
+
     /// Turns a segment into a spare, or removes it if there are too many. Surplus spares save creating new ones later.
     fn recycle_segment(&mut self, segment: u64) -> Result<(), LogError> {
-        if self.is_scrubbing() || self.spares.len() >= self.spare_count_target + EXTRA_SPARES_MAX {
+        if self.is_scrubbing() || self.spares.len() >= self.spare_count_target + self.scale_spare_count(EXTRA_SPARES_MAX) {
             return self.disk.remove(segment).map_err(|error| self.poison("remove", segment, &error));
         }
         let spare = self.next_spare();

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// The log segment size of in-process members. It is small because they are numerous and short-lived.
 const IN_PROCESS_SEGMENT_BYTES: u64 = 4 << 20;
-const STANDALONE_SEGMENT_BYTES: u64 = 32 << 20;
+const STANDALONE_SEGMENT_BYTES: u64 = 16 << 20;
 /// The disk space reserved for when the disk fills up.
 const RESERVE_BYTES: u64 = 32 << 20;
 

@@ -74,9 +74,11 @@ pub(super) fn open<D: Disk>(disk: D, options: LogOptions) -> Result<(Log<D>, Rec
     let mut log = list_segments(disk, options)?;
     let recorded_newest = log.disk.recorded_newest().map_err(|error| LogError::io("look up the newest", 0, &error))?;
     let Some(&last_segment) = log.live_segments.back() else {
+        log.spare_count_target = log.scale_spare_count(options.spare_count);
         return create(log, options.must_exist || recorded_newest.is_some());
     };
     let attested_position = check_headers(&mut log)?;
+    log.spare_count_target = log.scale_spare_count(options.spare_count);
     if let Some(recorded_newest) = recorded_newest.filter(|recorded_newest| *recorded_newest > last_segment) {
         return Err(LogError::damage(recorded_newest, 0, "the segment is missing"));
     }

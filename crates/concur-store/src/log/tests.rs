@@ -781,3 +781,13 @@ fn file_disk_removes_only_unfinished_files() {
     assert!(!directory.path().join("8000000000000001.tmp").exists());
     assert!(directory.path().join("notes.txt").exists());
 }
+
+#[test]
+fn spares_have_the_same_total_size_in_new_and_older_logs() {
+    let options = |segment_mib: u64| LogOptions { segment_bytes: segment_mib << 20, ..LogOptions::default() };
+    for (segment_mib, spare_count) in [(4, 2), (16, 4), (32, 2)] {
+        let (log, _) = Log::open(MemDisk::default(), options(segment_mib)).unwrap();
+        assert_eq!(log.spares.len(), spare_count);
+        assert_eq!(Log::open(log.into_disk(), options(16)).unwrap().0.spares.len(), spare_count);
+    }
+}
