@@ -15,6 +15,7 @@ mod console;
 mod crashes;
 mod cut_off_endpoint;
 #[cfg(target_os = "linux")]
+mod debian_scripts;
 mod demo;
 mod directory;
 #[cfg(target_os = "linux")]
