@@ -88,6 +88,31 @@ async fn stored_values_survive_snapshot_restart_compaction_and_defragmentation()
 }
 
 #[tokio::test]
+#[ignore = "waits for two surveys of the state file; `cargo xtask full matrix` runs it"]
+async fn matrix_space_returns_unaided_while_the_store_serves() {
+    let mut cluster = start_cluster("reclaim", 1);
+    let mut kv = KvClient::new(channel(cluster.client_address(0)));
+    for key in 0..800 {
+        cluster.put(0, &format!("old/{key}"), &"v".repeat(100_000)).await;
+    }
+    kv.delete_range(pb::DeleteRangeRequest { key: "old/".into(), range_end: "old0".into(), ..Default::default() }).await.unwrap();
+    let revision = write_all_keys(&cluster, 1).await;
+    kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+
+    concur_testkit::wait_until!(cluster, {
+        cluster.put(0, "busy", "").await;
+        cluster.log(0).contains("defragmented the state file")
+    });
+    assert!(std::fs::metadata(cluster.data_dir(0).join("state.redb")).unwrap().len() < 16 << 20);
+    assert_values_stored(&cluster, 0, 0, 1).await;
+
+    cluster.kill(0);
+    cluster.start(0);
+    cluster.put(0, "ready", "").await;
+    assert_values_stored(&cluster, 0, 0, 1).await;
+}
+
+#[tokio::test]
 async fn on_disk_value_corruption_stops_the_member() {
     let cluster = start_cluster("stored-damage", 1);
     let target_value = "a value that is looked for";

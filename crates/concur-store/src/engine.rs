@@ -76,7 +76,7 @@ impl EngineError {
 }
 
 /// The parameters of an [incremental rewrite](Engine::begin_rewrite).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct RewriteOptions {
     /// The free disk space.
     pub free_bytes: u64,
@@ -154,6 +154,12 @@ pub trait Engine: Send {
     /// Starts a [`rewrite`](Self::rewrite) that proceeds in steps, between which the engine may be written. Aborts any unfinished one.
     fn begin_rewrite(&mut self, _options: RewriteOptions) -> Result<(), EngineError> {
         Ok(())
+    }
+
+    /// Does one short step of measuring the unused space, and [begins a rewrite](Self::begin_rewrite) if half of the file stays unused.
+    /// Returns whether it did. That rewrite fails before it would fill the disk.
+    fn begin_rewrite_if_sparse(&mut self) -> Result<bool, EngineError> {
+        Ok(false)
     }
 
     /// Does the next step of the rewrite. Call this after each write. An error aborts the rewrite.

@@ -163,6 +163,7 @@ impl Host {
         }
         self.check_engine()?;
         self.check_disk_space(now)?;
+        self.reclaim_space(now);
         self.advance_scrub(is_tick_due)?;
         if !*self.resources.ready_sender.borrow() && self.disk_rejection.is_none() && self.has_leaders() {
             self.resources.ready_sender.send_replace(true);

@@ -125,6 +125,14 @@ impl WriteBehindQueue {
         self.has_failed
     }
 
+    /// Lets the engine check for unused space. The check is skipped if the engine's queue is full.
+    pub(crate) fn reclaim_space(&mut self) -> Result<(), EngineError> {
+        match (!self.defers_maintenance).then(|| self.engine.submit(EngineCommand::Reclaim)) {
+            Some(Err(SubmitError::Failed(error))) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Buffers a group's changes.
     pub(crate) fn write(&mut self, group: GroupId, batch: WriteBatch) -> Result<(), EngineError> {
         if self.has_failed {

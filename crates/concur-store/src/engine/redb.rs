@@ -18,6 +18,7 @@ mod map_reader;
 mod map_writer;
 mod rewrite;
 mod shared_state;
+mod space_survey;
 mod tables;
 mod verification;
 
@@ -38,6 +39,7 @@ use self::map_writer::MapLayout;
 use self::rewrite::{MapChange, Rewrite};
 use self::shared_state::SharedState;
 pub use self::shared_state::{RedbStoredState, StoredStates};
+use self::space_survey::SpaceSurvey;
 pub use self::tables::ENGINE_FORMAT_VERSION;
 use self::tables::{GROUPS, META, MapTables, PLAIN_FORMAT, current_states, generation, is_orphaned, list_maps};
 use super::paced_file::PacedFile;
@@ -59,6 +61,7 @@ pub struct RedbEngine {
     /// The last generation started for each group. A process never reuses one, so a [`RedbStoredState`] never shows another state.
     last_generations: BTreeMap<GroupId, u64>,
     rewrite: Option<Box<Rewrite>>,
+    survey: SpaceSurvey,
     format: u64,
     file: PacedFile,
     path: PathBuf,
@@ -118,8 +121,8 @@ impl RedbEngine {
 
     fn from_database((database, file): (Database, PacedFile), path: &Path, cache_bytes: usize) -> Self {
         let (shared, path) = (Arc::new(SharedState::new(database, file.clone(), path)), path.to_owned());
-        let (pending_installs, last_generations) = Default::default();
-        Self { shared, pending_installs, last_generations, rewrite: None, format: PLAIN_FORMAT, file, path, cache_bytes }
+        let (pending_installs, last_generations, survey) = Default::default();
+        Self { shared, pending_installs, last_generations, rewrite: None, survey, format: PLAIN_FORMAT, file, path, cache_bytes }
     }
 
     /// Creates an empty file, which appears atomically.
@@ -280,6 +283,7 @@ impl Engine for RedbEngine {
     }
 
     fn apply(&mut self, writes: &[GroupWrite], is_durable: bool) -> Result<(), EngineError> {
+        self.survey.is_current = false;
         for write in writes {
             if self.rewrite.is_some() {
                 let map = MapTables::for_state(write.group, self.generation(write.group)?);
@@ -390,6 +394,17 @@ impl Engine for RedbEngine {
     fn begin_rewrite(&mut self, options: RewriteOptions) -> Result<(), EngineError> {
         self.rewrite = Some(Rewrite::begin(self, options)?);
         Ok(())
+    }
+
+    fn begin_rewrite_if_sparse(&mut self) -> Result<bool, EngineError> {
+        // A view would keep the old file's space, and an install is about to use the free pages.
+        if !self.shared.is_packed() || self.has_open_views() || !self.pending_installs.is_empty() {
+            return Ok(false);
+        }
+
+        let verdict = self.shared.read(|transaction| self.survey.advance(transaction, &self.path)).map_err(engine_error("read"))?;
+        self.rewrite = verdict.map(|used_bytes| Rewrite::begin_automatically(self, used_bytes)).transpose()?;
+        Ok(self.rewrite.is_some())
     }
 
     fn continue_rewrite(&mut self) -> Result<RewriteProgress, EngineError> {

@@ -90,6 +90,8 @@ pub enum EngineCommand {
     /// Like `Compact`, but writes a new file without blocking readers or later commands, if it fits. The fields are the id and the free
     /// disk space in bytes.
     Defragment(u64, u64),
+    /// Check for unused space, and defragment if it pays. Send it every few seconds; see [`Engine::begin_rewrite_if_sparse`].
+    Reclaim,
     /// Write a new file without removed data, and report [`EngineEvent::Scrubbed`]. Later commands do not wait for it.
     Scrub {
         /// The free disk space.
@@ -120,6 +122,8 @@ pub enum EngineEvent {
     Rewritten(Result<(), EngineError>),
     /// The result of [`EngineCommand::Scrub`]: the size of the keys and values that were copied.
     Scrubbed(Result<u64, EngineError>),
+    /// The result of a defragmentation that [`EngineCommand::Reclaim`] found due, as for a scrub.
+    Reclaimed(Result<u64, EngineError>),
     /// The engine failed. This is the last event.
     Failed(EngineError),
 }
@@ -235,7 +239,7 @@ impl std::fmt::Debug for EngineThread {
 /// A request for an incremental rewrite.
 struct RewriteRequest {
     options: RewriteOptions,
-    /// The command's id, if it is a defragmentation.
+    /// The command's id, if it is a requested defragmentation.
     defragment_id: Option<u64>,
     has_begun: bool,
 }
@@ -329,7 +333,8 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
         match (request.defragment_id, result) {
             (Some(id), Ok(_)) => (self.on_event)(EngineEvent::Completed(id, true)),
             (Some(id), Err(_)) => drop(self.execute(EngineCommand::Compact(id))?),
-            (None, result) => (self.on_event)(EngineEvent::Scrubbed(result)),
+            (None, result) if request.options.is_scrub => (self.on_event)(EngineEvent::Scrubbed(result)),
+            (None, result) => (self.on_event)(EngineEvent::Reclaimed(result)),
         }
         Ok(())
     }
@@ -410,6 +415,7 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
                 let options = RewriteOptions { free_bytes, headroom_bytes, is_scrub: true };
                 self.rewrites.push_back(RewriteRequest { options, defragment_id: None, has_begun: false });
             }
+            EngineCommand::Reclaim => self.reclaim()?,
             EngineCommand::AbortScrub => {
                 if let Some(index) = self.rewrites.iter().position(|request| request.options.is_scrub) {
                     let message = "the scrub was aborted".into();
@@ -434,6 +440,22 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
             }
         }
         Ok(None)
+    }
+
+    fn reclaim(&mut self) -> Result<(), EngineError> {
+        if self.is_stalled || !self.rewrites.is_empty() {
+            return Ok(());
+        }
+
+        match self.engine.begin_rewrite_if_sparse() {
+            Ok(true) => {
+                self.rewrites.push_back(RewriteRequest { options: RewriteOptions::default(), defragment_id: None, has_begun: true })
+            }
+            Ok(false) => {}
+            Err(error) if error.is_damage() => return Err(error),
+            Err(error) => (self.on_event)(EngineEvent::Reclaimed(Err(error))),
+        }
+        Ok(())
     }
 
     /// A failed rewrite is fatal only if the old file is corrupt.
@@ -493,6 +515,7 @@ fn command_bytes(command: &EngineCommand) -> usize {
         | EngineCommand::AbortInstall(_)
         | EngineCommand::Barrier(_)
         | EngineCommand::Defragment(..)
+        | EngineCommand::Reclaim
         | EngineCommand::Scrub { .. }
         | EngineCommand::AbortScrub
         | EngineCommand::Rewrite(_)

@@ -11,6 +11,7 @@
 use super::disk_loss::disk_loss_finding;
 use super::state::{Host, REWRITE_BACKOFF_MIN};
 use crate::driver::group::{GroupNotice, StorageStatus};
+use crate::driver::write_behind::WriteBehindQueue;
 use crate::error::NodeError;
 use crate::handle::DefragmentError;
 use concur_directory::finding::{Cause, Finding, Remedy};
@@ -22,6 +23,9 @@ const SLOW_DISK_ERROR: &str = "the disk is too slow for the write load";
 const STALLED_DISK_ERROR: &str = "the disk has stalled: a write or sync of the log does not complete";
 /// How often the node checks a full disk for free space.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after an automatic defragmentation has failed.
+const RECLAIM_BACKOFF: Duration = Duration::from_secs(600);
 const REWRITE_BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// If this much space was freed since the last rewrite attempt, the engine retries without backoff.
 const FREED_BYTES_MIN: u64 = 4 << 20;
@@ -168,6 +172,26 @@ impl Host {
             self.disk_space.is_reserve_released = !self.resources.data_dir.ensure_reserve(reserve_bytes)?;
         }
         Ok(())
+    }
+
+    /// Lets the engine return unused space to the file system, unless the disk is in trouble.
+    pub(super) fn reclaim_space(&mut self, now: Instant) {
+        if now < self.disk_space.next_reclaim_at {
+            return;
+        }
+
+        self.disk_space.next_reclaim_at = now + RECLAIM_INTERVAL;
+        self.with_engine(WriteBehindQueue::reclaim_space);
+    }
+
+    pub(super) fn handle_reclaim_result(&mut self, result: Result<u64, EngineError>) {
+        match result {
+            Ok(copied_bytes) => tracing::info!(copied_bytes, "defragmented the state file, because half of it was unused"),
+            Err(error) => {
+                tracing::warn!("the state file keeps its unused space: {error}. `etcdctl defrag` needs less free space");
+                self.disk_space.next_reclaim_at = Instant::now() + RECLAIM_BACKOFF;
+            }
+        }
     }
 
     /// Defragments a stalled engine by rewriting its file without backoff, unless a rewrite is already running.

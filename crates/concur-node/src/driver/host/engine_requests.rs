@@ -112,6 +112,7 @@ impl Host {
             EngineEvent::Failed(error) => self.handle_engine_failure(&error),
             EngineEvent::Stalled(error) => self.handle_engine_stall(&error),
             EngineEvent::Rewritten(result) => self.handle_rewrite_result(result),
+            EngineEvent::Reclaimed(result) => self.handle_reclaim_result(result),
             EngineEvent::Scrubbed(result) => self.handle_engine_scrubbed(result),
             EngineEvent::Completed(id, has_succeeded) => self.complete_engine_request(id, has_succeeded),
             EngineEvent::Synced(elapsed) => (self.resources.sync_observer)(SyncTarget::Engine, elapsed),

@@ -185,6 +185,8 @@ pub(crate) struct DiskSpace {
     /// The node released its reserve and has yet to restore it.
     pub(crate) is_reserve_released: bool,
     pub(crate) next_check_at: Instant,
+    /// When the engine next looks for unused space in its file.
+    pub(crate) next_reclaim_at: Instant,
     /// When to rewrite the engine's file, if the engine ran out of space.
     pub(crate) rewrite_at: Option<Instant>,
     pub(crate) rewrite_backoff: Duration,
@@ -204,6 +206,7 @@ impl DiskSpace {
             is_engine_stalled: false,
             is_reserve_released,
             next_check_at: now,
+            next_reclaim_at: now,
             rewrite_at: None,
             rewrite_backoff: REWRITE_BACKOFF_MIN,
             free_bytes_at_last_rewrite: 0,

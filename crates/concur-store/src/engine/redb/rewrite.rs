@@ -27,6 +27,8 @@ use crate::engine::{Engine, EngineError, EngineReader, RewriteOptions, RewritePr
 const STEP_BYTES: usize = 256 << 10;
 /// The bytes charged for each chunk in addition to its entries, so that a step is short even if there are many small maps.
 const CHUNK_OVERHEAD_BYTES: usize = 16 << 10;
+/// The free space that an automatic rewrite leaves for the log and for new data.
+const AUTOMATIC_HEADROOM_BYTES: u64 = 128 << 20;
 /// How long a view may keep reading a scrubbed file.
 const VIEW_GRACE_PERIOD: Duration = Duration::from_secs(30);
 const VIEW_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -45,6 +47,7 @@ pub(super) struct Rewrite {
     /// `None` once the file is renamed.
     temporary_path: Option<PathBuf>,
     is_scrub: bool,
+    is_automatic: bool,
     /// The name of a map and a key in it. Everything before them is copied.
     cursor: (String, Vec<u8>),
     changes: Vec<MapChange>,
@@ -54,6 +57,7 @@ pub(super) struct Rewrite {
 impl RedbEngine {
     /// Passes a change to the rewrite, if one is in progress.
     pub(super) fn mirror(&mut self, change: impl FnOnce() -> MapChange) {
+        self.survey.is_current = false;
         if let Some(rewrite) = &mut self.rewrite {
             rewrite.changes.push(change());
         }
@@ -68,13 +72,20 @@ impl RedbEngine {
             return Ok(());
         }
         let stats = self.begin_write(false)?.stats().map_err(engine_error("read"))?;
-        let (needed_bytes, free_bytes) = (needed_bytes(stats.stored_bytes() + stats.metadata_bytes()), options.free_bytes);
-        if needed_bytes > free_bytes {
-            let message = format!("it needs {needed_bytes} bytes, but only {free_bytes} are free");
-            return Err(EngineError { operation: "write a new file", full: true, message });
-        }
-        Ok(())
+        check_space(needed_bytes(stats.stored_bytes() + stats.metadata_bytes()), options.free_bytes)
     }
+
+    fn check_headroom(&self, needed_bytes: u64) -> Result<(), EngineError> {
+        check_space(needed_bytes + AUTOMATIC_HEADROOM_BYTES, crate::reserve::free_bytes_in(&self.path).unwrap_or(0))
+    }
+}
+
+fn check_space(needed_bytes: u64, free_bytes: u64) -> Result<(), EngineError> {
+    if needed_bytes > free_bytes {
+        let message = format!("it needs {needed_bytes} bytes, but only {free_bytes} are free");
+        return Err(EngineError { operation: "write a new file", full: true, message });
+    }
+    Ok(())
 }
 
 impl Rewrite {
@@ -85,7 +96,24 @@ impl Rewrite {
         let (target, temporary_path) = RedbEngine::create_temporary(&source.path, source.cache_bytes)?;
         target.file.set_urgent(false);
         let (temporary_path, is_scrub) = (Some(temporary_path), options.is_scrub);
-        Ok(Box::new(Self { target, temporary_path, is_scrub, cursor: Default::default(), changes: Vec::new(), copied_bytes: 0 }))
+        Ok(Box::new(Self {
+            target,
+            temporary_path,
+            is_scrub,
+            is_automatic: false,
+            cursor: Default::default(),
+            changes: Vec::new(),
+            copied_bytes: 0,
+        }))
+    }
+
+    pub(super) fn begin_automatically(source: &mut RedbEngine, used_bytes: u64) -> Result<Box<Self>, EngineError> {
+        // Pages may be half empty.
+        source.check_headroom(2 * used_bytes)?;
+
+        let mut rewrite = Self::begin(source, RewriteOptions { free_bytes: u64::MAX, headroom_bytes: 0, is_scrub: false })?;
+        rewrite.is_automatic = true;
+        Ok(rewrite)
     }
 
     /// Copies everything without pauses.
@@ -96,6 +124,9 @@ impl Rewrite {
 
     /// Does one step. Returns whether the copy is complete.
     pub(super) fn copy_step(&mut self, source: &RedbEngine) -> Result<bool, EngineError> {
+        if self.is_automatic {
+            source.check_headroom(0)?;
+        }
         let written_bytes = self.apply_changes()?;
         self.copy(source, (2 * written_bytes).max(if self.target.file.is_backlogged() { 0 } else { STEP_BYTES }))
     }
@@ -179,7 +210,9 @@ impl Rewrite {
         // If the rename is not durable, a power loss restores the old file.
         source.stall_error().map_or(Ok(()), Err)?;
         old_file.stop_writing();
-        if self.is_scrub {
+        source.survey.record_rewrite(&source.path, self.copied_bytes);
+        // All members may finish an automatic rewrite together, and freeing a large file at once would delay their logs' syncs.
+        if self.is_scrub || (self.is_automatic && Arc::strong_count(&old_database) == 1) {
             // Without a thread, the last view closes the file.
             drop(thread::Builder::new().name("engine-free".into()).spawn(move || discard_after_views(old_database, &old_file)));
         }

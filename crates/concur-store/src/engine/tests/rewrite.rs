@@ -128,3 +128,29 @@ fn scrub_without_space_states_the_sizes_and_leaves_the_engine_healthy() {
     assert_eq!(scrub(u64::MAX), Ok(2));
     assert_eq!(state_after_crash(&path), "m1: a=1");
 }
+
+#[test]
+fn file_is_rewritten_once_when_half_of_it_stays_unused() {
+    let scratch = tempfile::tempdir().unwrap();
+    let path = scratch.path().join("state.redb");
+    let mut engine = open_packed(&path);
+    let write = |engine: &mut RedbEngine, numbers: std::ops::Range<u32>, value: Option<Bytes>| {
+        let batch = numbers.map(|number| (format!("{number:05}").into(), value.clone())).collect();
+        engine.apply(&[GroupWrite { group: GROUP_A, batch, mark: bytes("m") }], true).unwrap();
+    };
+    let steps_until_rewrite = |engine: &mut RedbEngine| (0..30).position(|_| engine.begin_rewrite_if_sparse().unwrap());
+
+    write(&mut engine, 0..2500, Some(vec![1; 16_000].into()));
+    assert_eq!(steps_until_rewrite(&mut engine), None);
+
+    let view = engine.reader().view(GROUP_A).unwrap();
+    write(&mut engine, 0..2490, None);
+    assert_eq!(steps_until_rewrite(&mut engine), None, "the view would keep the old file");
+
+    drop(view);
+    let states = all_states(&*engine.reader());
+    assert_eq!(steps_until_rewrite(&mut engine), Some(10));
+    while engine.continue_rewrite().unwrap() == RewriteProgress::Pending {}
+    assert!(fs::metadata(&path).unwrap().len() < 4 << 20 && all_states(&*engine.reader()) == states);
+    assert_eq!(steps_until_rewrite(&mut engine), None);
+}
