@@ -7,7 +7,7 @@ import subprocess
 from cluster import Json, StartMode
 from drill_cluster import DrillCluster
 from testkit import wait_for
-from workload import Workload
+from workload import MachineLedger, Workload
 
 RECOVER = ["concur", "recover"]
 # The exit codes with which `concur recover` asks for another command.
@@ -29,6 +29,10 @@ class Operator:
 
     def back_up(self) -> None:
         """Saves one backup in each jurisdiction."""
+        for ledger in self.workload.ledgers.values():
+            if isinstance(ledger, MachineLedger):
+                ledger.begin_backup()
+
         cluster, flags = self.cluster, [""]
         if cluster.has_regions:
             cut = cluster.query("backup cut --keyspace bank")["cut"]

@@ -79,6 +79,34 @@ class TreeLedger(Ledger):
         return json.loads(result.stdout)
 
 
+class MachineLedger(Ledger):
+    """The jobs of an embedded scheduler. It has no revisions, so an announced loss may take only the jobs after the last backup."""
+
+    def write(self, key: str, node: str = "") -> None:
+        self._call(f"submit {key}", node)
+        self.revisions[key] = math.inf
+
+    def write_at(self, node: str, key: str) -> None:
+        with contextlib.suppress(subprocess.CalledProcessError):
+            self.write(key, node)
+
+    def read(self) -> set[str]:
+        return {job["task"] for job in json.loads(self._call("list"))["jobs"]}
+
+    def next_token(self) -> object:
+        cursor = json.loads(self._call("list"))["cursor"]
+        return cursor["history"], cursor["sequence"]
+
+    def begin_backup(self) -> None:
+        self.revisions.update(dict.fromkeys(self.revisions, 0))
+
+    def _call(self, command: str, node: str = "") -> str:
+        cluster = self.workload.cluster
+        result = cluster.attempt(command, node, cluster.program.parent / "examples/embedded-member")
+        result.check_returncode()
+        return result.stdout
+
+
 class Workload:
     def __init__(self, cluster: DrillCluster) -> None:
         self.cluster = cluster
@@ -99,6 +127,9 @@ class Workload:
             cluster.run("keyspace create bank")
             self.shards = [self._add_route(jurisdiction) for jurisdiction in ("eu", "us")]
             ledgers += [TreeLedger(self, "config", jurisdiction="eu"), *self.shards]
+        if cluster.mode == StartMode.EMBEDDED:
+            cluster.retry(f"namespace create jobs --kind scheduler --strategy {cluster.strategy}")
+            ledgers.append(MachineLedger(self, "jobs"))
         self.ledgers = {ledger.name: ledger for ledger in ledgers}
 
         self._writes = [ledger.write for ledger in ledgers] + ([self._transfer] if self.shards else [])

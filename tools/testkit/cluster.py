@@ -169,7 +169,8 @@ class Cluster(contextlib.ExitStack):
         for node in self.nodes.values():
             node.is_founder = True
 
-        members = f"--config {self._write_config()}" if self.mode == StartMode.FILE else f"--initial-cluster {initial_cluster(self._founders)}"
+        has_file = self.mode in (StartMode.FILE, StartMode.EMBEDDED)
+        members = f"--config {self._write_config()}" if has_file else f"--initial-cluster {initial_cluster(self._founders)}"
         for node in self.nodes.values():
             self.run(f"{command} {members} --name {node.name} --data-dir {node.data_dir}")
         self.start()

@@ -81,10 +81,11 @@ fn main() -> Result<(), BoxError> {
 /// Runs one member: reserves its block, then waits until all members have reserved theirs.
 async fn run_member(name: &str, directory: &str, peers: &[String]) -> Result<(), BoxError> {
     let members = MEMBERS.iter().zip(peers).map(|((name, _), peer)| Member::new(*name, peer.clone(), String::new())).collect();
-    let system = System { members, data_dir: directory.into(), ..System::default() };
-    let member = system.node_with(name, |_namespace| IdAllocator::default()).await?;
+    let namespaces = vec![concur::Namespace::machine("ids", "allocator")];
+    let system = System { members, namespaces, data_dir: directory.into(), ..System::default() };
+    let member = system.member(name).byte_machine("allocator", |_| IdAllocator::default()).start().await?;
     member.ready().await?;
-    let handle = member.handle("default").ok_or("this member is not a voter")?;
+    let handle = member.machine_handle("ids").ok_or("this member is not a voter")?;
 
     let count = MEMBERS.iter().find(|(member, _)| *member == name).ok_or("the name must be n1, n2 or n3")?.1;
     let first_id = reserve(&handle, count).await?;

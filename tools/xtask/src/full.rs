@@ -31,6 +31,7 @@ const PARTS: &[Part] = &[
     Part { name: "namespaces", minutes: Some((10, 2)), count: Some(("namespaces", 50, 10)), run: run_namespace_tests },
     Part { name: "nodes", minutes: Some((8, 5)), count: Some(("strategies", 7, 1)), run: run_node_list_tests },
     Part { name: "residency", minutes: Some((4, 1)), count: Some(("strategies", 7, 1)), run: run_auditor_search },
+    Part { name: "embedding", minutes: Some((3, 3)), count: None, run: run_scheduler_tests },
     Part { name: "drill", minutes: Some((40, 12)), count: Some(("seeds", 30, 9)), run: run_drill },
     Part { name: "proxies", minutes: Some((20, 20)), count: None, run: run_proxy_tests },
     Part { name: "distance", minutes: Some((30, 25)), count: Some(("faults per strategy and mix of releases", 6, 3)), run: run_distance_tests },
@@ -270,6 +271,12 @@ fn run_partition_tests(options: &Options) -> Result<()> {
     tools::require(&["ip", "nsenter", "unshare"])?;
     let mut tests = system_tests("partitions:: --ignored --nocapture --test-threads 3");
     tests.env("CONCUR_PARTITION_ROUNDS", options.count.to_string()).env("CONCUR_PARTITION_SEED", first_seed(1)?.to_string()).run()
+}
+
+fn run_scheduler_tests(_: &Options) -> Result<()> {
+    command_line("cargo test --locked -q --workspace --test replication -- --ignored").run()?;
+    command_line("cargo build --locked -q --workspace --bin scheduler --example embedded-member").run()?;
+    command_line("python3 tests/drill/scheduler.py").arg(tools::build_concur()?).run()
 }
 
 fn run_drill(options: &Options) -> Result<()> {

@@ -62,10 +62,19 @@ fn in_process<M>(member: &RunningMember<M>) -> Options {
 }
 
 #[test]
-fn page_quotes_the_whole_example() {
-    let blocks = include_str!("../../../../docs/embedding.md").split("```rust,ignore\n").skip(1);
-    let program: Vec<&str> = blocks.take(3).filter_map(|block| block.split("```").next()).collect();
-    assert_eq!(include_str!("../../examples/counter.rs").split_once("\n\n").unwrap().1, program.join("\n"));
+fn guide_quotes_the_scheduler() {
+    let unindent = |text: &str| Vec::from_iter(text.lines().map(str::trim)).join("\n");
+    let example = unindent(concat!(
+        include_str!("../../../../examples/scheduler/src/lib.rs"),
+        include_str!("../../../../examples/scheduler/src/main.rs"),
+        include_str!("../../../../examples/scheduler/tests/replication.rs"),
+    ));
+
+    let (guide, _) = include_str!("../../../../docs/embedding.md").split_once("### Run three processes").unwrap();
+    for block in guide.split("```rust,ignore\n").skip(1) {
+        let (quotation, _) = block.split_once("```").unwrap();
+        assert!(example.contains(&unindent(quotation)), "the example lacks:\n{quotation}");
+    }
 }
 
 #[test]

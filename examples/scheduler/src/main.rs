@@ -1,0 +1,74 @@
+//! Runs a member of the scheduler, or sends it a request. Both read `cluster.toml` in the working directory.
+
+use concur::System;
+use concur_client::typed::{TypedClient, TypedError};
+use concur_client::{Level, Login, Options};
+use scheduler::{Command, Job, Result, Scheduler, call_webhook};
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+
+const USAGE: &str = "usage: scheduler serve MEMBER WEBHOOK | submit TASK | claim SECONDS | finish ID CLAIM | watch";
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let arguments = Vec::from_iter(std::env::args().skip(1));
+    if let Err(error) = run(&Vec::from_iter(arguments.iter().map(String::as_str))).await {
+        eprintln!("{error}");
+        std::process::exit(1);
+    }
+}
+
+async fn run(arguments: &[&str]) -> Result<()> {
+    let system = System::from_toml(&std::fs::read_to_string("cluster.toml").map_err(|error| format!("cluster.toml: {error}"))?)?;
+    let endpoints = system.members.iter().map(|member| &member.client);
+    let login = std::env::var("CONCUR_USER").unwrap_or_default().split_once(':').map(|(name, password)| Login::new(name, password));
+    let jobs = TypedClient::<Scheduler>::open(Options { namespace: "jobs".into(), login, ..Options::new(endpoints) })?;
+
+    let command = match *arguments {
+        ["serve", name, webhook] => return serve(&system, name, &jobs, webhook).await,
+        ["watch"] => return watch(&jobs).await,
+        ["submit", task] => Command::Submit { task: task.into() },
+        ["claim", seconds] => Command::Claim { timeout_s: seconds.parse()? },
+        ["finish", id, claim] => Command::Finish { id: id.parse()?, claim: claim.into() },
+        _ => return Err(USAGE.into()),
+    };
+    print_job(jobs.execute(&command).await?.value.ok_or("no job is in that state")?);
+    Ok(())
+}
+
+async fn serve(system: &System, name: &str, jobs: &TypedClient<Scheduler>, webhook: &str) -> Result<()> {
+    let member = system.member(name).machine::<Scheduler>("scheduler").start().await?;
+    let delivery = async {
+        // A missing permission or namespace must not stop the member.
+        loop {
+            let webhook = webhook.to_owned();
+            let error = jobs.deliver("results", Duration::from_secs(5), move |effect| call_webhook(webhook.clone(), effect)).await;
+            eprintln!("cannot deliver results: {error}");
+            tokio::time::sleep(Duration::from_secs(5)).await;
+        }
+    };
+
+    let mut termination = signal(SignalKind::terminate())?;
+    tokio::select! {
+        never = delivery => never,
+        reason = member.stopped() => Err(reason.to_string().into()),
+        _ = termination.recv() => Ok(member.stop().await?),
+    }
+}
+
+async fn watch(jobs: &TypedClient<Scheduler>) -> Result<()> {
+    let (current_jobs, cursor) = jobs.query(Level::Strong, &()).await?.value;
+    current_jobs.into_iter().for_each(print_job);
+
+    let mut changes = jobs.subscribe("changes", Some(cursor)).await?;
+    loop {
+        match changes.next().await {
+            Err(TypedError::Client(error)) if error.is_transient() => tokio::time::sleep(Duration::from_secs(1)).await,
+            change => print_job(change?),
+        }
+    }
+}
+
+fn print_job(Job { id, task, attempt, claim, state }: Job) {
+    println!("job {id} attempt {attempt} {state:?} {task} {claim}");
+}
