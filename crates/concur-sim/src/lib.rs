@@ -74,6 +74,7 @@ mod script;
 mod scripted_run;
 mod shrink;
 mod simulator;
+mod single_group;
 mod store;
 mod suite;
 mod sweep;

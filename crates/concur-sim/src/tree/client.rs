@@ -131,7 +131,7 @@ impl World<'_> {
         let set_watches = (!client.watches.0.is_empty()).then(|| Request::SetWatches(client.seen_zxid, client.watches.0.clone()));
         let requests = client.knows_password.then_some(Request::Authenticate).into_iter().chain(set_watches);
         requests.for_each(|request| self.send_request(index, request));
-        let member = self.run.configuration.member_by_name(&node_name(self.run.connections[connection].node));
+        let member = self.run.group.configuration.member_by_name(&node_name(self.run.connections[connection].node));
         self.coverage.extend(member.filter(|member| !member.role.votes()).map(|_| "client of an observer"));
     }
 

@@ -4,6 +4,7 @@ use crate::checkers::ledger::Violation;
 use crate::fault::Fault;
 use crate::hash::mix;
 use crate::kind::OpId;
+use crate::single_group::REQUEST_TIMEOUT;
 use crate::tree::connection::ClientMessage;
 use crate::tree::wire;
 use crate::tree::world::{Event, Frontend, GROUP, World, tree_of};
@@ -15,7 +16,6 @@ use concur_zookeeper::{CloseReason, ConnectionId, Effect, MemberInfo, Peer, Prop
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const CONTAINER_INTERVAL_MS: u64 = 1000;
 const REFUSALS_PER_MILLION: u32 = 15_000;
 

@@ -18,7 +18,6 @@ use crate::tree::wire::without_dates;
 use crate::tree::world::{CLIENTS_MAX, Event, GROUP, Phase, TreeRun, World, tree_of};
 use concur_core::{Rng, StateMachine};
 use concur_tree::Read;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// How long the clients and the faults are active.
@@ -60,8 +59,7 @@ impl World<'_> {
     fn run_phases(&mut self) -> Result<(), Violation> {
         let timeout = self.run.session_timeout;
         self.note(0, |world| format!("{} clients with sessions of {timeout:?}", world.run.clients.len()));
-        self.add_group();
-        self.enter_epoch(&Arc::new(self.initial_configuration()), false);
+        self.found_group();
         (0..self.run.clients.len()).for_each(|client| self.schedule_client(client));
         let (backup_delay, has_idle_phase) = (self.random_millis(700, 1700), self.rng.chance(IDLE_RUNS_PER_MILLION));
         self.schedule_after(backup_delay, Event::Backup);
@@ -113,9 +111,9 @@ impl World<'_> {
 
     /// Every member has its role in the newest epoch, and has applied all transactions.
     fn check_members(&self) -> Result<(), Pending> {
-        for member in &self.run.configuration.members {
+        for member in &self.run.group.configuration.members {
             let (name, node) = (&member.name, &self.nodes[node_index(&member.name)]);
-            node.check_role(GROUP, member, self.run.configuration.epoch).map_err(|pending| format!("{name} {pending}"))?;
+            node.check_role(GROUP, member, self.run.group.configuration.epoch).map_err(|pending| format!("{name} {pending}"))?;
             if tree_of(node).zxid() != self.run.ledger.latest().zxid {
                 return Err(format!("{name} is at {:x?} instead of {:x?}", tree_of(node).zxid(), self.run.ledger.latest().zxid));
             }
@@ -130,7 +128,7 @@ impl World<'_> {
             let is_working =
                 !self.run.connections[id].is_cut && !self.run.ledger.connections[id].is_closed && client.paused_until <= self.now;
             let is_at_member =
-                self.run.configuration.members.iter().any(|member| node_index(&member.name) == self.run.connections[id].node);
+                self.run.group.configuration.members.iter().any(|member| node_index(&member.name) == self.run.connections[id].node);
             if !(is_working && is_at_member && client.has_recovered && client.pending_requests.is_empty()) {
                 return Err(format!("c{index} gets no replies"));
             }
@@ -141,7 +139,7 @@ impl World<'_> {
     /// Every member has the model's nodes, the same state as the others, and the newest list of members.
     fn check_states(&self) -> Result<(), Pending> {
         let (model, mut digest) = (&self.run.ledger.latest().model, None);
-        for member in &self.run.configuration.members {
+        for member in &self.run.group.configuration.members {
             let tree = tree_of(&self.nodes[node_index(&member.name)]);
             let mut nodes = model.nodes.iter().filter(|(path, _)| path.len() > 1);
             if let Some((path, _)) = nodes.find(|(path, node)| tree.stat(path).map(without_dates) != Some(node.stat)) {
@@ -151,7 +149,8 @@ impl World<'_> {
                 return Err(format!("the state of {} differs from that of the first member", member.name));
             }
             let ensemble = tree.read(&Read::GetData { path: "/zookeeper/config".into() }, &[], None);
-            if !matches!(ensemble, concur_tree::Outcome::Data { data: Some(data), .. } if data == ensemble_text(&self.run.configuration)) {
+            if !matches!(ensemble, concur_tree::Outcome::Data { data: Some(data), .. } if data == ensemble_text(&self.run.group.configuration))
+            {
                 return Err(format!("/zookeeper/config on {} does not list the members of the newest epoch", member.name));
             }
         }

@@ -5,11 +5,13 @@ use crate::cluster::events::ModeEvent;
 use crate::cluster::local_group::StateEntries;
 use crate::cluster::node::Node;
 use crate::script::{Script, Turns};
+pub(super) use crate::single_group::GROUP;
+use crate::single_group::SingleGroup;
 use crate::tree::client_state::Client;
 use crate::tree::connection::Connection;
 use crate::tree::ledger::Ledger;
 use crate::tree::machine::ObservedTree;
-use concur_core::{Epoch, ReplicaId, Rng, Strategy, Time};
+use concur_core::{Rng, Time};
 use concur_peers::Configuration;
 use concur_replica::RequestId;
 use concur_tree::{Tree, Zxid};
@@ -18,8 +20,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The index of the only group.
-pub(super) const GROUP: usize = 0;
 pub(super) const CLIENTS_MAX: usize = 4;
 
 pub(super) type World<'a> = Cluster<'a, TreeRun>;
@@ -32,17 +32,12 @@ pub(super) struct TreeRun {
     pub(super) phase: Phase,
     /// The server of each running node.
     pub(super) frontends: BTreeMap<usize, Frontend>,
-    pub(super) nodes_by_id: BTreeMap<ReplicaId, usize>,
-    /// The newest configuration of any replica, and the protocol of each epoch.
-    pub(super) configuration: Arc<Configuration>,
-    pub(super) strategies: BTreeMap<Epoch, Strategy>,
+    pub(super) group: SingleGroup,
     pub(super) clients: Vec<Client>,
     /// All connections of the run, by id.
     pub(super) connections: Vec<Connection>,
     pub(super) ledger: Ledger,
     pub(super) backup: Option<Backup>,
-    pub(super) has_restored: bool,
-    pub(super) has_lost_disk: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,6 +96,7 @@ impl Frontend {
 }
 
 /// One member's applied state.
+#[derive(Clone)]
 pub(super) struct Backup {
     pub(super) state: StateEntries,
     pub(super) zxid: Zxid,
@@ -118,15 +114,11 @@ impl TreeRun {
             turns: Turns::of(script),
             phase: Phase::Active,
             frontends: BTreeMap::new(),
-            nodes_by_id: BTreeMap::new(),
-            configuration: Arc::default(),
-            strategies: BTreeMap::new(),
+            group: SingleGroup::default(),
             clients: (0..rng.between(3, CLIENTS_MAX as u64) as usize).map(Client::new).collect(),
             connections: Vec::new(),
             ledger: Ledger::new(session_timeout),
             backup: None,
-            has_restored: false,
-            has_lost_disk: false,
         }
     }
 }
@@ -136,10 +128,6 @@ impl World<'_> {
     pub(super) fn note_client(&mut self, client: usize, text: &str) {
         let node = self.run.connections.iter().rfind(|connection| connection.client == client).map_or(0, |connection| connection.node);
         self.note(node, |_| format!("c{client} {text}"));
-    }
-
-    pub(super) fn pick<T: Clone>(&mut self, items: &[T]) -> T {
-        self.choose(items).expect("there is a choice")
     }
 }
 
