@@ -6,6 +6,9 @@
 use concur_core::{BatchId, Epoch, GroupId, ReplicaId, ReplicaSet, wire_enum, wire_struct};
 use std::collections::BTreeMap;
 
+/// The upper half of a [layered version](Digest::layered_version).
+const LAYERED_MARKER: u32 = 0xd6e5;
+
 /// The latest round of a group's comparison, and the verdict so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DigestComparison {
@@ -19,7 +22,7 @@ pub struct DigestComparison {
     own_report: DigestReport,
 }
 
-/// A state machine's digest. Only digests of one version are comparable.
+/// A state machine's digest. Only digests of one version are comparable, unless both are [layered](Self::layered_version).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Digest {
     /// See [`StateMachine::digest_version`](concur_core::StateMachine::digest_version).
@@ -141,10 +144,26 @@ impl DigestComparison {
     }
 }
 
+impl Digest {
+    /// The version of a *layered* digest, whose hash has an upper half that is equal in all versions.
+    pub fn layered_version(version: u16) -> u32 {
+        LAYERED_MARKER << 16 | u32::from(version)
+    }
+
+    fn common_layer(self) -> Option<u64> {
+        (self.version >> 16 == LAYERED_MARKER).then_some(self.hash >> 32)
+    }
+}
+
 impl DigestReport {
     /// Whether two digests are equal; `None` if they are not comparable.
     fn matches(&self, other: &Self) -> Option<bool> {
-        self.digest.zip(other.digest).filter(|(own, other)| own.version == other.version).map(|(own, other)| own.hash == other.hash)
+        let (own, other) = self.digest.zip(other.digest)?;
+        if own.version == other.version {
+            return Some(own.hash == other.hash);
+        }
+        // An equal layer must not acquit a member that has diverged elsewhere.
+        (own.common_layer()? != other.common_layer()?).then_some(false)
     }
 }
 
@@ -182,6 +201,13 @@ mod tests {
     #[test]
     fn different_versions_are_not_compared() {
         assert_eq!(verdict(&run_round(None, &[(1, 7, Trusted), (2, 8, Trusted), (2, 8, Trusted)])), (false, 0, 0));
+    }
+
+    #[test]
+    fn common_layer_of_different_versions_convicts_but_never_acquits() {
+        let [old, new] = [1, 2].map(Digest::layered_version);
+        let check = |hash, trust| verdict(&run_round(None, &[(old, 8, Trusted), (old, 8, Trusted), (new, hash, trust)])).1;
+        assert_eq!([check(7, Trusted), check(1 << 32, Trusted), check(8, Diverged)], [0, 1, 1]);
     }
 
     #[test]

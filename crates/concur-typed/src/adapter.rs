@@ -1,6 +1,7 @@
 //! `Typed` implements the byte-level `StateMachine` for a `Machine`.
 
 mod commands;
+mod key_order;
 mod ticks;
 mod transaction;
 
@@ -14,6 +15,7 @@ use crate::stored_entries::StoredEntries;
 use crate::versions::Versions;
 use bytes::Bytes;
 use concur_core::{ApplyContext, Change, Corrupt, EpochContext, Footprint, Loader, StateMachine};
+use concur_execution::Digest;
 use std::any::TypeId;
 use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,7 +145,7 @@ impl<M: Machine> Typed<M> {
             state: RefCell::new(state),
             names,
             needs_total_order,
-            versions: Versions { active: version, announced: BTreeMap::new() },
+            versions: Versions { active: version, announced: BTreeMap::new(), key_order: None },
             initial_version: version,
             stored: StoredEntries::default(),
             environment: Environment::default(),
@@ -160,8 +162,16 @@ impl<M: Machine> Typed<M> {
                 "version {active} of the state machine is active, but this program has version {own}: upgrade it"
             )));
         }
+        if let Some((version, key_order)) = &versions.key_order {
+            self.enforce_key_order(*version, key_order);
+        }
         self.versions = versions;
         self.stored.write(VERSIONS_KEY.into(), self.stored_versions());
+    }
+
+    /// Members of different versions compare their keys once the group has a key order, which no earlier release can record.
+    fn layered_digest_version(&self) -> Option<u32> {
+        self.versions.key_order.as_ref().and(M::VERSION.try_into().ok()).map(Digest::layered_version)
     }
 
     fn stored_versions(&self) -> Option<Bytes> {
@@ -269,11 +279,11 @@ impl<M: Machine> StateMachine for Typed<M> {
     }
 
     fn digest(&self) -> u64 {
-        self.stored.digest
+        if self.layered_digest_version().is_some() { self.stored.layered_digest() } else { self.stored.digest }
     }
 
     fn digest_version(&self) -> Option<u32> {
-        Some(M::VERSION)
+        self.layered_digest_version().or(Some(M::VERSION))
     }
 }
 

@@ -10,6 +10,7 @@ mod adapter;
 mod collections;
 mod encoding;
 mod events;
+mod key_samples;
 mod lossy_option;
 mod machine;
 mod map;

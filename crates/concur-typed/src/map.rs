@@ -4,7 +4,8 @@
 //! `Serialize` omits something, and no value can change unrecorded.
 
 use crate::CALLER_LEVEL;
-use crate::encoding::{decode, encode};
+use crate::encoding::{Encoded, decode, encode};
+use crate::key_samples::{self, KeySamples};
 use crate::lossy_option::has_lossy_option;
 use crate::stored_entries::EntryWrite;
 use bytes::Bytes;
@@ -208,6 +209,8 @@ pub(crate) trait AnyMap {
     /// Keeps the current command's writes, and reports them in order.
     fn commit(&mut self, record: &mut dyn FnMut(EntryWrite));
     fn roll_back(&mut self);
+    fn sample_keys(&self) -> KeySamples;
+    fn find_inversion<'a>(&self, samples: &'a KeySamples) -> Option<[&'a Encoded; 2]>;
     /// Adds a stored entry, and returns its normalised value.
     fn load_entry(&mut self, stored_key: &[u8], value: &[u8]) -> Result<Bytes, String>;
 }
@@ -228,6 +231,14 @@ impl<K: Ord + Clone + Serialize + DeserializeOwned, V: Serialize + DeserializeOw
                 None => self.entries.remove(&key),
             };
         }
+    }
+
+    fn sample_keys(&self) -> KeySamples {
+        key_samples::generate::<K>()
+    }
+
+    fn find_inversion<'a>(&self, samples: &'a KeySamples) -> Option<[&'a Encoded; 2]> {
+        key_samples::find_inversion::<K>(samples)
     }
 
     fn load_entry(&mut self, stored_key: &[u8], value: &[u8]) -> Result<Bytes, String> {

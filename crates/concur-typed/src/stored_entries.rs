@@ -14,6 +14,8 @@ pub(crate) struct StoredEntries {
     pub(crate) changes: BTreeMap<Bytes, Option<Bytes>>,
     /// The XOR of all entries' hashes.
     pub(crate) digest: u64,
+    /// The XOR of all keys' hashes, which a version's new fields do not affect.
+    key_digest: u64,
 }
 
 /// One write of the stored state.
@@ -31,7 +33,14 @@ impl StoredEntries {
             None => self.entries.remove(&key),
         };
         old_value.iter().chain(&value).for_each(|value| self.digest ^= hash_entry(&key, value));
+        if old_value.is_some() != value.is_some() {
+            self.key_digest ^= hash_entry(&key, &[]);
+        }
         self.changes.insert(key, value);
+    }
+
+    pub(crate) fn layered_digest(&self) -> u64 {
+        self.key_digest << 32 | self.digest >> 32
     }
 
     pub(crate) fn keys_with_prefix(&self, prefix: &[u8]) -> impl Iterator<Item = &Bytes> {

@@ -1,4 +1,5 @@
 mod collections;
+mod key_order;
 mod panics;
 
 use super::*;
@@ -70,7 +71,7 @@ fn apply(machine: &mut impl StateMachine, command: impl Into<Bytes>) -> Result<(
 
 fn announce(machine: &mut impl StateMachine, member: &str, version: u32, members: &[&str]) {
     let members = members.iter().map(|name| name.to_string()).collect();
-    apply(machine, Announcement { member: member.into(), version, members }.to_command()).unwrap();
+    apply(machine, Announcement { member: member.into(), version, members, key_order: None }.to_command()).unwrap();
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Each member logs an [`Announcement`]. The *active* version is the highest that all members have supported at once, and never decreases.
 //! It changes at one position of the log, so all members reject the same commands.
 
-use crate::encoding::{Rejection, encode_versioned, split_version};
+use crate::encoding::{Encoded, Rejection, encode_versioned, split_version};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -22,6 +22,9 @@ pub struct Announcement {
     pub version: u32,
     /// The names of all members.
     pub members: Vec<String>,
+    /// The sample keys of each map, by its name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_order: Option<Encoded>,
 }
 
 impl Announcement {
@@ -41,17 +44,29 @@ impl Announcement {
 pub struct Versions {
     pub(crate) active: u32,
     pub(crate) announced: BTreeMap<String, u32>,
+    /// The last active version that has announced its key order, and that order.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key_order: Option<(u32, Encoded)>,
 }
 
 impl Versions {
     /// The versions after an announcement.
     #[must_use]
-    pub fn after(&self, Announcement { member, version, members }: &Announcement) -> Self {
+    pub fn after(&self, Announcement { member, version, members, key_order }: &Announcement) -> Self {
         let mut announced = self.announced.clone();
         announced.insert(member.clone(), *version);
         announced.retain(|name, _| members.contains(name));
         let common_version = members.iter().map(|name| announced.get(name).copied().unwrap_or(0)).min();
-        Self { active: self.active.max(common_version.unwrap_or(0)), announced }
+
+        let mut next = Self { active: self.active.max(common_version.unwrap_or(0)), announced, key_order: self.key_order.clone() };
+        if let Some(key_order) = key_order.as_ref().filter(|_| next.lacks_key_order(*version)) {
+            next.key_order = Some((*version, key_order.clone()));
+        }
+        next
+    }
+
+    pub(crate) fn lacks_key_order(&self, version: u32) -> bool {
+        version == self.active && self.key_order.as_ref().is_none_or(|(recorded_version, _)| *recorded_version < version)
     }
 
     /// The version that a member has announced.

@@ -169,7 +169,8 @@ async fn new_command_is_rejected_until_the_last_member_is_upgraded() {
 async fn new_cluster_activates_its_version_and_rejects_announcements_of_clients() {
     let system = System { network: Network::InProcess, decision_making: concur::find("epaxos").unwrap().into(), ..System::default() };
     let cluster = system.concur_typed::<Counter<2>>().await.unwrap();
-    let announcement = concur_typed::Announcement { member: "n1".into(), version: 9, members: vec!["n1".into()] }.to_command();
+    let announcement =
+        concur_typed::Announcement { member: "n1".into(), version: 9, members: vec!["n1".into()], key_order: None }.to_command();
     let reply = cluster.members()[0].handle("default").unwrap().execute(None, announcement, TIMEOUT).await.unwrap();
     assert_eq!(decode_reply::<()>(&reply.body), Some(Err(Rejection::Malformed)));
     let client = TypedClient::<Counter<2>>::open(in_process(&cluster.members()[1])).unwrap();

@@ -52,7 +52,7 @@ impl VersionAnnouncer {
             members.retain(|member| versions.announced_by(&member.name).is_some() || !unresponsive.contains(member.id));
         }
         let members = members.iter().map(|member| member.name.clone()).collect();
-        Some(Announcement { member, version: M::VERSION, members }).filter(|announcement| versions.after(announcement) != *versions)
+        Some(local.replica().machine().announcement(member, members)).filter(|announcement| versions.after(announcement) != *versions)
     }
 }
 
