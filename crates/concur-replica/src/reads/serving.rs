@@ -17,8 +17,13 @@ impl Reads {
         cx: &Context,
         out: &mut Output,
     ) {
+        // An answer may name the history, which a provisional epoch lacks. The next epoch gives those reads a new barrier.
+        let is_ready = |granted: &mut GrantedReads| {
+            let needs_history = cx.settings.configuration.is_provisional && granted.reads.iter().any(|read| read.query.is_some());
+            state.sequencer.covers(&granted.frontier) && !needs_history
+        };
         let (mut granted, mut has_reached_quorum) = (std::mem::take(&mut self.granted_reads), false);
-        for GrantedReads { reads, requested_at, .. } in granted.extract_if(.., |granted| state.sequencer.covers(&granted.frontier)) {
+        for GrantedReads { reads, requested_at, .. } in granted.extract_if(.., is_ready) {
             self.last_barrier_at = self.last_barrier_at.max(requested_at);
             self.read_count -= reads.len();
             has_reached_quorum |= reads.iter().any(|read| read.request_id.is_none());
