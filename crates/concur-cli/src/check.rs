@@ -66,6 +66,9 @@ pub(crate) struct CheckArgs {
     /// Run a keyspace whose shards move, and check its ranges, watches and transactions against one reference map
     #[arg(long, env = "CONCUR_KEYSPACES", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "tree", "disasters", "transactions", "latency"])]
     keyspaces: bool,
+    /// Run a typed state machine, and check its timers, events and outbox
+    #[arg(long, env = "CONCUR_COLLECTIONS", conflicts_with_all = ["replicas", "groups", "order", "overload", "namespaces", "tree", "disasters", "transactions", "keyspaces", "latency"])]
+    collections: bool,
     /// Number of threads [default: one per core]
     #[arg(long, env = "CONCUR_THREADS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
@@ -131,6 +134,7 @@ impl CheckArgs {
             (self.disasters, CheckMode::Disasters),
             (self.transactions, CheckMode::Transactions),
             (self.keyspaces, CheckMode::Keyspaces),
+            (self.collections, CheckMode::Collections),
         ];
         modes.into_iter().find_map(|(is_selected, mode)| is_selected.then_some(mode)).unwrap_or(CheckMode::Ordinary)
     }

@@ -2,6 +2,7 @@
 //!
 //! The CLI's additions, such as other output formats, are not included.
 
+use crate::collections;
 use crate::fault::Fault;
 use crate::kind::{Kind, StoreKind};
 use crate::namespaces::disasters;
@@ -17,12 +18,13 @@ use std::io::Write;
 use std::process::ExitCode;
 
 const USAGE: &str = "check [--strategy NAME] [--replicas N] [--groups N] [--order total|per-key] [--faults LIST] [--threads N] \
-                     [--overload | --namespaces | --disasters | --tree | --transactions | --keyspaces] \
+                     [--overload | --namespaces | --disasters | --tree | --transactions | --keyspaces | --collections] \
                      ([--seed X] | [--seeds N] [--first X] [--failures N] [--first-violation])";
 
 const VALUE_FLAGS: [&str; 10] =
     ["--strategy", "--replicas", "--groups", "--order", "--faults", "--threads", "--seed", "--seeds", "--first", "--failures"];
-const SWITCHES: [&str; 7] = ["--overload", "--namespaces", "--disasters", "--tree", "--transactions", "--keyspaces", "--first-violation"];
+const SWITCHES: [&str; 8] =
+    ["--overload", "--namespaces", "--disasters", "--tree", "--transactions", "--keyspaces", "--collections", "--first-violation"];
 /// The long flags that `cargo test` and `cargo bench` may pass on.
 const HARNESS_FLAGS: &str = "--bench --color --exact --format --ignored --include-ignored --list --logfile --no-capture --nocapture \
                              --quiet --report-time --show-output --shuffle --shuffle-seed --skip --test --test-threads";
@@ -45,6 +47,8 @@ pub enum CheckMode {
     Transactions,
     /// See [`transactions::run_keyspace`].
     Keyspaces,
+    /// The timers, the events and the outbox of a typed machine.
+    Collections,
 }
 
 impl CheckMode {
@@ -58,6 +62,7 @@ impl CheckMode {
             Self::Disasters => disasters::SUITE.report(config, progress),
             Self::Transactions => transactions::SUITE.report(config, progress),
             Self::Keyspaces => transactions::KEYSPACE_SUITE.report(config, progress),
+            Self::Collections => collections::SUITE.report(config, progress),
         }
     }
 
@@ -71,6 +76,7 @@ impl CheckMode {
             Self::Disasters => disasters::SUITE.report_seed(options, seed),
             Self::Transactions => transactions::SUITE.report_seed(options, seed),
             Self::Keyspaces => transactions::KEYSPACE_SUITE.report_seed(options, seed),
+            Self::Collections => collections::SUITE.report_seed(options, seed),
         }
     }
 
@@ -90,6 +96,7 @@ impl CheckMode {
             Self::Disasters => disasters::SUITE.record(options, seed, observe),
             Self::Transactions => transactions::SUITE.record(options, seed, observe),
             Self::Keyspaces => transactions::KEYSPACE_SUITE.record(options, seed, observe),
+            Self::Collections => collections::SUITE.record(options, seed, observe),
         }
     }
 }
@@ -150,6 +157,7 @@ fn run_check(simulator: Simulator<'_>, mut options: Options, args: &[String]) ->
             CheckMode::Disasters => disasters::SUITE.sweep(&config, |_| {}),
             CheckMode::Transactions => transactions::SUITE.sweep(&config, |_| {}),
             CheckMode::Keyspaces => transactions::KEYSPACE_SUITE.sweep(&config, |_| {}),
+            CheckMode::Collections => collections::SUITE.sweep(&config, |_| {}),
         }));
     }
     config.failures_max = number("--failures")?.map_or(config.failures_max, |failures| failures as usize);
@@ -174,10 +182,14 @@ fn parse_flags(args: &[String]) -> Result<BTreeMap<&str, &str>, String> {
 
 fn select_mode(flags: &BTreeMap<&str, &str>, simulator: Simulator<'_>, options: &Options) -> Result<CheckMode, &'static str> {
     let is_one_store = simulator.kind.name() == StoreKind.name() && options.groups == 1;
-    let has_disasters = flags.contains_key("--disasters");
+    let [has_disasters, has_collections] = ["--disasters", "--collections"].map(|flag| flags.contains_key(flag));
     let [has_transactions, has_keyspaces] = ["--transactions", "--keyspaces"].map(|flag| flags.contains_key(flag));
     let has_defaults = is_one_store && options.replicas.is_none() && options.ordering.is_none();
     match ["--overload", "--namespaces", "--tree"].map(|flag| flags.contains_key(flag)) {
+        [false, false, false] if has_collections && !has_keyspaces && !has_transactions && !has_disasters && has_defaults => {
+            Ok(CheckMode::Collections)
+        }
+        _ if has_collections => Err("--collections chooses its own replicas, order and state machine, and excludes the other modes"),
         [false, false, false] if has_keyspaces && !has_transactions && !has_disasters && has_defaults => Ok(CheckMode::Keyspaces),
         _ if has_keyspaces => Err("--keyspaces chooses its own groups, replicas and order, and excludes the other modes"),
         [false, false, false] if has_transactions && !has_disasters && has_defaults => Ok(CheckMode::Transactions),

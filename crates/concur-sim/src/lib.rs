@@ -27,7 +27,7 @@
 //! transactions across stores.
 //!
 //! These functions run the key-value store. A [`Simulator`] runs any other state machine, given its workload and checker as a [`kind`].
-//! [`check_state_machine`] needs only a generator of commands.
+//! [`check_state_machine`] needs only a generator of commands, and [`check_upgrade`] compares two releases of a typed machine.
 //!
 //! [`record`] reports a run as structured [`Observation`]s, and a [`ScriptedRun`] takes its requests and faults from the caller.
 //!
@@ -46,6 +46,7 @@ mod check;
 mod checkers;
 mod clients;
 mod cluster;
+mod collections;
 mod coverage;
 pub mod examination;
 mod fault;
@@ -88,7 +89,7 @@ pub use cluster::trace::Trace;
 pub use concur_core::Rng;
 pub use coverage::Coverage;
 pub use fault::{Episode, Fault};
-pub use machine_check::{MachineCheck, MachineFailure, check_state_machine};
+pub use machine_check::{MachineCheck, MachineFailure, check_state_machine, check_upgrade};
 pub use observation::{MachineStatus, Observation, ObservationKind, RecordedOutcome, RecordedRun, ReplicaView};
 pub use outcome::{Outcome, Verdict};
 pub use plan::{ChangeKind, ChangeRecipient, PlannedChange};

@@ -1,17 +1,27 @@
 //! [`check_state_machine`] tests an application's state machine against the rules that replication relies on.
 //!
-//! `rules` runs short command sequences on copies of the machine, which is fast and gives minimal failures. `replication` then runs it in
-//! the fault simulator. Neither knows which replies are correct: that is for the application's own tests.
+//! `rules` runs short command sequences on copies of the machine, which is fast and gives minimal failures. `timeouts` adds waits to them,
+//! and `second_process` repeats them elsewhere. `replication` then runs the machine in the fault simulator. None of them knows which replies
+//! are correct: that is for the application's own tests.
 
 mod replication;
 mod rules;
+mod second_process;
+mod timeouts;
+mod upgrade;
+
+pub use upgrade::check_upgrade;
 
 use crate::checkers::ledger::Violation;
+use crate::panic_guard::forbid_panics;
 use bytes::Bytes;
 use concur_core::{ELAPSED_MS_MAX, Rng, StateMachine};
 use rules::{Action, Rules, Step};
+use second_process::Role;
 use std::fmt;
+use std::io::Write;
 use std::time::{Duration, Instant};
+use timeouts::{Round, Timeouts, describe_duration};
 
 /// The real time between two runs of a sequence. The long pause exposes a clock that is read in whole seconds.
 const SHORT_PAUSE: Duration = Duration::from_millis(1);
@@ -19,21 +29,26 @@ const LONG_PAUSE: Duration = Duration::from_secs(1);
 const SHRINK_TIME_MAX: Duration = Duration::from_secs(10);
 /// A non-deterministic machine may pass a sequence by chance.
 const ATTEMPTS_PER_CANDIDATE: usize = 8;
+const DEFAULT_WAIT: Duration = Duration::from_secs(40 * 86_400);
+const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
+/// A machine's work may grow with the time that passes. No longer wait follows a round that has taken this long, and twice the first round's time.
+const ROUND_TIME_MAX: Duration = Duration::from_secs(5);
 const START_TIME_MS: u64 = 1_700_000_000_000;
 
 /// Checks a state machine with the default [`MachineCheck`], which takes about 20 s in a debug build.
 ///
 /// `new_machine` creates an empty machine, `generate` a random command, and `encode` its bytes. Draw keys from a small set, so that
-/// commands conflict.
+/// commands conflict. Up to 40 days of group time pass between commands, in ticks that exceed [`ELAPSED_MS_MAX`] if the machine accepts them.
 ///
 /// | rule | requirement |
 /// | --- | --- |
-/// | `determinism` | the same commands give the same replies, state and digest, also a second later and without a waiting client |
+/// | `determinism` | the same commands give the same replies, state and digest, also a second later, [in a second process](MachineCheck::second_process) and without a waiting client |
 /// | `image` | `image` is sorted by key, without duplicates |
 /// | `changes` | the reported changes add up to `image` |
 /// | `restart` | a machine that restarts, or installs a snapshot, continues like one that does not |
 /// | `footprint` | commands whose footprints do not conflict commute, and do not affect such queries |
 /// | `panic` | no method panics, even for a truncated command. That includes the panics that a typed machine turns into rejections |
+/// | `timers` | nothing awaits time for longer than [`MachineCheck::timeout_max`] |
 /// | `effect` | some command changes `image`, because the other rules would otherwise test nothing |
 /// | `replication` | replicas agree under every strategy, with crashes, partitions and membership changes |
 ///
@@ -61,13 +76,19 @@ pub struct MachineCheck {
     pub simulations: u64,
     /// Encoded queries, whose answers are compared wherever states are.
     pub queries: Vec<Bytes>,
+    /// The group time after the last command by which all timers must have fired, including those that timers set. With the default,
+    /// `None`, the check waits for 40 days and only prints a warning, because a timer may be periodic.
+    pub timeout_max: Option<Duration>,
+    /// Whether to compare states with a second process, which runs the calling test or `main` again up to this check. By default only a
+    /// `#[test]` does so. Turn it off if the code before the check must not run twice.
+    pub second_process: bool,
 }
 
 /// A rule that a state machine broke. `Debug` prints the same text as `Display`, so that `unwrap` shows it.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MachineFailure {
-    /// The rule's name, as listed at [`check_state_machine`].
+    /// The rule's name, as listed at [`check_state_machine`] or [`check_upgrade`].
     pub rule: &'static str,
     /// The observed difference, and its usual cause.
     pub message: String,
@@ -77,10 +98,13 @@ pub struct MachineFailure {
 
 impl Default for MachineCheck {
     fn default() -> Self {
-        Self { seed: 0, sequences: 32, sequence_length: 32, simulations: 4, queries: Vec::new() }
+        let second_process = second_process::current_test().is_some();
+        Self { seed: 0, sequences: 32, sequence_length: 32, simulations: 4, queries: Vec::new(), timeout_max: None, second_process }
     }
 }
 
+/// Returns a command's description and its bytes.
+type Generator<'a> = &'a mut dyn FnMut(&mut Rng) -> (String, Bytes);
 type SequenceCheck<'a> = &'a dyn Fn(&[Step]) -> Result<(), Violation>;
 
 impl MachineCheck {
@@ -95,29 +119,83 @@ impl MachineCheck {
         mut generate: impl FnMut(&mut Rng) -> C,
         encode: impl Fn(&C) -> Bytes,
     ) -> Result<(), MachineFailure> {
-        let (mut rng, mut time_ms) = (Rng::new(self.seed), START_TIME_MS);
         let mut generate = |rng: &mut Rng| {
             let command = generate(rng);
             (format!("{command:?}"), encode(&command))
         };
-        let sequences: Vec<_> = (0..self.sequences.max(1)).map(|_| self.generate_sequence(&mut rng, &mut time_ms, &mut generate)).collect();
+        let result = self.check_rules(new_machine, &mut generate, Role::current());
+        second_process::record_result(result.is_ok());
+        result
+    }
+
+    fn check_rules<M: StateMachine>(
+        &self,
+        new_machine: impl Fn() -> M + Sync,
+        generate: Generator<'_>,
+        role: Role,
+    ) -> Result<(), MachineFailure> {
+        let mut rng = Rng::new(self.seed);
+        let sequences = self.generate_sequences(&mut rng, generate);
         let truncated_sequences: Vec<_> = sequences.iter().map(|steps| truncate_commands(steps, &mut rng)).collect();
-        let (rules, all_steps) = (Rules { new_machine: &new_machine, queries: &self.queries }, sequences.concat());
+        let rules = Rules { new_machine: &new_machine, queries: &self.queries };
+        let timeouts = Timeouts::probe(&rules, &sequences, self.longest_wait());
+        let rounds = timeouts.as_ref().map_or_else(Vec::new, |timeouts| timeouts.generate_rounds(&sequences, &mut rng));
+        let with_rounds =
+            |count| -> Vec<_> { sequences.iter().chain(rounds.iter().take(count).flat_map(|round| &round.sequences)).cloned().collect() };
+        match role {
+            Role::Approaching { has_passed: true } => return Ok(()),
+            Role::Reporting { round_count } => second_process::report(&rules, &with_rounds(round_count)),
+            _ => {}
+        }
+
         // Determinism comes first, because its absence breaks the other rules too.
         check_sequences(&sequences, &|steps| rules.check_determinism(steps, SHORT_PAUSE))?;
         check_sequences(&[sequences[..sequences.len().min(4)].concat()], &|steps| rules.check_determinism(steps, LONG_PAUSE))?;
         check_sequences(&truncated_sequences, &|steps| rules.check_determinism(steps, Duration::ZERO))?;
         check_sequences(&sequences, &|steps| rules.check_storage(steps))?;
         check_sequences(&sequences, &|steps| rules.check_footprints(steps))?;
+
+        let round_count = check_rounds(&rounds, &|steps| {
+            rules.check_determinism(steps, SHORT_PAUSE)?;
+            rules.check_storage(steps)
+        })?;
+        if let Some(timeouts) = timeouts.filter(|_| round_count == rounds.len()) {
+            self.check_timers(&sequences, &|steps| timeouts.check_settles(&rules, steps))?;
+        }
+        if self.second_process && role == Role::Parent {
+            second_process::compare(&rules, &with_rounds(round_count), round_count)?;
+        }
+
         if !sequences.iter().any(|steps| rules.changes_image(steps)) {
             let message = "no command changes the image. Store the whole state, and generate commands that the machine accepts".into();
             return Err(MachineFailure { rule: "effect", message, commands: Vec::new() });
         }
-        replication::check(&new_machine, &all_steps, self.seed, self.simulations, SHRINK_TIME_MAX)
+        replication::check(&new_machine, &sequences.concat(), self.seed, self.simulations, SHRINK_TIME_MAX)
             .map_err(|(message, commands)| MachineFailure { rule: "replication", message, commands })
     }
 
-    fn generate_sequence(&self, rng: &mut Rng, time_ms: &mut u64, generate: &mut dyn FnMut(&mut Rng) -> (String, Bytes)) -> Vec<Step> {
+    fn longest_wait(&self) -> Duration {
+        self.timeout_max.unwrap_or(DEFAULT_WAIT).min(WAIT_MAX)
+    }
+
+    fn check_timers(&self, sequences: &[Vec<Step>], check: SequenceCheck<'_>) -> Result<(), MachineFailure> {
+        if self.timeout_max.is_some() {
+            return check_sequences(sequences, check);
+        }
+        match forbid_panics(|| sequences.iter().try_for_each(|steps| check(steps))) {
+            Ok(Ok(())) => {}
+            Ok(Err(pending)) => warn(&format!("{}. Set `MachineCheck::timeout_max` to see the commands", pending.message)),
+            Err(_) => check_sequences(sequences, check)?,
+        }
+        Ok(())
+    }
+
+    fn generate_sequences(&self, rng: &mut Rng, generate: Generator<'_>) -> Vec<Vec<Step>> {
+        let mut time_ms = START_TIME_MS;
+        (0..self.sequences.max(1)).map(|_| self.generate_sequence(rng, &mut time_ms, generate)).collect()
+    }
+
+    fn generate_sequence(&self, rng: &mut Rng, time_ms: &mut u64, generate: Generator<'_>) -> Vec<Step> {
         let mut steps = Vec::new();
         for _ in 0..self.sequence_length.max(1) {
             let ((text, body), elapsed_ms) = (generate(rng), rng.between(1, ELAPSED_MS_MAX));
@@ -127,7 +205,7 @@ impl MachineCheck {
                 0 => ("(the member restarts)".into(), Action::Restart),
                 1 => ("(a lagging member installs the state)".into(), Action::InstallSnapshot),
                 2..5 => ("(the changes are stored)".into(), Action::Store),
-                5..8 => (format!("({elapsed_ms} ms of group time pass)"), Action::Elapse(elapsed_ms)),
+                5..8 => (format!("({elapsed_ms} ms of group time pass)"), Action::Elapse { tick_ms: elapsed_ms, tick_count: 1 }),
                 _ => continue,
             };
             steps.push(Step { text, action });
@@ -162,8 +240,29 @@ fn truncate_commands(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
     steps
 }
 
+/// Reports a gap in the check. Unlike `eprintln!`, this also shows in a test that passes.
+fn warn(message: &str) {
+    let _ = writeln!(std::io::stderr(), "warning from the state machine check: {message}");
+}
+
+/// Returns the number of rounds that there was time for.
+fn check_rounds(rounds: &[Round], check: SequenceCheck<'_>) -> Result<usize, MachineFailure> {
+    let mut time_max = None;
+    for (count, round) in (1..).zip(rounds) {
+        let start = Instant::now();
+        check_sequences(&round.sequences, check)?;
+
+        let time = start.elapsed();
+        if count < rounds.len() && time > *time_max.get_or_insert(ROUND_TIME_MAX.max(time * 2)) {
+            warn(&format!("`elapse` is too slow to check timeouts above {}", describe_duration(round.wait_ms)));
+            return Ok(count);
+        }
+    }
+    Ok(rounds.len())
+}
+
 fn check_sequences(sequences: &[Vec<Step>], check: SequenceCheck<'_>) -> Result<(), MachineFailure> {
-    let check = |steps: &[Step]| -> Result<(), Violation> { crate::panic_guard::forbid_panics(|| check(steps))? };
+    let check = |steps: &[Step]| -> Result<(), Violation> { forbid_panics(|| check(steps))? };
     sequences.iter().try_for_each(|steps| check(steps).map_err(|violation| shrink_sequence(steps.clone(), violation, &check)))
 }
 

@@ -32,7 +32,7 @@ pub(crate) fn catch_panic<T>(body: impl FnOnce() -> T) -> Result<T, Violation> {
         if let Some(StateLost(error)) = payload.downcast_ref() {
             return Violation::new("state", format!("a store cannot read values that it evicted from memory: {error}"));
         }
-        let message = CAUGHT.take().unwrap_or_else(|| "no message".to_owned());
+        let message = CAUGHT.take().or_else(|| payload.downcast_ref().cloned()).unwrap_or_else(|| "no message".to_owned());
         Violation::new("panic", message)
     })
 }

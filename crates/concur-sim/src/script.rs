@@ -38,6 +38,7 @@ pub(crate) struct Turn {
 }
 
 /// The turns of a run, each with its random numbers until it has begun.
+#[derive(Default)]
 pub(crate) struct Turns(BTreeMap<Turn, Option<Rng>>);
 
 impl Script {

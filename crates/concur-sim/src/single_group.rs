@@ -115,11 +115,11 @@ impl<'a, M: SingleGroupMode<'a>> Cluster<'a, M> {
     }
 
     /// Stops all members, and gives the founders a backup, as `concur snapshot restore` does. Returns the configuration to start.
-    pub(crate) fn install_backup(&mut self, mut state: StateEntries) -> Arc<Configuration> {
+    pub(crate) fn install_backup(&mut self, mut state: StateEntries, is_provisional: bool) -> Arc<Configuration> {
         (0..self.nodes.len()).for_each(|node| self.wipe_node(node));
         let next_configuration = |previous: &Configuration| {
             let (epoch, term_base) = (Epoch(previous.epoch.0 + RESTORE_EPOCH_GAP), previous.term_base + RESTORE_EPOCH_GAP);
-            Configuration { epoch, asked: epoch, history: epoch, term_base, ..self.founding_configuration() }
+            Configuration { epoch, asked: epoch, history: epoch, term_base, is_provisional, ..self.founding_configuration() }
         };
         let (configuration, entries) = concur_replica::rebase_to_epoch(&Vec::from_iter(state.clone()), next_configuration)
             .expect("a member's stored state has a configuration");

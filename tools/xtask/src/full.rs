@@ -436,6 +436,7 @@ fn run_seed_sweep(options: &Options) -> Result<()> {
         ("--tree", 10),
         ("--transactions", 10),
         ("--keyspaces", 10),
+        ("--collections", 10),
         ("--overload", 200),
     ] {
         for strategy in &strategies {

@@ -4,6 +4,7 @@ use crate::checkers::ledger::Violation;
 use bytes::Bytes;
 use concur_core::{ApplyContext, ApplyStep, Change, Corrupt, ReplyNeeds, StateMachine, StoredState};
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,10 +15,10 @@ pub(super) struct Step {
     pub(super) action: Action,
 }
 
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub(super) enum Action {
     Apply { body: Bytes, time_ms: u64 },
-    Elapse(u64),
+    Elapse { tick_ms: u64, tick_count: u64 },
     Store,
     Restart,
     InstallSnapshot,
@@ -29,10 +30,17 @@ impl Step {
     }
 
     /// Performs a step that every replica takes, and returns the client's reply.
-    fn apply(&self, machine: &mut dyn StateMachine, is_client_waiting: bool) -> Bytes {
+    pub(super) fn apply(&self, machine: &mut dyn StateMachine, is_client_waiting: bool) -> Bytes {
         match &self.action {
             Action::Apply { body, time_ms } => return apply_command(machine, body, *time_ms, is_client_waiting),
-            Action::Elapse(elapsed_ms) if machine.awaits_time() => machine.elapse(*elapsed_ms),
+            Action::Elapse { tick_ms, tick_count } => {
+                for _ in 0..*tick_count {
+                    if !machine.awaits_time() {
+                        break;
+                    }
+                    machine.elapse(*tick_ms);
+                }
+            }
             _ => {}
         }
         Bytes::new()
@@ -54,6 +62,7 @@ pub(super) fn apply_command(machine: &mut dyn StateMachine, body: &Bytes, time_m
 type Image = BTreeMap<Bytes, Bytes>;
 
 /// Everything that must be equal on replicas at the same position.
+#[derive(Hash)]
 struct VisibleState {
     replies: Vec<Bytes>,
     image: Image,
@@ -145,6 +154,12 @@ impl<M: StateMachine> Rules<'_, M> {
         Ok(())
     }
 
+    /// A hash of the state after each step, for another process of this program.
+    pub(super) fn hash_states(&self, steps: &[Step]) -> Vec<String> {
+        let (mut machine, hasher) = (self.replay(&[]), BuildHasherDefault::<DefaultHasher>::new());
+        steps.iter().map(|step| hasher.hash_one(self.observe(&mut machine, &[step], true).ok()).to_string()).collect()
+    }
+
     pub(super) fn changes_image(&self, steps: &[Step]) -> bool {
         let (initial, mut machine) = (self.replay(&[]), self.replay(&[]));
         steps.iter().any(|step| {
@@ -153,7 +168,7 @@ impl<M: StateMachine> Rules<'_, M> {
         })
     }
 
-    fn replay(&self, steps: &[Step]) -> M {
+    pub(super) fn replay(&self, steps: &[Step]) -> M {
         let mut machine = (self.new_machine)();
         machine.elapse(0);
         steps.iter().for_each(|step| drop(step.apply(&mut machine, true)));
@@ -211,7 +226,7 @@ fn store_changes(machine: &mut dyn StateMachine, stored: &mut Image) -> Result<(
         .map_err(|difference| Violation::new("changes", format!("on disk, {difference}. Report every written and every removed key")))
 }
 
-fn compare_images(expected: &Image, actual: &Image) -> Result<(), String> {
+pub(super) fn compare_images(expected: &Image, actual: &Image) -> Result<(), String> {
     let Some(key) = expected.keys().chain(actual.keys()).find(|key| expected.get(*key) != actual.get(*key)) else { return Ok(()) };
     let describe = |image: &Image| image.get(key).map_or("absent".into(), |value| format!("{value:?}"));
     Err(format!("the entry {key:?} is {} instead of {}", describe(actual), describe(expected)))

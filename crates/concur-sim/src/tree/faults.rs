@@ -70,7 +70,7 @@ impl World<'_> {
 
     fn restore(&mut self) {
         let Backup { state, zxid, command_count } = self.run.backup.clone().expect("there is a backup");
-        let configuration = self.install_backup(state);
+        let configuration = self.install_backup(state, false);
         self.run.ledger.restore(zxid, command_count);
         self.schedule_after(RESTORE_DURATION, Event::EndRestore(configuration));
     }

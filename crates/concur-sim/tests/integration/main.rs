@@ -39,4 +39,5 @@ mod stored_index;
 mod thrifty;
 mod transactions;
 mod tree;
+mod typed_machines;
 mod wide_area;
