@@ -22,6 +22,11 @@ pub(crate) type KeySamples = Vec<Encoded>;
 /// Builds the key that takes the first option of every choice. Then varies one choice of an earlier key at a time, until each option of each
 /// type has been taken.
 pub(crate) fn generate<K: Ord + Serialize + DeserializeOwned>() -> KeySamples {
+    // A type may panic at a made-up value.
+    if !cfg!(panic = "unwind") {
+        return KeySamples::new();
+    }
+
     let (mut keys, mut varied_types) = (BTreeSet::new(), BTreeSet::new());
     let mut plans = VecDeque::from([Vec::new()]);
     for _ in 0..SAMPLES_MAX {

@@ -22,7 +22,7 @@ const GATING_ADVICE: &str = "Keep the old effect while `Context::version` is low
 /// | --- | --- |
 /// | `version` | `VERSION` does not fall, and rises if the stored form changes |
 /// | `command` | both decode every command of the old version |
-/// | `reply` | they give the same replies |
+/// | `reply` | they give the same replies, and the same answers to [`MachineCheck::queries`] |
 /// | `state` | they reach the same state, apart from new fields with their defaults |
 /// | `snapshot` | each loads the other's state, and orders its keys in the same way |
 /// | `panic` | no method panics, before or after the activation |
@@ -38,7 +38,7 @@ pub fn check_upgrade<Old: Machine<Command: Debug>, New: Machine<Command: Debug>>
 }
 
 impl MachineCheck {
-    /// Like [`check_upgrade`], with this seed, these sequences and this longest timeout.
+    /// Like [`check_upgrade`], with this seed, these sequences, these queries of old clients and this longest timeout.
     ///
     /// # Errors
     ///
@@ -59,7 +59,7 @@ impl MachineCheck {
         });
 
         let announcements = [announce_alone::<Old>(), announce_alone::<New>()];
-        let check = |steps: &[Step]| check_sequence::<Old, New>(steps, &announcements);
+        let check = |steps: &[Step]| check_sequence::<Old, New>(steps, &self.queries, &announcements);
         check_sequences(&[Vec::new()], &check)?;
         check_sequences(&sequences, &check)?;
 
@@ -79,7 +79,11 @@ fn announce_alone<M: Machine>() -> Bytes {
     Typed::<M>::default().announcement("n1".into(), vec!["n1".into()]).to_command()
 }
 
-fn check_sequence<Old: Machine, New: Machine>(steps: &[Step], [start, activation]: &[Bytes; 2]) -> Result<(), Violation> {
+fn check_sequence<Old: Machine, New: Machine>(
+    steps: &[Step],
+    queries: &[Bytes],
+    [start, activation]: &[Bytes; 2],
+) -> Result<(), Violation> {
     let mut old = Typed::<Old>::default();
     apply_command(&mut old, start, 0, true);
     let mut new = load_snapshot::<New>("new", &old)?;
@@ -98,6 +102,9 @@ fn check_sequence<Old: Machine, New: Machine>(steps: &[Step], [start, activation
             compare_replies(&step.apply(&mut old, true), &step.apply(&mut new, true))?;
         }
         compare_states(&old, &new)?;
+        if let Some(query) = queries.iter().find(|query| old.query(query) != new.query(query)) {
+            return Err(Violation::new("reply", format!("the answer to the query {query:?} has changed. Add a new query instead")));
+        }
     }
 
     apply_command(&mut new, activation, 0, true);

@@ -3,7 +3,7 @@
 use crate::seed_search::{assert_valid_and_covers, options};
 use concur_core::{ELAPSED_MS_MAX, Rng};
 use concur_sim::{CheckMode, MachineCheck, MachineFailure};
-use concur_typed::{Context, Machine, Map, Maps, Timers, Typed, encode_command};
+use concur_typed::{Context, Machine, Map, Maps, Timers, Typed, encode_command, encode_query};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -24,6 +24,7 @@ const SHORT_TICKS: u8 = 6;
 const UNGATED_EFFECT: u8 = 7;
 const OTHER_REPLY: u8 = 8;
 const MOVED_COMMAND: u8 = 9;
+const OTHER_ANSWER: u8 = 10;
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Command {
@@ -54,7 +55,7 @@ impl<const VARIATION: u8, V: Stored, K: Stored + Ord + Clone> Machine for Jobs<V
     type Command = Command;
     type Reply = bool;
     type Query = ();
-    type Answer = ();
+    type Answer = bool;
     const VERSION: u32 = if VARIATION == RELEASED { 1 } else { 2 };
 
     fn introduced_in(_: &Command) -> u32 {
@@ -82,7 +83,9 @@ impl<const VARIATION: u8, V: Stored, K: Stored + Ord + Clone> Machine for Jobs<V
         VARIATION == OTHER_REPLY
     }
 
-    fn query(&self, (): ()) {}
+    fn query(&self, (): ()) -> bool {
+        VARIATION == OTHER_ANSWER
+    }
 
     fn elapse(&mut self, elapsed_ms: u64) {
         assert!(VARIATION != SHORT_TICKS || elapsed_ms <= ELAPSED_MS_MAX);
@@ -102,7 +105,8 @@ fn check<const VARIATION: u8>(timeout_max: Option<Duration>) -> Result<(), Machi
 }
 
 fn upgrade_to<New: Machine<Command = Command>>() -> Result<(), MachineFailure> {
-    parameters().run_upgrade::<Jobs<RELEASED>, New>(generate, generate)
+    MachineCheck { queries: vec![encode_query::<Jobs<RELEASED>>(&())], ..parameters() }
+        .run_upgrade::<Jobs<RELEASED>, New>(generate, generate)
 }
 
 #[track_caller]
@@ -139,6 +143,7 @@ fn upgrade_check_names_each_incompatibility() {
     assert_breaks(upgrade_to::<Jobs<COMPATIBLE, Note, Reverse<u8>>>(), "snapshot", "orders the keys of the map `notes`");
     assert_breaks(upgrade_to::<Jobs<UNGATED_EFFECT>>(), "state", "expired");
     assert_breaks(upgrade_to::<Jobs<OTHER_REPLY>>(), "reply", "Context::version");
+    assert_breaks(upgrade_to::<Jobs<OTHER_ANSWER>>(), "reply", "the answer to the query");
     assert_breaks(upgrade_to::<Jobs<MOVED_COMMAND>>(), "command", "the new release cannot decode");
     assert_breaks(upgrade_to::<Jobs<PANICS>>(), "panic", "no such job");
 }
