@@ -128,7 +128,7 @@ class Workload:
             self.shards = [self._add_route(jurisdiction) for jurisdiction in ("eu", "us")]
             ledgers += [TreeLedger(self, "config", jurisdiction="eu"), *self.shards]
         if cluster.mode == StartMode.EMBEDDED:
-            cluster.retry(f"namespace create jobs --kind scheduler --strategy {cluster.strategy}")
+            cluster.retry(f"namespace create jobs --machine scheduler --strategy {cluster.strategy}")
             ledgers.append(MachineLedger(self, "jobs"))
         self.ledgers = {ledger.name: ledger for ledger in ledgers}
 

@@ -67,7 +67,7 @@ impl System {
 }
 
 impl<Target> Builder<Target> {
-    /// Adds a typed machine, as a kind that [`Namespace::machine`](crate::Namespace::machine()) and `concur namespace create --kind` can
+    /// Adds a typed machine, as a kind that [`Namespace::machine`](crate::Namespace::machine()) and `concur namespace create --machine` can
     /// name. Data directories record the name, so it must not change.
     ///
     /// A machine named `custom` replaces the store as the default kind, as under [`System::concur_typed`].

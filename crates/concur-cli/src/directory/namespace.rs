@@ -62,6 +62,9 @@ pub(crate) struct CreateArgs {
     /// State machine of the namespace, such as a key-value store, or a tree with ZooKeeper's semantics [default: store]
     #[arg(long, env = "CONCUR_KIND", value_parser = kind_names(), value_name = "KIND")]
     kind: Option<String>,
+    /// Like --kind, for a state machine that only the nodes' own program has registered
+    #[arg(long, env = "CONCUR_MACHINE", conflicts_with = "kind", value_name = "NAME")]
+    machine: Option<String>,
     /// Consensus strategy (see `concur strategy list`) [default: Raft]
     #[arg(long, env = "CONCUR_STRATEGY", value_name = "NAME")]
     strategy: Option<String>,
@@ -250,8 +253,8 @@ impl SpecArgs {
 
 impl CreateArgs {
     async fn run(self) -> CliResult {
-        let Self { name, kind, strategy, order, password_args, spec, progress } = self;
-        let kind = kind.unwrap_or_default();
+        let Self { name, kind, machine, strategy, order, password_args, spec, progress } = self;
+        let kind = kind.or(machine).unwrap_or_default();
         let scope = spec.scope_change().flatten();
         if let Some(Err(error)) = scope.as_deref().map(concur_client::directory::check_txn_scope_name) {
             return Err(Failure::new(ExitStatus::InvalidInput, error.to_string()));
