@@ -65,6 +65,7 @@ mod scrub_cost;
 #[cfg(target_os = "linux")]
 mod serve_threads;
 mod single_node;
+mod sleep;
 mod stored_values;
 mod tls;
 mod volume;

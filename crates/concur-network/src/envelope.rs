@@ -179,6 +179,41 @@ pub enum Body {
         /// That member.
         source: concur_core::ReplicaId,
     },
+    /// An idle group falls asleep or wakes. Needs feature level 6.
+    Sleep(SleepMessage),
+}
+
+/// The messages with which members agree to sleep, and wake each other.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SleepMessage {
+    /// The sender is idle, and asks the receiver to sleep.
+    Propose {
+        /// The sender's id for the proposal.
+        round: u64,
+        /// The position that the receiver must share.
+        position: IdlePosition,
+        /// The members that the sender hears, including itself.
+        members: concur_core::ReplicaSet,
+    },
+    /// The sender sleeps.
+    Accept {
+        /// The id of the proposal.
+        round: u64,
+    },
+    /// The sender is awake, and the receiver must be too.
+    Awake {
+        /// If false, the receiver responds.
+        is_response: bool,
+    },
+}
+
+/// The state of a replica that has no work.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IdlePosition {
+    /// Its applied frontier.
+    pub frontier: Frontier,
+    /// The leader that its protocol knows.
+    pub leader: Option<concur_core::ReplicaId>,
 }
 
 /// How fast a voter's disk and links are.
@@ -359,6 +394,7 @@ impl Body {
             | Self::DistanceEcho { .. }
             | Self::ProcessPause { .. }
             | Self::SnapshotRedirect { .. }
+            | Self::Sleep(_)
             | Self::Term { .. } => false,
         }
     }
@@ -394,6 +430,7 @@ impl Body {
             | Self::LeaderReport { .. }
             | Self::ProcessPause { .. }
             | Self::SnapshotRedirect { .. }
+            | Self::Sleep(_)
             | Self::Term { .. } => 64,
         }
     }
@@ -427,6 +464,8 @@ wire_enum!(FeedPosition { 0 => Frontier(frontier), 1 => Number(number) });
 wire_struct!(FeedEntry { epoch, instances, value, order });
 wire_struct!(EncodedChunk { transfer_id, chunk_index, is_last, entries });
 wire_struct!(SnapshotChunk { transfer_id, chunk_index, is_last, entries });
+wire_struct!(IdlePosition { frontier, leader });
+wire_enum!(SleepMessage { 0 => Propose { round, position, members }, 1 => Accept { round }, 2 => Awake { is_response } });
 wire_enum!(Body {
     0 => Protocol(message),
     1 => Forward(value),
@@ -457,6 +496,7 @@ wire_enum!(Body {
     26 => DistanceEcho { sent_at, is_upstream },
     27 => DiskSpace { is_full },
     28 => ProcessPause { pause_ms },
+    29 => Sleep(message),
     124 => SnapshotRedirect { source },
 });
 

@@ -11,7 +11,10 @@ mod fanout;
 mod nearest_quorum;
 mod send_queue;
 
-pub use envelope::{Body, CoalescedMessages, EncodedChunk, Envelope, FeedChunk, FeedEntry, FeedPosition, MemberSpeed, SnapshotChunk};
+pub use envelope::{
+    Body, CoalescedMessages, EncodedChunk, Envelope, FeedChunk, FeedEntry, FeedPosition, IdlePosition, MemberSpeed, SleepMessage,
+    SnapshotChunk,
+};
 pub use fanout::{Fanout, NoThriftyEffect, check_thrifty};
 pub use nearest_quorum::NearestQuorum;
 pub use send_queue::{FRAGMENT_BYTES, Fragment, LinkLoad, MessageClass, SendQueue};

@@ -430,6 +430,7 @@ impl NodeConfig {
             strategy_lookup: self.find_strategy,
             preferred_leaders: group.settings.lead.clone().unwrap_or_else(|| self.preferred_leaders.clone()),
             absence_timeout: self.absence_timeout,
+            sleep_after: crate::ids::may_sleep(group.id, self.primary_group).then_some(self.election_timeout),
             order: group.order,
             fanout: group.volume,
             batch_bytes_max: self.batch_bytes_max,

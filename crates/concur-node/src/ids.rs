@@ -34,6 +34,11 @@ pub fn is_directory_id(id: GroupId) -> bool {
     directory_history_of(id).is_some()
 }
 
+/// Whether a group sleeps when it is idle. The directory and the primary namespace do not: a node's probes and readiness rely on them.
+pub(crate) fn may_sleep(id: GroupId, primary_group: GroupId) -> bool {
+    !is_directory_id(id) && !id.is_related_to(primary_group)
+}
+
 /// The id of the directory with this history.
 pub(crate) fn directory_id_of(history: Epoch) -> GroupId {
     GroupId(directory_id().0 ^ (history.0 & DIRECTORY_HISTORY_MAX))

@@ -297,6 +297,7 @@ impl Node {
             threads_max: config.threads_max,
             spawn_thread: Box::new(move |thread_index| spawn_idle_driver(thread_index, &write_behind, clock)),
             log_writer: LogWriter::start(self.log)?,
+            election_timeout: config.election_timeout,
             log_stall_time: config.election_timeout.max(LOG_STALL_TIME_MIN),
             write_behind: self.write_behind.clone(),
             data_dir: self.data_dir,

@@ -122,6 +122,8 @@ pub struct Settings {
     pub leader_hold_down: Duration,
     /// The time from a change of the state until this replica proposes that the members compare their digests. With `None` it never does.
     pub digest_interval: Option<Duration>,
+    /// The idle time after which the group sleeps. If it is set, the driver must offer [`Event::ResponsiveMembers`] and [`Event::Wake`].
+    pub sleep_after: Option<Duration>,
     /// The highest feature level that this replica supports. It cannot be part of a group at a higher level.
     pub feature_level_max: u32,
     /// The feature level that every node of the cluster supports, if known. A restored or recovered group does not rise above it.
@@ -174,6 +176,7 @@ impl Settings {
             ack_before_apply: true,
             caught_up_lag_max: 1024,
             absence_timeout: None,
+            sleep_after: None,
             feature_level_max: FEATURE_LEVEL,
             cluster_level: None,
             is_recording_decisions: false,
@@ -227,6 +230,10 @@ pub enum Event {
     /// The driver has measured its disk and its links. It reports about once per heartbeat interval while one of them is slow, and once
     /// more afterwards.
     Resources(ResourceLoad),
+    /// The other members whose nodes have shown within an election timeout that they run. The driver reports each change.
+    ResponsiveMembers(ReplicaSet),
+    /// It is the turn of a replica that [awaits a wake](crate::Replica::awaits_wake).
+    Wake,
     /// The node is about to stop.
     Shutdown,
 }

@@ -23,6 +23,8 @@ pub(crate) struct Context {
     pub(crate) lifecycle: Lifecycle,
     pub(crate) now: Time,
     pub(crate) wall_ms: u64,
+    /// The time for which sleep has stopped the protocol's clock.
+    pub(crate) paused_for: Duration,
     /// The node is about to stop.
     pub(crate) is_stopping: bool,
     pub(crate) rng: Rng,
@@ -49,6 +51,11 @@ impl Context {
 
     pub(crate) fn epoch(&self) -> Epoch {
         self.settings.config.epoch
+    }
+
+    /// The reading of the protocol's clock.
+    pub(crate) fn protocol_now(&self) -> Time {
+        self.now - self.paused_for
     }
 
     /// All members except this one.

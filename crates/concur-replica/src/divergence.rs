@@ -48,6 +48,11 @@ impl DivergenceDetector {
         self.changed_at.get_or_insert(now);
     }
 
+    /// Postpones a pending round by a whole interval.
+    pub(crate) fn restart_interval(&mut self, now: Time) {
+        self.changed_at = self.changed_at.and(Some(now));
+    }
+
     /// Proposes a round if one is due. The members stagger their proposals.
     pub(crate) fn propose_round_if_due<M: StateMachine>(
         &mut self,

@@ -30,6 +30,7 @@
 //! | `confirmations` | holds a reply until the other members have applied its command |
 //! | `storage` | flushes changes to the engine, and computes the log truncation point |
 //! | `peers` | tracks the other members' liveness and progress |
+//! | `sleep` | pauses the protocol of an idle group |
 //! | `congestion` | tracks the queueing delays of the members' links |
 //! | `full_disks` | tracks which members have run out of disk space |
 //! | `slow_members` | finds the voters whose disk, links or processor are much slower than the others' |
@@ -77,6 +78,7 @@ mod replication;
 mod residency;
 mod session_limits;
 mod settings;
+mod sleep;
 mod slow_members;
 mod snapshot;
 mod storage;
@@ -87,6 +89,7 @@ pub use concur_execution::{Consistency, Level, SessionPosition, Stamp};
 pub use concur_network::LinkLoad;
 pub use log_replay::{ReplayedLog, replay_log};
 pub use replica::Replica;
+pub use sleep::SLEEP_LEVEL;
 pub use stored_state::{
     DIGEST_COMPARISON_KEY, configuration_of, epoch_start_entries, is_diverged, is_replica_key, logged_ms_of, machine_key,
     read_replica_entries, rebase_to_epoch, stored_key,

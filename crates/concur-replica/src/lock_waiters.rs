@@ -58,6 +58,10 @@ struct Waiter {
 }
 
 impl LockWaiters {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.waiters.is_empty()
+    }
+
     /// Holds a request, or rejects it if too many wait.
     pub(crate) fn hold(&mut self, BlockedRequest { request_id, deadline, keys, retry }: BlockedRequest, cx: &Context, out: &mut Output) {
         let (bytes, note, retry) = match retry {

@@ -313,7 +313,7 @@ impl World<'_> {
     fn schedule_next_operation(&mut self, group: usize, client_index: usize) {
         let client = &self.run.groups[group].clients[client_index];
         let Some(operation) = client.operations.get(client.next_operation) else { return };
-        let speedup = if self.is_healed { 8 } else { 1 };
-        self.schedule_after(operation.think / speedup, Event::AdvanceClient { group, client: client_index });
+        let think_time = if self.is_healed { operation.think / 8 } else { self.schedule.think_time(operation.think, self.now) };
+        self.schedule_after(think_time, Event::AdvanceClient { group, client: client_index });
     }
 }

@@ -20,6 +20,7 @@ pub(crate) mod local_group;
 mod messages;
 pub(crate) mod node;
 mod process;
+mod pulses;
 pub(crate) mod recorder;
 mod recording;
 mod resource_monitor;

@@ -144,7 +144,7 @@ impl World<'_> {
         }
         // The limits of these runs assume that only their clients propose.
         if self.run.overload.is_some() || self.run.retention_samples.is_some() {
-            settings.digest_interval = None;
+            (settings.digest_interval, settings.sleep_after) = (None, None);
         }
         Some(settings)
     }

@@ -287,6 +287,21 @@ impl Schedule {
             (self.has_faults() && Rng::new(self.seed ^ 0x0e21_0ad5).chance(500_000)).then(|| self.tuning.heartbeat / 10);
     }
 
+    /// The idle time after which groups sleep, in a quarter of the runs with faults.
+    pub(crate) fn sleep_after(&self) -> Option<Duration> {
+        (self.seed % 4 == 2 && !self.episodes.is_empty()).then_some(self.tuning.heartbeat)
+    }
+
+    /// The time from `now` until a client's next operation. If groups can sleep, all clients work in the first quarter of each cycle.
+    pub(crate) fn think_time(&self, planned: Duration, now: concur_core::Time) -> Duration {
+        if self.sleep_after().is_none() {
+            return planned;
+        }
+        let (cycle_ns, think_time) = (4 * self.tuning.election.as_nanos() as u64, planned / 4);
+        let phase_ns = now.0 % cycle_ns;
+        think_time + Duration::from_nanos(if phase_ns < cycle_ns / 4 { 0 } else { cycle_ns - phase_ns })
+    }
+
     /// The retention that a node's memory budget leaves a replica, if it changes at this time. This has its own RNG.
     pub(crate) fn retention_change(&self, now: concur_core::Time) -> Option<usize> {
         let mut rng = (self.seed % 16 == 13 && self.has_faults()).then(|| Rng::new(self.seed ^ now.0))?;

@@ -1,4 +1,4 @@
-//! Spreads the leaders of each route's shards over their voters.
+//! Spreads the leaders of each route's shards over their voters, and likewise those of all other namespaces.
 //!
 //! Every node computes the same preferred leaders from its copy of the directory. A shard begins with its highest voter by rendezvous
 //! hashing, so that a move changes few other shards' leaders. Chains of transfers then even out the counts.
@@ -8,13 +8,23 @@ use concur_core::GroupId;
 use concur_peers::{Configuration, Member};
 use std::collections::{BTreeMap, VecDeque};
 
+/// Fewer ordinary namespaces keep their elected leaders: an imbalance costs less than the pauses of the transfers.
+const SPREAD_NAMESPACES_MIN: usize = 16;
+
 impl Directory {
-    /// The node that should lead each shard for which no operator prefers a leader.
+    /// The node that should lead each shard or other namespace for which no operator prefers a leader.
     pub fn shard_leaders(&self) -> BTreeMap<GroupId, String> {
         let mut leaders = BTreeMap::new();
         for shards in self.shards_by_route().into_values() {
             let shards = Vec::from_iter(shards.into_values().map(|(id, shard)| (id, &shard.configuration)));
             leaders.extend(spread_leaders(&shards).into_iter().map(|(id, member)| (id, member.name.clone())));
+        }
+
+        let primary = self.primary_namespace().map(|(id, _)| id);
+        let others = self.live_namespaces().filter(|(id, _)| !leaders.contains_key(id) && Some(*id) != primary);
+        let others = Vec::from_iter(others.map(|(id, namespace)| (id, &namespace.configuration)));
+        if others.len() >= SPREAD_NAMESPACES_MIN {
+            leaders.extend(spread_leaders(&others).into_iter().map(|(id, member)| (id, member.name.clone())));
         }
         leaders
     }

@@ -13,6 +13,7 @@ use super::write_behind::SharedWriteBehind;
 use crate::engine::catch_state_read_error;
 use crate::error::NodeError;
 use concur_core::{GroupId, Time};
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
@@ -21,10 +22,16 @@ use tokio::time::Sleep;
 
 /// The maximum number of step rounds in one iteration, after which the driver polls clients and peers again.
 const STEPS_MAX: usize = 64;
+/// The number of groups per tick that wake without a request, after a start or a node's failure. Their elections would otherwise delay
+/// those of the groups that have clients.
+const WAKES_PER_TICK: usize = 8;
 
 /// The driver of the groups of one thread.
 pub(crate) struct Driver {
     groups: Scheduler,
+    awake_groups: BTreeSet<GroupId>,
+    /// The groups that await a wake. All nodes wake theirs in the same order.
+    wake_queue: BTreeSet<GroupId>,
     fair_shares: FairShares,
     pause_meter: PauseMeter,
     resources: Resources,
@@ -62,6 +69,8 @@ impl Driver {
         let resources = Resources { views: Views::default(), write_behind, host, connected_nodes: ConnectedNodes::default() };
         Self {
             groups,
+            awake_groups: BTreeSet::new(),
+            wake_queue: BTreeSet::new(),
             fair_shares: FairShares::default(),
             pause_meter: PauseMeter::default(),
             resources,
@@ -145,8 +154,10 @@ impl Driver {
         let time = self.clock.time_of(now);
         self.pause_meter.record_iteration(now - woken_at);
         self.groups.activate_due(time);
-        self.groups.finish_iteration(|group| {
+        self.groups.finish_iteration(|id, group| {
             group.end_iteration(now, &self.clock, &mut self.resources.group_io());
+            set_membership(&mut self.awake_groups, id, !group.is_asleep());
+            set_membership(&mut self.wake_queue, id, group.awaits_wake());
             group.next_wake_at()
         });
         let is_tick_due = time >= self.next_tick_at;
@@ -183,7 +194,12 @@ impl Driver {
         if let Err(error) = flush_result {
             self.resources.host.report(Report::EngineFailed(error));
         }
-        let demands = self.groups.iter().map(|(id, group)| Demand { group: id, request_count: group.waiter_count(), share: group.share() });
+        for id in std::iter::from_fn(|| self.wake_queue.pop_first()).take(WAKES_PER_TICK) {
+            self.groups.activate(id).into_iter().for_each(|group| group.handle_notice(GroupNotice::Wake, &mut self.resources.group_io()));
+        }
+
+        let awake_groups = self.awake_groups.iter().filter_map(|&id| Some((id, self.groups.get(id)?)));
+        let demands = awake_groups.map(|(id, group)| Demand { group: id, request_count: group.waiter_count(), share: group.share() });
         for (id, commands_max) in self.fair_shares.update(demands, Instant::now()) {
             self.groups.activate(id).into_iter().for_each(|group| group.limit_commands_in_flight(commands_max));
         }
@@ -201,6 +217,14 @@ impl Driver {
                 Notice::AllGroups(notice) => {
                     self.groups.activate_all();
                     self.groups.for_each_active(|group| group.handle_notice(notice.clone(), &mut self.resources.group_io()));
+                }
+                Notice::AwakeGroups(notice) => {
+                    for &id in &self.awake_groups {
+                        self.groups
+                            .activate(id)
+                            .into_iter()
+                            .for_each(|group| group.handle_notice(notice.clone(), &mut self.resources.group_io()));
+                    }
                 }
                 Notice::ConnectedNodes(connected) => {
                     // The acting leader of a leaderless group depends on this set.
@@ -225,10 +249,19 @@ impl Driver {
 
     fn remove_group(&mut self, id: GroupId) {
         let Some(mut group) = self.groups.remove(id) else { return };
+        self.awake_groups.remove(&id);
         group.close(&mut self.resources.group_io());
         let records = group.checkpoint().collect();
         drop(group);
         self.resources.views.close_group(id);
         self.resources.host.report(Report::GroupStopped(id, records));
+    }
+}
+
+fn set_membership(groups: &mut BTreeSet<GroupId>, id: GroupId, is_member: bool) {
+    if is_member {
+        groups.insert(id);
+    } else {
+        groups.remove(&id);
     }
 }

@@ -49,6 +49,9 @@ pub(crate) trait Group {
 
     /// When the driver must next visit the group, unless a request or a notice comes first.
     fn next_wake_at(&self) -> Time;
+    fn is_asleep(&self) -> bool;
+    /// Whether the group waits for [`GroupNotice::Wake`].
+    fn awaits_wake(&self) -> bool;
     /// The number of requests that await a response.
     fn waiter_count(&self) -> usize;
     /// The group's weight among the groups of its thread.
@@ -105,6 +108,10 @@ pub(crate) enum GroupNotice {
     NewerConfiguration(Box<Configuration>),
     /// A hint about the connection to a node.
     PeerHealth(u64, Health),
+    /// The nodes whose pulses arrive.
+    ResponsiveNodes(Arc<[u64]>),
+    /// It is the group's turn to wake.
+    Wake,
     /// A node identified itself in a handshake.
     PeerInfo(u64, Box<PeerInfo>),
     /// A node's name and client URLs.

@@ -28,6 +28,7 @@ impl<M: StateMachine> LocalReplica<M> {
             digest_comparisons: replica_status.digest_comparison_count,
             alarms: is_diverged.then_some(DIVERGED_ALARM).into_iter().chain(is_disputed.then_some(INCONSISTENT_ALARM)).collect(),
             has_quorum: self.has_quorum(nodes),
+            is_asleep: self.replica.is_asleep(),
             leader_changes: self.cached_status.leader_changes,
             queue_delay: load.queue_delay,
             congestion_window_bytes: load.congestion_window_bytes,
@@ -231,7 +232,9 @@ impl<M: StateMachine> LocalReplica<M> {
         let knows_leader = settings.strategy.traits.has_leader && status.role == MemberState::Voter;
         let elected_leader = status.relay.map(|route| route.leader).or(status.protocol.leader);
         let leader = if knows_leader { elected_leader } else { acting_leader(self, nodes, status.role) };
-        let leader = leader.filter(|_| !self.has_lost_disk());
+        // A replica that is cut off in its sleep may wait some seconds for its wake.
+        let is_cut_off = knows_leader && self.replica.is_asleep() && !self.has_quorum(nodes);
+        let leader = leader.filter(|_| !self.has_lost_disk() && !is_cut_off);
         let warnings = self.warnings(&status);
         for warning in warnings.iter().filter(|warning| !self.cached_status.warnings.contains(warning)) {
             tracing::warn!(namespace = self.name, "{warning}");

@@ -18,6 +18,7 @@ mod engine_requests;
 mod lifecycle;
 mod log;
 mod membership;
+mod pulses;
 mod resource_load;
 mod scrub;
 mod scrub_state;
@@ -33,7 +34,7 @@ use super::reports::{GroupRegistration, Report};
 use super::write_behind::WriteBehindQueue;
 use crate::directory::is_created_by_directory;
 use crate::error::NodeError;
-use crate::ids::is_directory_id;
+use crate::ids::{is_directory_id, may_sleep};
 use crate::metadata_files::clear_last_alive;
 use crate::peers::{Attributes, PeerEvent, PeerInfo};
 use crate::random::random;
@@ -41,6 +42,7 @@ use bytes::Bytes;
 use concur_core::GroupId;
 use concur_network::Envelope;
 use log::{LogState, SyncWaiter};
+use pulses::{PULSE, Pulses};
 use resource_load::SyncHistory;
 use state::{DiskSpace, HostedGroup, NodeMembership, PendingEngineRequests, ShutdownPhase};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -64,6 +66,7 @@ impl Host {
             resources.primary_group,
         );
         let mut host = Self {
+            pulses: Pulses::new(resources.election_timeout),
             resources,
             groups: registrations.iter().map(|(thread, group)| (group.listing.id, HostedGroup::new(*thread, group))).collect(),
             starting_groups: BTreeMap::new(),
@@ -156,6 +159,7 @@ impl Host {
             self.check_peer_verdicts();
             self.publish_storage_status();
             self.publish_resource_load();
+            self.exchange_pulses();
         }
         if now >= self.next_sync_at {
             self.next_sync_at = next_sync_at(now);
@@ -223,6 +227,9 @@ impl Host {
                         frames.retain(|bytes| !self.could_vote_twice(bytes));
                     }
                     for bytes in frames {
+                        if bytes == PULSE {
+                            self.pulses.record(from);
+                        }
                         let Some(group) = Envelope::group_of(&bytes) else { continue };
                         match self.groups.get(&group) {
                             Some(hosted) => self.notify_thread(hosted.thread, Notice::Group(group, GroupNotice::Envelope { from, bytes })),
@@ -239,6 +246,21 @@ impl Host {
         }
         self.peer_events = events;
         has_events
+    }
+
+    /// Sends this node's pulse if one of its groups can sleep, and reports a change of the responsive nodes.
+    fn exchange_pulses(&mut self) {
+        if self.pulses.tick() && self.groups.keys().any(|&id| may_sleep(id, self.resources.primary_group)) {
+            let supports_sleep =
+                |node: &u64| self.peer_info.get(node).is_some_and(|peer| peer.feature_level >= concur_replica::SLEEP_LEVEL);
+            for to in Vec::from_iter(self.connected_nodes.iter().copied().filter(supports_sleep)) {
+                self.handle_report(Report::Send { to, is_urgent: true, bytes: Bytes::from_static(PULSE) });
+            }
+            self.flush_links();
+        }
+        if self.pulses.refresh(&self.connected_nodes) {
+            self.notify_all_groups(GroupNotice::ResponsiveNodes(self.pulses.responsive_nodes.iter().copied().collect()));
+        }
     }
 
     fn handle_hello(&mut self, node: u64, peer_info: PeerInfo) {

@@ -171,7 +171,7 @@ pub(crate) struct CachedStatus {
 
 impl<M: StateMachine> LocalReplica<M> {
     pub(crate) fn new(options: &GroupOptions, identity: &LocalIdentity, config: &NodeConfig, gate: GroupGate, replica: Replica<M>) -> Self {
-        let mut local = Self {
+        Self {
             id: options.id,
             name: options.name.clone(),
             node_name: identity.name.clone(),
@@ -204,11 +204,13 @@ impl<M: StateMachine> LocalReplica<M> {
             engine_requests: Vec::new(),
             waiters: Slab::new(),
             has_new_events: true,
-        };
-        // A new replica starts looking for a quorum at its first read. Issue one now instead of waiting for a client.
+        }
+    }
+
+    /// Makes a new replica look for a quorum, instead of waiting for a client's read.
+    pub(super) fn submit_first_read(&mut self) {
         let (consistency, footprint) = (Consistency::Eventual, Footprint::Everything);
-        local.submit_request(Waiter::Internal, Request::Read { consistency, footprint, query: None, timeout: FIRST_READ_TIMEOUT });
-        local
+        self.submit_request(Waiter::Internal, Request::Read { consistency, footprint, query: None, timeout: FIRST_READ_TIMEOUT });
     }
 
     /// Describes the group to the host. `logged_bytes` is the size of the recovered records.

@@ -9,6 +9,8 @@ pub(super) enum Notice {
     Group(GroupId, GroupNotice),
     /// A notice for every group of the driver.
     AllGroups(GroupNotice),
+    /// A notice for the groups that do not sleep.
+    AwakeGroups(GroupNotice),
     /// The set of reachable nodes.
     ConnectedNodes(BTreeSet<u64>),
     /// Start a group, and give it the node-wide notices that it has missed.

@@ -62,6 +62,9 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     /// All client streams must close.
     is_closing: bool,
     peers: KnownPeers,
+    responsive_nodes: Arc<[u64]>,
+    /// The first read would wake the replica, so it waits for its turn.
+    needs_first_read: bool,
     memory_share: Arc<MemoryShare>,
     /// The replica's applied bytes that the share has counted.
     counted_bytes: u64,
@@ -110,6 +113,11 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             GroupNotice::ViewUnavailable(view) => io.views.unavailable(local.id, view),
             GroupNotice::NewerConfiguration(configuration) => local.learn_member_ids(&configuration),
             GroupNotice::PeerHealth(node, health) => local.offer_event_from(node, |id| Event::PeerHealth(id, health)),
+            GroupNotice::ResponsiveNodes(nodes) => {
+                self.responsive_nodes = nodes;
+                self.offer_responsive_members();
+            }
+            GroupNotice::Wake => local.enqueue_event(Event::Wake),
             GroupNotice::PeerInfo(node, peer_info) => self.handle_peer_info(node, &peer_info),
             GroupNotice::Attributes(node, attributes) => drop(local.attributes.insert(node, *attributes)),
             GroupNotice::StorageStatus(status) => self.handle_storage_status(*status),
@@ -128,6 +136,10 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
     }
 
     fn step_if_due(&mut self, now: Time, process_pause: Duration, clock: &Clock) -> bool {
+        if self.needs_first_read && !self.awaits_wake() {
+            self.needs_first_read = false;
+            self.local.submit_first_read();
+        }
         if !self.has_effects && (self.local.has_new_events || self.local.replica.wake_at() <= now) {
             self.output.clear();
             let started_at = clock.now();
@@ -247,8 +259,18 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
         if self.has_effects || self.local.has_new_events || has_task_work || self.has_engine_requests() || self.can_flush() {
             return Time(0);
         }
-        let tick_at = if self.needs_tick { self.next_tick_at } else { self.next_tick_at + (IDLE_TICK_INTERVAL - TICK_INTERVAL) };
+        // A sleeping replica's housekeeping makes one visit enough for both.
+        let idle_interval = if self.is_asleep() { IDLE_TICK_INTERVAL * 2 } else { IDLE_TICK_INTERVAL };
+        let tick_at = if self.needs_tick { self.next_tick_at } else { self.next_tick_at + (idle_interval - TICK_INTERVAL) };
         tick_at.min(self.local.replica.wake_at())
+    }
+
+    fn is_asleep(&self) -> bool {
+        self.local.replica.is_asleep()
+    }
+
+    fn awaits_wake(&self) -> bool {
+        self.local.replica.awaits_wake()
     }
 
     fn waiter_count(&self) -> usize {
@@ -317,6 +339,8 @@ impl<M: StateMachine> ReplicaGroup<M> {
             used_resources_at: None,
             is_flush_requested: false,
             is_closing: false,
+            responsive_nodes: Arc::default(),
+            needs_first_read: true,
             peers: KnownPeers::new(),
         }
     }
@@ -459,6 +483,11 @@ impl<M: StateMachine> ReplicaGroup<M> {
         }
     }
 
+    fn offer_responsive_members(&mut self) {
+        let members = self.responsive_nodes.iter().filter_map(|&node| self.local.member_ids.replica_id(node)).collect();
+        self.local.enqueue_event(Event::ResponsiveMembers(members));
+    }
+
     fn handle_peer_info(&mut self, node: u64, peer_info: &PeerInfo) {
         self.peers.insert(peer_info.name.clone(), (node, peer_info.clone()));
         self.local.enqueue_event(Event::PeerIdentity(peer_info.name.clone(), peer_info.identity.clone()));
@@ -485,6 +514,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
     fn handle_storage_status(&mut self, status: StorageStatus) {
         self.local.replica.set_engine_out_of_space(status.is_engine_stalled);
         self.local.replica.set_disk_full(status.is_out_of_space());
+        self.local.has_new_events = true;
         self.local.cached_status.errors.clone_from(&status.errors);
         self.storage_status = status;
         self.publish_space_status();
@@ -602,6 +632,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
     fn report_configuration(&mut self, io: &mut GroupIo<'_>) {
         let Some(configuration) = self.output.configuration.take() else { return };
         self.local.member_ids.add_members(&configuration);
+        self.offer_responsive_members();
         // A new member's node may have connected earlier, and reports its level only once. An absent one may return with another release.
         for (node, peer) in self.peers.values().filter(|(node, _)| io.connected_nodes.node_ids.contains(node)) {
             self.local.offer_event_from(*node, |id| Event::PeerFeatureLevel(id, peer.feature_level));

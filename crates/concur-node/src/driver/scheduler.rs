@@ -56,10 +56,6 @@ impl<G: ?Sized> Scheduler<G> {
         self.slots.get(&id).map(|slot| &*slot.group)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (GroupId, &G)> {
-        self.slots.iter().map(|(&id, slot)| (id, &*slot.group))
-    }
-
     /// Includes a group in the current iteration, and returns it.
     pub(super) fn activate(&mut self, id: GroupId) -> Option<&mut G> {
         let slot = self.slots.get_mut(&id)?;
@@ -114,10 +110,10 @@ impl<G: ?Sized> Scheduler<G> {
     }
 
     /// Ends an iteration: calls `finish` on each active group, which sleeps until the returned time.
-    pub(super) fn finish_iteration(&mut self, mut finish: impl FnMut(&mut G) -> Time) {
+    pub(super) fn finish_iteration(&mut self, mut finish: impl FnMut(GroupId, &mut G) -> Time) {
         for id in self.active.drain(..) {
             if let Some(slot) = self.slots.get_mut(&id) {
-                self.timers.insert((*slot.wake_at.insert(finish(&mut slot.group)), id));
+                self.timers.insert((*slot.wake_at.insert(finish(id, &mut slot.group)), id));
             }
         }
     }
@@ -206,7 +202,7 @@ mod tests {
             group.requests.poll_recv(cx).is_ready()
         });
         scheduler.activate_due(now);
-        scheduler.finish_iteration(|group| {
+        scheduler.finish_iteration(|_, group| {
             visited_groups.push(group.id);
             Time(now.0 + group.id)
         });

@@ -59,6 +59,9 @@ pub struct GroupStatus {
     /// Whether this node leads by an operator's choice, which overrides the preferred leaders.
     #[serde(skip)]
     pub is_chosen_leader: bool,
+    /// Whether the group is idle, and has paused its heartbeats.
+    #[serde(skip)]
+    pub is_asleep: bool,
     /// The duration of the latest epoch change on this node.
     pub passage: Option<Duration>,
     /// All members.

@@ -173,6 +173,10 @@ impl Monitor {
         if let Some(fault) = status.service_fault() {
             return Err(fault);
         }
+        // Reads would keep every namespace awake. A sleeping one is up to date, and the nodes' pulses show its quorum.
+        if status.is_asleep && status.has_quorum && query.namespace.is_none() {
+            return Ok(());
+        }
         group.any_handle().probe_quorum(self.check_timeout).await.map_err(|error| format!("a linearizable read failed: {error}"))
     }
 

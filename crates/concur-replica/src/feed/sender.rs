@@ -86,6 +86,11 @@ impl FeedSender {
         }
     }
 
+    /// Keeps the feeds of sleeping followers open.
+    pub(crate) fn presume_contact(&mut self, members: ReplicaSet, now: Time) {
+        self.followers.iter_mut().filter(|(id, _)| members.contains(**id)).for_each(|(_, follower)| follower.last_contact = now);
+    }
+
     /// Handles a follower's request to start a feed, or its acknowledgement of a chunk.
     pub(crate) fn handle_request(&mut self, from: ReplicaId, frontier: Option<Frontier>, is_start: bool, cx: &Context, out: &mut Output) {
         if cx.lifecycle.is_empty() {

@@ -40,6 +40,8 @@ pub(crate) struct Peer {
     pub(crate) last_contact: Time,
     /// The connection broke after its last message.
     pub(crate) is_down: bool,
+    /// Its node fell silent while this replica slept.
+    is_silent: bool,
     /// It last reported that its state is not durable or not verified.
     has_no_durable_state: bool,
     /// The earliest time at which it may be sent another direct progress report.
@@ -87,6 +89,21 @@ impl Peers {
             let peer = self.by_id.entry(from).or_default();
             peer.last_contact = cx.now;
             peer.is_down = false;
+            peer.is_silent = false;
+        }
+    }
+
+    /// Treats a sleeping member as heard, because its node is.
+    pub(crate) fn presume_contact(&mut self, members: ReplicaSet, now: Time) {
+        for (_, peer) in self.by_id.iter_mut().filter(|(id, _)| members.contains(**id)) {
+            (peer.last_contact, peer.is_silent) = (now, false);
+        }
+    }
+
+    /// Withdraws that presumption for the last election timeout.
+    pub(crate) fn record_silence(&mut self, members: ReplicaSet, cx: &Context) {
+        for (_, peer) in self.by_id.iter_mut().filter(|(id, _)| members.contains(**id)) {
+            (peer.last_contact, peer.is_silent) = (peer.last_contact.min(cx.now - cx.settings.config.election), true);
         }
     }
 
@@ -115,7 +132,11 @@ impl Peers {
     pub(crate) fn unresponsive_members(&self, cx: &Context) -> ReplicaSet {
         let config = &cx.settings.config;
         let contact_timeout = config.heartbeat * (PROGRESS_REPEAT_HEARTBEATS + PROGRESS_MIN_HEARTBEATS) + config.election;
-        self.by_id.iter().filter(|(_, peer)| cx.now.since(peer.last_contact) > contact_timeout).map(|(&id, _)| id).collect()
+        self.by_id
+            .iter()
+            .filter(|(_, peer)| peer.is_silent || cx.now.since(peer.last_contact) > contact_timeout)
+            .map(|(&id, _)| id)
+            .collect()
     }
 
     /// The voters that are known to have entered this epoch.
@@ -156,7 +177,7 @@ impl Peer {
 
     /// Whether the member is connected and has sent a message recently.
     pub(crate) fn is_presumed_up(&self, cx: &Context) -> bool {
-        !self.is_down && cx.now.since(self.last_contact) < liveness_timeout(cx)
+        !self.is_down && !self.is_silent && cx.now.since(self.last_contact) < liveness_timeout(cx)
     }
 }
 

@@ -93,13 +93,20 @@ impl Peers {
         self.next_report_at = now;
     }
 
-    /// Reports this replica's progress to the members after it has changed, and periodically otherwise.
-    pub(crate) fn report_progress_if_due(&mut self, sequencer: &Sequencer, storage: &Storage, cx: &Context, out: &mut Output) {
+    /// Reports this replica's progress to the members after it has changed, and periodically while it is awake.
+    pub(crate) fn report_progress_if_due(
+        &mut self,
+        is_asleep: bool,
+        sequencer: &Sequencer,
+        storage: &Storage,
+        cx: &Context,
+        out: &mut Output,
+    ) {
         let interval = cx.settings.config.heartbeat * (PROGRESS_REPEAT_HEARTBEATS - PROGRESS_MIN_HEARTBEATS);
         // Members that wait for this replica to catch up need a prompt report.
         let is_urgent = *storage.durable_frontier() != self.reported_progress || self.was_lagging;
         let due_at = if is_urgent { self.next_report_at - interval } else { self.next_report_at };
-        if cx.now < due_at {
+        if cx.now < due_at || (is_asleep && !is_urgent) {
             return;
         }
         self.broadcast_progress(cx.other_members(), sequencer, storage, cx, out);

@@ -47,6 +47,8 @@ impl<M: StateMachine> Replica<M> {
                     self.congestion.handle_resources(&load, &self.cx, out);
                     self.publish_congestion();
                 }
+                Event::ResponsiveMembers(members) => self.handle_responsive_members(members),
+                Event::Wake => self.sleep.must_wake |= self.awaits_wake(),
                 Event::Shutdown => {
                     self.cx.is_stopping = true;
                     self.reads.reject_held_reads(out);
@@ -135,6 +137,7 @@ impl<M: StateMachine> Replica<M> {
             return out.trace_notes.push(("envelope of another group dropped", None));
         }
         self.peers.record_contact(from, &self.cx);
+        self.wake_for_message(from, &envelope.body);
         let epoch = envelope.epoch;
         match envelope.body {
             Body::SnapshotChunk(_) | Body::SnapshotRequest { .. } | Body::FeedChunk(_) if self.is_applying() => {
@@ -148,6 +151,7 @@ impl<M: StateMachine> Replica<M> {
             Body::Progress { applied_frontier, durable_frontier, incarnation } => {
                 self.handle_progress(from, applied_frontier, durable_frontier, incarnation, out)
             }
+            Body::Sleep(message) => self.handle_sleep_message(from, message, out),
             Body::Term { term } => self.membership.terms.handle_term(term),
             Body::NoDurableState { incarnation } => {
                 self.cx.record_disk(from, incarnation, false);
@@ -268,7 +272,10 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn handle_peer_health(&mut self, id: ReplicaId, health: Health, out: &mut Output) {
-        if self.cx.settings.config.voters().contains(id) {
+        if self.sleep.is_paused() {
+            self.sleep.changed_links.insert(id);
+            self.sleep.awaits_wake |= health == Health::Up || self.cx.inspect().leader == Some(id);
+        } else if self.cx.settings.config.voters().contains(id) {
             self.replication.push_input(AnyInput::Peer(id, health));
         }
         self.peers.record_health(id, health);

@@ -1,4 +1,4 @@
-//! Housekeeping: periodic work that runs once per heartbeat interval.
+//! Housekeeping: periodic work that runs once per heartbeat interval, and once per election timeout during sleep.
 
 use super::Replica;
 use crate::api::{Output, Refused};
@@ -7,20 +7,31 @@ use concur_core::{ReplicaSet, StateMachine};
 impl<M: StateMachine> Replica<M> {
     /// Expires requests and idle sessions, reports progress, and proposes automatic changes.
     pub(super) fn run_housekeeping(&mut self, out: &mut Output) {
+        let is_paused = self.sleep.is_paused();
         self.snapshots.receiver.request_chunk_if_due(&self.peers, &self.cx, out);
-        self.feeds.receiver.request_if_due(self.snapshots.receiver.is_active(), self.peers.view(&self.state.sequencer, &self.cx), out);
+        if !is_paused {
+            self.feeds.receiver.request_if_due(self.snapshots.receiver.is_active(), self.peers.view(&self.state.sequencer, &self.cx), out);
+        }
         if self.cx.now < self.housekeeping_at {
             return;
         }
-        self.housekeeping_at = self.cx.now + self.cx.settings.config.heartbeat;
+        let config = &self.cx.settings.config;
+        self.housekeeping_at = self.cx.now + if is_paused { config.election } else { config.heartbeat };
+        if self.sleep.is_starting() {
+            return;
+        }
         if self.proposer.is_window_bound() {
             self.congestion.report_window_bound(&self.cx, out);
         }
         self.publish_congestion();
         self.full_disks.report_if_due(&self.cx, out);
-        self.relay.maintain_route(&mut self.cx, out);
+        if !is_paused {
+            self.relay.maintain_route(&mut self.cx, out);
+        }
         self.feeds.receiver.follow_relay(&self.cx);
-        self.feeds.receiver.follow_nearest(self.snapshots.receiver.is_active(), self.peers.view(&self.state.sequencer, &self.cx), out);
+        if !is_paused {
+            self.feeds.receiver.follow_nearest(self.snapshots.receiver.is_active(), self.peers.view(&self.state.sequencer, &self.cx), out);
+        }
         self.cx.nearest_voters = self.feeds.receiver.nearest_voters(self.peers.view(&self.state.sequencer, &self.cx));
         self.relay.notify_protocol(self.storage.durable_frontier(), &self.state.sequencer, &mut self.replication);
         self.proposer.expire_inflight(self.cx.now, out);
@@ -40,18 +51,24 @@ impl<M: StateMachine> Replica<M> {
         self.peers.sample_progress(&self.state.sequencer, &self.cx);
         let (commit_latency, applied_count) = (self.proposer.take_commit_latency(), self.state.sequencer.applied_count());
         self.slow_members.start_round_if_due(commit_latency, applied_count, &self.congestion, &self.cx, out);
+        let awaits_wake = self.awaits_wake();
         let (membership, mut components) = self.split_membership();
         membership.propose_automatic_change(&mut components, out);
         membership.transfer_from_diverged_leader(&mut components, out);
         membership.transfer_from_slow_leader(&mut components, out);
-        membership.transfer_to_preferred_leader(&mut components, out);
+        if !awaits_wake {
+            membership.transfer_to_preferred_leader(&mut components, out);
+        }
         let leader = self.cx.inspect().leader;
         self.group_time.update_tick_delay(leader, &self.peers, &self.cx);
         self.proposer.record_leader(leader, &self.cx);
         self.applier.reconciler.reconcile(&self.state, &self.storage, &self.peers, &mut self.proposer, &self.cx, out);
         self.propose_digest_items(out);
-        self.membership.terms.send_term_if_due(&self.cx, out);
-        self.peers.report_progress_if_due(&self.state.sequencer, &self.storage, &self.cx, out);
+        if !is_paused {
+            self.membership.terms.send_term_if_due(&self.cx, out);
+        }
+        self.peers.report_progress_if_due(is_paused, &self.state.sequencer, &self.storage, &self.cx, out);
+        self.run_sleep_timers(out);
     }
 
     /// Sends this replica's progress to these members now.

@@ -8,6 +8,7 @@ mod effects;
 mod epoch_change;
 mod execution;
 mod housekeeping;
+mod idleness;
 mod lock_waits;
 mod startup;
 
@@ -30,6 +31,7 @@ use crate::reads::Reads;
 use crate::relay::Relay;
 use crate::replication::Replication;
 use crate::session_limits::SessionEvictor;
+use crate::sleep::Sleep;
 use crate::slow_members::SlowMembers;
 use crate::snapshot::Snapshots;
 use crate::storage::Storage;
@@ -52,6 +54,7 @@ pub struct Replica<M> {
     confirmations: Confirmations,
     storage: Storage,
     peers: Peers,
+    sleep: Sleep,
     congestion: Congestion,
     full_disks: FullDisks,
     slow_members: SlowMembers,
@@ -76,7 +79,11 @@ impl<M: StateMachine> Replica<M> {
     /// Runs all stages for the events offered so far and the time that has passed. `now` is sampled after the events were taken from their
     /// queues. `wall_ms` is the wall clock, and becomes the timestamp (*logged time*) of new proposals. The effects are added to `out`.
     pub fn step(&mut self, now: Time, wall_ms: u64, out: &mut Output) {
+        let elapsed = now.since(self.cx.now);
         self.cx.now = self.cx.now.max(now);
+        if self.sleep.is_paused() {
+            self.pass_paused_time(elapsed);
+        }
         self.cx.wall_ms = wall_ms;
         let first_reply = out.replies.len();
         self.run_stages(out);
@@ -103,7 +110,9 @@ impl<M: StateMachine> Replica<M> {
         }
         self.process_inbox(out);
         self.run_housekeeping(out);
-        self.replication.tick_if_due(&self.cx);
+        if !self.sleep.is_paused() {
+            self.replication.tick_if_due(&self.cx);
+        }
         loop {
             if self.replication.take_due_retry(self.cx.now) {
                 self.proposer.retry_leaderless(self.cx.now);
@@ -113,6 +122,7 @@ impl<M: StateMachine> Replica<M> {
             self.enforce_digest_verdict(out);
             self.retry_lock_waiters(out);
             self.group_time.propose_tick_if_due(&self.state, &self.storage, &mut self.proposer, &self.cx, out);
+            self.wake_if_needed(out);
             self.proposer.propose(&self.state.machine, &mut self.replication, &self.cx, out);
             self.reads.request_barrier(&self.peers, &mut self.replication, &self.cx, out);
             if !self.step_protocol(out) {
@@ -153,8 +163,9 @@ impl<M: StateMachine> Replica<M> {
         // On a busy replica, other events trigger steps that also do the housekeeping. Wait an extra half heartbeat before requesting a
         // dedicated step.
         let housekeeping_at = self.housekeeping_at + self.cx.settings.config.heartbeat / 2;
+        let running_protocol = self.cx.lifecycle.protocol().filter(|_| !self.sleep.is_paused());
         let deadlines = [
-            self.cx.lifecycle.protocol().and_then(|protocol| protocol.wake_at()),
+            running_protocol.and_then(|protocol| protocol.wake_at()).map(|at| at + self.cx.paused_for),
             self.proposer.wake_at(&self.cx),
             self.reads.wake_at(&self.cx),
             self.lock_waiters.wake_at(),
@@ -162,7 +173,7 @@ impl<M: StateMachine> Replica<M> {
             self.replication.retry_at(),
             self.replication.thrifty.wake_at(),
             self.snapshots.receiver.wake_at(),
-            self.feeds.receiver.wake_at(&self.cx),
+            self.feeds.receiver.wake_at(&self.cx).filter(|_| !self.sleep.is_paused()),
             self.group_time.next_tick_at(&self.state, &self.cx),
         ];
         deadlines.into_iter().flatten().fold(housekeeping_at, Time::min)

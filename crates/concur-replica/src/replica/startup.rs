@@ -20,6 +20,7 @@ use crate::reads::Reads;
 use crate::relay::Relay;
 use crate::replication::Replication;
 use crate::residency::Residency;
+use crate::sleep::Sleep;
 use crate::slow_members::SlowMembers;
 use crate::snapshot::Snapshots;
 use crate::storage::Storage;
@@ -101,6 +102,7 @@ impl<M: StateMachine> Replica<M> {
             lifecycle,
             now,
             wall_ms,
+            paused_for: Default::default(),
             is_stopping: false,
             rng: Rng::new(rng.clone().next_u64()),
             link_delays: LinkDelays::default(),
@@ -141,6 +143,7 @@ impl<M: StateMachine> Replica<M> {
             confirmations: Confirmations::default(),
             storage,
             peers: Peers::new(&cx),
+            sleep: Sleep::new(&cx),
             congestion: Congestion::default(),
             full_disks: FullDisks::default(),
             slow_members: SlowMembers::default(),

@@ -49,7 +49,7 @@ pub(crate) struct HeldMessage {
 impl Replication {
     /// Starts the protocol of the current epoch. Its initial effects are queued.
     pub(crate) fn start_protocol(&mut self, boot: AnyBoot, rng: Rng, cx: &mut Context) -> Result<(), Corrupt> {
-        let start = StartContext { now: cx.now, rng, config: cx.settings.config.clone() };
+        let start = StartContext { now: cx.protocol_now(), rng, config: cx.settings.config.clone() };
         let mut protocol = (cx.settings.strategy.recover)(boot, start, &mut self.effects)?;
         protocol.set_shortcuts(cx.settings.shortcuts());
         cx.lifecycle = Lifecycle::Voter(protocol);
@@ -80,7 +80,7 @@ impl Replication {
 
     /// Queues a tick if the protocol's timer has expired.
     pub(crate) fn tick_if_due(&mut self, cx: &Context) {
-        if cx.lifecycle.protocol().and_then(|protocol| protocol.wake_at()).is_some_and(|at| at <= cx.now) {
+        if cx.lifecycle.protocol().and_then(|protocol| protocol.wake_at()).is_some_and(|at| at <= cx.protocol_now()) {
             self.inputs.push_back(AnyInput::Tick);
         }
     }
@@ -93,8 +93,9 @@ impl Replication {
         if self.thrifty.is_enabled() {
             self.thrifty.record_input(&input);
         }
+        let now = cx.protocol_now();
         if let Some(protocol) = cx.lifecycle.protocol_mut() {
-            protocol.step(cx.now, input, &mut self.effects);
+            protocol.step(now, input, &mut self.effects);
         }
     }
 

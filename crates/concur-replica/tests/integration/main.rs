@@ -35,6 +35,7 @@ mod restarts;
 mod scripted_protocol;
 mod scripted_replica;
 mod session_limits;
+mod sleep;
 mod sum_machine;
 mod terms;
 mod test_cluster;

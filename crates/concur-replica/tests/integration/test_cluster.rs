@@ -33,6 +33,7 @@ pub(crate) struct Setup {
     pub(crate) session_ttl: Duration,
     pub(crate) sessions_max: usize,
     pub(crate) absence_timeout: Option<Duration>,
+    pub(crate) sleep_after: Option<Duration>,
     pub(crate) caught_up_lag_max: u64,
     pub(crate) preferred_leaders: Vec<String>,
     /// The group's initial feature level.
@@ -72,6 +73,7 @@ impl Setup {
             batch_spacing: Duration::from_millis(5),
             session_ttl: Duration::from_secs(600),
             sessions_max: 1000,
+            sleep_after: None,
             absence_timeout: None,
             caught_up_lag_max: 1024,
             preferred_leaders: Vec::new(),
@@ -225,6 +227,7 @@ impl TestCluster {
         settings.fanout = if self.setup.thrifty_members.contains(ReplicaId(index as u8)) { Fanout::Thrifty } else { Fanout::Broadcast };
         settings.session_ttl = self.setup.session_ttl;
         settings.sessions_max = self.setup.sessions_max;
+        settings.sleep_after = self.setup.sleep_after;
         settings.absence_timeout = self.setup.absence_timeout;
         settings.caught_up_lag_max = self.setup.caught_up_lag_max;
         settings.preferred_leaders.clone_from(&self.setup.preferred_leaders);

@@ -65,6 +65,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         match event {
             Step { node, boot }
             | Wake { node, boot }
+            | Pulse { node, boot }
             | Exit { node, boot }
             | Synced { node, boot }
             | RetryWrite { node, boot }
@@ -84,6 +85,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
             Restart { node } => self.restart_node(node)?,
             Exit { node, .. } => self.finish_shutdown(node),
             PeerHint { node, peer, health } => M::report_peer(self, node, peer, health)?,
+            Pulse { node, boot } => self.handle_pulse(node, boot),
             Connections { node } => self.update_connections(node)?,
         }
         Ok(())

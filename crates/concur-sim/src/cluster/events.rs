@@ -43,6 +43,8 @@ pub(crate) enum MachineEvent {
     Flush { group: usize, node: usize },
     /// A node notices which of its connections work.
     Connections { node: usize },
+    /// A process whose groups may sleep shows that it runs.
+    Pulse { node: usize, boot: u64 },
 }
 
 /// An event that only one mode has.
@@ -64,7 +66,7 @@ impl<E: ModeEvent> Scheduled<E> {
         use MachineEvent::*;
         match *self {
             Self::Mode(ref event) => event.node(),
-            Self::Machine(Message { node, .. } | PeerHint { node, .. } | Connections { node })
+            Self::Machine(Message { node, .. } | PeerHint { node, .. } | Connections { node } | Pulse { node, .. })
             | Self::Machine(Step { node, .. } | Wake { node, .. } | Exit { node, .. } | Synced { node, .. } | RetryWrite { node, .. })
             | Self::Machine(Flush { node, .. } | Stored { node, .. } | ViewRead { node, .. }) => Some(node),
             Self::Machine(BeginEpisode(_) | EndEpisode(_) | Restart { .. }) => None,

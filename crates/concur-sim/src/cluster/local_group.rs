@@ -3,7 +3,7 @@
 use crate::checkers::instrumented_machine::InstrumentedMachine;
 use crate::cluster::engine_state::EngineState;
 use bytes::Bytes;
-use concur_core::{Change, Epoch, Frontier, GroupId, ReplicaId, Ticket, Time};
+use concur_core::{Change, Epoch, Frontier, GroupId, ReplicaId, ReplicaSet, Ticket, Time};
 use concur_peers::Configuration;
 use concur_replica::{Event, Output, Replica, SnapshotCollector};
 use std::cell::OnceCell;
@@ -99,6 +99,8 @@ pub(crate) struct ReplicaDriver {
     pub(crate) last_protocol: Option<&'static str>,
     /// The incarnation and boot count with which each peer last reported its feature level.
     pub(crate) level_reports: BTreeMap<ReplicaId, (u64, u64)>,
+    /// The members that were last reported as responsive.
+    pub(crate) responsive_members: ReplicaSet,
 }
 
 impl ReplicaDriver {
@@ -128,6 +130,7 @@ impl ReplicaDriver {
             epoch: Epoch(0),
             last_protocol: None,
             level_reports: BTreeMap::new(),
+            responsive_members: ReplicaSet::EMPTY,
         }
     }
 

@@ -62,7 +62,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
 
     /// Whether two nodes reject each other, because one has seen a later incarnation or state of the other's disk. A node that runs from an
     /// old copy of its disk communicates with no peer.
-    fn rejects_peer(&self, node: usize, other: usize) -> bool {
+    pub(super) fn rejects_peer(&self, node: usize, other: usize) -> bool {
         let has_seen_later_disk = |a: usize, b: usize| {
             let (a, report) = (&self.nodes[a], self.nodes[b].disk_report());
             a.peer_disks.get(&b).is_some_and(|record| record.incarnation > report.incarnation || record.verify(&report).is_err())

@@ -53,6 +53,8 @@ pub(crate) struct Node {
     /// A silent write fault that has happened or is pending.
     pub(crate) silent_fault: Option<SilentWriteFault>,
     pub(crate) is_paused: bool,
+    /// When each other machine's last pulse arrived.
+    pub(crate) pulses: BTreeMap<usize, Time>,
     /// Whether it is behind a partition that outlasts the healing of faults.
     pub(crate) is_cut_off: bool,
     pub(crate) clock: Clock,

@@ -110,6 +110,9 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         for (group, mut out) in outputs {
             self.perform_output(group, node_index, &mut out)?;
         }
+        if self.schedule.sleep_after().is_some() {
+            self.schedule_at(self.now, MachineEvent::Pulse { node: node_index, boot: self.nodes[node_index].boot_count });
+        }
         self.announce_connections();
         self.finish_step(node_index)
     }
@@ -190,6 +193,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
             feature_level_max: node.feature_level,
             is_recording_decisions: true,
             digest_interval: Some(tuning.election * 8),
+            sleep_after: self.schedule.sleep_after(),
             ..Settings::new(Arc::new(config), strategy, boot)
         }
     }

@@ -85,6 +85,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
         self.record_step(group, node_index, out);
         M::check_step(self, group, node_index, out).map_err(|violation| M::locate(self, group, node_index, violation))?;
         self.check_digests(group, node_index).map_err(|violation| M::locate(self, group, node_index, violation))?;
+        self.check_sleep(group, node_index, out).map_err(|violation| M::locate(self, group, node_index, violation))?;
         for outgoing in out.sends.drain(..) {
             M::send(self, group, node_index, outgoing);
         }

@@ -13,6 +13,12 @@ fn invariants_hold_for_groups_that_share_a_log(all_options: impl Iterator<Item =
     all_options.for_each(|options| assert_valid_and_covers(run_seed, &options, 3_000_000, &situations));
 }
 
+sample_and_matrix!(groups_sleep_and_wake_under_faults, concur_decision::registry().iter().copied().map(Options::new));
+fn groups_sleep_and_wake_under_faults(all_options: impl Iterator<Item = Options>) {
+    let situations = ["group fell asleep", "woke", "a member failed or returned during sleep"];
+    all_options.for_each(|options| assert_valid_and_covers(run_seed, &options, 2, &situations));
+}
+
 #[test]
 fn adding_a_group_does_not_change_the_first_groups_schedule() {
     let three_groups = three_group_options("raft");

@@ -115,7 +115,9 @@ impl Host {
         let thread = self.choose_thread()?;
         self.resources.write_behind.lock().add_group(id, &launch.stored_state);
         self.starting_groups.entry(id).and_modify(|starting_group| starting_group.thread = Some(thread));
-        self.notify_thread(thread, Notice::StartGroup(Box::new(launch), self.missed_notices()));
+        let mut notices = self.missed_notices();
+        notices.extend([GroupNotice::ResponsiveNodes(self.pulses.responsive_nodes.iter().copied().collect()), GroupNotice::Wake]);
+        self.notify_thread(thread, Notice::StartGroup(Box::new(launch), notices));
         Ok(())
     }
 

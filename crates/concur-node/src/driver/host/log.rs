@@ -22,6 +22,8 @@ use std::time::{Duration, Instant};
 
 /// An idle group is checkpointed once it prevents the truncation of this many checkpoint intervals of the log.
 const IDLE_CHECKPOINT_INTERVALS: u64 = 4;
+/// The search for a due checkpoint visits every group, so it runs this often per checkpoint interval, and not at each sync.
+const SEARCHES_PER_INTERVAL: u64 = 64;
 
 /// A driver blocks for this long on a sync, so that the requests that arrive meanwhile form one batch. It does not wait for a slower disk.
 const SYNC_WAIT_MAX: Duration = Duration::from_millis(5);
@@ -48,6 +50,8 @@ pub(in crate::driver) struct LogState {
     is_slow: bool,
     /// The buffered records wait for disk space.
     is_blocked: bool,
+    /// The log position from which the groups are next searched for a due checkpoint.
+    next_search_position: u64,
     pub(super) is_stalled: bool,
 }
 
@@ -236,6 +240,9 @@ impl Host {
         if self.awaited_checkpoint.is_some() || log.is_checkpointing() {
             return;
         }
+        if log.written_position().0 < self.log_state.next_search_position && !log.is_scrubbing() && !log.is_full() {
+            return;
+        }
         let scrubbed_group = log.group_blocking_scrub();
         let idle_group = log
             .oldest_retaining_group()
@@ -253,6 +260,8 @@ impl Host {
         if let Some(id) = scrubbed_group.or_else(|| self.groups.iter().find_map(|(&id, group)| is_due(id, group).then_some(id))) {
             self.awaited_checkpoint = Some(id);
             self.notify_group(id, GroupNotice::WriteCheckpoint);
+        } else {
+            self.log_state.next_search_position = log.written_position().0 + checkpoint_bytes / SEARCHES_PER_INTERVAL;
         }
     }
 

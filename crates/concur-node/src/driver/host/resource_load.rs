@@ -2,6 +2,7 @@
 
 use super::state::Host;
 use crate::driver::group::{GroupNotice, NodeLoad};
+use crate::driver::notices::Notice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,7 +60,10 @@ impl Host {
         let load = NodeLoad { links, sync_latency: history.median(), is_disk_saturated: history.sample_saturation() };
         let is_notable = !load.links.is_empty() || load.sync_latency >= NOTABLE_DELAY || load.is_disk_saturated;
         if std::mem::replace(&mut history.has_reported, is_notable) || is_notable {
-            self.notify_all_groups(GroupNotice::NodeLoad(Arc::new(load)));
+            // A group may have fallen asleep with an earlier report.
+            let recipients = if is_notable { Notice::AwakeGroups } else { Notice::AllGroups };
+            let notice = GroupNotice::NodeLoad(Arc::new(load));
+            (0..=self.resources.threads.len()).for_each(|thread| self.notify_thread(thread, recipients(notice.clone())));
         }
     }
 }

@@ -45,6 +45,7 @@ pub(crate) struct HostResources {
     pub(crate) log_writer: LogWriter,
     /// How long one write or sync of the log may take before the node isolates itself.
     pub(crate) log_stall_time: Duration,
+    pub(crate) election_timeout: Duration,
     pub(crate) write_behind: SharedWriteBehind,
     /// Declared after its writers, because dropping it releases the directory lock.
     pub(crate) data_dir: DataDir,
@@ -102,6 +103,7 @@ pub(crate) struct Host {
     pub(super) scrubs: super::scrub_state::Scrubs,
     pub(super) next_sync_at: Instant,
     pub(super) sync_history: super::resource_load::SyncHistory,
+    pub(super) pulses: super::pulses::Pulses,
     pub(super) disk_space: DiskSpace,
     /// The storage status, as last published to the drivers.
     pub(super) published_status: StorageStatus,

@@ -1,0 +1,44 @@
+//! `Pulses` detects failed nodes for the sleeping groups, which send no heartbeats.
+//!
+//! A *pulse* is a frame without a group. The host sends it, so unlike a link's ping it stops when the node's thread or disk hangs. Silence
+//! is counted in ticks, so a node that was paused itself suspects nobody.
+
+use crate::driver::group::TICK_INTERVAL;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// No envelope has version 0, or is this short.
+pub(super) const PULSE: &[u8] = &[0];
+const PULSES_PER_TIMEOUT: u64 = 4;
+
+pub(crate) struct Pulses {
+    timeout_ticks: u64,
+    tick_count: u64,
+    /// The tick count at each responsive node's last pulse.
+    heard_at: BTreeMap<u64, u64>,
+    pub(super) responsive_nodes: BTreeSet<u64>,
+}
+
+impl Pulses {
+    pub(crate) fn new(election_timeout: Duration) -> Self {
+        let timeout_ticks = (election_timeout.div_duration_f64(TICK_INTERVAL).ceil() as u64).max(PULSES_PER_TIMEOUT);
+        Self { timeout_ticks, tick_count: 0, heard_at: BTreeMap::new(), responsive_nodes: BTreeSet::new() }
+    }
+
+    pub(super) fn record(&mut self, node: u64) {
+        self.heard_at.insert(node, self.tick_count);
+    }
+
+    /// Counts a tick, and returns whether this node's pulse is due.
+    pub(super) fn tick(&mut self) -> bool {
+        self.tick_count += 1;
+        self.tick_count.is_multiple_of(self.timeout_ticks / PULSES_PER_TIMEOUT)
+    }
+
+    /// Recomputes the responsive nodes, and returns whether they have changed.
+    pub(super) fn refresh(&mut self, connected_nodes: &BTreeSet<u64>) -> bool {
+        self.heard_at.retain(|node, heard_at| connected_nodes.contains(node) && self.tick_count - *heard_at <= self.timeout_ticks);
+        let previous_nodes = std::mem::replace(&mut self.responsive_nodes, self.heard_at.keys().copied().collect());
+        previous_nodes != self.responsive_nodes
+    }
+}

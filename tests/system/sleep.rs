@@ -1,0 +1,39 @@
+//! A sleeping namespace notices hung members without a request.
+
+use crate::{SHORT_TIMEOUTS, cluster};
+use concur_testkit::{Cluster, http};
+use std::time::{Duration, Instant};
+
+/// Longer than the interval between any member's periodic messages.
+const SILENCE: Duration = Duration::from_millis(1200);
+
+fn metric(cluster: &Cluster, i: usize, name: &str) -> Option<u64> {
+    let (text, series) = (http::get(cluster.client_address(i), "/metrics"), format!("concur_{name}{{namespace=\"idle\""));
+    text.lines().find(|line| line.starts_with(&series))?.rsplit(' ').next()?.parse().ok()
+}
+
+fn wait_for_sleep(cluster: &Cluster, i: usize) {
+    let (mut message_count, mut changed_at) = (None, Instant::now());
+    cluster.wait_for("the namespace to sleep", || {
+        if std::mem::replace(&mut message_count, metric(cluster, i, "sent_messages_total")) != message_count {
+            changed_at = Instant::now();
+        }
+        (changed_at.elapsed() > SILENCE && metric(cluster, i, "has_leader") == Some(1)).then_some(())
+    });
+}
+
+#[test]
+fn sleeping_namespace_reports_a_lost_quorum_and_sleeps_again_without_a_hung_member() {
+    let mut cluster = cluster("sleep", 3).with_config("[[namespace]]\nname = \"idle\"\n").with_args(&SHORT_TIMEOUTS).start_all();
+    wait_for_sleep(&cluster, 0);
+
+    cluster.pause(1);
+    cluster.pause(2);
+    for name in ["has_quorum", "has_leader"] {
+        cluster.wait_for("the loss to show", || (metric(&cluster, 0, name) == Some(0)).then_some(()));
+    }
+
+    cluster.resume(1);
+    wait_for_sleep(&cluster, 0);
+    cluster.cli_at(&[0]).retry("put key value --namespace idle");
+}
