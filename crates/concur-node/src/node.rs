@@ -76,6 +76,7 @@ impl Node {
 
         let (directory_sender, local_copy) = watch::channel(None);
         let other_kinds = kinds.other_names();
+        config.extensions.insert([concur_directory::DEFAULT_KIND_PREFIX, kinds.name_of("")].concat());
         // Earlier releases have trees, and announce nothing.
         config.extensions.extend(other_kinds.iter().filter(|name| **name != "tree").map(|name| concur_directory::kind_extension(name)));
         let custom_default_kind = Some(kinds.name_of("")).filter(|name| *name != "store");

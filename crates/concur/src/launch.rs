@@ -263,4 +263,14 @@ mod tests {
         let addresses = options.members.iter().map(|member| (member.peer.as_str(), member.client.as_str())).collect::<Vec<_>>();
         assert_eq!(addresses, [("127.0.0.1:2380", "127.0.0.1:2379"), ("https://n2.test:2380", "")]);
     }
+
+    #[test]
+    fn own_strategy_is_found_by_name_without_a_registry() {
+        use concur_core::{Strategy, Traits};
+
+        const BASE: Strategy = crate::DecisionMaking::RAFT.0;
+        const OWN: Strategy = Strategy { traits: &Traits { name: "own", title: "Own", ..*BASE.traits }, ..BASE };
+        let options = System { decision_making: OWN.into(), ..System::default() }.node_options("n1").unwrap();
+        assert_eq!((options.strategies)("own").unwrap().traits, OWN.traits);
+    }
 }

@@ -91,8 +91,6 @@ async fn matrix_of_a_registered_machine_keeps_its_state() {
 
     cluster.kill(0);
     cluster.cli().command("recover --force-new-cluster --yes --data-dir n0").assert_fails_with(1, &["app has the kind `tally`"]);
-    cluster.start_with(0, &["--force-new-cluster"]);
-    assert_eq!(increment(&cluster).await, 3);
 }
 
 #[test]

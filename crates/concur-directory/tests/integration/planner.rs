@@ -172,7 +172,7 @@ fn namespace_never_moves_to_a_node_without_its_kind() {
     let mut model = Model::with_nodes(&["a"; 5]);
     let (nodes, announced) = (Vec::from_iter(model.directory.nodes.keys().cloned()), BTreeSet::from([kind_extension("tally")]));
     let announcements = nodes.iter().map(|name| (name, (*name != nodes[0]).then_some(&announced)));
-    model.availability.missing_extensions = MissingExtensions::among(announcements);
+    model.availability.missing_extensions = MissingExtensions::among(announcements, None);
     model.create("app", |namespace| namespace.kind = "tally".into()).unwrap();
     assert_eq!(Vec::from_iter(model.namespace("app").voters()), nodes[1..4]);
 
@@ -181,6 +181,19 @@ fn namespace_never_moves_to_a_node_without_its_kind() {
 
     model.send(DirectoryRequest::drain_node(&nodes[4])).unwrap();
     assert!(plan(&model.directory, &model.availability).blocked[0].1.contains("with its kind"));
+}
+
+#[test]
+fn node_with_another_default_kind_is_avoided_but_an_earlier_release_is_not() {
+    let mut model = Model::with_nodes(&["a"; 3]);
+    let nodes = Vec::from_iter(model.directory.nodes.keys().cloned());
+    model.create("primary", |namespace| namespace.members = vec![nodes[1].clone()]).unwrap();
+    let announced = [names(&["default kind store"]), names(&["default kind custom"]), Vec::new()].map(BTreeSet::from_iter);
+    let announcements = nodes.iter().zip(announced.iter().map(Some));
+    model.availability.missing_extensions = MissingExtensions::among(announcements, Some(model.namespace("primary")));
+
+    let error = model.create("app", |_| {}).unwrap_err().to_string();
+    assert!(error.ends_with(&format!("{} lacks the cluster's default kind", nodes[0])), "{error}");
 }
 
 #[test]

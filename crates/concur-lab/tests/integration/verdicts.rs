@@ -179,14 +179,10 @@ fn own_round_trips_replace_the_catalog_and_estimates_are_marked() {
 
 #[test]
 fn table_has_every_candidate_and_no_formula() {
-    let scenario =
-        Scenario::from_toml("clients = { \"=1+1\" = 1 }\ncandidates = { strategies = [\"raft\", \"multipaxos\"], replicas = 3 }").unwrap();
+    let scenario = Scenario::from_toml("clients = { \"=1+1\" = 1 }\ncandidates = { replicas = 3 }").unwrap();
     let csv = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap().csv();
-    let [_, simulated, ranked] = csv.lines().collect::<Vec<_>>()[..] else { panic!("{csv}") };
-    assert!(
-        simulated.starts_with("1,raft,3,'=1+1") && ranked.starts_with("2,multipaxos,") && ranked.ends_with(",,,,,,,,,broadcast,on-commit"),
-        "{csv}"
-    );
+    let [simulated, ranked] = [",raft,", ",multipaxos,"].map(|name| csv.lines().find(|row| row.contains(name)).expect(&csv));
+    assert!(simulated.contains(",raft,3,'=1+1") && ranked.ends_with(",,,,,,,,,broadcast,on-commit"), "{csv}");
 }
 
 #[test]

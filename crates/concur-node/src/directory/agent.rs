@@ -218,7 +218,8 @@ pub(super) fn missing_extensions(context: &DirectoryContext, directory: &Directo
         true => Some(&*identity.extensions),
         false => snapshot.peer_extensions.get(&member_id(identity.link_cluster_id, name)).map(Arc::as_ref),
     };
-    MissingExtensions::among(directory.nodes.keys().map(|name| (name, announced_by(name))))
+    let primary = directory.primary_namespace().map(|(_, primary)| primary);
+    MissingExtensions::among(directory.nodes.keys().map(|name| (name, announced_by(name))), primary)
 }
 
 /// The other nodes to which this one has no connection.

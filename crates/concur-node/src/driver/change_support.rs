@@ -4,7 +4,7 @@ use super::clock::ConnectedNodes;
 use super::local_replica::LocalReplica;
 use crate::peers::PeerInfo;
 use concur_core::StateMachine;
-use concur_directory::{kind_extension, strategy_extension};
+use concur_directory::{default_kind_extension, kind_extension, strategy_extension};
 use concur_peers::{Change, SHORTCUT_LEVEL};
 use std::collections::BTreeMap;
 
@@ -36,7 +36,9 @@ pub(super) fn missing_upgrade<M: StateMachine>(
             }
 
             let needed = [kind_extension(&configuration.kind), strategy_extension(&configuration.strategy)];
-            needed.iter().find_map(|extension| check_extension(&newcomer.name, extension))
+            let compares_defaults = configuration.kind.is_empty() && default_kind_extension(&peer.extensions).is_some();
+            let default_kind = default_kind_extension(&local.extensions).filter(|_| compares_defaults);
+            needed.iter().chain(default_kind).find_map(|extension| check_extension(&newcomer.name, extension))
         }
         Change::Switch { strategy } if *strategy != configuration.strategy => {
             // Even outside the namespace, an earlier release needs the strategy, to report outages and to plan recoveries.
