@@ -179,9 +179,9 @@ fn own_round_trips_replace_the_catalog_and_estimates_are_marked() {
 
 #[test]
 fn table_has_every_candidate_and_no_formula() {
-    let scenario = Scenario::from_toml("clients = { \"=1+1\" = 1 }\ncandidates = { replicas = 3 }").unwrap();
+    let scenario = Scenario::from_toml("clients = { \"=1+1\" = 1 }\ncandidates = { strategies = [\"raft\", \"multipaxos\"] }").unwrap();
     let csv = Search::new(&scenario).unwrap().seeds(1).crossovers(false).run().unwrap().csv();
-    let [simulated, ranked] = [",raft,", ",multipaxos,"].map(|name| csv.lines().find(|row| row.contains(name)).expect(&csv));
+    let [simulated, ranked] = [",raft,3,", ",multipaxos,5,"].map(|name| csv.lines().find(|row| row.contains(name)).expect(&csv));
     assert!(simulated.contains(",raft,3,'=1+1") && ranked.ends_with(",,,,,,,,,broadcast,on-commit"), "{csv}");
 }
 
