@@ -14,8 +14,8 @@ mod client_commands;
 mod console;
 mod crashes;
 mod cut_off_endpoint;
-#[cfg(target_os = "linux")]
 mod debian_scripts;
+#[cfg(target_os = "linux")]
 mod demo;
 mod directory;
 #[cfg(target_os = "linux")]
