@@ -25,6 +25,7 @@ fn wait_for_sleep(cluster: &Cluster, i: usize) {
 #[test]
 fn sleeping_namespace_reports_a_lost_quorum_and_sleeps_again_without_a_hung_member() {
     let mut cluster = cluster("sleep", 3).with_config("[[namespace]]\nname = \"idle\"\n").with_args(&SHORT_TIMEOUTS).start_all();
+    cluster.wait_until_ready(0..3);
     wait_for_sleep(&cluster, 0);
 
     cluster.pause(1);

@@ -122,6 +122,7 @@ fn replay_settings(mut settings: Settings, recovered_state: &RecoveredState) -> 
         detects_slow_members: false,
         preferred_leaders: Vec::new(),
         configured_regions: None,
+        sleep_after: None,
         ..settings
     })
 }

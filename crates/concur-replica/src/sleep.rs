@@ -1,7 +1,7 @@
 //! `Sleep` pauses an idle group, so that it sends no messages.
 //!
 //! A sleeping replica stops its protocol's clock, and omits its periodic messages. It still handles every event, and all other deadlines
-//! run in real time. A protocol sees only a slow clock, so sleep cannot affect safety, and a request needs no extra round trip.
+//! run in real time. A protocol sees only a slow clock, on which its safety must not depend, and a request needs no extra round trip.
 //!
 //! ```text
 //!   initiator ── Propose ──▶ a member at the same position sleeps, and accepts; any other responds with Awake

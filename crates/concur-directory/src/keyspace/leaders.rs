@@ -6,7 +6,7 @@
 use crate::Directory;
 use concur_core::GroupId;
 use concur_peers::{Configuration, Member};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Fewer ordinary namespaces keep their elected leaders: an imbalance costs less than the pauses of the transfers.
 const SPREAD_NAMESPACES_MIN: usize = 16;
@@ -22,7 +22,12 @@ impl Directory {
 
         let primary = self.primary_namespace().map(|(id, _)| id);
         let others = self.live_namespaces().filter(|(id, _)| !leaders.contains_key(id) && Some(*id) != primary);
-        let others = Vec::from_iter(others.map(|(id, namespace)| (id, &namespace.configuration)));
+        let mut others = Vec::from_iter(others.map(|(id, namespace)| (id, &namespace.configuration)));
+        // A leader in another region would change the latency.
+        others.retain(|(_, configuration)| {
+            let voters = configuration.members.iter().filter(|member| member.role.votes());
+            BTreeSet::from_iter(voters.map(|voter| self.nodes.get(&voter.name).map_or(&voter.region, |node| &node.region))).len() == 1
+        });
         if others.len() >= SPREAD_NAMESPACES_MIN {
             leaders.extend(spread_leaders(&others).into_iter().map(|(id, member)| (id, member.name.clone())));
         }

@@ -28,7 +28,7 @@ impl<M: StateMachine> LocalReplica<M> {
             digest_comparisons: replica_status.digest_comparison_count,
             alarms: is_diverged.then_some(DIVERGED_ALARM).into_iter().chain(is_disputed.then_some(INCONSISTENT_ALARM)).collect(),
             has_quorum: self.has_quorum(nodes),
-            is_asleep: self.replica.is_asleep(),
+            is_asleep: self.replica.is_asleep() && !self.replica.awaits_wake(),
             leader_changes: self.cached_status.leader_changes,
             queue_delay: load.queue_delay,
             congestion_window_bytes: load.congestion_window_bytes,

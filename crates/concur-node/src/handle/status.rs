@@ -59,7 +59,7 @@ pub struct GroupStatus {
     /// Whether this node leads by an operator's choice, which overrides the preferred leaders.
     #[serde(skip)]
     pub is_chosen_leader: bool,
-    /// Whether the group is idle, and has paused its heartbeats.
+    /// Whether the group has paused its heartbeats, and needs neither an election nor a catch-up.
     #[serde(skip)]
     pub is_asleep: bool,
     /// The duration of the latest epoch change on this node.

@@ -273,8 +273,7 @@ impl<M: StateMachine> Replica<M> {
 
     fn handle_peer_health(&mut self, id: ReplicaId, health: Health, out: &mut Output) {
         if self.sleep.is_paused() {
-            self.sleep.changed_links.insert(id);
-            self.sleep.awaits_wake |= health == Health::Up || self.cx.inspect().leader == Some(id);
+            self.defer_peer_health(id, health);
         } else if self.cx.settings.config.voters().contains(id) {
             self.replication.push_input(AnyInput::Peer(id, health));
         }

@@ -53,6 +53,17 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Keeps a change of a connection from the protocol until the wake.
+    pub(super) fn defer_peer_health(&mut self, id: ReplicaId, health: Health) {
+        let is_leader = self.cx.inspect().leader == Some(id);
+        self.sleep.changed_links.insert(id);
+        self.sleep.awaits_wake |= health == Health::Up || is_leader;
+        if is_leader && health == Health::Up && self.cx.disconnected_members.contains(id) {
+            // The leader has probably restarted, and the protocol will learn only that it is connected.
+            self.sleep.count_silence(&mut self.cx);
+        }
+    }
+
     /// Wakes for any message, except those that sleeping members send.
     pub(super) fn wake_for_message(&mut self, from: ReplicaId, body: &Body) {
         match body {
@@ -97,7 +108,7 @@ impl<M: StateMachine> Replica<M> {
 
         for id in std::mem::take(&mut self.sleep.changed_links).intersection(self.cx.settings.config.voters()).iter() {
             let health = if self.cx.disconnected_members.contains(id) { Health::Down } else { Health::Up };
-            self.replication.push_input(AnyInput::Peer(id, health));
+            self.replication.push_earlier_input(AnyInput::Peer(id, health));
         }
         self.replication.tick_if_due(&self.cx);
         self.feeds.receiver.request_if_due(self.snapshots.receiver.is_active(), self.peers.view(&self.state.sequencer, &self.cx), out);

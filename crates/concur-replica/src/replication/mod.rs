@@ -70,6 +70,11 @@ impl Replication {
         self.inputs.push_back(input);
     }
 
+    /// Queues an input that occurred before all queued ones.
+    pub(crate) fn push_earlier_input(&mut self, input: AnyInput) {
+        self.inputs.push_front(input);
+    }
+
     pub(crate) fn push_inputs(&mut self, inputs: impl IntoIterator<Item = AnyInput>) {
         self.inputs.extend(inputs);
     }

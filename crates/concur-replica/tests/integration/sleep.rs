@@ -1,8 +1,9 @@
 //! Idle groups sleep, and behave as if they had stayed awake.
 
+use crate::sum_machine::SumMachine;
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
-use concur_core::{ReplicaId, ReplicaSet, Strategy};
-use concur_replica::{Event, SLEEP_LEVEL};
+use concur_core::{Footprint, ReplicaId, ReplicaSet, Strategy};
+use concur_replica::{Consistency, Event, RecoveredState, Refused, Request, SLEEP_LEVEL, replay_log};
 use std::time::Duration;
 
 const ONE_WAY_DELAY: Duration = Duration::from_millis(20);
@@ -84,6 +85,29 @@ fn candidate_wakes_members_that_have_not_noticed_its_restart() {
         assert_eq!(sleeper_count(&cluster), 2, "a start waits for its turn");
         time_write(&mut cluster, leader);
     }
+}
+
+#[test]
+fn read_barrier_ages_during_sleep() {
+    for mut cluster in setups().map(idle_cluster) {
+        let consistency = Consistency::Bounded(ELECTION_TIMEOUT * 10);
+        let read = Request::Read { consistency, footprint: Footprint::Everything, query: None, timeout: ELECTION_TIMEOUT };
+        let request_id = cluster.send_request(0, read.clone());
+        cluster.await_ok(request_id);
+        cluster.run_for(ELECTION_TIMEOUT * 20);
+
+        cluster.isolate(0);
+        let request_id = cluster.send_request(0, read);
+        assert_eq!(cluster.await_reply(request_id), Err(Refused::Expired));
+    }
+}
+
+#[test]
+fn replay_applies_the_log_of_a_group_that_can_sleep() {
+    let cluster = idle_cluster(setups().find(|setup| setup.strategy.traits.name == "raft").unwrap());
+    let recovered_state = RecoveredState { records: cluster.nodes[0].records.clone(), state_entries: Vec::new() };
+    let log = replay_log(cluster.replica(0).settings().clone(), recovered_state, None, SumMachine::new(true)).unwrap();
+    assert!(log.replica.mark().frontier.covers(&cluster.replica(0).mark().frontier));
 }
 
 #[test]

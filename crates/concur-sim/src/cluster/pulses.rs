@@ -4,7 +4,11 @@ use crate::checkers::ledger::Violation;
 use crate::cluster::events::MachineEvent;
 use crate::cluster::{Cluster, Mode};
 use concur_core::ReplicaSet;
+use concur_network::{Body, Envelope, SleepMessage};
 use concur_replica::{Event, Output};
+
+/// A group of a crowded node waits some election timeouts for its turn.
+const WAKES_PER_MILLION_PULSES: u32 = 100_000;
 
 impl<'a, M: Mode<'a>> Cluster<'a, M> {
     pub(super) fn handle_pulse(&mut self, node: usize, boot: u64) {
@@ -25,21 +29,24 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
             if std::mem::replace(&mut driver.responsive_members, members) != members {
                 self.coverage.extend(driver.replica.is_asleep().then_some("a member failed or returned during sleep"));
                 self.queue_input(group, node, Event::ResponsiveMembers(members));
-            } else if driver.replica.awaits_wake() && self.rng.chance(700_000) {
+            } else if driver.replica.awaits_wake() && (self.is_healed || self.rng.chance(WAKES_PER_MILLION_PULSES)) {
                 self.queue_input(group, node, Event::Wake);
             }
         }
     }
 
-    /// Checks that a group does not fall asleep together with a member that lags.
+    /// Checks that no replica sleeps on after a call to wake, and that a group does not fall asleep with a member that lags.
     pub(super) fn check_sleep(&self, group: usize, node: usize, out: &Output) -> Result<(), Violation> {
-        let has_fallen_asleep = out.trace_notes.contains(&("group fell asleep", None));
-        let Some(initiator) = self.nodes[node].driver(group).filter(|driver| has_fallen_asleep && driver.replica.is_asleep()) else {
-            return Ok(());
-        };
+        let Some(driver) = self.nodes[node].driver(group).filter(|driver| driver.replica.is_asleep()) else { return Ok(()) };
+        let bodies = out.sends.iter().filter_map(|send| Some(Envelope::decode(&send.bytes).ok()?.body));
+        let last_sleep_message = bodies.rev().find(|body| matches!(body, Body::Sleep(_)));
+        if !out.trace_notes.contains(&("group fell asleep", None)) {
+            let was_called = last_sleep_message == Some(Body::Sleep(SleepMessage::Awake { is_response: true }));
+            return if was_called { Err(Violation::new("sleep", format!("r{node} sleeps although a member needs it"))) } else { Ok(()) };
+        }
 
-        let frontier = initiator.replica.mark().frontier;
-        let members = initiator.responsive_members.intersection(initiator.replica.settings().configuration.replica_ids());
+        let frontier = driver.replica.mark().frontier;
+        let members = driver.responsive_members.intersection(driver.replica.settings().configuration.replica_ids());
         let mut sleepers = self.nodes.iter().filter_map(|peer| peer.replica(group)).filter(|replica| replica.is_asleep());
         match sleepers.find(|replica| members.contains(replica.settings().config.me) && !replica.mark().frontier.covers(&frontier)) {
             Some(replica) => Err(Violation::new("sleep", format!("{replica:?} sleeps without {frontier:?}"))),

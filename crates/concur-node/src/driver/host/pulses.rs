@@ -10,6 +10,8 @@ use std::time::Duration;
 /// No envelope has version 0, or is this short.
 pub(super) const PULSE: &[u8] = &[0];
 const PULSES_PER_TIMEOUT: u64 = 4;
+/// Other nodes may have a shorter election timeout than this one.
+const INTERVAL_TICKS_MAX: u64 = 2;
 
 pub(crate) struct Pulses {
     timeout_ticks: u64,
@@ -32,7 +34,7 @@ impl Pulses {
     /// Counts a tick, and returns whether this node's pulse is due.
     pub(super) fn tick(&mut self) -> bool {
         self.tick_count += 1;
-        self.tick_count.is_multiple_of(self.timeout_ticks / PULSES_PER_TIMEOUT)
+        self.tick_count.is_multiple_of((self.timeout_ticks / PULSES_PER_TIMEOUT).min(INTERVAL_TICKS_MAX))
     }
 
     /// Recomputes the responsive nodes, and returns whether they have changed.
