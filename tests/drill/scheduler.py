@@ -54,6 +54,7 @@ class SchedulerCluster(Cluster):
         config = '[[namespace]]\nname = "jobs"\nmachine = "scheduler"'
         super().__init__(program, 3, StartMode.EMBEDDED, config=config, flags=["--webhook", self.webhook.address])
         self._write_config()
+        self.environment["CONCUR_TIMEOUT"] = "30"
         self.scheduler = self.program.parent / "scheduler"
 
         # The reply to every acknowledged change, and the results that the webhook must have.

@@ -35,6 +35,7 @@ use {
 pub struct Builder<Target> {
     system: System,
     registry: Registry,
+    #[cfg_attr(not(feature = "serve"), expect(dead_code))]
     target: Target,
 }
 

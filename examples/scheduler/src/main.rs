@@ -22,7 +22,8 @@ async fn run(arguments: &[&str]) -> Result<()> {
     let system = System::from_toml(&std::fs::read_to_string("cluster.toml").map_err(|error| format!("cluster.toml: {error}"))?)?;
     let endpoints = system.members.iter().map(|member| &member.client);
     let login = std::env::var("CONCUR_USER").unwrap_or_default().split_once(':').map(|(name, password)| Login::new(name, password));
-    let jobs = TypedClient::<Scheduler>::open(Options { namespace: "jobs".into(), login, ..Options::new(endpoints) })?;
+    let options = Options { namespace: "jobs".into(), login, timeout: Duration::from_secs(30), ..Options::new(endpoints) };
+    let jobs = TypedClient::<Scheduler>::open(options)?;
 
     let command = match *arguments {
         ["serve", name, webhook] => return serve(&system, name, &jobs, webhook).await,
