@@ -29,12 +29,13 @@ pub struct RequestBody {
     stream: RecvStream,
     /// Bytes that [`RequestBody::poll_message`] read but did not consume.
     buffered_bytes: Bytes,
+    has_returned_prefix: bool,
     has_data_ended: bool,
 }
 
 impl RequestBody {
     pub(super) fn new(stream: RecvStream) -> Self {
-        Self { stream, buffered_bytes: Bytes::new(), has_data_ended: false }
+        Self { stream, buffered_bytes: Bytes::new(), has_returned_prefix: false, has_data_ended: false }
     }
 
     /// Returns the message if the body is a single uncompressed message in one frame, within `bytes_max` and too small to count against the
@@ -94,7 +95,10 @@ impl HttpBody for RequestBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         if !self.buffered_bytes.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.buffered_bytes)))));
+            // A decoder that learns the message's length first allocates once, instead of moving the first frame to a larger buffer.
+            let bytes_max = if std::mem::replace(&mut self.has_returned_prefix, true) { usize::MAX } else { PREFIX_BYTES };
+            let length = self.buffered_bytes.len().min(bytes_max);
+            return Poll::Ready(Some(Ok(Frame::data(self.buffered_bytes.split_to(length)))));
         }
         match ready!(self.poll_stream_frame(cx)) {
             // RFC 9113 §8.1: this reset ends a body without failing it.

@@ -75,6 +75,8 @@ wire_struct!(KeyValue { key, value, create_revision, mod_revision, version, leas
 pub struct Record(Arc<[u8]>);
 
 const TOMBSTONE_FLAG: u8 = 1;
+/// A larger value is copied straight into its record.
+const SCRATCH_VALUE_BYTES_MAX: usize = 8 << 10;
 
 /// The decoded fields of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,8 +118,16 @@ impl Record {
             put_varint(view.key.len() as u64, scratch);
         }
         scratch.extend_from_slice(view.key);
-        scratch.extend_from_slice(view.value);
-        Self(Arc::from(&scratch[..]))
+        if view.value.len() <= SCRATCH_VALUE_BYTES_MAX {
+            scratch.extend_from_slice(view.value);
+            return Self(Arc::from(&scratch[..]));
+        }
+
+        let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, scratch.len() + view.value.len()).collect();
+        let (head, value) = Arc::make_mut(&mut bytes).split_at_mut(scratch.len());
+        head.copy_from_slice(scratch);
+        value.copy_from_slice(view.value);
+        Self(bytes)
     }
 
     /// Computes the length of a record's value from the record length, the numeric fields and the key length.
@@ -257,6 +267,8 @@ mod tests {
         };
         let record = Record::new(put, &mut scratch);
         assert_eq!(record.view(), put);
+        let large_put = RecordView { value: &[7; SCRATCH_VALUE_BYTES_MAX + 1], ..put };
+        assert_eq!(Record::new(large_put, &mut scratch).view(), large_put);
         assert_eq!(Record::decode(record.bytes()), Ok(record.clone()));
         let kv = record.key_value();
         assert_eq!((&kv.key[..], &kv.value[..], kv.version, kv.lease), (&b"key"[..], &b"value"[..], 130, LeaseId(-5)));

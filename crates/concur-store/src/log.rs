@@ -468,10 +468,11 @@ impl<D: Disk> Log<D> {
         self.pending_frame.resize(self.pending_frame.len().next_multiple_of(BLOCK_BYTES));
         self.dirty_segments.insert(segment);
         let offset = self.tail_position % self.segment_bytes;
-        if let Err(error) = self.disk.write(segment, offset, self.pending_frame.as_slice()) {
+        let frame_bytes = self.pending_frame.len() as u64;
+        if let Err(error) = self.disk.write_buffer(segment, offset, &mut self.pending_frame) {
             return Err(self.poison("write", segment, &error));
         }
-        self.tail_position += self.pending_frame.len() as u64;
+        self.tail_position += frame_bytes;
         self.attested_position = self.synced_position;
         self.written_floor = floor;
         if record_bytes > 0 {

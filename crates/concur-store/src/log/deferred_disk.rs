@@ -213,6 +213,15 @@ impl<D: Disk> Disk for DeferredDisk<D> {
         self.submit(Operation::Write { id, offset, content })
     }
 
+    fn write_buffer(&mut self, id: u64, offset: u64, buffer: &mut AlignedBuffer) -> io::Result<()> {
+        if !self.is_deferring || !self.batch()?.bytes.is_empty() {
+            return self.write(id, offset, buffer.as_slice());
+        }
+        let content = 0..buffer.len();
+        std::mem::swap(&mut self.batch_mut()?.bytes, buffer);
+        self.submit(Operation::Write { id, offset, content })
+    }
+
     fn sync(&mut self, id: u64) -> io::Result<()> {
         self.submit(Operation::Sync(id))
     }

@@ -54,6 +54,11 @@ pub trait Disk {
     /// Writes all of `bytes` at `offset`. Durable only after [`sync`](Disk::sync); until then a power loss keeps any subset of the sectors.
     fn write(&mut self, id: u64, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
+    /// Like [`write`](Disk::write), but the disk may exchange the buffer for an empty one instead of copying it.
+    fn write_buffer(&mut self, id: u64, offset: u64, buffer: &mut AlignedBuffer) -> io::Result<()> {
+        self.write(id, offset, buffer.as_slice())
+    }
+
     /// Makes everything written to this segment durable.
     fn sync(&mut self, id: u64) -> io::Result<()>;
 }

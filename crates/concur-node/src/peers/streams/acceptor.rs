@@ -250,7 +250,7 @@ impl InboundHandler {
                     Tag::PING => send_frame(&mut writer, Tag::PONG, body).await?,
                     _ => {
                         if let Some((is_snapshot, is_last)) = tag.fragment_flags() {
-                            envelopes.extend(reassembler.add(is_snapshot, is_last, &body)?);
+                            envelopes.extend(reassembler.add(is_snapshot, is_last, body)?);
                         }
                     }
                 }
@@ -306,7 +306,7 @@ impl InboundHandler {
                 *envelope = Bytes::copy_from_slice(envelope);
             }
             if let Some(Fragment { is_snapshot, is_last, data }) = fragment {
-                envelopes.extend(reassembler.add(is_snapshot, is_last, &data)?);
+                envelopes.extend(reassembler.add(is_snapshot, is_last, data)?);
             }
             let is_large = envelopes.iter().any(|envelope| envelope.len() >= LARGE_ENVELOPE_BYTES);
             if !self.deliver(inbound_stream, envelopes, log_durable).await {

@@ -6,6 +6,8 @@ use std::io;
 
 /// The maximum size of a stream message: the largest batch plus its overhead.
 pub(super) const MESSAGE_BYTES_MAX: usize = 128 << 20;
+/// Far more than the largest envelope needs. It bounds the memory for empty fragments.
+const FRAGMENTS_MAX: usize = 1 << 16;
 
 /// Limits the unsent data in a socket to one fragment. The rest then waits in the outbox, where urgent messages can overtake it. Data that
 /// is sent and not yet acknowledged does not count, so a fast link is not slowed down. Only Linux has the option.
@@ -22,19 +24,23 @@ pub(super) fn limit_unsent_bytes(stream: &Stream) {
 /// The incomplete envelopes of one stream: one of data, and one of a snapshot.
 #[derive(Debug, Default)]
 pub(super) struct Reassembler {
-    partial_envelopes: [Vec<u8>; 2],
+    /// The fragments of each, and their total size.
+    partial_envelopes: [(Vec<Bytes>, usize); 2],
 }
 
 impl Reassembler {
     /// Adds a fragment, and returns its envelope if that is complete.
-    pub(super) fn add(&mut self, is_snapshot: bool, is_last: bool, fragment: &[u8]) -> io::Result<Option<Bytes>> {
-        let envelope = &mut self.partial_envelopes[usize::from(is_snapshot)];
-        if envelope.len() + fragment.len() > MESSAGE_BYTES_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the peer sent an envelope above {MESSAGE_BYTES_MAX} bytes")));
+    pub(super) fn add(&mut self, is_snapshot: bool, is_last: bool, fragment: Bytes) -> io::Result<Option<Bytes>> {
+        let (fragments, total_bytes) = &mut self.partial_envelopes[usize::from(is_snapshot)];
+        if *total_bytes + fragment.len() > MESSAGE_BYTES_MAX || fragments.len() == FRAGMENTS_MAX {
+            let reason = format!("the peer sent an envelope above {MESSAGE_BYTES_MAX} bytes or {FRAGMENTS_MAX} fragments");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
-        envelope.extend_from_slice(fragment);
+
+        *total_bytes = if is_last { 0 } else { *total_bytes + fragment.len() };
+        fragments.push(fragment);
         // A replica retains slices of envelopes, which would pin any spare capacity.
-        Ok(is_last.then(|| std::mem::take(envelope).into_boxed_slice().into()))
+        Ok(is_last.then(|| std::mem::take(fragments).concat().into()))
     }
 }
 
@@ -46,14 +52,15 @@ mod tests {
     fn data_and_snapshots_are_reassembled_separately() {
         let mut reassembler = Reassembler::default();
         let fragments = [(false, false, "da"), (true, false, "snap"), (false, true, "ta"), (true, true, "shot"), (false, true, "next")];
-        let envelopes = fragments.map(|(is_snapshot, is_last, text)| reassembler.add(is_snapshot, is_last, text.as_bytes()).unwrap());
+        let envelopes = fragments.map(|(is_snapshot, is_last, text)| reassembler.add(is_snapshot, is_last, text.into()).unwrap());
         assert_eq!(envelopes, [None, None, Some("data".into()), Some("snapshot".into()), Some("next".into())]);
     }
 
     #[test]
     fn endless_envelope_is_rejected() {
         let mut reassembler = Reassembler::default();
-        assert!(reassembler.add(false, false, &[0]).is_ok());
-        assert!(reassembler.add(false, false, &vec![0; MESSAGE_BYTES_MAX]).is_err());
+        assert!(reassembler.add(false, false, "x".into()).is_ok());
+        assert!(reassembler.add(false, false, vec![0; MESSAGE_BYTES_MAX].into()).is_err());
+        assert!((0..=FRAGMENTS_MAX).any(|_| reassembler.add(true, false, Bytes::new()).is_err()));
     }
 }
