@@ -139,13 +139,14 @@ impl MultiPaxos {
         self.reset_follower(Some(first_leader).filter(|&first_leader| first_leader != me), timeout, cx);
     }
 
-    /// The records of a checkpoint: the promise, the base and every retained slot.
+    /// The records of a checkpoint: the promise, the base and the latest slots.
     pub(super) fn checkpoint_records(&self) -> Vec<Record> {
+        let slots = self.slots.for_checkpoint();
         let mut records = vec![Record::Promised { ballot: self.promised_ballot }];
-        if self.slots.base() > 0 {
-            records.push(Record::Base { below: self.slots.base() });
+        if slots.base() > 0 {
+            records.push(Record::Base { below: slots.base() });
         }
-        records.extend(self.slots.stored_slots().map(|(slot, state)| Record::Slot { slot, state }));
+        records.extend(slots.stored_slots().map(|(slot, state)| Record::Slot { slot, state }));
         records
     }
 }

@@ -51,8 +51,9 @@ impl Paxos {
 
     /// The records of a checkpoint.
     pub(super) fn checkpoint_records(&self) -> Vec<Record> {
-        let base = std::iter::once(Record::Base { below: self.slots.base() });
-        base.chain(self.slots.stored_slots().map(|(slot, state)| Record::Slot { slot, state })).collect()
+        let slots = self.slots.for_checkpoint();
+        let base = std::iter::once(Record::Base { below: slots.base() });
+        base.chain(slots.stored_slots().map(|(slot, state)| Record::Slot { slot, state })).collect()
     }
 
     /// Compacts the slots below `frontier`, which are durably applied locally.

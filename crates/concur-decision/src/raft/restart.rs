@@ -184,16 +184,17 @@ impl Raft {
         }
     }
 
-    /// The records of a checkpoint: the term and vote, the base and the retained entries.
+    /// The records of a checkpoint: the term and vote, the base and the latest entries.
     pub(super) fn checkpoint_records(&self) -> Vec<Record> {
+        let log = self.log.for_checkpoint();
         let mut records = vec![Record::HardState { term: self.term, voted_for: self.voted_for }];
-        let base = self.log.base_position();
+        let base = log.base_position();
         if base.length > 0 {
             records.push(Record::Base { position: base });
         }
         let mut first_position = base.length;
-        while first_position < self.log.length() {
-            let entries: Vec<Entry> = self.log.entries_in(first_position..self.log.length(), RECORD_BYTES_MAX);
+        while first_position < log.length() {
+            let entries: Vec<Entry> = log.entries_in(first_position..log.length(), RECORD_BYTES_MAX);
             let next = first_position + entries.len() as u64;
             records.push(Record::Append { first_position, entries });
             first_position = next;

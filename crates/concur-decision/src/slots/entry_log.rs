@@ -120,6 +120,13 @@ impl<E: LogEntry> EntryLog<E> {
         *self = Self::new(base);
     }
 
+    /// The entries that a checkpoint keeps. No later record refers to the others, because they are decided.
+    pub(crate) fn for_checkpoint(&self) -> Self {
+        let mut log = self.clone();
+        log.compact(self.floor, super::CHECKPOINT_RETAINED_BYTES_MAX);
+        log
+    }
+
     /// Marks the entries below `floor` as no longer needed locally, and drops the oldest of them until the rest fit in `bytes_max`.
     pub(crate) fn compact(&mut self, floor: u64, bytes_max: usize) {
         while self.floor < floor.min(self.length()) {

@@ -24,3 +24,7 @@ pub(crate) use quorum_read::QuorumReads;
 pub(crate) use read_index::{ForwardedReads, LeaderReads, READ_FORWARDED, READ_SERVED, ReadIndex};
 pub(crate) use send_window::{IN_FLIGHT_MAX, SendWindow};
 pub use shortcuts::Shortcut;
+
+/// The size of the decisions below the floor that a checkpoint keeps. They only spare a lagging member a snapshot after this one's restart,
+/// and rewriting all of them made the log's writes a third larger.
+const CHECKPOINT_RETAINED_BYTES_MAX: usize = 256 << 10;

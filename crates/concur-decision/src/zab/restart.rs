@@ -206,16 +206,17 @@ impl Zab {
         }
     }
 
-    /// The records of a checkpoint: the accepted epoch, the base, the retained entries and the current epoch.
+    /// The records of a checkpoint: the accepted epoch, the base, the latest entries and the current epoch.
     pub(super) fn checkpoint_records(&self) -> Vec<Record> {
+        let history = self.history.for_checkpoint();
         let mut records = vec![Record::AcceptedEpoch { epoch: self.accepted_epoch, promised_to: self.promised_to }];
-        let (base, length) = (self.history.base_position(), self.history.length());
+        let (base, length) = (history.base_position(), history.length());
         if base.length > 0 {
             records.push(Record::Base { zxid: base });
         }
         let mut first_position = base.length;
         while first_position < length {
-            let entries = self.history.entries_in(first_position..length, RECORD_BYTES_MAX);
+            let entries = history.entries_in(first_position..length, RECORD_BYTES_MAX);
             let next_position = first_position + entries.len() as u64;
             records.push(Record::Append { first_position, entries });
             first_position = next_position;

@@ -3,6 +3,7 @@
 use super::Replica;
 use crate::api::{Divergence, MemberState, Settings, Status, WriteBatch};
 use crate::applied_state::current_stamp;
+use crate::storage::truncation::needed_retention;
 use crate::stored_state::MachineStoredState;
 use bytes::Bytes;
 use concur_core::{Change, Inspection, Loader, Mark, Records, ReplicaSet, StateMachine, StoredState, Wire};
@@ -270,6 +271,7 @@ impl<M: StateMachine> Replica<M> {
         if !self.is_applying() {
             self.state.machine.trim_cache();
         }
+        let retained_bytes_max = needed_retention(retained_bytes_max, &self.state.sequencer.frontier(), &self.peers, &self.cx);
         self.storage.limit_retention(retained_bytes_max, &mut self.replication, &mut self.cx);
         if self.snapshots.sender.retained_feed_start().is_none() {
             self.feeds.sender.trim(retained_bytes_max);

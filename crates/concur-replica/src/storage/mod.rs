@@ -6,7 +6,7 @@
 //! then emits changes only if progress depends on them, such as at the start of an epoch. Unflushed changes are safe in the log, which is
 //! truncated only up to the engine's durable position.
 
-mod truncation;
+pub(crate) mod truncation;
 
 use crate::api::{Output, WriteBatch};
 use crate::applied_state::AppliedState;

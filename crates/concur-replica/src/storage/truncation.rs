@@ -11,6 +11,16 @@ use crate::replication::Replication;
 use crate::snapshot::sender::SnapshotSender;
 use concur_core::{AnyInput, Floor, Frontier, Ordering, Phase, ReplicaSet};
 
+/// The size of the decisions that stay in memory although every member has stored them. A member that was just removed still needs the last.
+const STORED_RETENTION_BYTES: usize = 256 << 10;
+
+/// Reduces a limit on the retained decisions while all other members have stored everything that this replica has `applied`.
+pub(crate) fn needed_retention(bytes_max: usize, applied: &Frontier, peers: &Peers, cx: &Context) -> usize {
+    let has_stored = |peer: &Peer| peer.durable_frontier.as_ref().is_some_and(|durable| durable.covers(applied));
+    let is_stored_by_all = cx.other_members().iter().all(|id| peers.get(id).is_some_and(has_stored));
+    if is_stored_by_all { bytes_max.min(STORED_RETENTION_BYTES) } else { bytes_max }
+}
+
 impl Storage {
     /// Recomputes the truncation point, and passes it to the protocol if it has advanced.
     pub(crate) fn advance_floor(

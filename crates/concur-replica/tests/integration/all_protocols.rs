@@ -225,6 +225,38 @@ fn idle_replicas_drop_retained_decisions_when_their_limit_falls() {
 }
 
 #[test]
+fn stored_decisions_leave_checkpoints_and_then_memory() {
+    for setup in protocol_setups(3).filter(|setup| setup.strategy.traits.order == Ordering::Total) {
+        let (name, mut cluster) = (setup.strategy.traits.name, start_ready_cluster(setup));
+        let trim = |cluster: &mut TestCluster| {
+            cluster.run_for(ELECTION_TIMEOUT * 4);
+            cluster.nodes.iter_mut().flat_map(|node| &mut node.replica).for_each(|replica| replica.trim_memory(1 << 20));
+            cluster.run_for(ELECTION_TIMEOUT);
+            cluster.replica(0).inspect().retained_bytes
+        };
+        cluster.isolate(2);
+        for _ in 0..8 {
+            let request_id = cluster.submit_command(0, None, &[0; 100_000]);
+            cluster.await_ok(request_id);
+        }
+        assert!(trim(&mut cluster) > 800_000, "{name} drops decisions that a member lacks");
+
+        cluster.heal_links();
+        cluster.converge();
+        cluster.run_for(ELECTION_TIMEOUT * 4);
+        let checkpoint = cluster.replica(1).checkpoint();
+        assert!(checkpoint.concat().len() < 300_000, "{name}");
+        assert!(trim(&mut cluster) < 300_000, "{name}");
+
+        cluster.crash(1);
+        (cluster.nodes[1].durable_count, cluster.nodes[1].records) = (checkpoint.len(), checkpoint);
+        cluster.start(1);
+        open_session(&mut cluster, 1);
+        assert!(!cluster.trace_notes.contains("state installed"), "{name}");
+    }
+}
+
+#[test]
 fn reduced_retention_waits_for_a_member_that_lags_briefly() {
     for setup in protocol_setups(3).filter(|setup| ["raft", "multipaxos"].contains(&setup.strategy.traits.name)) {
         let mut cluster = start_ready_cluster(setup);
