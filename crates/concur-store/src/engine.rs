@@ -119,9 +119,14 @@ pub trait Engine: Send {
         Ok(())
     }
 
-    /// Converts another portion of the file to the newest format, until it [is packed](EngineReader::is_packed). Releases that read only
+    /// Converts another portion of the file to blocks, until it [is packed](EngineReader::is_packed). Releases that read only
     /// format 1 reject the file after the first call.
     fn pack(&mut self) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    /// Lets later writes split large values to save space. Releases that read only formats 1 and 2 then reject the file.
+    fn allow_split_bodies(&mut self) -> Result<(), EngineError> {
         Ok(())
     }
 

@@ -41,7 +41,7 @@ use self::shared_state::SharedState;
 pub use self::shared_state::{RedbStoredState, StoredStates};
 use self::space_survey::SpaceSurvey;
 pub use self::tables::ENGINE_FORMAT_VERSION;
-use self::tables::{GROUPS, META, MapTables, PLAIN_FORMAT, current_states, generation, is_orphaned, list_maps};
+use self::tables::{GROUPS, META, MapTables, PACKED_FORMAT, PLAIN_FORMAT, current_states, generation, is_orphaned, list_maps};
 use super::paced_file::PacedFile;
 use super::thread::batch_bytes;
 use super::{Engine, EngineError, EngineReader, GroupWrite, RewriteOptions, RewriteProgress, WriteBatch};
@@ -213,7 +213,7 @@ impl RedbEngine {
         Ok(match self.format {
             PLAIN_FORMAT => MapLayout::Plain,
             _ if !self.shared.is_packed() && list_maps(transaction.list_tables()?).contains(&(map.clone(), true)) => MapLayout::Packing,
-            _ => MapLayout::Packed,
+            _ => MapLayout::Packed { splits_bodies: self.format > PACKED_FORMAT },
         })
     }
 
@@ -317,7 +317,7 @@ impl Engine for RedbEngine {
         if self.shared.is_packed() {
             return Ok(());
         }
-        self.format = ENGINE_FORMAT_VERSION;
+        self.format = self.format.max(PACKED_FORMAT);
         self.run_transaction(false, |transaction| {
             transaction.open_table(META)?.insert("format", self.format)?;
             let mut plain_maps = list_maps(transaction.list_tables()?).into_iter().filter(|(_, is_plain)| *is_plain);
@@ -325,6 +325,13 @@ impl Engine for RedbEngine {
             self.shared.is_packed.store(is_done && plain_maps.next().is_none(), Ordering::Relaxed);
             Ok(())
         })
+    }
+
+    fn allow_split_bodies(&mut self) -> Result<(), EngineError> {
+        if std::mem::replace(&mut self.format, ENGINE_FORMAT_VERSION) == ENGINE_FORMAT_VERSION {
+            return Ok(());
+        }
+        self.run_transaction(false, |transaction| Ok(transaction.open_table(META)?.insert("format", self.format).map(drop)?))
     }
 
     fn begin_install(&mut self, group: GroupId) -> Result<(), EngineError> {

@@ -71,6 +71,8 @@ pub enum EngineCommand {
     WriteIndex(GroupId, WriteBatch),
     /// See [`Engine::pack`].
     Pack,
+    /// See [`Engine::allow_split_bodies`].
+    AllowSplitBodies,
     /// Make all earlier commands durable.
     Sync,
     /// Start staging a new state for a group.
@@ -396,6 +398,7 @@ impl<E: Engine, R: FnMut(EngineEvent)> Worker<E, R> {
                 self.call_engine(E::pack)?;
                 self.unsynced_transaction_count += 1;
             }
+            EngineCommand::AllowSplitBodies => self.call_engine(E::allow_split_bodies)?,
             EngineCommand::Sync => self.sync()?,
             EngineCommand::Barrier(id) => (self.on_event)(EngineEvent::Completed(id, true)),
             EngineCommand::Compact(id) => {
@@ -511,6 +514,7 @@ fn command_bytes(command: &EngineCommand) -> usize {
         EngineCommand::FinishInstall(_, mark) => COMMAND_OVERHEAD_BYTES + mark.len(),
         EngineCommand::Sync
         | EngineCommand::Pack
+        | EngineCommand::AllowSplitBodies
         | EngineCommand::BeginInstall(_)
         | EngineCommand::AbortInstall(_)
         | EngineCommand::Barrier(_)

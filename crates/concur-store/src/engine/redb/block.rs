@@ -6,12 +6,15 @@
 //! | field of a head | content |
 //! | --- | --- |
 //! | 4 bytes | CRC-32 of the last key and the rest of the head |
-//! | varint | the body number; 0 if there is no body |
+//! | varint | the body number; 0 if there is no body. Its top byte counts the further pieces of a split body |
 //! | varint, bytes | the keys: for each, three varints (twice the shared prefix length, suffix length, value length) and the suffix |
 //! | the rest | the values, or a CRC-32 of each 4 KiB of the body |
 //!
 //! A removed value stays in the body until the remaining values fit into fewer pages. The next key's first varint is then odd, and a fourth
 //! varint gives the number of bytes to skip.
+//!
+//! From format 3, a large value's body is *split* into pieces with consecutive numbers, each of which fills its run of pages. A value of
+//! 66 kB then takes 68 KiB instead of 128, and reading it costs one more copy.
 
 use std::ops::Range;
 
@@ -21,9 +24,11 @@ use redb::Error;
 /// Two heads fit into one of redb's pages.
 pub(super) const HEAD_BYTES_MAX: usize = 1900;
 /// redb stores a large value in its own power-of-two run of pages, after a small header. Reading any entry reads the whole run.
-const BODY_BYTES_MAX: usize = (16 << 10) - BODY_OVERHEAD_BYTES;
+pub(super) const BODY_BYTES_MAX: usize = (16 << 10) - BODY_OVERHEAD_BYTES;
 const BODY_OVERHEAD_BYTES: usize = 32;
 const SECTION_BYTES: usize = 4 << 10;
+/// The position of the piece count in a body number.
+pub(super) const PIECE_COUNT_SHIFT: u32 = 56;
 
 /// The target size of a new block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +47,6 @@ pub(super) struct BlockBuilder {
     pub(super) last_key: Vec<u8>,
     keys: Vec<u8>,
     pub(super) values: Vec<u8>,
-    checksums: Vec<u8>,
 }
 
 impl BlockBuilder {
@@ -80,16 +84,15 @@ impl BlockBuilder {
         self.values.len() > HEAD_BYTES_MAX
     }
 
-    /// Encodes the head and returns it with its checksum. `body_number` is the number under which the values are stored.
-    pub(super) fn head(&self, body_number: Option<u64>) -> (Vec<u8>, u32) {
-        self.encode_head(body_number, if body_number.is_some() { &self.checksums } else { &self.values })
+    /// Encodes a head that contains its values, and returns it with its checksum.
+    pub(super) fn head(&self) -> (Vec<u8>, u32) {
+        self.encode_head(None, &self.values)
     }
 
-    /// Call this after the last entry and before [`head`](Self::head).
-    pub(super) fn compute_checksums(&mut self) {
-        if self.needs_body() {
-            self.checksums.extend(self.values.chunks(SECTION_BYTES).flat_map(|section| crc32fast::hash(section).to_le_bytes()));
-        }
+    /// Like [`head`](Self::head), for values that are stored under `body_number`.
+    pub(super) fn head_with_body(&self, body_number: u64, body: &[u8]) -> (Vec<u8>, u32) {
+        let checksums: Vec<u8> = body.chunks(SECTION_BYTES).flat_map(|section| crc32fast::hash(section).to_le_bytes()).collect();
+        self.encode_head(Some(body_number), &checksums)
     }
 
     /// Like [`head`](Self::head), but reuses the body of another head.
@@ -113,7 +116,6 @@ impl BlockBuilder {
         self.last_key.clear();
         self.keys.clear();
         self.values.clear();
-        self.checksums.clear();
     }
 }
 
@@ -158,10 +160,27 @@ impl<'a> BlockHead<'a> {
         Ok(true)
     }
 
+    /// The numbers of the body's pieces.
+    pub(super) fn piece_numbers(&self) -> impl Iterator<Item = u64> {
+        self.body_number.into_iter().flat_map(|number| {
+            let first = number % (1 << PIECE_COUNT_SHIFT);
+            first..=first + (number >> PIECE_COUNT_SHIFT)
+        })
+    }
+
+    pub(super) fn has_split_body(&self) -> bool {
+        self.body_number >= Some(1 << PIECE_COUNT_SHIFT)
+    }
+
+    /// The size of the body, rounded up to whole sections.
+    pub(super) fn body_bytes_max(&self) -> Option<usize> {
+        self.body_number.map(|_| self.payload.len() / 4 * SECTION_BYTES)
+    }
+
     /// The block's values. `body` is the body that the head refers to.
-    pub(super) fn values(&self, body: Option<&'a [u8]>) -> BlockValues<'a> {
+    pub(super) fn values(&self, body: &'a [u8]) -> BlockValues<'a> {
         match self.body_number {
-            Some(_) => BlockValues { bytes: body.unwrap_or_default(), checksums: self.payload, verified_section_end: 0 },
+            Some(_) => BlockValues { bytes: body, checksums: self.payload, verified_section_end: 0 },
             None => BlockValues { bytes: self.payload, checksums: &[], verified_section_end: usize::MAX },
         }
     }
@@ -173,8 +192,8 @@ impl<'a> BlockHead<'a> {
 
     /// Whether a large block could take one more value.
     pub(super) fn has_capacity(&self, value_bytes: usize) -> bool {
-        let used_bytes = if self.body_number.is_some() { self.payload.len() / 4 * SECTION_BYTES } else { self.payload.len() };
-        has_capacity(BlockSize::Large, self.keys.len(), used_bytes, value_bytes)
+        let used_bytes = self.body_bytes_max().unwrap_or(self.payload.len());
+        !self.has_split_body() && has_capacity(BlockSize::Large, self.keys.len(), used_bytes, value_bytes)
     }
 }
 
@@ -211,6 +230,17 @@ fn has_capacity(size: BlockSize, keys_bytes: usize, used_bytes: usize, value_byt
         // The keys of twice as many values would not fit into the head.
         BlockSize::Large => keys_bytes < HEAD_BYTES_MAX && page_count(values_bytes) == page_count(used_bytes),
     }
+}
+
+/// Splits a body until the unused pages after its last piece are at most a sixteenth of its size.
+pub(super) fn split_body(mut body: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let unused_bytes_max = body.len() / 16;
+    std::iter::from_fn(move || {
+        let run_bytes = page_count(body.len()) * SECTION_BYTES;
+        let split_bytes = (body.len() + 2 * BODY_OVERHEAD_BYTES).next_multiple_of(SECTION_BYTES);
+        let piece_bytes = if run_bytes > split_bytes + unused_bytes_max { run_bytes / 2 - BODY_OVERHEAD_BYTES } else { body.len() };
+        body.split_off(..piece_bytes).filter(|piece| !piece.is_empty())
+    })
 }
 
 /// How many pages a body takes.

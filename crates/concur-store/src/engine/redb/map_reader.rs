@@ -4,7 +4,7 @@ use bytes::Bytes;
 use redb::{Error, ReadTransaction, ReadableTable, TableError};
 
 use super::block::{BlockHead, corrupt_block_error};
-use super::tables::{CHECKSUMS, MapTables};
+use super::tables::{CHECKSUMS, MapTables, RawBytes};
 
 /// The approximate size of one [`read_chunk`].
 const CHUNK_BYTES: usize = 256 << 10;
@@ -30,19 +30,33 @@ pub(super) fn scan(
         if head.body_number.is_some() && bodies.is_none() {
             bodies = Some(transaction.open_table(map.bodies())?);
         }
-        let body = head
-            .body_number
-            .zip(bodies.as_ref())
-            .map(|(body_number, bodies)| ReadableTable::get(bodies, body_number))
-            .transpose()?
-            .flatten();
-        let mut values = head.values(body.as_ref().map(|body| body.value()));
+        let (whole_body, joined_body);
+        let mut values = head.values(match bodies.as_ref().zip(head.body_number) {
+            Some((bodies, _)) if head.has_split_body() => {
+                joined_body = copy_body(bodies, head)?;
+                &joined_body[..]
+            }
+            Some((bodies, number)) => {
+                whole_body = ReadableTable::get(bodies, number)?.ok_or_else(corrupt_block_error)?;
+                whole_body.value()
+            }
+            None => &[],
+        });
         head.visit_keys(|key, span| {
             has_reached_start = has_reached_start || key >= from;
             Ok(!has_reached_start || visit(key, values.get(span)?))
         })
     })?;
     if should_continue { scan_plain(transaction, map, from, visit) } else { Ok(()) }
+}
+
+/// Joins the pieces of a block's body; empty if it has none.
+pub(super) fn copy_body(bodies: &impl ReadableTable<u64, RawBytes>, head: &BlockHead<'_>) -> Result<Vec<u8>, Error> {
+    let mut body = Vec::with_capacity(head.body_bytes_max().unwrap_or(0));
+    for number in head.piece_numbers() {
+        body.extend_from_slice(bodies.get(number)?.ok_or_else(corrupt_block_error)?.value());
+    }
+    Ok(body)
 }
 
 /// Like [`scan`], but without reading values.

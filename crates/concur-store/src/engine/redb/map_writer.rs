@@ -4,7 +4,10 @@ use std::ops::Bound;
 
 use redb::{Error, ReadableTable, ReadableTableMetadata, Table, WriteTransaction};
 
-use super::block::{BlockBuilder, BlockHead, BlockSize, HEAD_BYTES_MAX, corrupt_block_error};
+use super::block::{
+    BODY_BYTES_MAX, BlockBuilder, BlockHead, BlockSize, HEAD_BYTES_MAX, PIECE_COUNT_SHIFT, corrupt_block_error, split_body,
+};
+use super::map_reader::copy_body;
 use super::tables::{CHECKSUMS, MapTables, RawBytes};
 
 /// A key and its new value; `None` removes the key.
@@ -15,7 +18,7 @@ pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 pub(super) enum MapLayout {
     Plain,
     Packing,
-    Packed,
+    Packed { splits_bodies: bool },
 }
 
 /// Applies changes to a map, and creates the map if necessary.
@@ -30,9 +33,10 @@ pub(super) fn put<'a>(
         return put_plain(transaction, map, &changes);
     }
     let mut writer = BlockWriter::open(transaction, map)?;
+    writer.splits_bodies = layout == MapLayout::Packed { splits_bodies: true };
     let remaining_changes = writer.update_existing_blocks(&changes)?;
     match layout {
-        MapLayout::Packed => writer.append(remaining_changes)?,
+        MapLayout::Packed { .. } => writer.append(remaining_changes)?,
         _ => put_plain(transaction, map, remaining_changes)?,
     }
     writer.close(transaction, map)
@@ -104,13 +108,14 @@ struct BlockWriter<'t> {
     checksum_delta: u64,
     /// The highest body number, once it is known.
     last_body_number: Option<u64>,
+    splits_bodies: bool,
     builder: BlockBuilder,
 }
 
 impl<'t> BlockWriter<'t> {
     fn open(transaction: &'t WriteTransaction, map: &MapTables) -> Result<Self, Error> {
         let (heads, bodies) = (transaction.open_table(map.heads())?, transaction.open_table(map.bodies())?);
-        Ok(Self { heads, bodies, checksum_delta: 0, last_body_number: None, builder: BlockBuilder::default() })
+        Ok(Self { heads, bodies, checksum_delta: 0, last_body_number: None, splits_bodies: false, builder: BlockBuilder::default() })
     }
 
     fn close(mut self, transaction: &WriteTransaction, map: &MapTables) -> Result<(), Error> {
@@ -191,8 +196,9 @@ impl<'t> BlockWriter<'t> {
         let head = self.heads.remove(last_key)?.ok_or_else(corrupt_block_error)?.value().to_vec();
         let head = BlockHead::decode(last_key, &head)?;
         self.checksum_delta = self.checksum_delta.wrapping_sub(head.checksum.into());
-        let body = head.body_number.map(|number| self.bodies.remove(number)).transpose()?.flatten().map(|body| body.value().to_vec());
-        let (mut values, mut changes) = (head.values(body.as_deref()), changes.iter().copied().peekable());
+        let body = copy_body(&self.bodies, &head)?;
+        head.piece_numbers().try_for_each(|number| self.bodies.remove(number).map(drop))?;
+        let (mut values, mut changes) = (head.values(&body), changes.iter().copied().peekable());
         head.visit_keys(|key, span| {
             while let Some(earlier_change) = changes.next_if(|(changed_key, _)| *changed_key < key) {
                 self.push(size, earlier_change)?;
@@ -207,6 +213,14 @@ impl<'t> BlockWriter<'t> {
 
     fn push(&mut self, size: BlockSize, (key, value): Change<'_>) -> Result<(), Error> {
         let Some(value) = value else { return Ok(()) };
+        // A large value has a block of its own, and goes to its pages without a copy in the builder.
+        if value.len() > if self.splits_bodies { BODY_BYTES_MAX / 2 } else { BODY_BYTES_MAX } {
+            self.finish_block()?;
+            self.builder.push_key(key, 0, value.len());
+            let body_number = if self.splits_bodies { self.store_body(split_body(value))? } else { self.store_body([value])? };
+            return self.store_head(self.builder.head_with_body(body_number, value));
+        }
+
         if !self.builder.has_capacity(size, value.len()) {
             self.finish_block()?;
         }
@@ -218,9 +232,15 @@ impl<'t> BlockWriter<'t> {
         if self.builder.is_empty() {
             return Ok(());
         }
-        self.builder.compute_checksums();
-        let body = self.builder.needs_body().then(|| self.store_body()).transpose()?;
-        self.store_head(self.builder.head(body))
+        if !self.builder.needs_body() {
+            return self.store_head(self.builder.head());
+        }
+
+        let body = std::mem::take(&mut self.builder.values);
+        let body_number = self.store_body([&body[..]])?;
+        let head = self.builder.head_with_body(body_number, &body);
+        self.builder.values = body;
+        self.store_head(head)
     }
 
     fn store_head(&mut self, (head, checksum): (Vec<u8>, u32)) -> Result<(), Error> {
@@ -230,12 +250,19 @@ impl<'t> BlockWriter<'t> {
         Ok(())
     }
 
-    fn store_body(&mut self) -> Result<u64, Error> {
-        let last_number = match self.last_body_number {
+    /// Stores the pieces of a body, and returns its number.
+    fn store_body<'p>(&mut self, pieces: impl IntoIterator<Item = &'p [u8]>) -> Result<u64, Error> {
+        let mut last_number = match self.last_body_number {
             Some(last_number) => last_number,
             None => self.bodies.last()?.map_or(0, |(last_number, _)| last_number.value()),
         };
-        self.bodies.insert(last_number + 1, &self.builder.values[..])?;
-        Ok(*self.last_body_number.insert(last_number + 1))
+        let first_number = last_number + 1;
+        for piece in pieces {
+            last_number += 1;
+            self.bodies.insert(last_number, piece)?;
+        }
+
+        self.last_body_number = Some(last_number);
+        Ok(first_number | (last_number - first_number) << PIECE_COUNT_SHIFT)
     }
 }

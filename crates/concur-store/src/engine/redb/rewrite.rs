@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use redb::{Database, ReadableDatabase, ReadableTable};
 
 use super::error::engine_error;
-use super::tables::{GROUPS, MapTables, list_maps};
+use super::tables::{GROUPS, MapTables, PACKED_FORMAT, list_maps};
 use super::{RedbEngine, map_reader};
 use crate::engine::paced_file::PacedFile;
 use crate::engine::thread::batch_bytes;
@@ -160,6 +160,9 @@ impl Rewrite {
     fn copy(&mut self, source: &RedbEngine, mut budget_bytes: usize) -> Result<bool, EngineError> {
         if self.target.format < source.format {
             self.target.pack()?;
+        }
+        if source.format > PACKED_FORMAT {
+            self.target.allow_split_bodies()?;
         }
         let transaction = source.shared.database().begin_read().map_err(engine_error("read"))?;
         for (map, _) in list_maps(transaction.list_tables().map_err(engine_error("read"))?) {

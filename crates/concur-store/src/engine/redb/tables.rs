@@ -3,13 +3,16 @@
 //! `groups` has the *generation* and the mark of each group's state. The state is a *map* named after the group and the generation; its
 //! stored index is another map. In format 1, a map is one *plain* table. In format 2, it is *packed* into [blocks](super::block): a table
 //! of heads, a table of bodies, and the sum of the heads' checksums in `sums`. During packing a map has both, and the plain table holds the
-//! keys above the last block.
+//! keys above the last block. Format 3 may also split bodies.
 
 use concur_core::GroupId;
 use redb::{Error, ReadableTable, TableDefinition, TableHandle, WriteTransaction};
 
-/// The newest table format that this release reads and writes. The first [`pack`](crate::engine::Engine::pack) upgrades a file to it.
-pub const ENGINE_FORMAT_VERSION: u64 = 2;
+/// The newest table format that this release reads and writes. [`allow_split_bodies`](crate::engine::Engine::allow_split_bodies) upgrades a
+/// file to it.
+pub const ENGINE_FORMAT_VERSION: u64 = 3;
+/// The format after the first [`pack`](crate::engine::Engine::pack).
+pub(super) const PACKED_FORMAT: u64 = 2;
 /// The format of a new file, which needs no feature level.
 pub(super) const PLAIN_FORMAT: u64 = 1;
 

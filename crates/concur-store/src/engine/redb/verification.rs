@@ -15,7 +15,7 @@ use redb::{Builder, Database, Error, ReadableDatabase, ReadableTable};
 
 use super::error::catch_corruption;
 use super::map_reader::verify_heads;
-use super::tables::{CHECKSUMS, ENGINE_FORMAT_VERSION, GROUPS, META, current_states, is_orphaned, list_maps};
+use super::tables::{CHECKSUMS, ENGINE_FORMAT_VERSION, GROUPS, META, PACKED_FORMAT, current_states, is_orphaned, list_maps};
 use crate::engine::paced_file::PacedFile;
 
 /// Creates the file, or reads all of it and verifies its page checksums. All durable commits are two-phase, so corruption is an error and
@@ -53,7 +53,7 @@ fn has_valid_heads(database: &Database) -> Result<bool, Error> {
     let format = ReadableTable::get(&transaction.open_table(META)?, "format")?.map(|format| format.value());
     // Three lists name the maps, so corruption of one shows as a mismatch.
     let (states, maps) = (current_states(&transaction.open_table(GROUPS)?)?, list_maps(transaction.list_tables()?));
-    let is_consistent = format == Some(ENGINE_FORMAT_VERSION)
+    let is_consistent = matches!(format, Some(PACKED_FORMAT..=ENGINE_FORMAT_VERSION))
         && maps.iter().all(|(map, is_plain)| !is_plain && !is_orphaned(map, &states))
         && states.iter().all(|state| maps.iter().any(|(map, _)| map == state))
         && transaction.open_table(CHECKSUMS)?.iter()?.take(maps.len() + 1).count() == maps.len();

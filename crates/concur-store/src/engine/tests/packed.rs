@@ -79,6 +79,7 @@ fn map_matches_model_before_during_and_after_packing() {
             .expect("the read succeeds");
         engine.verify().expect("the file is intact");
         match round {
+            8 => engine.allow_split_bodies().expect("the format is raised"),
             20 => engine.rewrite(u64::MAX).expect("the file is rewritten"),
             _ if round % 2 == 1 => engine.pack().expect("packing succeeds"),
             _ => {}
@@ -88,6 +89,31 @@ fn map_matches_model_before_during_and_after_packing() {
         packed_by_round.push(engine.reader().is_packed());
     }
     assert!(packed_by_round.is_sorted() && !packed_by_round[6] && packed_by_round[18], "{packed_by_round:?}");
+}
+
+#[test]
+fn large_values_fill_their_pages_only_from_format_3() {
+    let scratch = tempfile::tempdir().unwrap();
+    let path = scratch.path().join("state.redb");
+    let used_bytes = || ::redb::Database::open(&path).unwrap().begin_write().unwrap().stats().unwrap().allocated_pages() as usize * 4096;
+    let write = |batch| open_packed(&path).apply(&[GroupWrite { group: GROUP_A, batch, mark: bytes("m") }], true).unwrap();
+    let value = |length: u64| (key(length), (0..length).map(|index| (index % 251) as u8).collect());
+    let model: Model = [8_177, 16_352, 16_353, 33_000, 65_504, 65_505, 66_000, 100_000, 270_000, 1_100_000].map(value).into();
+    let total_bytes: usize = model.values().map(Bytes::len).sum();
+
+    write(model.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect());
+    assert!(used_bytes() > total_bytes * 3 / 2);
+
+    open_packed(&path).allow_split_bodies().unwrap();
+    open_packed(&path).rewrite(u64::MAX).unwrap();
+    assert!(used_bytes() < total_bytes * 9 / 8, "{}", used_bytes());
+    // The removal of an absent key rewrites the next block's head.
+    write(vec![(key(65_999), None)]);
+    compare_with_model(&open_packed(&path).stored_state(GROUP_A, 0).unwrap(), &model, &key(0)).unwrap();
+
+    write(model.into_keys().map(|key| (key, None)).collect());
+    write(Vec::new());
+    assert!(used_bytes() < total_bytes / 16, "{}", used_bytes());
 }
 
 #[test]
