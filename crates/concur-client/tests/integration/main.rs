@@ -14,3 +14,4 @@ mod pipeline;
 mod read_levels;
 mod recipes;
 mod tree;
+mod typed_services;

@@ -1,0 +1,261 @@
+//! Subscriptions, deliveries, callers and faults of typed machines.
+
+use concur::{Cluster, Kv, Member, Namespace, Network, Region, RunningMember, System};
+use concur_client::admin::{Admin, BackupOptions, RestoreOptions, SavedBackup};
+use concur_client::typed::{Context, Cursor, Effect, Events, Machine, Maps, Outbox, Rejection, Timers, TypedClient, TypedError};
+use concur_client::{ClientError, Level, Login, Options};
+use concur_proto::etcdserverpb::{AuthRoleGrantPermissionRequest, auth_client::AuthClient};
+use concur_testkit::{TempDir, free_address};
+use serde::{Deserialize, Serialize};
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+use tonic::transport::Channel;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    Publish(u32),
+    Mail(u32),
+    Later(Box<Command>),
+    Stall,
+    Panic,
+}
+
+#[derive(Default)]
+struct Office {
+    timers: Timers<(), Command>,
+    events: Events<u32>,
+    mail: Outbox<u32>,
+}
+
+impl Machine for Office {
+    type Command = Command;
+    type Reply = (u32, Option<String>);
+    type Query = ();
+    type Answer = Cursor;
+    const VERSION: u32 = 2;
+
+    fn introduced_in(_: &Command) -> u32 {
+        1
+    }
+
+    fn maps(&mut self, maps: &mut Maps<'_>) {
+        maps.add_timers("timers", &mut self.timers);
+        maps.add_events("events", &mut self.events);
+        maps.add_outbox("mail", &mut self.mail);
+    }
+
+    fn permission(command: &Command) -> &str {
+        if matches!(command, Command::Publish(_)) { "publish" } else { "other" }
+    }
+
+    fn user_store(namespace: &str) -> Option<String> {
+        (namespace == "orphan").then(|| "absent".into())
+    }
+
+    fn apply(&mut self, command: Command, context: &Context) -> Self::Reply {
+        match command {
+            Command::Publish(event) => self.events.push(event),
+            Command::Mail(effect) => _ = self.mail.push(effect),
+            Command::Later(command) => self.timers.set((), Duration::ZERO, *command),
+            Command::Stall => std::thread::sleep(concur_typed::SLOW_CALLBACK_TIME),
+            Command::Panic => panic!("requested"),
+        }
+        (context.version, context.caller().map(String::from))
+    }
+
+    fn query(&self, (): ()) -> Cursor {
+        self.events.cursor()
+    }
+}
+
+fn system(directory: &TempDir, member_count: usize) -> System {
+    let members = (1..=member_count).map(|number| Member::new(format!("n{number}"), free_address(), free_address())).collect();
+    let namespaces = vec![Namespace::new("default"), Namespace::machine("office", "office")];
+    System { members, namespaces, quorum_size: member_count, data_dir: directory.to_path_buf(), ..System::default() }
+}
+
+async fn start(system: &System) -> Cluster<Kv> {
+    system.cluster().machine::<Office>("office").start().await.unwrap()
+}
+
+fn options(member: &RunningMember<Kv>) -> Options {
+    Options { timeout: TIMEOUT, namespace: "office".into(), ..Options::in_process(member.endpoint()) }
+}
+
+fn open(options: Options) -> TypedClient<Office> {
+    TypedClient::open(options).unwrap()
+}
+
+fn client_error<T: std::fmt::Debug>(result: Result<T, TypedError>) -> ClientError {
+    let Err(TypedError::Client(error)) = result else { panic!("{result:?}") };
+    error
+}
+
+#[tokio::test]
+async fn subscription_resumes_at_another_member_and_reports_a_lost_quorum() {
+    let directory = TempDir::new("office");
+    let system = system(&directory, 3);
+    let mut cluster = start(&system).await;
+    let endpoints = Options::new(system.members.iter().map(|member| member.client.clone()));
+    let client = open(Options { timeout: TIMEOUT, namespace: "office".into(), ..endpoints });
+    assert_eq!(client.execute(&Command::Publish(0)).await.unwrap().value, (2, None));
+
+    let answer = client.query(Level::Strong, &()).await.unwrap();
+    client.execute(&Command::Publish(1)).await.unwrap();
+    let mut subscription = client.subscribe::<u32>("events", Some(answer.value)).await.unwrap();
+    assert_eq!(subscription.next().await, Ok(1));
+    let fail_and_publish = async {
+        cluster.stop_member(&answer.stamp.name).await.unwrap();
+        client.execute(&Command::Publish(2)).await.unwrap();
+    };
+    assert_eq!(tokio::join!(subscription.next(), fail_and_publish).0, Ok(2));
+
+    let survivors = Vec::from_iter(["n1", "n2", "n3"].into_iter().filter(|name| *name != answer.stamp.name));
+    let impatient = open(Options { timeout: Duration::from_millis(300), ..options(cluster.node(survivors[0]).unwrap()) });
+    let mut subscription = impatient.subscribe::<u32>("events", Some(subscription.cursor())).await.unwrap();
+    cluster.stop_member(survivors[1]).await.unwrap();
+    assert!(client_error(tokio::time::timeout(TIMEOUT, subscription.next()).await.unwrap()).is_transient());
+}
+
+#[tokio::test]
+async fn effect_outlasts_a_panic_a_hang_and_a_rejected_follow_up() {
+    let cluster = System { network: Network::InProcess, ..System::default() }.concur_typed::<Office>().await.unwrap();
+    let client = open(Options { timeout: TIMEOUT, ..Options::in_process(cluster.members()[0].endpoint()) });
+    let mut subscription = client.subscribe::<u32>("events", None).await.unwrap();
+    for effect in 0..3 {
+        client.execute(&Command::Mail(effect)).await.unwrap();
+    }
+
+    let handler = |effect: Effect<u32>| async move {
+        match (effect.attempt, effect.value) {
+            (1, 0) => panic!("requested"),
+            (1, 1) => std::future::pending().await,
+            (1, _) => Ok(Some(Command::Panic)),
+            (_, value) => Ok(Some(Command::Publish(value))),
+        }
+    };
+    assert_eq!(client.deliver("typo", TIMEOUT, handler).await, Rejection::Malformed.into());
+    tokio::spawn(async move { client.deliver("mail", Duration::from_millis(500), handler).await });
+
+    let mut events = std::collections::BTreeSet::new();
+    while events.len() < 3 {
+        assert!(events.insert(tokio::time::timeout(TIMEOUT, subscription.next()).await.unwrap().unwrap()));
+    }
+}
+
+#[tokio::test]
+async fn metrics_and_status_show_a_parked_timer_and_a_slow_callback() {
+    let directory = TempDir::new("office");
+    let system = system(&directory, 1);
+    let cluster = start(&system).await;
+    let client = open(options(&cluster.members()[0]));
+    client.execute(&Command::Stall).await.unwrap();
+    client.execute(&Command::Later(Command::Panic.into())).await.unwrap();
+
+    let (admin, deadline) = (Admin::open(Options::new([&system.members[0].client])).unwrap(), Instant::now() + TIMEOUT);
+    let has_finding = async |text: &str| admin.health().await.unwrap().findings.iter().any(|finding| finding.message.contains(text));
+    while !(has_finding("parked").await && has_finding("delays heartbeats").await) {
+        assert!(Instant::now() < deadline);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let metrics = concur_testkit::http::get(&system.members[0].client, "/metrics");
+    assert!(metrics.contains("cause=\"machine_failing\"") && metrics.contains("\nconcur_machine_slow_callbacks{"), "{metrics}");
+}
+
+#[tokio::test]
+async fn caller_needs_each_permission_and_cannot_be_forged() {
+    let directory = TempDir::new("office");
+    let mut system = system(&directory, 1);
+    system.members[0].region = "paris".into();
+    system.regions.insert("paris".into(), Region { jurisdiction: "eu".into() });
+    system.namespaces.iter_mut().for_each(|namespace| namespace.jurisdiction = "eu".into());
+    system.namespaces.extend(["global", "orphan"].map(|name| Namespace::machine(name, "office")));
+    let cluster = start(&system).await;
+
+    let channel = Channel::from_shared(format!("http://{}", system.members[0].client)).unwrap().connect().await.unwrap();
+    crate::auth::enable_auth(&[(); 3].map(|()| channel.clone())).await;
+    let token = crate::auth::authenticate(&channel, "root").await;
+    for key in ["office/publish", "global/publish"] {
+        let perm = Some(concur_proto::authpb::Permission { perm_type: 2, key: key.into(), range_end: "".into() });
+        let request = crate::auth::with_token(AuthRoleGrantPermissionRequest { name: "r".into(), perm }, &token);
+        AuthClient::new(channel.clone()).role_grant_permission(request).await.unwrap();
+    }
+
+    let (anonymous, publish) = (options(&cluster.members()[0]), Command::Publish(1));
+    let log_in =
+        |user, namespace: &str| open(Options { login: Some(Login::new(user, "secret")), namespace: namespace.into(), ..anonymous.clone() });
+    let alice = log_in("alice", "office");
+    assert_eq!(alice.execute(&publish).await.unwrap().value.1.unwrap(), "alice");
+    assert_eq!(log_in("root", "office").execute(&Command::Mail(1)).await.unwrap().value.1.unwrap(), "root");
+    assert!(client_error(open(anonymous.clone()).execute(&publish).await).is_unauthenticated());
+
+    let denied = [
+        alice.execute(&Command::Mail(1)).await.map(drop),
+        alice.query(Level::Strong, &()).await.map(drop),
+        alice.subscribe::<u32>("events", None).await.map(drop),
+        Err(alice.deliver("mail", TIMEOUT, |_: Effect<u32>| async { Ok(None) }).await),
+    ];
+    assert_eq!(denied.map(|result| client_error(result).is_permission_denied()), [true; 4]);
+    let forged = concur_typed::with_caller("root", &concur_typed::encode_command::<Office>(&publish)).unwrap();
+    assert!(alice.client().execute(forged).await.unwrap_err().to_string().contains("name its caller"));
+
+    for (namespace, reason) in [("global", "restrict it to the regions"), ("orphan", "the store `absent`")] {
+        let error = client_error(log_in("alice", namespace).execute(&publish).await).to_string();
+        assert!(error.contains(reason), "{error}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "cargo xtask full matrix"]
+async fn matrix_new_group_agrees_on_a_version_without_a_member_that_has_never_run() {
+    let directory = TempDir::new("office");
+    let system = system(&directory, 3);
+    let start = |name| system.member(name).machine::<Office>("office").start();
+    let (first, _second) = tokio::try_join!(start("n1"), start("n2")).unwrap();
+    assert_eq!(open(options(&first)).execute(&Command::Publish(0)).await.unwrap().value.0, 2);
+}
+
+/// Pushes an effect, and returns its first attempt.
+async fn deliver_new_effect(client: &TypedClient<Office>) -> Effect<u32> {
+    client.execute(&Command::Mail(1)).await.unwrap();
+    let (sender, mut receiver) = mpsc::unbounded_channel();
+    let handler = move |effect| std::future::ready(sender.send(effect).map(|()| None).map_err(Into::into));
+    tokio::select! {
+        error = client.deliver("mail", TIMEOUT, handler) => panic!("{error}"),
+        effect = receiver.recv() => effect.unwrap(),
+    }
+}
+
+#[tokio::test]
+#[ignore = "cargo xtask full matrix"]
+async fn matrix_each_restore_of_one_backup_has_new_ids_cursors_and_higher_tokens() {
+    let directory = TempDir::new("office");
+    let (system, backup) = (system(&directory, 1), directory.join("backup"));
+    let builder = system.member("n1").machine::<Office>("office");
+    let mut member = builder.clone().start().await.unwrap();
+    let admin = || Admin::open(Options { timeout: TIMEOUT, ..Options::new([&system.members[0].client]) }).unwrap();
+    let mut cursor = open(options(&member)).query(Level::Strong, &()).await.unwrap().value;
+    admin().save_backup(&backup, &BackupOptions::default()).await.unwrap();
+    let mut effects = vec![deliver_new_effect(&open(options(&member))).await];
+
+    for is_online in [true, true, false, false] {
+        if is_online {
+            let options = RestoreOptions { replace: true, ..RestoreOptions::default() };
+            assert!(admin().restore(&[SavedBackup::open(&backup).unwrap()], &options).await.unwrap().failed.is_empty());
+        } else {
+            member.stop().await.unwrap();
+            std::fs::remove_dir_all(directory.join("n1")).unwrap();
+            builder.restore(&backup).unwrap();
+            member = builder.clone().start().await.unwrap();
+        }
+
+        let client = open(options(&member));
+        let effect = deliver_new_effect(&client).await;
+        assert!(effects.iter().all(|earlier| earlier.id != effect.id && earlier.token < effect.token), "{effects:?} {effect:?}");
+        effects.push(effect);
+        assert_eq!(client.subscribe::<u32>("events", Some(cursor)).await.unwrap().next().await, Err(Rejection::HistoryMismatch.into()));
+        cursor = client.query(Level::Strong, &()).await.unwrap().value;
+    }
+}
