@@ -12,8 +12,13 @@ use concur_kv_service::{ROOT, StoreHandle};
 use concur_node::handle::Level;
 use concur_node::{GroupEntry, MachineService};
 use concur_proto::cause::ErrorCause;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
 use tonic::Status;
+
+/// How long a node without the primary namespace relies on its members' word that the cluster is open, and how long it waits for that.
+const OPENNESS_CACHE_TIME: Duration = Duration::from_secs(1);
+const OPENNESS_QUERY_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// A client's request to a machine.
 #[derive(Debug, Clone, Copy)]
@@ -103,7 +108,7 @@ impl AccessControl {
         (state.is_member() && !state.is_diverged() && !state.is_holding_clients() && !lags).then_some(store)
     }
 
-    /// Without a usable replica of the users, only the directory can tell that the cluster is open, or that the client is an `admin`.
+    /// Without a usable replica of the users, a protected cluster admits only an `admin`.
     async fn authorize_without_users(
         &self,
         group: &GroupEntry,
@@ -111,12 +116,8 @@ impl AccessControl {
         credentials: &Credentials,
     ) -> Result<Option<String>, Status> {
         let (store_name, has_replica) = (machine.user_store().map_err(Status::invalid_argument)?, self.user_store(machine).is_some());
-        if store_name.is_none() && !has_replica && !self.mirrored_version().is_enabled {
-            // A node that has just started may lack its copy of the directory.
-            let is_known = self.namespaces.directory.local_copy().is_some();
-            if is_known || matches!(self.protection(QuorumCheck::Skip).await, Protection::Open | Protection::Unconfirmed) {
-                return Ok(None);
-            }
+        if store_name.is_none() && !has_replica && self.is_remote_primary_open().await {
+            return Ok(None);
         }
         if self.admit_as_superuser(group, credentials).await? {
             return Ok(Some(ROOT.into()));
@@ -130,6 +131,28 @@ impl AccessControl {
         } else {
             Status::failed_precondition(message)
         }))
+    }
+
+    async fn is_remote_primary_open(&self) -> bool {
+        if self.mirrored_version().is_enabled {
+            return false;
+        }
+        let directory = &self.namespaces.directory;
+        let found_open_at = || self.namespaces.found_open_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let was_just_open = found_open_at().is_some_and(|time| time.elapsed() < OPENNESS_CACHE_TIME);
+        // The primary namespace has the default kind, and only a store has users.
+        if was_just_open || directory.default_kind() != concur_directory::STORE_KIND {
+            return true;
+        }
+
+        let is_open = match tokio::time::timeout(OPENNESS_QUERY_TIMEOUT, self.protection(QuorumCheck::Skip)).await {
+            Ok(Protection::Open | Protection::Unconfirmed) => true,
+            Ok(Protection::Local(_) | Protection::Remote) => false,
+            // The machine outlasts an outage of the primary namespace, on the directory's word.
+            Ok(Protection::Unknown) | Err(_) => directory.local_copy().is_some(),
+        };
+        *found_open_at() = is_open.then(Instant::now);
+        is_open
     }
 
     /// The machine's log has the names of its callers, so it must stay within the regions of their store.

@@ -8,7 +8,8 @@ use concur_node::{DirectoryHandle, GroupEntry, Groups, NodeConfig};
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::admin::v1::{LocateResponse, MemberLocation};
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Instant;
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -26,6 +27,8 @@ pub struct Namespaces {
     configured_primary: Option<String>,
     /// The regions of each namespace that has a jurisdiction in the node's configuration.
     configured_regions: BTreeMap<GroupId, Vec<String>>,
+    /// When another node last reported that the primary namespace is open.
+    pub(crate) found_open_at: Mutex<Option<Instant>>,
 }
 
 impl Namespaces {
@@ -47,6 +50,7 @@ impl Namespaces {
             configured_locations,
             configured_primary,
             configured_regions,
+            found_open_at: Mutex::default(),
         }
     }
 

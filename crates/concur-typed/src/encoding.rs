@@ -81,11 +81,11 @@ impl<'de> Deserialize<'de> for Encoded {
     }
 }
 
-pub(crate) fn encode_versioned(version: u32, payload: &impl Serialize) -> Bytes {
+pub(crate) fn encode_versioned(version: u32, payload: &(impl Serialize + DeserializeOwned)) -> Bytes {
     [&version.to_le_bytes()[..], &encode_request(payload)[..]].concat().into()
 }
 
-pub(crate) fn encode_request(request: &impl Serialize) -> Bytes {
+pub(crate) fn encode_request(request: &(impl Serialize + DeserializeOwned)) -> Bytes {
     encode(request).ok().filter(|_| !has_lossy_option(request)).unwrap_or_default()
 }
 

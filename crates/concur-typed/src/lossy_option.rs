@@ -1,19 +1,28 @@
 //! Finds the values that MessagePack cannot represent. It encodes `Some(x)` as `x`, and both `None` and `()` as nil.
 
+use serde::de::DeserializeOwned;
 use serde::ser::{self, Serialize, Serializer};
 use std::fmt::Error;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Whether a value contains a `Some` that would be decoded as `None`.
-pub fn has_lossy_option(value: &impl Serialize) -> bool {
-    let mut finder = Finder { is_found: false };
-    // The encoder reports errors.
+pub fn has_lossy_option<T: Serialize + DeserializeOwned>(value: &T) -> bool {
+    // A type may preserve it, as by omitting a field that is `None`. Other failures are left to the encoder and the decoder.
+    let round_trip = || Some(count_nil_options(&rmp_serde::from_slice::<T>(&rmp_serde::to_vec_named(value).ok()?).ok()?));
+    let count = count_nil_options(value);
+    count > 0 && matches!(catch_unwind(AssertUnwindSafe(round_trip)), Ok(Some(remaining)) if remaining < count)
+}
+
+fn count_nil_options(value: &impl Serialize) -> usize {
+    let mut finder = Finder { count: 0 };
     let _ = value.serialize(&mut finder);
-    finder.is_found
+    finder.count
 }
 
 /// A serialiser whose result is whether the value is encoded as nil.
 struct Finder {
-    is_found: bool,
+    /// The number of `Some`s that are.
+    count: usize,
 }
 
 type Name = &'static str;
@@ -58,7 +67,7 @@ impl Serializer for &mut Finder {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<bool, Error> {
-        value.serialize(&mut *self).inspect(|is_nil| self.is_found |= is_nil)
+        value.serialize(&mut *self).inspect(|is_nil| self.count += usize::from(*is_nil))
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: Name, value: &T) -> Result<bool, Error> {

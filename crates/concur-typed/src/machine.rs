@@ -81,7 +81,7 @@ pub trait Machine: Default + 'static {
 #[non_exhaustive]
 pub struct Context {
     /// The proposer's wall clock, in milliseconds since 1970. It may be earlier than the previous command's.
-    /// For a timer's command, it is the time at which the timer was set, plus the group time since then.
+    /// For a timer's command, it is the time at which the timer was set, plus the group time since then. `elapse` runs at time 0.
     pub time_ms: u64,
     /// The group's active version. A change to the effect of a released command must depend on it.
     pub version: u32,

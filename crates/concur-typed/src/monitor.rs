@@ -31,6 +31,8 @@ pub struct CallbackReport {
 pub(crate) struct Monitor {
     pub(crate) stopwatch: Option<fn() -> Duration>,
     pub(crate) report: RefCell<CallbackReport>,
+    /// How often the maps were reloaded to undo a callback.
+    pub(crate) rebuild_count: u64,
 }
 
 impl Monitor {

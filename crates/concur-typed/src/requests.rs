@@ -50,7 +50,7 @@ pub enum OutboxCommand {
 impl OutboxCommand {
     /// Encodes the command for the outbox with this name.
     pub fn to_command(&self, outbox: &str) -> Bytes {
-        [OUTBOX_PREFIX, &encode_request(&(outbox, self))].concat().into()
+        [OUTBOX_PREFIX, &encode_request(&(outbox.to_owned(), self.clone()))].concat().into()
     }
 
     pub(crate) fn parse(command: &[u8]) -> Option<(String, Self)> {

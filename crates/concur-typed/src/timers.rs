@@ -30,7 +30,7 @@ impl<K, C> Default for Timers<K, C> {
     }
 }
 
-impl<K: Serialize + DeserializeOwned, C: Serialize> Timers<K, C> {
+impl<K: Serialize + DeserializeOwned, C: Serialize + DeserializeOwned> Timers<K, C> {
     /// Sets a timer, and replaces any other with this key. Keys are equal if their encodings are.
     ///
     /// # Panics
@@ -61,7 +61,7 @@ impl<K: Serialize + DeserializeOwned, C: Serialize> Timers<K, C> {
     }
 }
 
-fn encode_exactly(value: &impl Serialize) -> Encoded {
+fn encode_exactly(value: &(impl Serialize + DeserializeOwned)) -> Encoded {
     assert!(!has_lossy_option(value), "a timer would store `Some(None)` or `Some(())` as `None`: use an enum");
     Encoded(encode(value).expect("a timer's key and command must be serialisable"))
 }

@@ -2,7 +2,10 @@
 
 use super::{TypedClient, TypedError, checked_command, query_collection};
 use crate::lock::FencingToken;
-use concur_typed::{CLAIMS_MAX, Claim, ClaimedEffect, CollectionQuery, EffectId, Encoded, Machine, OutboxCommand, Rejection};
+use concur_core::StateMachine;
+use concur_typed::{
+    CLAIMS_MAX, Claim, ClaimedEffect, CollectionQuery, EffectId, Encoded, Machine, OutboxCommand, Rejection, Typed, decode_reply,
+};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,6 +20,7 @@ pub struct Effect<E> {
     /// The same in every attempt, so that the outside resource can ignore duplicates.
     pub id: EffectId,
     /// Larger in every later attempt of the outbox, also after a restore, so that the resource can reject a delayed one.
+    /// It restarts if the namespace is removed and created again.
     pub token: FencingToken,
     /// The number of the attempt, from 1.
     pub attempt: u32,
@@ -31,7 +35,7 @@ impl<M: Machine> TypedClient<M> {
     /// If the handler fails, panics or exceeds `timeout`, or its follow-up is rejected, the effect is retried with backoff. Any number of
     /// processes may deliver one outbox. If one dies, or drops this future, the others take its effects over after twice `timeout`.
     ///
-    /// It continues through outages, and returns only an error that no retry can fix, such as an unknown name or a missing permission.
+    /// It continues through outages and upgrades. It returns only if `M` has no such outbox, or the client lacks the right to deliver it.
     pub async fn deliver<E, F>(
         &self,
         outbox: &str,
@@ -42,10 +46,17 @@ impl<M: Machine> TypedClient<M> {
         E: DeserializeOwned,
         F: Future<Output = Result<Option<M::Command>, HandlerError>> + Send + 'static,
     {
+        let local_answer = Typed::<M>::default().query(&CollectionQuery::HasDueEffects(outbox.into()).to_query());
+        if let Some(Err(rejection)) = decode_reply::<bool>(&local_answer) {
+            return rejection.into();
+        }
+
         let start_handler = Arc::new(move |Claim { id, token: (epoch, revision), attempt }, value: Encoded| {
             Some(handler(Effect { id, token: FencingToken { epoch, revision }, attempt, value: value.decode()? }))
         });
         let (lease, mut attempts) = (timeout.saturating_mul(2), JoinSet::new());
+        // It restarts at 1 after a failed claim, whose reply may have been too large.
+        let mut count_limit = CLAIMS_MAX;
 
         loop {
             if attempts.len() >= CLAIMS_MAX {
@@ -53,14 +64,21 @@ impl<M: Machine> TypedClient<M> {
             }
             while attempts.try_join_next().is_some() {}
 
-            let (effects, claimed_at) = match self.claim_due_effects(outbox, CLAIMS_MAX.saturating_sub(attempts.len()), lease).await {
+            let count_max = CLAIMS_MAX.saturating_sub(attempts.len()).min(count_limit);
+            let (effects, claimed_at) = match self.claim_due_effects(outbox, count_max, lease).await {
                 Ok(claimed) => claimed,
-                Err(TypedError::Client(error)) if error.is_transient() => {
+                Err(TypedError::Client(error)) if !error.is_transient() && (error.is_permission_denied() || error.is_unauthenticated()) => {
+                    return error.into();
+                }
+                // Even a rejection may pass: a member may lack the namespace, or run a version without the outbox.
+                Err(error) => {
+                    tracing::warn!(outbox, "cannot claim effects, and will retry: {error}");
+                    count_limit = 1;
                     tokio::time::sleep(self.client.inner.options.backoff_max).await;
                     continue;
                 }
-                Err(error) => return error,
             };
+            count_limit = CLAIMS_MAX.min(count_limit + effects.len());
 
             for (claim, value) in effects {
                 let (client, outbox, start_handler) = (self.clone(), outbox.to_owned(), start_handler.clone());

@@ -4,7 +4,7 @@ use concur::{Cluster, Kv, Member, Namespace, Network, Region, RunningMember, Sys
 use concur_client::admin::{Admin, BackupOptions, RestoreOptions, SavedBackup};
 use concur_client::typed::{Context, Cursor, Effect, Events, Machine, Maps, Outbox, Rejection, Timers, TypedClient, TypedError};
 use concur_client::{ClientError, Level, Login, Options};
-use concur_proto::etcdserverpb::{AuthRoleGrantPermissionRequest, auth_client::AuthClient};
+use concur_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
 use concur_testkit::{TempDir, free_address};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
@@ -18,6 +18,7 @@ enum Command {
     Publish(u32),
     Mail(u32),
     Later(Box<Command>),
+    Overflow,
     Stall,
     Panic,
 }
@@ -51,7 +52,7 @@ impl Machine for Office {
     }
 
     fn user_store(namespace: &str) -> Option<String> {
-        (namespace == "orphan").then(|| "absent".into())
+        namespace.strip_prefix("for-").map(String::from)
     }
 
     fn apply(&mut self, command: Command, context: &Context) -> Self::Reply {
@@ -59,6 +60,10 @@ impl Machine for Office {
             Command::Publish(event) => self.events.push(event),
             Command::Mail(effect) => _ = self.mail.push(effect),
             Command::Later(command) => self.timers.set((), Duration::ZERO, *command),
+            Command::Overflow => {
+                self.mail.set_limit(0);
+                self.mail.push(3);
+            }
             Command::Stall => std::thread::sleep(concur_typed::SLOW_CALLBACK_TIME),
             Command::Panic => panic!("requested"),
         }
@@ -72,7 +77,7 @@ impl Machine for Office {
 
 fn system(directory: &TempDir, member_count: usize) -> System {
     let members = (1..=member_count).map(|number| Member::new(format!("n{number}"), free_address(), free_address())).collect();
-    let namespaces = vec![Namespace::new("default"), Namespace::machine("office", "office")];
+    let namespaces = vec![Namespace::machine("office", "office")];
     System { members, namespaces, quorum_size: member_count, data_dir: directory.to_path_buf(), ..System::default() }
 }
 
@@ -133,6 +138,7 @@ async fn effect_outlasts_a_panic_a_hang_and_a_rejected_follow_up() {
             (1, 0) => panic!("requested"),
             (1, 1) => std::future::pending().await,
             (1, _) => Ok(Some(Command::Panic)),
+            (_, 2) => Ok(Some(Command::Overflow)),
             (_, value) => Ok(Some(Command::Publish(value))),
         }
     };
@@ -154,7 +160,8 @@ async fn metrics_and_status_show_a_parked_timer_and_a_slow_callback() {
     client.execute(&Command::Stall).await.unwrap();
     client.execute(&Command::Later(Command::Panic.into())).await.unwrap();
 
-    let (admin, deadline) = (Admin::open(Options::new([&system.members[0].client])).unwrap(), Instant::now() + TIMEOUT);
+    let (admin, deadline) =
+        (Admin::open(Options { timeout: TIMEOUT, ..Options::new([&system.members[0].client]) }).unwrap(), Instant::now() + TIMEOUT);
     let has_finding = async |text: &str| admin.health().await.unwrap().findings.iter().any(|finding| finding.message.contains(text));
     while !(has_finding("parked").await && has_finding("delays heartbeats").await) {
         assert!(Instant::now() < deadline);
@@ -164,24 +171,38 @@ async fn metrics_and_status_show_a_parked_timer_and_a_slow_callback() {
     assert!(metrics.contains("cause=\"machine_failing\"") && metrics.contains("\nconcur_machine_slow_callbacks{"), "{metrics}");
 }
 
+/// Protects a store of the first member, in which alice may read and write `key`.
+async fn enable_auth(system: &System, store: &str, key: &'static str) {
+    let channel = Channel::from_shared(format!("http://{}", system.members[0].client)).unwrap().connect().await.unwrap();
+    let token = if store == "default" { None } else { Some(crate::auth::authenticate(&channel, "root").await) };
+    let mut auth = AuthClient::with_interceptor(channel, |request| {
+        let mut request = token.as_ref().map_or(request, |token| crate::auth::with_token((), token));
+        request.metadata_mut().insert("concur-namespace", store.parse().unwrap());
+        Ok(request)
+    });
+
+    let perm = Some(concur_proto::authpb::Permission { perm_type: 2, key: key.into(), range_end: "".into() });
+    auth.role_add(pb::AuthRoleAddRequest { name: "alice".into() }).await.unwrap();
+    auth.role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: "alice".into(), perm }).await.unwrap();
+    for name in ["root", "alice"] {
+        auth.user_add(pb::AuthUserAddRequest { name: name.into(), password: "secret".into(), ..Default::default() }).await.unwrap();
+        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.into(), role: name.into() }).await.unwrap();
+    }
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+}
+
 #[tokio::test]
 async fn caller_needs_each_permission_and_cannot_be_forged() {
     let directory = TempDir::new("office");
     let mut system = system(&directory, 1);
     system.members[0].region = "paris".into();
     system.regions.insert("paris".into(), Region { jurisdiction: "eu".into() });
-    system.namespaces.iter_mut().for_each(|namespace| namespace.jurisdiction = "eu".into());
-    system.namespaces.extend(["global", "orphan"].map(|name| Namespace::machine(name, "office")));
+    system.namespaces.push(Namespace { jurisdiction: "eu".into(), ..Namespace::new("tenant") });
+    system.namespaces.extend(["for-tenant", "for-absent"].map(|name| Namespace::machine(name, "office")));
     let cluster = start(&system).await;
 
-    let channel = Channel::from_shared(format!("http://{}", system.members[0].client)).unwrap().connect().await.unwrap();
-    crate::auth::enable_auth(&[(); 3].map(|()| channel.clone())).await;
-    let token = crate::auth::authenticate(&channel, "root").await;
-    for key in ["office/publish", "global/publish"] {
-        let perm = Some(concur_proto::authpb::Permission { perm_type: 2, key: key.into(), range_end: "".into() });
-        let request = crate::auth::with_token(AuthRoleGrantPermissionRequest { name: "r".into(), perm }, &token);
-        AuthClient::new(channel.clone()).role_grant_permission(request).await.unwrap();
-    }
+    enable_auth(&system, "default", "office/publish").await;
+    enable_auth(&system, "tenant", "for-tenant/publish").await;
 
     let (anonymous, publish) = (options(&cluster.members()[0]), Command::Publish(1));
     let log_in =
@@ -201,7 +222,7 @@ async fn caller_needs_each_permission_and_cannot_be_forged() {
     let forged = concur_typed::with_caller("root", &concur_typed::encode_command::<Office>(&publish)).unwrap();
     assert!(alice.client().execute(forged).await.unwrap_err().to_string().contains("name its caller"));
 
-    for (namespace, reason) in [("global", "restrict it to the regions"), ("orphan", "the store `absent`")] {
+    for (namespace, reason) in [("for-tenant", "restrict it to the regions"), ("for-absent", "the store `absent`")] {
         let error = client_error(log_in("alice", namespace).execute(&publish).await).to_string();
         assert!(error.contains(reason), "{error}");
     }

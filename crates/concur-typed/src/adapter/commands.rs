@@ -1,7 +1,7 @@
 //! Applies commands and answers queries: the application's, and those of its collections.
 
 use super::Typed;
-use super::transaction::with_collection;
+use super::transaction::{for_each_collection, with_collection};
 use crate::collections::Collection;
 use crate::encoding::{Rejection, decode_request, encode_reply, split_version};
 use crate::lossy_option::has_lossy_option;
@@ -50,6 +50,12 @@ impl<M: Machine> Typed<M> {
             if let OutboxCommand::Complete(_, Some(follow_up)) = step {
                 versions.require(split_version(&follow_up.0)?.0)?;
                 state.apply(decode_command::<M>(&follow_up.0)?, context);
+                // A full outbox could never drain if it rejected follow-ups.
+                for_each_collection(state, |_, collection| {
+                    if let Collection::Outbox(outbox) = collection {
+                        outbox.exceeded_limit = None;
+                    }
+                });
             }
             Ok(reply)
         })

@@ -49,9 +49,11 @@ impl<M: Machine> Typed<M> {
             self.machine_awaits_time();
         }
 
+        // A rebuild decodes the whole state, so it ends the tick.
+        let rebuild_count = self.monitor.rebuild_count;
         for _ in 0..FIRINGS_PER_TICK_MAX {
             let due_timers = self.overview.next_timer.filter(|(deadline_ms, _)| *deadline_ms <= self.environment.clock.now_ms);
-            if due_timers.is_none_or(|(_, name)| self.fire_first_timer(name).is_err()) {
+            if due_timers.is_none_or(|(_, name)| self.fire_first_timer(name).is_err()) || self.monitor.rebuild_count > rebuild_count {
                 break;
             }
         }

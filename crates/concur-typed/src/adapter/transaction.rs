@@ -62,6 +62,7 @@ impl<M: Machine> Typed<M> {
             resume_unwind(Box::new(format!("the state machine cannot undo a failed command: {error}")));
         }
         self.stored.changes = stored.changes;
+        self.monitor.rebuild_count += 1;
     }
 }
 

@@ -121,6 +121,13 @@ fn panic_at_any_call_leaves_the_maps_equal_to_the_stored_state() {
 
 #[test]
 fn lossy_option_is_refused_except_in_released_logs() {
+    #[derive(Serialize, Deserialize)]
+    struct Patch(#[serde(deserialize_with = "present")] Option<Option<u8>>);
+    fn present<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u8>>, D::Error> {
+        Option::deserialize(deserializer).map(Some)
+    }
+    assert!(!has_lossy_option(&Patch(Some(None))));
+
     assert!(has_lossy_option(&[Ok::<_, ()>((1, Some(Box::new(()))))]) && !has_lossy_option(&Some(Ok::<_, ()>(None::<u8>))));
     let mut machine = Typed::<Fragile>::default();
     assert_eq!(machine.execute(&None, 0), Err(Rejection::Panicked));

@@ -47,7 +47,7 @@ impl VersionAnnouncer {
         let member = settings.configuration.member(settings.config.me).filter(|_| is_member)?.name.clone();
 
         let mut members = Vec::from_iter(&settings.configuration.members);
-        if self.has_held_command && local.is_serving_voter() && versions.announced_by(&member).is_some() && lacks_first_version(local) {
+        if self.has_held_command && versions.announced_by(&member).is_some() && lacks_first_version(local) {
             let unresponsive = local.replica().unresponsive_members();
             members.retain(|member| versions.announced_by(&member.name).is_some() || !unresponsive.contains(member.id));
         }
