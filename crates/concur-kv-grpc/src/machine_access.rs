@@ -138,8 +138,8 @@ impl AccessControl {
             return false;
         }
         let directory = &self.namespaces.directory;
-        let found_open_at = || self.namespaces.found_open_at.lock().unwrap_or_else(PoisonError::into_inner);
-        let was_just_open = found_open_at().is_some_and(|time| time.elapsed() < OPENNESS_CACHE_TIME);
+        let last_openness = || self.namespaces.last_openness.lock().unwrap_or_else(PoisonError::into_inner);
+        let was_just_open = last_openness().is_some_and(|(is_open, time)| is_open && time.elapsed() < OPENNESS_CACHE_TIME);
         // The primary namespace has the default kind, and only a store has users.
         if was_just_open || directory.default_kind() != concur_directory::STORE_KIND {
             return true;
@@ -149,9 +149,9 @@ impl AccessControl {
             Ok(Protection::Open | Protection::Unconfirmed) => true,
             Ok(Protection::Local(_) | Protection::Remote) => false,
             // The machine outlasts an outage of the primary namespace, on the directory's word.
-            Ok(Protection::Unknown) | Err(_) => directory.local_copy().is_some(),
+            Ok(Protection::Unknown) | Err(_) => directory.local_copy().is_some() && last_openness().is_none_or(|(is_open, _)| is_open),
         };
-        *found_open_at() = is_open.then(Instant::now);
+        *last_openness() = Some((is_open, Instant::now()));
         is_open
     }
 

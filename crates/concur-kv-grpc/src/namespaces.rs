@@ -27,8 +27,8 @@ pub struct Namespaces {
     configured_primary: Option<String>,
     /// The regions of each namespace that has a jurisdiction in the node's configuration.
     configured_regions: BTreeMap<GroupId, Vec<String>>,
-    /// When another node last reported that the primary namespace is open.
-    pub(crate) found_open_at: Mutex<Option<Instant>>,
+    /// Whether the primary namespace was open when this node last asked its members, and when that was.
+    pub(crate) last_openness: Mutex<Option<(bool, Instant)>>,
 }
 
 impl Namespaces {
@@ -50,7 +50,7 @@ impl Namespaces {
             configured_locations,
             configured_primary,
             configured_regions,
-            found_open_at: Mutex::default(),
+            last_openness: Mutex::default(),
         }
     }
 
