@@ -15,8 +15,9 @@ use crate::store::MISMATCHED_REPLY;
 use crate::watch::prefix_range;
 use bytes::Bytes;
 pub use concur_core::Footprint;
-use concur_core::Freshness;
+use concur_core::{Freshness, Wire};
 use concur_kv::keyspace::{KeyspaceMap, ShardRange};
+use concur_kv::{Answer, Reply};
 use concur_typed::{CollectionQuery, decode_reply, encode_command, encode_query, has_lossy_option};
 pub use concur_typed::{Context, Cursor, EffectId, Events, Machine, Map, Maps, Outbox, Rejection, Timers};
 pub use delivery::Effect;
@@ -76,7 +77,8 @@ impl<M: Machine> TypedClient<M> {
         let wait_until = deadline - self.client.inner.options.timeout / 2;
         loop {
             let (Stamped { value, stamp }, _) = self.client.execute_until(command.clone(), deadline).await?;
-            match decode_reply(&value).ok_or_else(|| ClientError::Unknown("the reply does not have the type `Machine::Reply`".into()))? {
+            let mismatch = || ClientError::Unknown("the reply does not have the type `Machine::Reply`".into());
+            match decode_reply(&value).ok_or_else(|| store_refusal(&value).unwrap_or_else(mismatch))? {
                 Err(Rejection::InactiveVersion { outdated_members, .. }) if outdated_members.is_empty() && Instant::now() < wait_until => {}
                 result => return Ok(Stamped { value: result?, stamp }),
             }
@@ -90,7 +92,7 @@ impl<M: Machine> TypedClient<M> {
     ///
     /// A [`Rejection`], or any error of [`Client::read`].
     pub async fn query(&self, level: impl Into<Freshness>, query: &M::Query) -> Result<Stamped<M::Answer>, TypedError> {
-        decode_answer::<M>(self.client.read(level, checked_query::<M>(query)?).await?)
+        decode_answer(self.client.read(level, checked_query::<M>(query)?).await?)
     }
 }
 
@@ -150,7 +152,7 @@ impl<M: Machine> TypedKeyspace<M> {
         query: &M::Query,
     ) -> Result<Stamped<M::Answer>, TypedError> {
         let (level, query) = (level.into(), &checked_query::<M>(query)?);
-        decode_answer::<M>(self.router.with_shard(&key.into(), |client| async move { client.read(level, query.clone()).await }).await?)
+        decode_answer(self.router.with_shard(&key.into(), |client| async move { client.read(level, query.clone()).await }).await?)
     }
 
     /// Evaluates a query in every shard that may have a routing key with this prefix. Each shard answers at its own instant.
@@ -172,7 +174,7 @@ impl<M: Machine> TypedKeyspace<M> {
             };
             try_join_all(map.split(&range.key, &range.range_end).into_iter().map(read).collect())
         };
-        self.router.with_map(&[(&range.key, &range.range_end)], read_all).await?.into_iter().map(decode_answer::<M>).collect()
+        self.router.with_map(&[(&range.key, &range.range_end)], read_all).await?.into_iter().map(decode_answer).collect()
     }
 }
 
@@ -199,9 +201,15 @@ fn checked_query<M: Machine>(query: &M::Query) -> Result<Bytes, Rejection> {
 async fn query_collection<T: DeserializeOwned>(client: &Client, query: CollectionQuery) -> Result<T, TypedError> {
     let options = ReadOptions { level: Some(Freshness::Strong), degrade: false };
     let (answer, _) = client.read_until(options, query.to_query(), QueryCost::Bounded, client.deadline()).await?;
-    Ok(decode_reply(&answer.value).ok_or(MISMATCHED_REPLY)??)
+    Ok(decode_answer(answer)?.value)
 }
 
-fn decode_answer<M: Machine>(Stamped { value, stamp }: Stamped<Bytes>) -> Result<Stamped<M::Answer>, TypedError> {
-    Ok(Stamped { value: decode_reply(&value).ok_or(MISMATCHED_REPLY)??, stamp })
+fn decode_answer<T: DeserializeOwned>(Stamped { value, stamp }: Stamped<Bytes>) -> Result<Stamped<T>, TypedError> {
+    Ok(Stamped { value: decode_reply(&value).ok_or_else(|| store_refusal(&value).unwrap_or(MISMATCHED_REPLY))??, stamp })
+}
+
+/// Recognises the reply of a store, which a client reaches if it names no namespace.
+fn store_refusal(reply: &Bytes) -> Option<ClientError> {
+    let is_refusal = matches!(Reply::from_bytes(reply), Ok(Reply::Refused(_) | Reply::Read(Answer::Refused(_))));
+    is_refusal.then(|| ClientError::Refused("the namespace is a key-value store: set `Options::namespace` to the machine's".into()))
 }

@@ -6,7 +6,7 @@ use crate::access_control::{AccessControl, applied_version, read_auth};
 use crate::protection::{Protection, QuorumCheck};
 use crate::status::kv_error_status;
 use bytes::Bytes;
-use concur_kv::{Account, Auth};
+use concur_kv::{Account, Auth, KvError};
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::{ROOT, StoreHandle};
 use concur_node::handle::Level;
@@ -63,8 +63,14 @@ impl AccessControl {
         if !applied_version(store).is_enabled {
             return Ok(None);
         }
-        if self.is_operator(credentials).await && self.admit_as_superuser(group, credentials).await? {
-            return Ok(Some(ROOT.into()));
+        if self.is_operator(credentials).await {
+            if self.admit_as_superuser(group, credentials).await? {
+                return Ok(Some(ROOT.into()));
+            }
+            // A certificate may also name a user of the store, but an operator's token cannot.
+            if credentials.token.is_some() {
+                return Err(kv_error_status(KvError::PermissionDenied));
+            }
         }
 
         // The application's code sees only the requests of its users.

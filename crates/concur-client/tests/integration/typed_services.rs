@@ -1,7 +1,7 @@
 //! Subscriptions, deliveries, callers and faults of typed machines.
 
 use concur::{Cluster, Kv, Member, Namespace, Network, Region, RunningMember, System};
-use concur_client::admin::{Admin, BackupOptions, RestoreOptions, SavedBackup};
+use concur_client::admin::{Admin, BackupOptions, Credential, OperatorRole, RestoreOptions, SavedBackup};
 use concur_client::typed::{Context, Cursor, Effect, Events, Machine, Maps, Outbox, Rejection, Timers, TypedClient, TypedError};
 use concur_client::{ClientError, Level, Login, Options};
 use concur_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
@@ -163,12 +163,28 @@ async fn metrics_and_status_show_a_parked_timer_and_a_slow_callback() {
     let (admin, deadline) =
         (Admin::open(Options { timeout: TIMEOUT, ..Options::new([&system.members[0].client]) }).unwrap(), Instant::now() + TIMEOUT);
     let has_finding = async |text: &str| admin.health().await.unwrap().findings.iter().any(|finding| finding.message.contains(text));
-    while !(has_finding("parked").await && has_finding("delays heartbeats").await) {
+    while !(has_finding("of office is parked").await && has_finding("took over 100ms").await) {
         assert!(Instant::now() < deadline);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let metrics = concur_testkit::http::get(&system.members[0].client, "/metrics");
     assert!(metrics.contains("cause=\"machine_failing\"") && metrics.contains("\nconcur_machine_slow_callbacks{"), "{metrics}");
+}
+
+#[tokio::test]
+async fn client_without_a_namespace_learns_that_it_has_reached_a_store() {
+    let directory = TempDir::new("office");
+    let cluster = start(&system(&directory, 1)).await;
+    let client = open(Options { namespace: String::new(), ..options(&cluster.members()[0]) });
+
+    let results = [
+        client.execute(&Command::Publish(1)).await.map(drop),
+        client.query(Level::Strong, &()).await.map(drop),
+        client.subscribe::<u32>("events", None).await.map(drop),
+    ];
+    for error in results.map(client_error) {
+        assert!(matches!(&error, ClientError::Refused(reason) if reason.contains("key-value store")), "{error}");
+    }
 }
 
 /// Protects a store of the first member, in which alice may read and write `key`.
@@ -212,13 +228,16 @@ async fn caller_needs_each_permission_and_cannot_be_forged() {
     assert_eq!(log_in("root", "office").execute(&Command::Mail(1)).await.unwrap().value.1.unwrap(), "root");
     assert!(client_error(open(anonymous.clone()).execute(&publish).await).is_unauthenticated());
 
+    let as_root = Options { login: Some(Login::new("root", "secret")), timeout: TIMEOUT, ..Options::new([&system.members[0].client]) };
+    Admin::open(as_root).unwrap().add_operator("viewer", OperatorRole::Viewer, Credential::Password("secret")).await.unwrap();
     let denied = [
+        log_in("viewer", "office").execute(&publish).await.map(drop),
         alice.execute(&Command::Mail(1)).await.map(drop),
         alice.query(Level::Strong, &()).await.map(drop),
         alice.subscribe::<u32>("events", None).await.map(drop),
         Err(alice.deliver("mail", TIMEOUT, |_: Effect<u32>| async { Ok(None) }).await),
     ];
-    assert_eq!(denied.map(|result| client_error(result).is_permission_denied()), [true; 4]);
+    assert_eq!(denied.map(|result| client_error(result).is_permission_denied()), [true; 5]);
     let forged = concur_typed::with_caller("root", &concur_typed::encode_command::<Office>(&publish)).unwrap();
     assert!(alice.client().execute(forged).await.unwrap_err().to_string().contains("name its caller"));
 

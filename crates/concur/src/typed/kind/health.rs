@@ -2,7 +2,7 @@
 
 use concur_node::finding::{Cause, Finding};
 use concur_node::handle::GroupStatus;
-use concur_typed::{CallbackReport, Machine, Typed};
+use concur_typed::{CallbackReport, Machine, SLOW_CALLBACK_TIME, Typed};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -25,11 +25,14 @@ enum Fault {
 }
 
 impl Fault {
+    /// It has no measurement, so that the findings of all members merge.
     fn describe(self, report: &CallbackReport) -> String {
-        let (slow_callback, duration) = report.last_slow;
+        let (slow_callback, _) = report.last_slow;
         match self {
             Self::Panic => format!("the machine's `{}` has panicked; see the member's standard error", report.last_panicked),
-            Self::SlowCallback => format!("the machine's `{slow_callback}` took {duration:.0?}, which delays heartbeats; split its work"),
+            Self::SlowCallback => {
+                format!("the machine's `{slow_callback}` took over {SLOW_CALLBACK_TIME:?}, which delays heartbeats; split its work")
+            }
             Self::LossyReply => "the machine has replied with `Some(None)` or `Some(())`, which arrives as `None`; use an enum".into(),
         }
     }
@@ -42,7 +45,8 @@ impl MachineHealth {
         for (fault, count) in counts {
             let is_due = |(logged_count, logged_at): &(u64, Instant)| count > *logged_count && now >= *logged_at + LOG_INTERVAL;
             if self.logged.get(&fault).map_or(count > 0, is_due) {
-                tracing::warn!(namespace, count, "{}", fault.describe(report));
+                let duration = (fault == Fault::SlowCallback).then(|| tracing::field::debug(report.last_slow.1));
+                tracing::warn!(namespace, count, duration, "{}", fault.describe(report));
                 self.logged.insert(fault, (count, now));
             }
         }
@@ -63,14 +67,15 @@ impl MachineHealth {
         let recent_faults = self.logged.iter().filter(|(_, (_, logged_at))| logged_at.elapsed() < WARNING_TIME);
         status.add_warnings(recent_faults.map(|(fault, _)| Finding::new(Cause::MachineDegraded, fault.describe(&report))));
 
+        let namespace = status.namespace.clone();
         let mut add = |cause, message: &str, advice: &str| status.add_warnings([Finding::new(cause, message).with_advice(advice)]);
         if report.is_elapse_failing || report.is_awaits_time_failing {
             let advice = "remove the entry that causes it, or deploy a fix with a higher `VERSION`";
-            add(Cause::MachineFailing, "the machine's `elapse` or `awaits_time` fails, so its entries may not expire", advice);
+            add(Cause::MachineFailing, &format!("`elapse` or `awaits_time` fails in {namespace}, so its entries may not expire"), advice);
         }
         if overview.parked_timers > 0 {
             let advice = "cancel or set it with a command, or deploy a fix with a higher `VERSION`";
-            add(Cause::MachineFailing, "a timer is parked, because its command has failed", advice);
+            add(Cause::MachineFailing, &format!("a timer of {namespace} is parked, because its command has failed"), advice);
         }
         if overview.failing_effects > 0 {
             add(Cause::MachineDegraded, "the delivery of an effect keeps failing", "see the log of the program that delivers it");
