@@ -49,9 +49,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// How often, on average, the host syncs the engine and attests the log (writes an empty frame after the last records, which shows that
-/// they are durable).
+/// How often, on average, the host syncs the engine if that is due, and attests the log (writes an empty frame after the last records,
+/// which shows that they are durable).
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
+/// The growth of the log after which a sync of the engine is due.
+const ENGINE_SYNC_LOG_BYTES: u64 = 1 << 20;
 
 impl Host {
     /// Dials the members of all groups and starts the additional threads. Must be called on the runtime.
@@ -124,6 +126,7 @@ impl Host {
             Report::AppendRecord(..) | Report::LastTicket(..) if self.is_disk_lost() => {}
             Report::AppendRecord(group, record) => self.append_record(group, &record),
             Report::LastTicket(group, ticket) => self.after_sync(SyncWaiter::Ticket(group, ticket)),
+            Report::SyncAwaited => self.request_log_sync(),
             Report::Checkpoint(group, records) => self.checkpoint(group, records.into_iter()),
             Report::ConfigurationChanged(group, configuration) => self.handle_configuration(group, configuration),
             Report::ConditionChanged(group, condition) => self.handle_condition(group, condition),
@@ -155,6 +158,7 @@ impl Host {
             if self.resources.log_writer.log.is_checkpointing() {
                 self.start_log_sync()?;
             }
+            self.sync_aged_records();
             self.check_log_stall(now);
             self.check_peer_verdicts();
             self.publish_storage_status();
@@ -188,9 +192,15 @@ impl Host {
         has_any_leader && self.groups.iter().filter(is_configured).all(|(_, group)| group.condition.has_leader)
     }
 
-    /// Requests an engine sync, and attests the log.
+    /// Requests an engine sync if one is due, and attests the log.
     fn sync_storage(&mut self) -> Result<(), NodeError> {
-        self.with_engine(WriteBehindQueue::sync);
+        if self.log_state.bytes_since_engine_sync >= ENGINE_SYNC_LOG_BYTES.min(self.resources.checkpoint_bytes) {
+            self.log_state.bytes_since_engine_sync = 0;
+            self.with_engine(WriteBehindQueue::sync);
+        } else {
+            self.with_engine(WriteBehindQueue::sync_if_due);
+        }
+
         if !self.is_disk_lost() {
             self.resources.lineage.retry_failed_write();
         }
@@ -202,6 +212,7 @@ impl Host {
         self.wait_for_log(Duration::MAX)?;
         self.start_log_sync()?;
         self.wait_for_log(Duration::MAX)?;
+        self.with_engine(WriteBehindQueue::sync);
         self.sync_storage()?;
         self.wait_for_log(Duration::MAX)
     }

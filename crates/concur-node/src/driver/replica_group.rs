@@ -43,6 +43,8 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     request_buffer: Vec<GroupRequest<M>>,
     held_commands: Vec<HeldCommand<M>>,
     output: Output,
+    /// The last ticket for which the group has requested a sync.
+    awaited_ticket: Option<concur_core::Ticket>,
     /// `output` holds effects that have not been performed.
     has_effects: bool,
     /// The state has changed since the background tasks last saw it.
@@ -197,6 +199,11 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             self.output.records.drain(..).for_each(|record| io.host.report(Report::AppendRecord(id, record)));
             io.host.report(Report::LastTicket(id, self.output.last_ticket));
         }
+        let awaited_ticket = self.local.replica.awaited_ticket();
+        if awaited_ticket > self.awaited_ticket {
+            self.awaited_ticket = awaited_ticket;
+            io.host.report(Report::SyncAwaited);
+        }
         has_replies
     }
 
@@ -328,6 +335,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
             request_buffer: Vec::new(),
             held_commands: Vec::new(),
             output,
+            awaited_ticket: None,
             has_effects: true,
             has_changed: true,
             status_refreshed_at: None,
@@ -580,6 +588,8 @@ impl<M: StateMachine> ReplicaGroup<M> {
                 has_deferred_writes = write_behind.write_pending_changes(*id, replica, Some(*now))?;
                 self.write_deadline = if has_deferred_writes { *now } else { *now + WRITE_DEFERRAL_MAX };
             }
+            // A forced recovery recognises an isolated former leader by the others' stored commits.
+            write_behind.is_sync_requested |= replica.is_awaiting_engine() || !replica.unresponsive_members().is_empty();
             write_behind.submit_commands()?;
             replica.set_fetch_paused(write_behind.is_backlogged() || self.storage_status.is_engine_stalled);
             Ok(())

@@ -38,6 +38,8 @@ pub(crate) enum Report {
     AppendRecord(GroupId, Bytes),
     /// The ticket of the group's last record. The host responds with a `LogDurable` notice.
     LastTicket(GroupId, Ticket),
+    /// A message waits until the reported records are durable.
+    SyncAwaited,
     /// Records that replace all earlier ones of the group.
     Checkpoint(GroupId, Vec<Bytes>),
     /// The group's configuration changed.

@@ -29,6 +29,8 @@ use tokio::sync::mpsc;
 const FLUSH_THRESHOLD_BYTES: usize = 512 << 10;
 /// How long smaller changes wait for others to share their transaction.
 const FLUSH_DELAY: Duration = Duration::from_secs(1);
+/// The interval between syncs of few changes. A restart replays them from the log.
+const SYNC_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The buffer exceeds this size only if the engine cannot keep up.
 const BUFFERED_BYTES_MAX: usize = 128 << 20;
 /// After a full-state read, the node waits this multiple of the read's duration before the next one, up to `FULL_READ_BACKOFF_MAX`.
@@ -73,6 +75,9 @@ pub(crate) struct WriteBehindQueue {
     /// Commands that did not fit in the engine's queue, in order.
     commands: VecDeque<EngineCommand>,
     has_unsynced_writes: bool,
+    /// The next periodic sync must not be omitted.
+    pub(super) is_sync_requested: bool,
+    next_sync_at: Instant,
     /// Each group's most recent stored state: the one that it started with, or a snapshot whose installation has begun.
     stored_states: BTreeMap<GroupId, RedbStoredState>,
     /// The groups whose snapshot the engine is installing.
@@ -101,6 +106,8 @@ impl WriteBehindQueue {
                 flush_at: None,
                 commands,
                 has_unsynced_writes: false,
+                is_sync_requested: false,
+                next_sync_at: Instant::now(),
                 stored_states,
                 installing_groups,
                 next_full_read_at,
@@ -143,6 +150,8 @@ impl WriteBehindQueue {
         }
         let group_changes = self.buffered_changes.entry(group).or_default();
         if batch.is_full_state {
+            // Each unsynced state occupies the file.
+            self.is_sync_requested = true;
             *group_changes = BufferedChanges { is_full_state: true, ..BufferedChanges::default() };
         }
         group_changes.bytes +=
@@ -302,11 +311,18 @@ impl WriteBehindQueue {
         }
     }
 
+    /// Requests a sync if the last one was long ago, a group needs it, or disk space is low: only a sync frees the engine's pages.
+    pub(crate) fn sync_if_due(&mut self) -> Result<(), EngineError> {
+        let is_due = std::mem::take(&mut self.is_sync_requested) || self.defers_maintenance || Instant::now() >= self.next_sync_at;
+        if is_due { self.sync() } else { Ok(()) }
+    }
+
     /// Requests a sync if the engine has received changes since the last one.
     pub(crate) fn sync(&mut self) -> Result<(), EngineError> {
         self.flush()?;
         if std::mem::take(&mut self.has_unsynced_writes) {
             self.commands.push_back(EngineCommand::Sync);
+            self.next_sync_at = Instant::now() + SYNC_INTERVAL_MAX;
         }
         self.submit_commands()
     }

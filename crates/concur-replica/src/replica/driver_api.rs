@@ -107,6 +107,16 @@ impl<M: StateMachine> Replica<M> {
         self.group_time.is_tick_proposer(&self.cx)
     }
 
+    /// The last ticket for which a message waits. The driver may delay the sync of later records, such as those of decisions.
+    pub fn awaited_ticket(&self) -> Option<concur_core::Ticket> {
+        self.replication.awaited_ticket()
+    }
+
+    /// Whether the protocol waits until the engine has stored the applied state.
+    pub fn is_awaiting_engine(&self) -> bool {
+        self.relay.is_awaiting_engine()
+    }
+
     /// The members that have sent nothing for an election timeout beyond the longest interval between progress reports. Their connections
     /// may still be open.
     pub fn unresponsive_members(&self) -> ReplicaSet {

@@ -143,6 +143,11 @@ impl Replication {
         self.durable_ticket
     }
 
+    /// The last ticket for which a message waits.
+    pub(crate) fn awaited_ticket(&self) -> Option<Ticket> {
+        self.held_messages.keys().next_back().copied().max(self.thrifty.awaited_ticket())
+    }
+
     /// Sends a message once the current protocol's ticket `after` is durable.
     pub(crate) fn send_when_durable(&mut self, after: Ticket, held_message: HeldMessage, cx: &Context, out: &mut Output) {
         let after = self.to_replica_ticket(after);

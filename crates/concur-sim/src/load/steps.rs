@@ -166,6 +166,8 @@ impl Simulation<'_> {
         if !out.records.is_empty() {
             process.last_appended = out.last_ticket;
             out.records.drain(..).for_each(|record| process.log.append(GROUP, &record));
+        }
+        if process.replica.awaited_ticket().is_some() && process.log.pending_bytes() > 0 {
             process.disk_state = ResourceState::Queued;
             self.machines[node.machine].disk.enqueue(index);
         }

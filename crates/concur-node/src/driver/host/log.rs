@@ -1,5 +1,8 @@
 //! The node's write-ahead log. The records of all threads share one frame and one sync.
 //!
+//! Records that nothing waits for, such as decisions, stay buffered until the next sync, or for a whole tick. That saves EPaxos and Paxos
+//! one sync per write of a lone client. They wait no longer, because a forced recovery relies on them.
+//!
 //! A sync runs in the background, so heartbeats continue on a slow disk. A leader whose disk has stopped would then lead forever. So while
 //! a single write or sync is *stalled*, the node drops all envelopes in both directions, as in a partition, and reports the cause.
 //!
@@ -29,6 +32,8 @@ const SEARCHES_PER_INTERVAL: u64 = 64;
 const SYNC_WAIT_MAX: Duration = Duration::from_millis(5);
 /// If this much is buffered behind a running sync, the drivers wait for it.
 const BUFFERED_BYTES_MAX: usize = 32 << 20;
+/// The records that nothing waits for are synced once they reach this size.
+const UNAWAITED_BYTES_MAX: usize = 256 << 10;
 
 /// What the host does once the records that were appended so far are durable.
 pub(super) enum SyncWaiter {
@@ -46,6 +51,12 @@ pub(in crate::driver) struct LogState {
     syncing_waiters: Vec<SyncWaiter>,
     /// The size of the records in the running sync; `None` if it has none.
     syncing_bytes: Option<usize>,
+    /// The buffered records must be synced without delay.
+    is_sync_requested: bool,
+    /// Some of them were already buffered at the last tick.
+    has_aged_records: bool,
+    /// The bytes of the frames since the host last requested a sync of the engine.
+    pub(super) bytes_since_engine_sync: u64,
     /// The last sync took too long to wait for.
     is_slow: bool,
     /// The buffered records wait for disk space.
@@ -71,8 +82,24 @@ impl Host {
     }
 
     pub(super) fn after_sync(&mut self, waiter: SyncWaiter) {
+        let may_wait = matches!(waiter, SyncWaiter::Ticket(..)) && self.resources.log_writer.log.pending_bytes() < UNAWAITED_BYTES_MAX;
         self.log_state.buffered_waiters.push(waiter);
-        self.needs_flush = true;
+        if !may_wait {
+            self.request_log_sync();
+        }
+    }
+
+    /// Called at each tick.
+    pub(super) fn sync_aged_records(&mut self) {
+        if std::mem::replace(&mut self.log_state.has_aged_records, !self.log_state.buffered_waiters.is_empty()) {
+            self.request_log_sync();
+        }
+    }
+
+    pub(super) fn request_log_sync(&mut self) {
+        if !self.log_state.buffered_waiters.is_empty() {
+            (self.log_state.is_sync_requested, self.needs_flush) = (true, true);
+        }
     }
 
     /// Starts making the appended records durable, and releases the drivers that wait. `has_outgoing` is true if tasks on this thread have
@@ -88,7 +115,7 @@ impl Host {
             if self.resources.log_writer.log.pending_bytes() == 0 {
                 let waiters = std::mem::take(&mut self.log_state.buffered_waiters);
                 waiters.into_iter().for_each(|waiter| self.release(waiter));
-            } else {
+            } else if self.log_state.is_sync_requested || self.log_state.buffered_waiters.is_empty() {
                 self.start_log_sync()?;
                 if !self.log_state.is_slow {
                     if has_outgoing {
@@ -116,6 +143,8 @@ impl Host {
             Ok(_) => {
                 writer.log.sync()?;
                 (self.log_state.syncing_bytes, self.log_state.is_blocked) = (Some(frame_bytes), false);
+                (self.log_state.is_sync_requested, self.log_state.has_aged_records) = (false, false);
+                self.log_state.bytes_since_engine_sync += frame_bytes.next_multiple_of(BLOCK_BYTES) as u64;
                 std::mem::swap(&mut self.log_state.syncing_waiters, &mut self.log_state.buffered_waiters);
             }
             Err(error) => self.handle_log_error(error)?,

@@ -101,6 +101,10 @@ impl Link {
         });
     }
 
+    pub(super) fn awaited_ticket(&self) -> Option<Ticket> {
+        self.received_probes.iter().filter_map(|(_, ticket)| *ticket).max()
+    }
+
     pub(super) fn send_at(&self) -> Option<Time> {
         self.send_at
     }

@@ -285,6 +285,11 @@ impl Thrifty {
         !self.links.is_empty()
     }
 
+    /// The last ticket for which the echo of a probe waits.
+    pub(super) fn awaited_ticket(&self) -> Option<Ticket> {
+        self.links.values().filter_map(Link::awaited_ticket).max()
+    }
+
     /// When a delayed message must leave, or a proposal becomes overdue.
     pub(crate) fn wake_at(&self) -> Option<Time> {
         self.links.values().filter_map(Link::send_at).chain(self.proposals.values().map(|proposal| proposal.overdue_at)).min()
