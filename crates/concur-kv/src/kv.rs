@@ -193,7 +193,13 @@ impl Kv {
             Command::SetQuota { quota_bytes } => self.set_quota(*quota_bytes),
             Command::Forget => Reply::Done { revision: self.purge_tombstones()? },
             Command::Erase { key, range_end } => self.erase(key, range_end, budget),
-            Command::Read(query) => Reply::Read(self.try_serve_query(query, budget).unwrap_or_else(Answer::Refused)),
+            Command::Read(query) => {
+                // A command's reply must be equal on all replicas.
+                let pending_skip_ms = std::mem::take(&mut self.leases.pending_skip_ms);
+                let answer = self.try_serve_query(query, budget).unwrap_or_else(Answer::Refused);
+                self.leases.pending_skip_ms = pending_skip_ms;
+                Reply::Read(answer)
+            }
             Command::Auth(command) => {
                 self.auth.execute(command)?;
                 Reply::Done { revision: self.revision() }

@@ -39,6 +39,10 @@ pub fn ttl_min_s(election_timeout_ms: u64) -> i64 {
 pub(crate) struct Leases {
     pub(crate) by_id: BTreeMap<LeaseId, Lease>,
     by_deadline: BTreeSet<(u64, LeaseId)>,
+    /// The leases by the time from which their TTLs count.
+    by_start: BTreeSet<(u64, LeaseId)>,
+    /// The time that has passed at this replica, and that the next tick will skip. It is not replicated.
+    pub(crate) pending_skip_ms: u64,
     /// The sum of the hashes of all ids and TTLs.
     pub(crate) digest: u64,
     /// How far the lease clock lags logged time. Used only without group time.
@@ -114,6 +118,7 @@ impl Leases {
     }
 
     pub(crate) fn insert(&mut self, id: LeaseId, terms: LeaseTerms) {
+        self.by_start.insert((terms.start_ms(), id));
         self.by_deadline.insert((terms.deadline_ms, id));
         self.digest = self.digest.wrapping_add(lease_hash(id, terms.ttl_s));
         self.by_id.insert(id, Lease { terms, keys: BTreeSet::new() });
@@ -123,8 +128,44 @@ impl Leases {
         let lease = self.by_id.remove(&id)?;
         self.digest = self.digest.wrapping_sub(lease_hash(id, lease.terms.ttl_s));
         self.by_deadline.remove(&(lease.terms.deadline_ms, id));
+        self.by_start.remove(&(lease.terms.start_ms(), id));
         self.dirty_ids.insert(id);
         Some(lease)
+    }
+
+    fn update_terms(&mut self, id: LeaseId, update: impl FnOnce(&mut LeaseTerms)) {
+        let Some(Lease { terms, .. }) = self.by_id.get_mut(&id) else { return };
+        self.by_deadline.remove(&(terms.deadline_ms, id));
+        self.by_start.remove(&(terms.start_ms(), id));
+
+        update(terms);
+        self.by_deadline.insert((terms.deadline_ms, id));
+        self.by_start.insert((terms.start_ms(), id));
+        self.dirty_ids.insert(id);
+    }
+
+    /// The earliest start of a lease that was granted or renewed since the last tick.
+    fn recent_start_ms(&self) -> u64 {
+        self.group_time_ms.map_or(0, |clock_ms| clock_ms.saturating_add(DEADLINE_TOLERANCE_MS))
+    }
+
+    fn recent_ids(&self) -> impl Iterator<Item = LeaseId> {
+        self.by_start.range((self.recent_start_ms(), LeaseId(i64::MIN))..).map(|&(_, id)| id)
+    }
+
+    /// See [`StateMachine::skippable_time_ms`].
+    pub(crate) fn skippable_time_ms(&self) -> u64 {
+        match (self.by_deadline.first(), self.group_time_ms, self.recent_ids().next()) {
+            (Some((deadline_ms, _)), Some(clock_ms), None) => deadline_ms.saturating_sub(clock_ms),
+            _ => 0,
+        }
+    }
+
+    /// Postpones the leases that were granted or renewed since the last tick.
+    pub(crate) fn postpone_recent(&mut self, delay_ms: u64) {
+        for id in self.recent_ids().collect::<Vec<_>>() {
+            self.update_terms(id, |terms| terms.deadline_ms = terms.deadline_ms.saturating_add(delay_ms));
+        }
     }
 
     /// The lease clock at a logged time.
@@ -141,28 +182,24 @@ impl Leases {
     /// Switches the lease clock to group time. The age of existing leases in group time is unknown, so their TTLs restart.
     fn switch_to_group_time(&mut self) {
         self.group_time_ms = Some(0);
-        self.by_deadline.clear();
-        for (&id, Lease { terms, .. }) in &mut self.by_id {
-            terms.deadline_ms = deadline_ms(DEADLINE_TOLERANCE_MS, terms.ttl_s);
-            self.by_deadline.insert((terms.deadline_ms, id));
-            self.dirty_ids.insert(id);
+        for id in self.by_id.keys().copied().collect::<Vec<_>>() {
+            self.update_terms(id, |terms| terms.deadline_ms = deadline_ms(DEADLINE_TOLERANCE_MS, terms.ttl_s));
         }
     }
 
     fn renew(&mut self, id: LeaseId, time_ms: u64) -> Option<i64> {
         let clock_ms = self.clock_ms(time_ms);
-        let deadline_ms = self.deadline_ms(time_ms, self.by_id.get(&id)?.terms.ttl_s);
-        let terms = &mut self.by_id.get_mut(&id)?.terms;
+        let terms = self.by_id.get(&id)?.terms;
+        let deadline_ms = self.deadline_ms(time_ms, terms.ttl_s);
         if terms.is_due(clock_ms) {
             return None;
         }
-        self.by_deadline.remove(&(terms.deadline_ms, id));
-        // A proposer whose clock is behind never shortens a lease.
-        terms.deadline_ms = terms.deadline_ms.max(deadline_ms);
-        // The count is only compared for equality, and the stored state may hold any value.
-        terms.renewals = terms.renewals.wrapping_add(1);
-        self.by_deadline.insert((terms.deadline_ms, id));
-        self.dirty_ids.insert(id);
+        self.update_terms(id, |terms| {
+            // A proposer whose clock is behind never shortens a lease.
+            terms.deadline_ms = terms.deadline_ms.max(deadline_ms);
+            // The count is only compared for equality, and the stored state may hold any value.
+            terms.renewals = terms.renewals.wrapping_add(1);
+        });
         Some(terms.ttl_s)
     }
 }
@@ -175,6 +212,10 @@ impl Lease {
 }
 
 impl LeaseTerms {
+    fn start_ms(&self) -> u64 {
+        self.deadline_ms.saturating_sub(deadline_ms(0, self.ttl_s))
+    }
+
     fn is_due(&self, clock_ms: u64) -> bool {
         self.deadline_ms <= clock_ms
     }
@@ -195,6 +236,7 @@ impl Kv {
             self.leases.switch_to_group_time();
         }
         self.leases.group_time_ms = self.leases.group_time_ms.map(|ms| ms.saturating_add(elapsed_ms));
+        self.leases.pending_skip_ms = 0;
         self.is_summary_dirty = true;
     }
 
@@ -235,8 +277,10 @@ impl Kv {
         let Some(lease) = self.leases.by_id.get(&id).filter(|lease| !lease.terms.is_due(clock_ms)) else {
             return LeaseAnswer { revision, id, ttl_s: -1, ..LeaseAnswer::default() };
         };
+        let skipped_ms = if lease.terms.start_ms() < self.leases.recent_start_ms() { self.leases.pending_skip_ms } else { 0 };
+        let remaining_ms = (lease.terms.deadline_ms - clock_ms).saturating_sub(skipped_ms);
         // The deadline tolerance on top of the TTL is not reported.
-        let ttl_s = i64::try_from((lease.terms.deadline_ms - clock_ms) / 1000).unwrap_or(i64::MAX).min(lease.terms.ttl_s);
+        let ttl_s = i64::try_from(remaining_ms / 1000).unwrap_or(i64::MAX).min(lease.terms.ttl_s);
         let keys = lease.keys.iter().filter(|_| keys).map(|key| Bytes::copy_from_slice(key)).collect();
         LeaseAnswer { revision, id, ttl_s, granted_ttl_s: lease.terms.ttl_s, keys }
     }
@@ -280,5 +324,36 @@ impl Kv {
         self.leases.paused_ms = self.leases.paused_ms.saturating_add(pause_ms);
         self.is_summary_dirty = true;
         Reply::Done { revision: self.revision() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Command, Config, Kv, LeaseId, Query};
+    use concur_core::{ApplyContext, StateMachine, Wire};
+
+    #[test]
+    fn skipped_time_counts_only_for_leases_from_before_the_last_tick() {
+        let apply = |kv: &mut Kv, command: Command| kv.apply(&command.to_bytes(), &ApplyContext { time_ms: 0 });
+        let ttls_s = |kv: &Kv| [1, 2, 3].map(|id| kv.lease_time_to_live(LeaseId(id), false, 0).ttl_s);
+        let [mut kv, mut copy] = [(); 2].map(|()| Kv::new(Config::default()));
+        kv.elapse(0);
+        apply(&mut kv, Command::LeaseGrant { id: LeaseId(1), ttl_s: 100 });
+        apply(&mut kv, Command::LeaseGrant { id: LeaseId(2), ttl_s: 200 });
+        kv.elapse(250);
+        assert_eq!(kv.skippable_time_ms(), 100_250);
+
+        apply(&mut kv, Command::LeaseRenew { ids: vec![LeaseId(2)] });
+        apply(&mut kv, Command::LeaseGrant { id: LeaseId(3), ttl_s: 5 });
+        kv.set_pending_skip_ms(10_000);
+        StateMachine::load(&mut copy, &mut StateMachine::image(&kv)).unwrap();
+        let read = Command::Read(Query::LeaseTimeToLive { id: LeaseId(1), keys: false, now_ms: 0 });
+        assert_eq!(apply(&mut kv, read.clone()), apply(&mut copy, read));
+        assert_eq!((kv.skippable_time_ms(), ttls_s(&kv)), (0, [90, 200, 5]));
+
+        for mut kv in [kv, copy] {
+            kv.skip_time(10_000);
+            assert_eq!(ttls_s(&kv), [90, 200, 5]);
+        }
     }
 }

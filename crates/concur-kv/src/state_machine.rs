@@ -140,6 +140,19 @@ impl StateMachine for Kv {
         self.leases.len() > 0
     }
 
+    fn skippable_time_ms(&self) -> u64 {
+        self.leases.skippable_time_ms()
+    }
+
+    fn skip_time(&mut self, skipped_ms: u64) {
+        self.leases.postpone_recent(skipped_ms);
+        Kv::elapse(self, skipped_ms);
+    }
+
+    fn set_pending_skip_ms(&mut self, skipped_ms: u64) {
+        self.leases.pending_skip_ms = skipped_ms;
+    }
+
     fn deadline_tolerance_ms(&self) -> Option<u64> {
         Some(self.leases.tolerance_ms())
     }

@@ -81,6 +81,17 @@ pub(crate) enum Item {
         /// The number of sessions that remain.
         kept_count: u64,
     },
+    /// Skips time, and then acts as an ordinary tick. Needs feature level 6.
+    SparseTick {
+        /// See [`TimeTick`](Self::TimeTick).
+        tick_count: u64,
+        /// The time that counts only for the deadlines from before the last tick.
+        skipped_ms: u64,
+        /// The time since the end of the skip.
+        elapsed_ms: u64,
+        /// The next tolerance, if it acts as an [`AdaptiveTick`](Self::AdaptiveTick).
+        tolerance_ms: Option<u64>,
+    },
     /// Every member computes the digest of its state machine at this position. Needs feature level 5.
     ComputeDigest,
     /// The digest that the proposer has computed. Needs feature level 5.
@@ -105,6 +116,7 @@ wire_enum!(Item {
     9 => AdaptiveTick { tick_count, elapsed_ms, tolerance_ms },
     10 => SessionTick { tick_count, elapsed_ms },
     11 => EvictSessions { kept_count },
+    12 => SparseTick { tick_count, skipped_ms, elapsed_ms, tolerance_ms },
     124 => ComputeDigest,
     125 => ReportDigest { round, report },
 });
@@ -115,7 +127,7 @@ impl Item {
         if let Self::Command { body, .. } = self { Some(body) } else { None }
     }
 
-    /// Whether it is passed to the state machine, and may change it.
+    /// Whether it is passed to the state machine, and may change more than its clock.
     pub(crate) fn changes_machine(&self) -> bool {
         matches!(self, Self::Command { .. } | Self::TimeTick { .. } | Self::AdaptiveTick { .. })
     }
@@ -134,6 +146,7 @@ impl Item {
             | Self::TimeTick { .. }
             | Self::AdaptiveTick { .. }
             | Self::SessionTick { .. }
+            | Self::SparseTick { .. }
             | Self::CaptureState
             | Self::AfterBatch { .. } => 16,
         }

@@ -19,9 +19,12 @@
 //!
 //! Each tick is a decision with a sync at every member, and in a partial order it conflicts with every command. While only sessions can
 //! expire, an infrequent *session tick* therefore replaces the regular ticks. It does not advance lease time, and so needs no tolerance.
+//! While all deadlines are distant, *sparse ticks* [`skip`] most of the time.
 //!
 //! No ticks are proposed while nothing in the state can expire. Dates are handled separately: each command carries its proposer's wall
 //! clock.
+
+mod skip;
 
 use crate::api::{Output, Priority};
 use crate::applied_state::AppliedState;
@@ -31,7 +34,7 @@ use crate::peers::Peers;
 use crate::proposer::Proposer;
 use crate::proposer::command_queue::QueuedCommand;
 use crate::storage::Storage;
-use concur_core::{BatchId, DEADLINE_TOLERANCE_MS, ELAPSED_MS_MAX, ReplicaId, StateMachine, Time};
+use concur_core::{BatchId, DEADLINE_TOLERANCE_MS, ELAPSED_MS_MAX, Epoch, ReplicaId, ReplicaSet, StateMachine, Time};
 use concur_execution::{AppliedTable, ReplayEntry};
 use std::time::Duration;
 
@@ -62,20 +65,29 @@ pub(crate) struct GroupTime {
     latencies: [Duration; 5],
     /// The next time to check for idle sessions.
     session_expiry_at: Time,
+    /// The time after `counted_until` that the next tick skips.
+    skip: Duration,
+    /// The reachable members changed during the skip, so this replica does not defer to the tick proposer.
+    is_skip_interrupted: bool,
+    reachable_members: (Epoch, ReplicaSet),
+    started_at: Time,
 }
 
 impl GroupTime {
     pub(crate) fn new(now: Time) -> Self {
-        Self { counted_until: now, session_expiry_at: now, ..Self::default() }
+        Self { counted_until: now, session_expiry_at: now, started_at: now, ..Self::default() }
     }
 
     /// When this replica should propose a tick, if something in the state can expire.
     pub(crate) fn next_tick_at<M: StateMachine>(&self, state: &AppliedState<M>, cx: &Context) -> Option<Time> {
-        let tick_count = state.applied_table.tick_count().filter(|_| cx.lifecycle.is_voter() && !cx.is_stopping)?;
+        // A sole voter proposes its skip before it stops, because no other member can.
+        let may_propose = !cx.is_stopping || (!self.skip.is_zero() && cx.settings.config.others().is_empty());
+        let tick_count = state.applied_table.tick_count().filter(|_| cx.lifecycle.is_voter() && may_propose)?;
         if state.applied_table.session_count() == 0 && !state.machine.awaits_time() {
             return None;
         }
-        let due_at = self.counted_until + session_tick_interval(state, cx).unwrap_or(TICK_INTERVAL) + self.takeover_delay;
+        let takeover_delay = if self.is_skip_interrupted { Duration::ZERO } else { self.takeover_delay };
+        let due_at = self.counted_until + session_tick_interval(state, cx).unwrap_or(self.skip + TICK_INTERVAL) + takeover_delay;
         let retry_at = |&(predecessor, counted_until): &(u64, Time)| {
             (predecessor == tick_count).then(|| counted_until + cx.settings.config.election + TICK_INTERVAL)
         };
@@ -91,6 +103,10 @@ impl GroupTime {
         cx: &Context,
         out: &mut Output,
     ) {
+        if !self.skip.is_zero() && (cx.is_stopping || Duration::from_millis(state.machine.skippable_time_ms()) < self.skip) {
+            self.end_skip(cx.now);
+        }
+
         let (Some(tick_count), true) =
             (state.applied_table.tick_count(), self.next_tick_at(state, cx).is_some_and(|due_at| due_at <= cx.now))
         else {
@@ -100,6 +116,10 @@ impl GroupTime {
         let tick = match (session_tick_interval(state, cx), self.required_tolerance_ms(state, storage, cx)) {
             (Some(interval), _) => {
                 Item::SessionTick { tick_count, elapsed_ms: elapsed_ms.min(u64::try_from(interval.as_millis()).unwrap_or(u64::MAX)) }
+            }
+            (None, tolerance_ms) if !self.skip.is_zero() => {
+                let skipped_ms = self.pending_skip_ms(cx.now);
+                Item::SparseTick { tick_count, skipped_ms, elapsed_ms: elapsed_ms.saturating_sub(skipped_ms), tolerance_ms }
             }
             (None, Some(tolerance_ms)) => Item::AdaptiveTick { tick_count, elapsed_ms: elapsed_ms.min(TOLERANCE_MS_MAX), tolerance_ms },
             (None, None) => Item::TimeTick { tick_count, elapsed_ms: elapsed_ms.min(ELAPSED_MS_MAX) },
@@ -144,6 +164,7 @@ impl GroupTime {
             state.machine.set_deadline_tolerance_ms(next_ms.clamp(DEADLINE_TOLERANCE_MS, TOLERANCE_MS_MAX));
         }
         self.tick_proposer = Some(batch.origin);
+        self.plan_skip(state, cx);
         let own_tick = self.proposed_tick.take().filter(|&(predecessor, _)| cx.is_local(batch) && predecessor == tick_count);
         let covered_latency = Duration::from_millis(tolerance_ms.saturating_sub(elapsed_ms));
         let earliest_time = Time(cx.now.0.saturating_sub(covered_latency.as_nanos() as u64));
@@ -171,6 +192,7 @@ impl GroupTime {
         );
         if applied_table.apply_session_tick(tick_count, elapsed_ms) {
             (self.tick_proposer, self.proposed_tick, self.counted_until) = (Some(batch.origin), None, cx.now);
+            (self.skip, self.is_skip_interrupted) = (Duration::ZERO, false);
         }
     }
 

@@ -236,6 +236,17 @@ impl<M: Machine> StateMachine for Typed<M> {
         self.machine_awaits_time() || self.overview.next_deadline_ms.is_some()
     }
 
+    fn skippable_time_ms(&self) -> u64 {
+        let deadline_ms = self.overview.next_deadline_ms.filter(|_| !self.overview.has_recent_deadline && !self.machine_awaits_time());
+        deadline_ms.map_or(0, |deadline_ms| deadline_ms.saturating_sub(self.environment.clock.now_ms))
+    }
+
+    fn skip_time(&mut self, skipped_ms: u64) {
+        if self.settle_recent_deadlines(skipped_ms).is_ok() {
+            self.advance_clock(skipped_ms);
+        }
+    }
+
     fn deadline_tolerance_ms(&self) -> Option<u64> {
         self.stored.entries.contains_key(CLOCK_KEY).then_some(self.environment.clock.tolerance_ms)
     }

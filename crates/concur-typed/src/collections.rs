@@ -109,6 +109,8 @@ pub struct Overview {
     pub(crate) next_timer: Option<(u64, &'static str)>,
     /// The earliest deadline of a timer, a claim or a backoff.
     pub(crate) next_deadline_ms: Option<u64>,
+    /// Whether a deadline was set since the last tick.
+    pub(crate) has_recent_deadline: bool,
 }
 
 impl Overview {
@@ -123,6 +125,7 @@ impl Overview {
                 let deadline_ms = timers.next_deadline_ms(active_version);
                 self.next_timer = self.next_timer.into_iter().chain(deadline_ms.zip(Some(name))).min();
                 self.pending_timers += timers.pending.len() as u64;
+                self.has_recent_deadline |= !timers.recent.is_empty();
                 self.parked_timers += timers.parked.len() as u64;
                 deadline_ms
             }
@@ -130,6 +133,7 @@ impl Overview {
                 self.has_due_effects.insert(name, outbox.due_sequences().next().is_some());
                 self.pending_effects += outbox.schedule.len() as u64;
                 self.failing_effects += outbox.failing.len() as u64;
+                self.has_recent_deadline |= !outbox.recent.is_empty();
                 outbox.next_deadline_ms()
             }
         };

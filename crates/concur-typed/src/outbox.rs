@@ -42,8 +42,8 @@ impl fmt::Display for EffectId {
 
 impl<E> Default for Outbox<E> {
     fn default() -> Self {
-        let (header, claims, schedule, failing, effects) = Default::default();
-        Self(EffectQueue { header, claims, schedule, failing, exceeded_limit: None, effects })
+        let (header, claims, schedule, failing, recent, effects) = Default::default();
+        Self(EffectQueue { header, claims, schedule, failing, recent, exceeded_limit: None, effects })
     }
 }
 
@@ -103,6 +103,8 @@ pub(crate) struct EffectQueue<P: ?Sized = dyn Payloads> {
     /// Each effect's due time and sequence number.
     pub(crate) schedule: Map<(u64, u64), ()>,
     pub(crate) failing: Map<u64, ()>,
+    /// The effects whose claims or backoffs began since the last tick.
+    pub(crate) recent: Map<u64, ()>,
     /// The limit, if the current command has exceeded it.
     pub(crate) exceeded_limit: Option<u64>,
     effects: P,
@@ -122,8 +124,8 @@ impl Header {
 }
 
 impl EffectQueue {
-    pub(crate) fn maps(&mut self) -> [&mut dyn AnyMap; 5] {
-        [&mut self.header, &mut self.claims, &mut self.schedule, &mut self.failing, &mut self.effects]
+    pub(crate) fn maps(&mut self) -> [&mut dyn AnyMap; 6] {
+        [&mut self.header, &mut self.claims, &mut self.schedule, &mut self.failing, &mut self.effects, &mut self.recent]
     }
 
     pub(crate) fn was_used(&self) -> bool {
@@ -173,6 +175,16 @@ impl EffectQueue {
         Ok(())
     }
 
+    pub(crate) fn settle_recent(&mut self, delay_ms: u64) {
+        if delay_ms > 0 {
+            let claims: Vec<_> = self.recent.iter().filter_map(|(sequence, ())| self.claims.get(sequence)).collect();
+            for (claim, is_valid, due_ms) in claims {
+                self.reschedule(claim, is_valid, due_ms.saturating_add(delay_ms));
+            }
+        }
+        self.recent.clear();
+    }
+
     /// A claim outlives its lease until the effect is claimed again.
     fn check_claim(&self, claim: &Claim) -> Result<(), Rejection> {
         let is_valid = matches!(self.claims.get(&claim.id.sequence), Some((last_claim, true, _)) if last_claim == *claim);
@@ -189,11 +201,15 @@ impl<P: ?Sized> EffectQueue<P> {
         self.unschedule(claim.id.sequence);
         self.claims.insert(claim.id.sequence, (claim, is_valid, due_ms));
         self.schedule.insert((due_ms, claim.id.sequence), ());
+        if claim.attempt > 0 {
+            self.recent.insert(claim.id.sequence, ());
+        }
     }
 
     fn unschedule(&mut self, sequence: u64) {
         if let Some((.., due_ms)) = self.claims.remove(&sequence) {
             self.schedule.remove(&(due_ms, sequence));
+            self.recent.remove(&sequence);
         }
     }
 }

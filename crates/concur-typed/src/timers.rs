@@ -78,6 +78,8 @@ pub(crate) struct TimerQueue {
     pub(crate) pending: Map<Position, Encoded>,
     /// The keys, ranked by the version in which they failed.
     pub(crate) parked: Map<Position, Encoded>,
+    /// The pending timers that were set since the last tick.
+    pub(crate) recent: Map<Position, ()>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -88,8 +90,8 @@ pub(crate) struct Timer {
 }
 
 impl TimerQueue {
-    pub(crate) fn maps(&mut self) -> [&mut dyn AnyMap; 3] {
-        [&mut self.timers, &mut self.pending, &mut self.parked]
+    pub(crate) fn maps(&mut self) -> [&mut dyn AnyMap; 4] {
+        [&mut self.timers, &mut self.pending, &mut self.parked, &mut self.recent]
     }
 
     pub(crate) fn next_deadline_ms(&self, active_version: u32) -> Option<u64> {
@@ -105,11 +107,26 @@ impl TimerQueue {
     pub(crate) fn remove(&mut self, key: &Encoded) -> bool {
         let Some((_, is_parked, position)) = self.timers.remove(key) else { return false };
         self.index(is_parked).remove(&position);
+        if !is_parked {
+            self.recent.remove(&position);
+        }
         true
     }
 
     pub(crate) fn postpone(&mut self, key: Encoded, timer: Timer) {
         self.insert(key, timer, false, self.timers.binding.environment.clock.now_ms.saturating_add(POSTPONEMENT_MS));
+    }
+
+    pub(crate) fn settle_recent(&mut self, delay_ms: u64) {
+        if delay_ms > 0 {
+            let keys: Vec<_> = self.recent.iter().filter_map(|(position, ())| self.pending.get(position)).collect();
+            for key in keys {
+                let Some((mut timer, _, (deadline_ms, _))) = self.timers.get(&key) else { continue };
+                timer.time_offset_ms = timer.time_offset_ms.wrapping_sub(delay_ms);
+                self.insert(key, timer, false, deadline_ms.saturating_add(delay_ms));
+            }
+        }
+        self.recent.clear();
     }
 
     pub(crate) fn park(&mut self, key: Encoded, timer: Timer, active_version: u32) {
@@ -129,6 +146,9 @@ impl TimerQueue {
         let last_of_rank = index.encoded().range((rank, 0)..=(rank, u64::MAX)).next_back();
         let position = (rank, last_of_rank.map_or(0, |((_, sequence), _)| sequence + 1));
         index.insert(position, key.clone());
+        if !is_parked {
+            self.recent.insert(position, ());
+        }
         self.timers.insert(key, (timer, is_parked, position));
     }
 

@@ -114,6 +114,12 @@ impl Applier {
             Item::AdaptiveTick { tick_count, elapsed_ms, tolerance_ms } => {
                 components.group_time.apply_tick(tick_count, elapsed_ms, Some(tolerance_ms), batch, components.state, cx)
             }
+            Item::SparseTick { tick_count, skipped_ms, elapsed_ms, tolerance_ms } => {
+                if let Some(tick_count) = components.group_time.apply_skip(tick_count, skipped_ms, components.state, cx) {
+                    out.trace_notes.push(("time skipped", None));
+                    components.group_time.apply_tick(tick_count, elapsed_ms, tolerance_ms, batch, components.state, cx);
+                }
+            }
             Item::SessionTick { tick_count, elapsed_ms } => {
                 components.group_time.apply_session_tick(tick_count, elapsed_ms, batch, &mut components.state.applied_table, cx)
             }

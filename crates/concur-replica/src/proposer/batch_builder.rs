@@ -106,6 +106,7 @@ fn add_to_footprint<M: StateMachine>(command: &QueuedCommand, footprint: &mut Fo
         | Item::TimeTick { .. }
         | Item::AdaptiveTick { .. }
         | Item::SessionTick { .. }
+        | Item::SparseTick { .. }
         | Item::CaptureState
         | Item::ComputeDigest
         | Item::ReportDigest { .. }

@@ -281,6 +281,7 @@ impl<M: StateMachine> Replica<M> {
         self.proposer.record_path_change();
         let others = self.cx.disconnected_members.without(id);
         self.cx.disconnected_members = if health == Health::Down { others.with(id) } else { others };
+        self.group_time.track_members(&self.peers, &self.cx);
         if health == Health::Down {
             self.proposer.handle_peer_down(id, &self.cx);
         }

@@ -152,6 +152,7 @@ impl<M: StateMachine> Replica<M> {
         }
         self.divergence_detector.record_change(self.cx.now);
         self.group_time.reset_after_snapshot(self.cx.now);
+        self.group_time.plan_skip(&self.state, &self.cx);
         out.trace_notes.push(("state installed", None));
         out.has_state_changed = true;
         out.installed_snapshot = Some(InstalledSnapshot { mark: mark.clone(), entry_count });

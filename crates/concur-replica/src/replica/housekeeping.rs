@@ -61,6 +61,7 @@ impl<M: StateMachine> Replica<M> {
         }
         let leader = self.cx.inspect().leader;
         self.group_time.update_tick_delay(leader, &self.peers, &self.cx);
+        self.group_time.track_members(&self.peers, &self.cx);
         self.proposer.record_leader(leader, &self.cx);
         self.applier.reconciler.reconcile(&self.state, &self.storage, &self.peers, &mut self.proposer, &self.cx, out);
         self.propose_digest_items(out);

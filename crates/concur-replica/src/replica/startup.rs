@@ -159,6 +159,7 @@ impl<M: StateMachine> Replica<M> {
         };
         replica.state.share_epoch_context(&replica.cx);
         enable_group_time(&mut replica.state, &replica.cx);
+        replica.group_time.plan_skip(&replica.state, &replica.cx);
         drop_obsolete_reports(&mut replica.state.applied_table, &replica.cx);
         replica.enforce_digest_verdict(out);
         if has_mark {

@@ -2,7 +2,8 @@
 //! deadlines.
 
 use crate::test_cluster::{Setup, TestCluster};
-use concur_core::DEADLINE_TOLERANCE_MS;
+use concur_core::{DEADLINE_TOLERANCE_MS, Health, ReplicaId};
+use concur_replica::Event;
 use std::time::Duration;
 
 #[test]
@@ -119,6 +120,73 @@ fn group_time_advances_while_a_member_is_partitioned() {
                 "{}",
                 strategy.traits.name
             );
+        }
+    }
+}
+
+/// A cluster whose deadlines are an hour away, at the start of a skip.
+fn skipping_cluster(strategy: concur_core::Strategy) -> TestCluster {
+    let mut cluster =
+        TestCluster::new(Setup { has_deadlines: true, skippable_ms: 3_600_000, timeout_factor: 5, ..Setup::new(strategy, 3) });
+    cluster.run_for(Duration::from_secs(60));
+    measure_lag_ms(&mut cluster, 0);
+    cluster
+}
+
+/// Sets a deadline, which ends the skip, and returns how far the committed group time then lags the cluster's clock.
+fn measure_lag_ms(cluster: &mut TestCluster, index: usize) -> i64 {
+    let request_id = cluster.submit_command(index, None, &[1, 1]);
+    cluster.await_ok(request_id);
+    cluster.run_for(Duration::from_millis(400));
+    (cluster.now.0 / 1_000_000) as i64 - cluster.replica(index).machine().elapsed_ms as i64
+}
+
+#[test]
+fn distant_deadline_takes_one_tick_a_minute() {
+    for strategy in concur_decision::registry() {
+        let mut cluster = skipping_cluster(*strategy);
+        let initial_ms = cluster.replica(1).machine().elapsed_ms;
+        cluster.run_for(Duration::from_secs(90));
+        cluster.step(1);
+
+        let machine = cluster.replica(1).machine();
+        assert_eq!(((machine.elapsed_ms - initial_ms) / 1000, machine.pending_skip_ms / 1000), (60, 30), "{}", strategy.traits.name);
+    }
+}
+
+#[test]
+fn skip_counts_the_time_with_a_quorum() {
+    fn restart(cluster: &mut TestCluster, index: usize) {
+        let others = [(index + 1) % 3, (index + 2) % 3];
+        cluster.crash(index);
+        others.iter().for_each(|&other| cluster.offer(other, Event::PeerHealth(ReplicaId(index as u8), Health::Down)));
+        cluster.start(index);
+        others.iter().for_each(|&other| cluster.offer(other, Event::PeerHealth(ReplicaId(index as u8), Health::Up)));
+    }
+    type Fault = fn(&mut TestCluster, usize);
+    let faults: [(_, Fault, _); 4] = [
+        ("no fault", |_, _| {}, -20..20),
+        ("restart", restart, -20..3000),
+        ("isolation", TestCluster::isolate, -20..3000),
+        ("outage", |cluster, _| (0..3).for_each(|index| cluster.isolate(index)), 19_500..25_000),
+    ];
+
+    for strategy in concur_decision::registry() {
+        for (fault, inject_fault, expected_loss_ms) in faults.clone() {
+            let mut cluster = skipping_cluster(*strategy);
+            let proposer = (0..3).find(|&index| cluster.replica(index).is_tick_proposer()).expect("a tick was applied");
+            let survivor = (proposer + 1) % 3;
+            cluster.run_for(Duration::from_secs(1));
+            let initial_lag_ms = measure_lag_ms(&mut cluster, survivor);
+            cluster.run_for(Duration::from_secs(20));
+
+            inject_fault(&mut cluster, proposer);
+            cluster.run_for(Duration::from_secs(20));
+            cluster.heal_links();
+            cluster.run_for(Duration::from_secs(10));
+
+            let loss_ms = measure_lag_ms(&mut cluster, survivor) - initial_lag_ms;
+            assert!(expected_loss_ms.contains(&loss_ms), "{}, {fault}: {loss_ms} ms were not counted", strategy.traits.name);
         }
     }
 }

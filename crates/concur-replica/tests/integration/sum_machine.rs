@@ -20,6 +20,10 @@ pub(crate) struct SumMachine {
     /// Whether the machine has deadlines, and the group time that has elapsed. Neither is replicated state.
     pub(crate) has_deadlines: bool,
     pub(crate) elapsed_ms: u64,
+    /// The time that ticks may skip, unless a command was applied since the last tick.
+    pub(crate) skippable_ms: u64,
+    has_recent_command: bool,
+    pub(crate) pending_skip_ms: u64,
     /// The tolerance of deadlines, if ticks may change it.
     pub(crate) tolerance_ms: Option<u64>,
     /// The number of extra steps that a command with the amount [`SLOW_AMOUNT`] takes.
@@ -63,6 +67,7 @@ impl StateMachine for SumMachine {
         let [key, amount] = command[..] else { return Bytes::new() };
         let (count, sum) = self.sums.entry(key).or_default();
         *count += 1;
+        self.has_recent_command = true;
         *sum += u64::from(amount);
         self.dirty_keys.insert(key);
         Bytes::copy_from_slice(&sum.to_le_bytes())
@@ -85,6 +90,18 @@ impl StateMachine for SumMachine {
         }
     }
 
+    fn skippable_time_ms(&self) -> u64 {
+        if self.has_recent_command { 0 } else { self.skippable_ms }
+    }
+
+    fn skip_time(&mut self, skipped_ms: u64) {
+        self.elapsed_ms += skipped_ms;
+    }
+
+    fn set_pending_skip_ms(&mut self, skipped_ms: u64) {
+        self.pending_skip_ms = skipped_ms;
+    }
+
     fn deadline_tolerance_ms(&self) -> Option<u64> {
         self.tolerance_ms
     }
@@ -96,6 +113,7 @@ impl StateMachine for SumMachine {
     fn elapse(&mut self, elapsed_ms: u64) {
         assert!(self.pending_command.is_none(), "time passed within a command");
         self.elapsed_ms += elapsed_ms;
+        (self.has_recent_command, self.pending_skip_ms) = (false, 0);
     }
 
     fn awaits_time(&self) -> bool {

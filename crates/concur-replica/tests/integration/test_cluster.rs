@@ -43,6 +43,7 @@ pub(crate) struct Setup {
     pub(crate) digest_version: Option<u32>,
     /// Something in the state machine expires.
     pub(crate) has_deadlines: bool,
+    pub(crate) skippable_ms: u64,
     /// See [`SumMachine::tolerance_ms`] and [`SumMachine::slow_step_count`]. A slow command advances one step per millisecond.
     pub(crate) tolerance_ms: Option<u64>,
     pub(crate) slow_step_count: usize,
@@ -81,6 +82,7 @@ impl Setup {
             reports_full_state: false,
             digest_version: None,
             has_deadlines: false,
+            skippable_ms: 0,
             tolerance_ms: None,
             slow_step_count: 0,
             timeout_factor: 1,
@@ -269,6 +271,7 @@ impl TestCluster {
         let mut machine = SumMachine::new(settings.order == Ordering::Total);
         (machine.reports_full_state, machine.has_deadlines) = (self.setup.reports_full_state, self.setup.has_deadlines);
         (machine.tolerance_ms, machine.slow_step_count) = (self.setup.tolerance_ms, self.setup.slow_step_count);
+        machine.skippable_ms = self.setup.skippable_ms;
         machine.digest_version = self.setup.digest_version;
         let (rng, mut out) = (self.rng.fork(), Output::default());
         let replica = Replica::start(settings, recovered_state, machine, now, wall_ms, rng, &mut out)?;

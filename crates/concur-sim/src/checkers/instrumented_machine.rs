@@ -154,6 +154,18 @@ impl StateMachine for InstrumentedMachine {
         self.inner.awaits_time()
     }
 
+    fn skippable_time_ms(&self) -> u64 {
+        self.inner.skippable_time_ms()
+    }
+
+    fn skip_time(&mut self, skipped_ms: u64) {
+        self.inner.skip_time(skipped_ms);
+    }
+
+    fn set_pending_skip_ms(&mut self, skipped_ms: u64) {
+        self.inner.set_pending_skip_ms(skipped_ms);
+    }
+
     fn deadline_tolerance_ms(&self) -> Option<u64> {
         self.inner.deadline_tolerance_ms()
     }

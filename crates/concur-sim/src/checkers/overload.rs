@@ -4,7 +4,7 @@ use crate::checkers::ledger::Violation;
 use crate::cluster::START_TIME;
 use crate::overload::measurements::Measurements;
 use crate::overload::schedule::{Degradation, Scope};
-use crate::store::is_lease_due;
+use crate::store::{is_lease_due, remaining_ttl_s};
 use crate::world::World;
 use crate::world::overload_state::{OpenLoopRequest, transfer_time};
 use std::time::Duration;
@@ -34,6 +34,22 @@ impl World<'_> {
         let Some(node) = (0..self.nodes.len()).find(is_due_at) else { return Ok(()) };
         let (ttl, follower, elapsed) = (self.overload().schedule.lease_ttl, self.overload().follower, self.now.since(START_TIME));
         Err(Violation::new("lease", format!("a lease of {ttl:?} expired at r{node} after {elapsed:?}, although r{follower} renews it")))
+    }
+
+    /// Checks that no replica has charged a lease more time than has passed since it was requested.
+    pub(crate) fn check_remaining_ttls(&self) -> Result<(), Violation> {
+        let machines = self.nodes.iter().filter_map(|node| Some(node.driver(0)?.replica.machine().inner()));
+        for &(lease, requested_at) in &self.overload().grants {
+            let (ttl, age) = (self.overload().schedule.lease_ttl, self.now.since(requested_at));
+            // A monotonic clock may run 10% fast.
+            let Some(remaining_min) = ttl.checked_sub(age * 11 / 10) else { continue };
+
+            let remaining_s = machines.clone().filter_map(|machine| remaining_ttl_s(machine, lease)).min();
+            if let Some(remaining_s) = remaining_s.filter(|&remaining_s| remaining_s < remaining_min.as_secs() as i64) {
+                return Err(Violation::new("lease", format!("a lease of {ttl:?} has {remaining_s} s left after {age:?}")));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the recovery time, once every member has served at normal latency for long enough.

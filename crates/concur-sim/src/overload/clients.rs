@@ -39,7 +39,13 @@ impl World<'_> {
         let overload = self.overload_mut();
         if now >= overload.next_renewal_at {
             overload.next_renewal_at = now + (overload.schedule.lease_ttl / 3).min(RENEWAL_INTERVAL_MAX);
-            let (purpose, node) = (if overload.lease.is_some() { Purpose::LeaseRenewal } else { Purpose::LeaseGrant }, overload.follower);
+            let mut renews = overload.lease.is_some();
+            // This lease needs no renewals, so pauses let ticks skip time, and further leases are granted during the skips.
+            if renews && overload.schedule.has_other_faults() {
+                overload.next_renewal_at = now + Duration::from_millis(overload.rng.between(100, 5000));
+                renews = overload.rng.chance(300_000);
+            }
+            let (purpose, node) = (if renews { Purpose::LeaseRenewal } else { Purpose::LeaseGrant }, overload.follower);
             self.send_open_loop_request(purpose, node);
         }
     }
@@ -122,6 +128,7 @@ impl World<'_> {
                 (request.entry.returned_at, request.entry.reply) = (Some(self.now), reply.body);
                 if request.purpose == Purpose::LeaseGrant {
                     overload.lease.get_or_insert(lease_named_after(index));
+                    overload.grants.push((lease_named_after(index), request.entry.invoked_at));
                 }
                 return Ok(());
             }

@@ -90,6 +90,7 @@ impl World<'_> {
             self.schedule_at(at, Event::Overload(OverloadEvent::QuietRequest { node, purpose }));
         }
         self.check_lease()?;
+        self.check_remaining_ttls()?;
         let Some(recovery_time) = self.check_recovery()? else { return Ok(()) };
         self.overload_mut().measurements = self.measure(recovery_time);
         self.check_measurements()

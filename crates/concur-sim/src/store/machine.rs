@@ -63,6 +63,18 @@ impl StateMachine for CheckedStore {
         self.kv.awaits_time()
     }
 
+    fn skippable_time_ms(&self) -> u64 {
+        self.kv.skippable_time_ms()
+    }
+
+    fn skip_time(&mut self, skipped_ms: u64) {
+        self.kv.skip_time(skipped_ms);
+    }
+
+    fn set_pending_skip_ms(&mut self, skipped_ms: u64) {
+        self.kv.set_pending_skip_ms(skipped_ms);
+    }
+
     fn deadline_tolerance_ms(&self) -> Option<u64> {
         self.kv.deadline_tolerance_ms()
     }

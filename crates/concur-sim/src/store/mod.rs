@@ -59,6 +59,12 @@ pub(crate) fn new_store(ordering: Ordering) -> Box<dyn Machine> {
     Box::new(concur_kv::Kv::new(concur_kv::Config { ordering, ..Default::default() }))
 }
 
+/// The remaining TTL that a store reports for a lease, if it has the lease and uses group time.
+pub(crate) fn remaining_ttl_s(machine: &dyn Machine, lease: LeaseId) -> Option<i64> {
+    let kv = CheckedStore::downcast(machine).kv();
+    (kv.uses_group_time() && kv.lease_exists(lease)).then(|| kv.lease_time_to_live(lease, false, 0).ttl_s)
+}
+
 /// Whether a lease is past its deadline in a store.
 pub(crate) fn is_lease_due(machine: &dyn Machine, lease: LeaseId, wall_ms: u64) -> bool {
     CheckedStore::downcast(machine).kv().expired(wall_ms, usize::MAX).iter().any(|due| due.id == lease)

@@ -25,6 +25,8 @@ pub(crate) struct OverloadState<'a> {
     /// The machine from which `follower` is cut off.
     pub(crate) cut_leader: Option<usize>,
     pub(crate) lease: Option<LeaseId>,
+    /// Every granted lease, and when it was requested.
+    pub(crate) grants: Vec<(LeaseId, Time)>,
     pub(crate) next_renewal_at: Time,
     /// Each machine's usage for the planned writes, and since the disturbance began.
     pub(crate) planned_usage: Vec<Usage>,
@@ -74,6 +76,7 @@ impl<'a> OverloadState<'a> {
             is_disturbed: false,
             cut_leader: None,
             lease: None,
+            grants: Vec::new(),
             next_renewal_at: Time(0),
             planned_usage: usage.clone(),
             usage,

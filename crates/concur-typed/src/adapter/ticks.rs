@@ -1,6 +1,6 @@
 //! Advances a machine's clock, and fires its timers.
 
-use super::transaction::with_collection;
+use super::transaction::{for_each_collection, with_collection};
 use super::{CLOCK_KEY, Typed};
 use crate::collections::Collection;
 use crate::encoding::{Rejection, decode_request, encode};
@@ -11,15 +11,6 @@ use crate::timers::TimerQueue;
 const FIRINGS_PER_TICK_MAX: usize = 1000;
 
 impl<M: Machine> Typed<M> {
-    /// The group time until a tick can next change the state; `None` if no tick can.
-    #[doc(hidden)]
-    pub fn time_to_next_deadline_ms(&self) -> Option<u64> {
-        if self.machine_awaits_time() {
-            return Some(0);
-        }
-        Some(self.overview.next_deadline_ms?.saturating_sub(self.environment.clock.now_ms))
-    }
-
     pub(super) fn machine_awaits_time(&self) -> bool {
         // The replica asks in every step. After a panic, only a tick asks the machine again.
         if self.callback_report().is_awaits_time_failing {
@@ -33,11 +24,32 @@ impl<M: Machine> Typed<M> {
         result.unwrap_or(true) || report.is_elapse_failing
     }
 
-    pub(super) fn tick(&mut self, elapsed_ms: u64) {
+    /// Postpones the deadlines that were set since the last tick. They are then no longer recent.
+    pub(super) fn settle_recent_deadlines(&mut self, delay_ms: u64) -> Result<(), Rejection> {
+        if !self.overview.has_recent_deadline {
+            return Ok(());
+        }
+        self.write_atomically("maps", 0, |state| {
+            for_each_collection(state, |_, collection| match collection {
+                Collection::Timers(timers, _) => timers.settle_recent(delay_ms),
+                Collection::Outbox(outbox) => outbox.settle_recent(delay_ms),
+                Collection::Map(_) | Collection::Events(_) => {}
+            });
+            Ok(())
+        })
+    }
+
+    pub(super) fn advance_clock(&mut self, elapsed_ms: u64) {
         if self.overview.next_deadline_ms.is_some() {
             self.environment.clock.now_ms = self.environment.clock.now_ms.saturating_add(elapsed_ms);
             self.store_clock();
         }
+    }
+
+    pub(super) fn tick(&mut self, elapsed_ms: u64) {
+        // After a failure the deadlines stay recent, which only keeps the ticks frequent.
+        _ = self.settle_recent_deadlines(0);
+        self.advance_clock(elapsed_ms);
 
         let result = self.write_atomically("elapse", 0, |state| {
             state.elapse(elapsed_ms);

@@ -100,7 +100,24 @@ fn timers_fire_once_in_order_after_the_tolerance() {
     machine.elapse(1);
     assert_eq!((events(&machine, 0), machine.awaits_time()), (Ok(vec![2, 1, 3]), false));
     machine.execute(&Set(1, 1000, Publish(1).into()), 0).unwrap();
-    assert_eq!(machine.time_to_next_deadline_ms(), Some(1900));
+    machine.elapse(0);
+    assert_eq!(machine.skippable_time_ms(), 1900);
+}
+
+#[test]
+fn skipped_time_counts_only_for_deadlines_from_before_the_last_tick() {
+    let mut machine = service(&[Set(1, 60_000, Publish(1).into()), Mail(1)]);
+    machine.elapse(500);
+    claim(&mut machine).unwrap();
+    assert_eq!(machine.skippable_time_ms(), 0);
+    machine.execute(&Set(2, 1000, Publish(2).into()), 0).unwrap();
+
+    let mut machine = restore(&machine, 0);
+    machine.skip_time(7000);
+    machine.elapse(1499);
+    assert_eq!((events(&machine, 0), claim(&mut machine)), (Ok(vec![]), None));
+    machine.elapse(1);
+    assert_eq!((events(&machine, 0), machine.skippable_time_ms()), (Ok(vec![2]), 51_500));
 }
 
 #[test]
@@ -130,6 +147,7 @@ fn failed_timer_is_parked_until_it_is_cancelled_or_the_version_rises() {
 fn check_cost_of_ticks(pending_count: u64) {
     let [(_, few), (mut machine, many)] = [1, pending_count].map(|count| {
         let mut machine = service(&[SetMany(count), Set(0, 0, Publish(0).into())]);
+        machine.elapse(0);
         machine.changes();
         encoding::DECODE_COUNT.set(0);
         (0..3).for_each(|_| machine.elapse(400));
