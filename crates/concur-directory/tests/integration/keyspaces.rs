@@ -125,3 +125,16 @@ fn routes_survive_a_snapshot_and_return_with_their_shards() {
     }
     assert_eq!(new.view().keyspaces, old.view().keyspaces);
 }
+
+#[test]
+fn leaders_of_many_ordinary_namespaces_are_spread_within_a_region() {
+    for (regions, namespace_count, share) in [(["eu"; 3], 6, 0), (["eu"; 3], 30, 10), (["eu", "us", "asia"], 30, 0)] {
+        let mut model = Model::with_nodes(&regions);
+        for index in 0..namespace_count {
+            model.create(&format!("tenant{index}"), |_| {}).unwrap();
+        }
+
+        let leaders = model.directory.shard_leaders();
+        assert!(model.directory.nodes.keys().all(|node| leaders.values().filter(|leader| *leader == node).count() == share), "{leaders:?}");
+    }
+}
