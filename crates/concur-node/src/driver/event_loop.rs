@@ -23,7 +23,7 @@ use tokio::time::Sleep;
 /// The maximum number of step rounds in one iteration, after which the driver polls clients and peers again.
 const STEPS_MAX: usize = 64;
 /// The number of groups per tick that wake without a request, after a start or a node's failure. Their elections would otherwise delay
-/// those of the groups that have clients.
+/// those of the groups that have clients. A thread that is busy for over half of its time wakes only one.
 const WAKES_PER_TICK: usize = 8;
 
 /// The driver of the groups of one thread.
@@ -38,6 +38,8 @@ pub(crate) struct Driver {
     clock: Clock,
     timer: Pin<Box<Sleep>>,
     next_tick_at: Time,
+    /// The time that iterations have taken since the last tick.
+    busy_time: Duration,
     /// The current iteration is the last.
     is_stopped: bool,
 }
@@ -77,6 +79,7 @@ impl Driver {
             clock,
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
             next_tick_at: Time(0),
+            busy_time: Duration::ZERO,
             is_stopped: false,
         }
     }
@@ -145,8 +148,8 @@ impl Driver {
                 break;
             }
             self.perform_effects().await?;
-            // Peers and clients are polled between the steps of a long command, or of many reads.
-            if self.groups.active().any(Group::has_yielded) {
+            // Peers and clients are polled between the steps of a long command, or of many reads. On a slow thread, some timer is always due.
+            if self.groups.active().any(Group::has_yielded) || woken_at.elapsed() >= TICK_INTERVAL {
                 break;
             }
         }
@@ -160,6 +163,7 @@ impl Driver {
             set_membership(&mut self.wake_queue, id, group.awaits_wake());
             group.next_wake_at()
         });
+        self.busy_time += now - woken_at;
         let is_tick_due = time >= self.next_tick_at;
         if is_tick_due {
             self.tick(time);
@@ -189,12 +193,13 @@ impl Driver {
 
     fn tick(&mut self, now: Time) {
         self.pause_meter.record_tick(now.since(self.next_tick_at));
+        let is_busy = std::mem::take(&mut self.busy_time) + now.since(self.next_tick_at) > TICK_INTERVAL / 2;
         self.next_tick_at = next_tick(now);
         let flush_result = self.resources.write_behind.lock().tick(Instant::now());
         if let Err(error) = flush_result {
             self.resources.host.report(Report::EngineFailed(error));
         }
-        for id in std::iter::from_fn(|| self.wake_queue.pop_first()).take(WAKES_PER_TICK) {
+        for id in std::iter::from_fn(|| self.wake_queue.pop_first()).take(if is_busy { 1 } else { WAKES_PER_TICK }) {
             self.groups.activate(id).into_iter().for_each(|group| group.handle_notice(GroupNotice::Wake, &mut self.resources.group_io()));
         }
 
