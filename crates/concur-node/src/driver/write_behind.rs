@@ -25,6 +25,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
+/// The first feature level at which the engine may split large values.
+const SPLIT_BODIES_LEVEL: u32 = 6;
 /// A group's changes of this size are flushed at once, and those of all groups together at the next tick.
 const FLUSH_THRESHOLD_BYTES: usize = 512 << 10;
 /// How long smaller changes wait for others to share their transaction.
@@ -67,6 +69,7 @@ impl SharedWriteBehind {
 pub(crate) struct WriteBehindQueue {
     engine: EngineThread,
     has_failed: bool,
+    has_allowed_split_bodies: bool,
     /// Optional writes are deferred, because disk space is low or the engine's readers are waiting.
     pub(super) defers_maintenance: bool,
     buffered_changes: BTreeMap<GroupId, BufferedChanges>,
@@ -101,6 +104,7 @@ impl WriteBehindQueue {
             Self {
                 engine,
                 has_failed: false,
+                has_allowed_split_bodies: false,
                 defers_maintenance: false,
                 buffered_changes,
                 flush_at: None,
@@ -190,6 +194,11 @@ impl WriteBehindQueue {
             return Ok(true);
         }
         let command = if self.engine.reader().is_packed() {
+            let may_split = replica.settings().configuration.level >= SPLIT_BODIES_LEVEL;
+            if may_split && !std::mem::replace(&mut self.has_allowed_split_bodies, true) {
+                self.enqueue(EngineCommand::AllowSplitBodies)?;
+            }
+
             let batch: Vec<_> = replica.index_changes().into_iter().map(|change| (change.key, change.value)).collect();
             if batch.is_empty() {
                 return Ok(false);
@@ -236,11 +245,9 @@ impl WriteBehindQueue {
             replica.attach_staged_snapshot(Arc::new(stored_state.clone()));
             self.stored_states.insert(group, stored_state);
             self.installing_groups.insert(group);
-            if configuration_of(&chunk.entries.to_vec()).is_ok_and(|stored_configuration| {
-                stored_configuration.is_some_and(|configuration| configuration.level >= PACKED_FORMAT_LEVEL)
-            }) {
-                self.commands.push_back(EngineCommand::Pack);
-            }
+            let level = configuration_of(&chunk.entries.to_vec()).ok().flatten().map_or(0, |configuration| configuration.level);
+            self.commands.extend((level >= PACKED_FORMAT_LEVEL).then_some(EngineCommand::Pack));
+            self.commands.extend((level >= SPLIT_BODIES_LEVEL).then_some(EngineCommand::AllowSplitBodies));
             self.commands.push_back(EngineCommand::BeginInstall(group));
         }
         self.commands.push_back(EngineCommand::InstallEncoded(group, chunk.entries));
