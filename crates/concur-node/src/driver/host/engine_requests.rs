@@ -107,6 +107,7 @@ impl Host {
                 }
                 if let Ok(mark) = Mark::<Bytes>::from_bytes(&mark) {
                     self.notify_group(group, GroupNotice::StateStored(Box::new(mark.frontier)));
+                    self.expedite_checkpoint(group);
                 }
             }
             EngineEvent::Failed(error) => self.handle_engine_failure(&error),

@@ -262,8 +262,9 @@ impl Host {
             && let Some(group) = self.groups.get_mut(&id)
         {
             tracing::debug!(group = group.name, bytes, "wrote a log checkpoint");
-            // Each checkpoint rewrites the retained records, so large checkpoints come less often.
-            group.checkpoint_threshold_bytes = checkpoint_bytes.max(2 * bytes);
+            // Each checkpoint rewrites the retained records, so large checkpoints come less often. The extra half is the longest wait
+            // for a sync of the engine.
+            group.checkpoint_threshold_bytes = checkpoint_bytes.max(2 * bytes).saturating_mul(3) / 2;
         }
         let log = &self.resources.log_writer.log;
         if self.awaited_checkpoint.is_some() || log.is_checkpointing() {
@@ -291,6 +292,14 @@ impl Host {
             self.notify_group(id, GroupNotice::WriteCheckpoint);
         } else {
             self.log_state.next_search_position = log.written_position().0 + checkpoint_bytes / SEARCHES_PER_INTERVAL;
+        }
+    }
+
+    /// Makes a group's checkpoint due if it is in the last third of its interval. Call this when the engine has synced the group's state,
+    /// because a checkpoint rewrites the commands that came after that.
+    pub(super) fn expedite_checkpoint(&mut self, id: GroupId) {
+        if let Some(group) = self.groups.get_mut(&id).filter(|group| group.logged_bytes >= group.checkpoint_threshold_bytes / 3 * 2) {
+            group.checkpoint_threshold_bytes = group.logged_bytes;
         }
     }
 
