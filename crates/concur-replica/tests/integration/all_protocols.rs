@@ -548,3 +548,25 @@ fn check_pipelined_order(seeds: std::ops::Range<u64>) {
     }
     assert!(has_out_of_order_commit, "some batches must commit before their predecessors");
 }
+
+#[test]
+fn lone_command_awaits_no_sync_of_its_decision() {
+    for (name, expected_count) in [("raft", 1), ("epaxos", 1), ("paxos", 2)] {
+        let mut cluster = TestCluster::new(Setup::new(concur_decision::find(name).expect("the strategy is registered"), 3));
+        cluster.run_for(Duration::from_secs(2));
+        cluster.nodes[0].is_sync_paused = true;
+        let request_id = cluster.submit_command(0, None, &[1, 1]);
+
+        let mut sync_count = 0;
+        for _ in 0..500 {
+            if cluster.replica(0).awaited_ticket().is_some() {
+                sync_count += 1;
+                cluster.offer(0, concur_replica::Event::RecordsDurable(cluster.nodes[0].last_ticket));
+            }
+            cluster.run_for(Duration::from_micros(100));
+        }
+
+        cluster.await_ok(request_id);
+        assert_eq!(sync_count, expected_count, "{name}");
+    }
+}
