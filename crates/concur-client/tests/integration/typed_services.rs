@@ -191,8 +191,10 @@ async fn client_without_a_namespace_learns_that_it_has_reached_a_store() {
 async fn enable_auth(system: &System, store: &str, key: &'static str) {
     let channel = Channel::from_shared(format!("http://{}", system.members[0].client)).unwrap().connect().await.unwrap();
     let token = if store == "default" { None } else { Some(crate::auth::authenticate(&channel, "root").await) };
-    let mut auth = AuthClient::with_interceptor(channel, |request| {
-        let mut request = token.as_ref().map_or(request, |token| crate::auth::with_token((), token));
+    let mut auth = AuthClient::with_interceptor(channel, |mut request: tonic::Request<()>| {
+        if let Some(token) = &token {
+            request.metadata_mut().insert("token", token.parse().unwrap());
+        }
         request.metadata_mut().insert("concur-namespace", store.parse().unwrap());
         Ok(request)
     });
@@ -241,8 +243,9 @@ async fn caller_needs_each_permission_and_cannot_be_forged() {
     let forged = concur_typed::with_caller("root", &concur_typed::encode_command::<Office>(&publish)).unwrap();
     assert!(alice.client().execute(forged).await.unwrap_err().to_string().contains("name its caller"));
 
-    for (namespace, reason) in [("for-tenant", "restrict it to the regions"), ("for-absent", "the store `absent`")] {
-        let error = client_error(log_in("alice", namespace).execute(&publish).await).to_string();
+    let stranger = open(Options { namespace: "for-absent".into(), retries_max: 1, ..anonymous.clone() });
+    for (client, reason) in [(log_in("alice", "for-tenant"), "restrict it to the regions"), (stranger, "the store `absent`")] {
+        let error = client_error(client.execute(&publish).await).to_string();
         assert!(error.contains(reason), "{error}");
     }
 }

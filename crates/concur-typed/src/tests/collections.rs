@@ -13,6 +13,7 @@ enum Command {
     Mail(u64),
     Limit(u64),
     PanicInFirstVersion,
+    ReplaceEvents,
 }
 use Command::*;
 
@@ -51,6 +52,7 @@ impl Machine for Service {
                 self.events.set_limit(limit);
                 self.mail.set_limit(limit);
             }
+            ReplaceEvents => self.events = Events::default(),
             PanicInFirstVersion => {
                 self.events.push(99);
                 assert!(context.version > 1);
@@ -142,6 +144,15 @@ fn failed_timer_is_parked_until_it_is_cancelled_or_the_version_rises() {
     assert!(machine.awaits_time());
     machine.elapse(1);
     assert_eq!((events(&machine, 0), machine.overview().parked_timers), (Ok(vec![3, 99]), 0));
+}
+
+#[test]
+fn tick_rebuilds_the_state_for_at_most_one_timer() {
+    let mut machine = service(&[Publish(7), Set(1, 0, ReplaceEvents.into()), Set(2, 0, ReplaceEvents.into())]);
+    for parked_count in [1, 2] {
+        machine.elapse(500);
+        assert_eq!((events(&machine, 0), machine.overview().parked_timers), (Ok(vec![7]), parked_count));
+    }
 }
 
 fn check_cost_of_ticks(pending_count: u64) {
