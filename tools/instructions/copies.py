@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
+from contextlib import ExitStack
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -52,11 +53,12 @@ def main() -> None:
     options = parser.parse_args()
     symbols, total_bytes = read_symbols(options.concur), options.puts * options.value_bytes
 
-    with tempfile.TemporaryDirectory(prefix="concur-copies-") as directory:
+    with tempfile.TemporaryDirectory(prefix="concur-copies-") as directory, ExitStack() as cleanup:
         subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", f"{directory}/copies.so", HERE / "copies.c"], check=True)
         members = [Member(name, f"{directory}/{name}") for name in ("n1", "n2", "n3")]
         for member in members:
             member.start(["env", f"LD_PRELOAD={directory}/copies.so", f"COPY_LOG={member.data_dir}.copies", options.concur, "serve"], members)
+            cleanup.callback(member.stop)
         for member in members:
             member.wait_until_serving()
         members.sort(key=lambda member: ", true, " not in (etcdctl(member.client, "endpoint", "status") or ""))
@@ -74,8 +76,6 @@ def main() -> None:
             for site, copied_bytes in sites.most_common():
                 if copied_bytes > total_bytes / 50:
                     print(f"{copied_bytes / total_bytes:6.2f} {site}")
-        for member in members:
-            member.stop()
 
 
 if __name__ == "__main__":
