@@ -128,6 +128,12 @@ impl EffectQueue {
         [&mut self.header, &mut self.claims, &mut self.schedule, &mut self.failing, &mut self.effects, &mut self.recent]
     }
 
+    /// Accepts the current command's effects, unless they exceed twice the limit.
+    pub(crate) fn allow_twice_the_limit(&mut self) {
+        let effect_count = self.schedule.len() as u64;
+        self.exceeded_limit.take_if(|limit| effect_count <= limit.saturating_mul(2));
+    }
+
     pub(crate) fn was_used(&self) -> bool {
         !self.header.is_empty()
     }

@@ -53,7 +53,7 @@ impl<M: Machine> Typed<M> {
                 // A full outbox could never drain if it rejected follow-ups.
                 for_each_collection(state, |_, collection| {
                     if let Collection::Outbox(outbox) = collection {
-                        outbox.exceeded_limit = None;
+                        outbox.allow_twice_the_limit();
                     }
                 });
             }

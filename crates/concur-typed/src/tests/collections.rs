@@ -11,6 +11,7 @@ enum Command {
     Cancel(u64),
     Publish(u64),
     Mail(u64),
+    MailMany(u64),
     Limit(u64),
     PanicInFirstVersion,
     ReplaceEvents,
@@ -48,6 +49,7 @@ impl Machine for Service {
             Cancel(key) => assert!(self.timers.cancel(&key)),
             Publish(event) => self.events.push(event),
             Mail(effect) => _ = self.mail.push(effect),
+            MailMany(count) => (0..count).for_each(|effect| _ = self.mail.push(effect)),
             Limit(limit) => {
                 self.events.set_limit(limit);
                 self.mail.set_limit(limit);
@@ -217,4 +219,12 @@ fn restore_keeps_old_ids_repeats_none_and_raises_tokens() {
         [(); 2].map(|()| claim(&mut machine).unwrap())
     });
     assert!(restored[0].id == lost[0].id && restored[1].id != lost[1].id && restored[0].token > lost[1].token);
+}
+
+#[test]
+fn follow_ups_fill_an_outbox_to_twice_its_limit() {
+    let mut machine = service(&[Limit(2), Mail(1)]);
+    let claim = claim(&mut machine).unwrap();
+    assert!(matches!(complete(&mut machine, claim, MailMany(5)), Err(Rejection::OutboxFull { .. })));
+    assert_eq!(complete(&mut machine, claim, MailMany(4)), Ok(()));
 }
