@@ -151,14 +151,14 @@ impl AccessControl {
             return true;
         }
 
+        let asked_at = Instant::now();
         let is_open = match tokio::time::timeout(OPENNESS_QUERY_TIMEOUT, self.protection(QuorumCheck::Skip)).await {
             Ok(Protection::Open | Protection::Unconfirmed) => true,
             Ok(Protection::Local(_) | Protection::Remote) => false,
             // The machine outlasts an outage of the primary namespace, on the directory's word.
             Ok(Protection::Unknown) | Err(_) => directory.local_copy().is_some() && last_openness().is_none_or(|(is_open, _)| is_open),
         };
-        *last_openness() = Some((is_open, Instant::now()));
-        is_open
+        record_openness(&mut last_openness(), is_open, asked_at)
     }
 
     /// The machine's log has the names of its callers, so it must stay within the regions of their store.
@@ -173,5 +173,27 @@ impl AccessControl {
         }
         let (machine, store) = (&group.name, &users.name);
         Err(Status::permission_denied(format!("`{machine}` would log the users of `{store}`: restrict it to the regions of that store")))
+    }
+}
+
+/// Records the response to a query, and returns whether the namespace counts as open. A slow response must not undo a newer protection.
+fn record_openness(last_openness: &mut Option<(bool, Instant)>, is_open: bool, asked_at: Instant) -> bool {
+    if last_openness.is_some_and(|(was_open, time)| !was_open && time >= asked_at) {
+        return false;
+    }
+    *last_openness = Some((is_open, Instant::now()));
+    is_open
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_response_does_not_reopen_a_protected_machine() {
+        let (mut openness, asked_at) = (None, Instant::now());
+        assert!(!record_openness(&mut openness, false, asked_at));
+        assert!(!record_openness(&mut openness, true, asked_at));
+        assert!(record_openness(&mut openness, true, Instant::now() + OPENNESS_CACHE_TIME));
     }
 }
