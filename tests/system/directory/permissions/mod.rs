@@ -11,18 +11,16 @@ mod transport;
 
 use super::Fleet;
 use crate::{SHORT_TIMEOUTS, cluster};
-use bytes::Bytes;
 use catalog::Case;
 use concur_client::{Level, Options};
 use concur_testkit::{TIMEOUT, free_address};
 use concur_tree::native::{NewNode, digest_token};
 use concur_tree::{Acl, Identity, Permissions};
 use futures_util::{StreamExt, stream};
-use h2::client::SendRequest;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use table::{Caller, Right};
-use transport::{Credentials, Route};
+use transport::{Connection, Credentials, Route};
 
 const STORE: &str = "acme";
 const TREE: &str = "forest";
@@ -61,7 +59,7 @@ async fn every_route_grants_the_rights_in_the_manual() {
 /// Five nodes that all vote in the directory. The tenants are on n0 and n1, and `default` is only on n0.
 struct Fixture {
     fleet: Fleet,
-    nodes: Vec<SendRequest<Bytes>>,
+    nodes: Vec<Connection>,
     /// The credentials of each caller.
     credentials: [Credentials; 7],
     has_directory_quorum: bool,
@@ -186,7 +184,7 @@ impl Fixture {
         fleet.retry("namespace set default --members n0 --move-interval 0");
         let mut fixture = Self { fleet, nodes: Vec::new(), credentials: Default::default(), has_directory_quorum: true, zxid: 0 };
         for i in 0..3 {
-            fixture.nodes.push(transport::connect(fixture.fleet.cluster.client_address(i)).await);
+            fixture.nodes.push(Connection::open(fixture.fleet.cluster.client_address(i)).await);
         }
         let is_settled = || {
             let cluster = (fixture.fleet.json("node list"), fixture.fleet.json("namespace describe default"));

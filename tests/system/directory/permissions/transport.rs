@@ -30,7 +30,27 @@ pub(super) fn methods() -> &'static [(String, MethodDescriptor)] {
     &METHODS
 }
 
-pub(super) async fn connect(address: &str) -> SendRequest<Bytes> {
+/// A connection that opens again if the node has closed it, as an overloaded node does.
+pub(super) struct Connection {
+    address: String,
+    sender: tokio::sync::Mutex<SendRequest<Bytes>>,
+}
+
+impl Connection {
+    pub(super) async fn open(address: &str) -> Self {
+        Self { address: address.into(), sender: connect(address).await.into() }
+    }
+
+    async fn sender(&self) -> SendRequest<Bytes> {
+        let mut sender = self.sender.lock().await;
+        if sender.clone().ready().await.is_err() {
+            *sender = connect(&self.address).await;
+        }
+        sender.clone()
+    }
+}
+
+async fn connect(address: &str) -> SendRequest<Bytes> {
     let stream = tokio::net::TcpStream::connect(address).await.unwrap();
     stream.set_nodelay(true).unwrap();
     let mut builder = h2::client::Builder::new();
@@ -107,17 +127,12 @@ impl Route {
         Self { path: path + "?verbose", protocol: Protocol::Plain, header, body: Bytes::new() }
     }
 
-    pub(super) async fn call(&self, node: &SendRequest<Bytes>, namespace: &str, credentials: &Credentials) -> Result<String, String> {
+    pub(super) async fn call(&self, node: &Connection, namespace: &str, credentials: &Credentials) -> Result<String, String> {
         let message = self.exchange(node, namespace, credentials).await.map_err(|error| error.to_string())?;
         self.embedded_error(&message, namespace == TREE).map_or_else(|| Ok(String::from_utf8_lossy(&message).into()), Err)
     }
 
-    async fn exchange(
-        &self,
-        node: &SendRequest<Bytes>,
-        target: &str,
-        sender: &Credentials,
-    ) -> Result<Vec<u8>, Box<dyn Error + Send + Sync>> {
+    async fn exchange(&self, node: &Connection, target: &str, sender: &Credentials) -> Result<Vec<u8>, Box<dyn Error + Send + Sync>> {
         let namespace = match self.header {
             NamespaceHeader::Unused => "",
             NamespaceHeader::Target => target,
@@ -133,7 +148,7 @@ impl Route {
         for (name, value) in headers.into_iter().filter(|(_, value)| !value.is_empty()) {
             request = request.header(name, value);
         }
-        let (response, mut request_body) = node.clone().ready().await?.send_request(request.body(()).unwrap(), false)?;
+        let (response, mut request_body) = node.sender().await.ready().await?.send_request(request.body(()).unwrap(), false)?;
         request_body.send_data(self.body.clone(), true)?;
         let ((head, mut body), mut buffer) = (response.await?.into_parts(), Vec::new());
         while let Some(data) = body.data().await.transpose()? {
