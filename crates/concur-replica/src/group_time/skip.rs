@@ -43,6 +43,14 @@ impl GroupTime {
         to_millis(self.skip.min(now.since(self.counted_until))).into()
     }
 
+    /// Ends the skip at the last step, if the process has been paused since. Its buffered messages would hide that a quorum was missing.
+    pub(crate) fn exclude_process_pause(&mut self, since_last_step: Duration, cx: &Context) {
+        // Even a sleeping replica is stepped once per election timeout.
+        if since_last_step > cx.settings.config.election * 2 {
+            self.end_skip(cx.now - since_last_step);
+        }
+    }
+
     /// Ends the skip if the epoch or the reachable members have changed, or if they are not a quorum.
     pub(crate) fn track_members(&mut self, peers: &Peers, cx: &Context) {
         let reachable = cx.other_members().minus(cx.disconnected_members).minus(peers.unresponsive_members(cx));

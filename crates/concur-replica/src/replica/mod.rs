@@ -85,6 +85,7 @@ impl<M: StateMachine> Replica<M> {
             self.pass_paused_time(elapsed);
         }
         self.cx.wall_ms = wall_ms;
+        self.group_time.exclude_process_pause(elapsed, &self.cx);
         self.state.machine.set_pending_skip_ms(self.group_time.pending_skip_ms(self.cx.now));
         let first_reply = out.replies.len();
         self.run_stages(out);

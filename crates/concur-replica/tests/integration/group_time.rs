@@ -3,6 +3,7 @@
 
 use crate::test_cluster::{Setup, TestCluster};
 use concur_core::{DEADLINE_TOLERANCE_MS, Health, ReplicaId};
+use concur_network::{Body, Envelope};
 use concur_replica::Event;
 use std::time::Duration;
 
@@ -163,11 +164,22 @@ fn skip_counts_the_time_with_a_quorum() {
         cluster.start(index);
         others.iter().for_each(|&other| cluster.offer(other, Event::PeerHealth(ReplicaId(index as u8), Health::Up)));
     }
+    /// Each member resumes with the others' messages in its buffers.
+    fn pause_all(cluster: &mut TestCluster, _: usize) {
+        cluster.now = cluster.now + Duration::from_secs(20);
+        for (index, other) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+            let replica = cluster.nodes[index].replica.as_mut().unwrap();
+            let (group, epoch) = (replica.settings().config.group, replica.settings().config.epoch);
+            let bytes = Envelope { group, epoch, body: Body::DiskSpace { is_full: false } }.encode();
+            replica.offer(Event::Message { from: ReplicaId(other), bytes });
+        }
+    }
     type Fault = fn(&mut TestCluster, usize);
-    let faults: [(_, Fault, _); 4] = [
+    let faults: [(_, Fault, _); 5] = [
         ("no fault", |_, _| {}, -20..20),
         ("restart", restart, -20..3000),
         ("isolation", TestCluster::isolate, -20..3000),
+        ("pause", pause_all, 19_500..25_000),
         ("outage", |cluster, _| (0..3).for_each(|index| cluster.isolate(index)), 19_500..25_000),
     ];
 
