@@ -61,8 +61,9 @@ impl Machine for Office {
             Command::Mail(effect) => _ = self.mail.push(effect),
             Command::Later(command) => self.timers.set((), Duration::ZERO, *command),
             Command::Overflow => {
-                self.mail.set_limit(0);
+                self.mail.set_limit(1);
                 self.mail.push(3);
+                self.mail.push(4);
             }
             Command::Stall => std::thread::sleep(concur_typed::SLOW_CALLBACK_TIME),
             Command::Panic => panic!("requested"),
@@ -146,7 +147,7 @@ async fn effect_outlasts_a_panic_a_hang_and_a_rejected_follow_up() {
     tokio::spawn(async move { client.deliver("mail", Duration::from_millis(500), handler).await });
 
     let mut events = std::collections::BTreeSet::new();
-    while events.len() < 3 {
+    while events.len() < 4 {
         assert!(events.insert(tokio::time::timeout(TIMEOUT, subscription.next()).await.unwrap().unwrap()));
     }
 }
