@@ -62,7 +62,7 @@ pub trait Protocol: Sized + Clone + Hash + fmt::Debug + 'static {
     fn step(&mut self, input: Input<Self>, cx: &mut Context<Self>);
 
     /// The records that recovery still needs: recovering from these alone gives the same state as recovering from all records persisted so
-    /// far.
+    /// far, except that it may lack decisions below the floor.
     fn checkpoint(&self) -> Vec<Self::Record>;
 
     /// The protocol's state in a protocol-independent form, for status output and tests.
