@@ -116,7 +116,7 @@ impl EnrolmentRecord {
             for path in create_and_list(data_dir)? {
                 if !path.is_dir() && is_node_file(&path) {
                     fs::remove_file(path)?;
-                } else if path.ends_with("log") || path.ends_with(RESTORE_STAGING_DIR) {
+                } else if ["log", RESTORE_STAGING_DIR, crate::MACHINE_FILES_DIR].iter().any(|name| path.ends_with(name)) {
                     fs::remove_dir_all(path)?;
                 }
             }
@@ -170,7 +170,7 @@ mod tests {
         let listing = include_str!("../../concur-store/FORMATS.md").split("```").nth(1).unwrap();
         let names = listing.lines().filter_map(|line| line.strip_prefix("  ")?.split("  ").next()).flat_map(|names| names.split(", "));
         let kept = Vec::from_iter(names.filter(|name| !name.is_empty() && !is_node_file(name.as_ref())));
-        assert_eq!(kept, ["log/0000000000000000.wal", ENROLMENT_FILE, "zookeeper-import", "set-aside-TIME/"]);
+        assert_eq!(kept, ["log/0000000000000000.wal", "machine-files/", ENROLMENT_FILE, "zookeeper-import", "set-aside-TIME/"]);
         assert!(["hosted.tmp", "seed-1f.snapshot"].iter().all(|name| is_node_file(name.as_ref())));
         assert!(!["root-password", ".env", "notes.tmp", "state.snapshot", "seed-data"].iter().any(|name| is_node_file(name.as_ref())));
     }
