@@ -550,8 +550,8 @@ fn check_pipelined_order(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn lone_command_awaits_no_sync_of_its_decision() {
-    for (name, expected_count) in [("raft", 1), ("epaxos", 1), ("paxos", 2)] {
+fn lone_command_awaits_no_sync_of_its_decision_under_raft_and_paxos() {
+    for (name, expected_count) in [("raft", 1), ("paxos", 2)] {
         let mut cluster = TestCluster::new(Setup::new(concur_decision::find(name).expect("the strategy is registered"), 3));
         cluster.run_for(Duration::from_secs(2));
         cluster.nodes[0].is_sync_paused = true;

@@ -1,6 +1,6 @@
 //! The node's write-ahead log. The records of all threads share one frame and one sync.
 //!
-//! Records that nothing waits for, such as decisions, stay buffered until the next sync, or for a whole tick. That saves EPaxos and Paxos
+//! Records that nothing waits for, such as decisions, stay buffered until the next sync, or for a whole tick. That saves Paxos
 //! one sync per write of a lone client. They wait no longer, because a forced recovery relies on them.
 //!
 //! A sync runs in the background, so heartbeats continue on a slow disk. A leader whose disk has stopped would then lead forever. So while
