@@ -78,7 +78,7 @@ impl Sleep {
         matches!(self.state, State::Asleep { .. })
     }
 
-    /// Whether the protocol's clock stands still.
+    /// Whether the protocol's clock is paused.
     pub(crate) fn is_paused(&self) -> bool {
         self.is_starting() || self.is_asleep()
     }

@@ -53,7 +53,7 @@ impl System {
         self.serve_until(name, serve_options, &mut owner)
     }
 
-    /// Runs a member until it stops for good. It is not generic, so that the node's code is compiled at this crate's optimisation level.
+    /// Runs a member until its final shutdown. It is not generic, so that the node's code is compiled at this crate's optimisation level.
     pub(crate) fn serve_until(&self, name: &str, serve_options: &ServeOptions, owner: &mut Owner) -> Result<(), RunError> {
         serve_options.registry.install()?;
         loop {

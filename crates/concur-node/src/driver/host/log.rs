@@ -1,7 +1,7 @@
 //! The node's write-ahead log. The records of all threads share one frame and one sync.
 //!
 //! Records that nothing waits for, such as decisions, stay buffered until the next sync, or for a whole tick. That saves Paxos
-//! one sync per write of a lone client. They wait no longer, because a forced recovery relies on them.
+//! one sync per write of a lone client. The delay is short, because a forced recovery relies on them.
 //!
 //! A sync runs in the background, so heartbeats continue on a slow disk. A leader whose disk has stopped would then lead forever. So while
 //! a single write or sync is *stalled*, the node drops all envelopes in both directions, as in a partition, and reports the cause.
