@@ -45,10 +45,11 @@ func (c *Cluster) Wait(ctx context.Context, operation *adminpb.Operation) error 
 var memberCalls = []string{
 	"ListMembers", "AddMember", "RemoveMember", "PromoteMember", "RebuildMember", "SetMemberAddresses", "SetMemberWeight",
 	"TransferLeadership", "SwitchStrategy", "SetQuorums", "Erase", "Scrub", "ConvertRootPassword", "CutBackup", "ExportUsers", "HashPassword",
+	"Usage",
 }
 
 // idempotentPrefixes begin the names of the calls that may be repeated after an unknown outcome.
-var idempotentPrefixes = []string{"Get", "List", "Locate", "Login", "Status", "CreateNamespace", "CreateKeyspace", "AddRoute"}
+var idempotentPrefixes = []string{"Get", "List", "Locate", "Login", "Status", "Usage", "CreateNamespace", "CreateKeyspace", "AddRoute"}
 
 // An adminRouter is the connection under an administration client.
 type adminRouter struct {
@@ -101,6 +102,9 @@ func (r *adminRouter) Invoke(ctx context.Context, method string, request, reply 
 }
 
 func (r *adminRouter) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption) (grpc.ClientStream, error) {
+	if r.endpoint == "" && method == adminpb.Admin_Requests_FullMethodName {
+		return nil, asRejection(status.Error(codes.InvalidArgument, "concur: each member streams only its own requests; use Cluster.AdminAt"))
+	}
 	if r.endpoint == "" {
 		return nil, asRejection(status.Error(codes.InvalidArgument, "concur: a snapshot may go only to a node that PlanRestore names; use Cluster.AdminAt"))
 	}

@@ -47,7 +47,12 @@ impl NativeFrontend {
                 operators.insert(index, pb::Operator { name, role: role_to_proto(OperatorRole::Admin), certificate_only, mirrored: true });
             }
         }
-        Ok(Response::new(pb::ListOperatorsResponse { operators, protected, primary_auth_revision: directory.operators.primary.revision }))
+        Ok(Response::new(pb::ListOperatorsResponse {
+            operators,
+            protected,
+            primary_auth_revision: directory.operators.primary.revision,
+            ..Default::default()
+        }))
     }
 
     pub(crate) async fn handle_add_operator(&self, request: Request<pb::AddOperatorRequest>) -> Reply<pb::AddOperatorResponse> {

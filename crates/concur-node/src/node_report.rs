@@ -54,7 +54,7 @@ impl NodeReport<'_> {
         let primary = self.directory.primary_entry();
         let primary = primary.map(|entry| NamespaceStatus { name: entry.name.clone(), is_primary: true, ..Default::default() });
         let nodes = peers.chain([self.to_status()]).collect();
-        let mut status = StatusResponse { nodes, namespaces: Vec::from_iter(primary), findings: Vec::new() };
+        let mut status = StatusResponse { nodes, namespaces: Vec::from_iter(primary), ..Default::default() };
         assess_health(&mut status, None);
         status.findings.retain(|finding| finding.cause != Cause::ReportMissing.as_str());
         status.findings

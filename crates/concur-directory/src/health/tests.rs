@@ -15,7 +15,7 @@ fn assess(b: NodeHealth, edit: impl Fn(&mut ReplicaStatus)) -> (NamespaceHealth,
     let mut status = StatusResponse {
         nodes: vec![node("a", NodeHealth::Healthy as i32, vec![primary, replica]), node("b", b as i32, Vec::new())],
         namespaces: vec![NamespaceStatus { name: "default".into(), is_primary: true, ..Default::default() }],
-        findings: Vec::new(),
+        ..Default::default()
     };
     assess_health(&mut status, None);
     let first_result = status.clone();

@@ -178,9 +178,12 @@ pub const GATEWAY_PATHS: &[(&str, &str, &str)] = &[
     ("concur/admin/operator/add", ADMIN, "AddOperator"),
     ("concur/admin/operator/update", ADMIN, "UpdateOperator"),
     ("concur/admin/operator/remove", ADMIN, "RemoveOperator"),
+    ("concur/admin/operator/strict", ADMIN, "SetStrictAccess"),
     ("concur/admin/operator/convert", ADMIN, "ConvertRootPassword"),
     ("concur/admin/user/export", ADMIN, "ExportUsers"),
     ("concur/admin/user/hash", ADMIN, "HashPassword"),
+    ("concur/admin/usage", ADMIN, "Usage"),
+    ("concur/admin/requests", ADMIN, "Requests"),
 ];
 
 #[cfg(test)]

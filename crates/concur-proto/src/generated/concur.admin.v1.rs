@@ -115,6 +115,9 @@ pub struct StatusResponse {
     /// Everything that needs attention, the most severe first.
     #[prost(message, repeated, tag = "3")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
+    /// Remarks that need no action, for people.
+    #[prost(string, repeated, tag = "4")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A fault or a risk of a node, a namespace, or one node's replica of a namespace.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1681,6 +1684,9 @@ pub struct CutBackupRequest {
     /// At most 3600.
     #[prost(uint32, tag = "6")]
     pub ttl_s: u32,
+    /// With RENEW: gives the cut this name at this member, unless another cut has it. At most 128 bytes.
+    #[prost(string, tag = "7")]
+    pub name: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `CutBackupRequest`.
 pub mod cut_backup_request {
@@ -1741,6 +1747,11 @@ pub struct CutBackupResponse {
     /// Whether an overdue part prevents the reservation.
     #[prost(bool, tag = "3")]
     pub is_blocked: bool,
+    /// The cut that has the request's name. Earlier releases return 0.
+    #[prost(uint64, tag = "4")]
+    pub id: u64,
+    #[prost(uint32, tag = "5")]
+    pub attempt: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmBackupRequest {
@@ -1900,6 +1911,9 @@ pub struct ListOperatorsResponse {
     /// The auth revision of the primary namespace up to which its users are mirrored; 0 if they are not yet.
     #[prost(uint64, tag = "3")]
     pub primary_auth_revision: u64,
+    /// The grace period of strict access; 0 if that is off.
+    #[prost(uint32, tag = "4")]
+    pub strict_access_grace_seconds: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddOperatorRequest {
@@ -1936,6 +1950,14 @@ pub struct RemoveOperatorRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveOperatorResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetStrictAccessRequest {
+    /// Required. How long a node serves data without reaching the directory's quorum. 0 turns strict access off.
+    #[prost(uint32, optional, tag = "1")]
+    pub grace_seconds: ::core::option::Option<u32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetStrictAccessResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportUsersRequest {
     #[prost(string, tag = "1")]
@@ -2149,6 +2171,203 @@ pub struct RemoveKeyspaceRequest {
     pub dry_run: bool,
     #[prost(bool, tag = "4")]
     pub include_cluster: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UsageRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Only the keys that begin with it, or in a tree the subtree at this path. Empty for all.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// The number of path segments after `prefix` that a group's keys share. The default is 1.
+    #[prost(uint32, tag = "3")]
+    pub depth: u32,
+    /// The byte that ends a segment. The default, and the only one for a tree, is `/`.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub separator: ::prost::bytes::Bytes,
+    /// The number of groups to list. The default is 100, and the maximum 1000.
+    #[prost(uint32, tag = "5")]
+    pub limit: u32,
+}
+/// Without a prefix, the groups, the remainder, the leases and the transactions add up to the bytes that count towards the quota.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UsageResponse {
+    /// The largest first.
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<UsageGroup>,
+    /// The sum of the groups that are not listed.
+    #[prost(message, optional, tag = "2")]
+    pub remainder: ::core::option::Option<UsageGroup>,
+    /// Both are 0 if the request has a prefix.
+    #[prost(uint64, tag = "3")]
+    pub lease_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub transaction_bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UsageGroup {
+    /// A prefix, a whole key that has fewer segments, or the path of a subtree. It is cut 256 bytes after the request's prefix.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// The keys or nodes that exist, and their size.
+    #[prost(uint64, tag = "2")]
+    pub key_count: u64,
+    #[prost(uint64, tag = "3")]
+    pub live_bytes: u64,
+    /// The size of the older versions and the deletions, which a compaction frees.
+    #[prost(uint64, tag = "4")]
+    pub history_bytes: u64,
+}
+/// A record must pass every filter that is set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestsRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Only calls with a key or range that overlaps this prefix.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(string, tag = "3")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub slower_than_us: u64,
+    #[prost(bool, tag = "5")]
+    pub writes_only: bool,
+    /// Above this rate, the member sends only a sample of the calls. With 0 it sends all.
+    #[prost(uint32, tag = "6")]
+    pub sample_above_per_second: u32,
+}
+/// The first response has no records, and confirms the subscription. An idle member sends one about every second.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RequestsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<RequestRecord>,
+    /// Every record below this number has now been sent, or dropped by a full queue or an erasure.
+    #[prost(uint64, tag = "2")]
+    pub next_number: u64,
+    #[prost(string, tag = "3")]
+    pub member: ::prost::alloc::string::String,
+    /// Whether the records lack keys and users.
+    #[prost(bool, tag = "4")]
+    pub redacted: bool,
+}
+/// A finished call, a report of a watch, or an expiry. It never has a value, a password or a token.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RequestRecord {
+    /// Counts the subscription's records from 0, including the dropped ones.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The number of calls that a sampled record stands for; otherwise 1.
+    #[prost(uint64, tag = "2")]
+    pub weight: u64,
+    /// When the call ended, in microseconds since 1970.
+    #[prost(uint64, tag = "3")]
+    pub time_us: u64,
+    #[prost(string, tag = "4")]
+    pub member: ::prost::alloc::string::String,
+    /// The IP address. Empty if the cluster acted by itself.
+    #[prost(string, tag = "5")]
+    pub client: ::prost::alloc::string::String,
+    /// Distinguishes the connections from one address to this member.
+    #[prost(uint64, tag = "6")]
+    pub connection: u64,
+    #[prost(string, tag = "7")]
+    pub user: ::prost::alloc::string::String,
+    /// `etcd`, `native`, `zookeeper` or `node`.
+    #[prost(string, tag = "8")]
+    pub api: ::prost::alloc::string::String,
+    /// Such as `range`, `put` or `lease_expiry`. Later releases may add calls.
+    #[prost(string, tag = "9")]
+    pub call: ::prost::alloc::string::String,
+    #[prost(bool, tag = "10")]
+    pub write: bool,
+    /// A transaction lists the first 128 operations of its executed branch, and counts the rest.
+    #[prost(message, repeated, tag = "11")]
+    pub operations: ::prost::alloc::vec::Vec<KeyOperation>,
+    #[prost(uint64, tag = "12")]
+    pub omitted_operations: u64,
+    /// The level of a read.
+    #[prost(string, tag = "13")]
+    pub level: ::prost::alloc::string::String,
+    #[prost(enumeration = "request_record::Outcome", tag = "14")]
+    pub outcome: i32,
+    /// The name of the error's code.
+    #[prost(string, tag = "15")]
+    pub error: ::prost::alloc::string::String,
+    /// The revision or zxid, or 0.
+    #[prost(int64, tag = "16")]
+    pub revision: i64,
+    /// The id of the lease or of the tree's session, or 0.
+    #[prost(int64, tag = "17")]
+    pub lease: i64,
+    /// The sizes of the request and of the response. A watch reports what it has sent since its previous record.
+    #[prost(uint64, tag = "18")]
+    pub received_bytes: u64,
+    #[prost(uint64, tag = "19")]
+    pub sent_bytes: u64,
+    /// 0 in the reports of a running or ended watch.
+    #[prost(uint64, tag = "20")]
+    pub duration_us: u64,
+    /// The number of revisions by which a watch is behind its member.
+    #[prost(uint64, tag = "21")]
+    pub lag: u64,
+    /// The request's W3C trace context.
+    #[prost(string, tag = "22")]
+    pub traceparent: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `RequestRecord`.
+pub mod request_record {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Outcome {
+        /// A write may have been applied, or may still be.
+        Unknown = 0,
+        Ok = 1,
+        Failed = 2,
+    }
+    impl Outcome {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unknown => "UNKNOWN",
+                Self::Ok => "OK",
+                Self::Failed => "FAILED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNKNOWN" => Some(Self::Unknown),
+                "OK" => Some(Self::Ok),
+                "FAILED" => Some(Self::Failed),
+                _ => None,
+            }
+        }
+    }
+}
+/// What a call did to a key, a range or a node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyOperation {
+    /// Such as `range` or `put`.
+    #[prost(string, tag = "1")]
+    pub action: ::prost::alloc::string::String,
+    /// Both are cut at 256 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub range_end: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3716,6 +3935,31 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("concur.admin.v1.Admin", "RemoveOperator"));
             self.inner.unary(req, path, codec).await
         }
+        /// Turns strict access on or off in a protected cluster. Repeating the call is harmless.
+        pub async fn set_strict_access(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetStrictAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetStrictAccessResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/SetStrictAccess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "SetStrictAccess"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Replaces a store's copy of an operator's password hash with a reference. Only the store's members serve it.
         pub async fn convert_root_password(
             &mut self,
@@ -3790,6 +4034,55 @@ pub mod admin_client {
             req.extensions_mut()
                 .insert(GrpcMethod::new("concur.admin.v1.Admin", "HashPassword"));
             self.inner.unary(req, path, codec).await
+        }
+        /// Returns the prefixes of a store, or the subtrees of a tree, that use the most bytes. Only its members serve it, from their own state
+        /// and without a quorum, so the result is approximate under writes. It needs permission to read those keys, or in a tree the role ADMIN.
+        pub async fn usage(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UsageRequest>,
+        ) -> std::result::Result<tonic::Response<super::UsageResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/Usage",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "Usage"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Streams the calls that this member serves for a namespace, until the caller's rights change. The namespace's own `root` may call it. A
+        /// VIEWER gets no keys and no users, and may not filter by them.
+        pub async fn requests(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RequestsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::RequestsResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/concur.admin.v1.Admin/Requests",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("concur.admin.v1.Admin", "Requests"));
+            self.inner.server_streaming(req, path, codec).await
         }
     }
 }
@@ -4294,6 +4587,16 @@ pub mod admin_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
+        /// Turns strict access on or off in a protected cluster. Repeating the call is harmless.
+        async fn set_strict_access(
+            &self,
+            request: tonic::Request<super::SetStrictAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetStrictAccessResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Replaces a store's copy of an operator's password hash with a reference. Only the store's members serve it.
         async fn convert_root_password(
             &self,
@@ -4320,6 +4623,25 @@ pub mod admin_server {
             request: tonic::Request<super::HashPasswordRequest>,
         ) -> std::result::Result<
             tonic::Response<super::HashPasswordResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Returns the prefixes of a store, or the subtrees of a tree, that use the most bytes. Only its members serve it, from their own state
+        /// and without a quorum, so the result is approximate under writes. It needs permission to read those keys, or in a tree the role ADMIN.
+        async fn usage(
+            &self,
+            request: tonic::Request<super::UsageRequest>,
+        ) -> std::result::Result<tonic::Response<super::UsageResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Streams the calls that this member serves for a namespace, until the caller's rights change. The namespace's own `root` may call it. A
+        /// VIEWER gets no keys and no users, and may not filter by them.
+        async fn requests(
+            &self,
+            request: tonic::Request<super::RequestsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::RequestsResponse>>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -6833,6 +7155,51 @@ pub mod admin_server {
                     };
                     Box::pin(fut)
                 }
+                "/concur.admin.v1.Admin/SetStrictAccess" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetStrictAccessSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::SetStrictAccessRequest>
+                    for SetStrictAccessSvc<T> {
+                        type Response = super::SetStrictAccessResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetStrictAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::set_strict_access(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetStrictAccessSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/concur.admin.v1.Admin/ConvertRootPassword" => {
                     #[allow(non_camel_case_types)]
                     struct ConvertRootPasswordSvc<T: Admin>(pub Arc<T>);
@@ -6962,6 +7329,95 @@ pub mod admin_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/Usage" => {
+                    #[allow(non_camel_case_types)]
+                    struct UsageSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::UsageRequest>
+                    for UsageSvc<T> {
+                        type Response = super::UsageResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UsageRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::usage(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UsageSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/concur.admin.v1.Admin/Requests" => {
+                    #[allow(non_camel_case_types)]
+                    struct RequestsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::ServerStreamingService<super::RequestsRequest>
+                    for RequestsSvc<T> {
+                        type Response = super::RequestsResponse;
+                        type ResponseStream = BoxStream<super::RequestsResponse>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RequestsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::requests(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RequestsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
