@@ -93,15 +93,8 @@ impl PinnedCut {
         let (mut calls, ttl_s) = (JoinSet::new(), u32::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(u32::MAX));
         for (index, mut member) in self.members.clone().into_iter().enumerate() {
             let (namespace, namespace_id) = (member.namespace.clone(), Some(member.namespace_id));
-            let request = CutBackupRequest {
-                namespace,
-                namespace_id,
-                step: step.into(),
-                id: self.id.nonce,
-                attempt: self.id.attempt,
-                ttl_s,
-                name: String::new(),
-            };
+            let request =
+                CutBackupRequest { namespace, namespace_id, step: step.into(), id: self.id.nonce, attempt: self.id.attempt, ttl_s };
             calls.spawn(async move { (index, (member.call(request).await, member)) });
         }
         let mut results = calls.join_all().await;

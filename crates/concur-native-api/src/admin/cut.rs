@@ -21,7 +21,7 @@ const TTL_MAX_S: u32 = 3600;
 
 impl NativeFrontend {
     pub(super) async fn handle_cut_backup(&self, request: Request<pb::CutBackupRequest>) -> CallResult<pb::CutBackupResponse> {
-        let &pb::CutBackupRequest { ref namespace, namespace_id, step, id, attempt, ttl_s, .. } = request.get_ref();
+        let &pb::CutBackupRequest { ref namespace, namespace_id, step, id, attempt, ttl_s } = request.get_ref();
         let group = self.find_group(namespace)?;
         check_namespace_id(request.metadata().as_ref(), namespace_id, &group)?;
         check_namespace_header(request.metadata(), &group)?;
@@ -55,10 +55,7 @@ impl NativeFrontend {
             }
         };
         let (version, part_count) = if let CrossReply::Status(status) = &reply { (status.version, status.part_count) } else { (0, 0) };
-        Ok(namespace_response(
-            group.id,
-            pb::CutBackupResponse { version, part_count, is_blocked: reply == CrossReply::Conflict, ..Default::default() },
-        ))
+        Ok(namespace_response(group.id, pb::CutBackupResponse { version, part_count, is_blocked: reply == CrossReply::Conflict }))
     }
 
     async fn pin_view(&self, group: Arc<GroupEntry>, id: ViewId, ttl: Duration) -> Result<(), Status> {

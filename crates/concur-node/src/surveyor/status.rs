@@ -37,7 +37,7 @@ impl Surveyor {
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         let findings = directory.iter().flat_map(restore_findings).map(Into::into).collect();
         let directory = directory.map(AdminReply::into_view).filter(|view| view.has_directory);
-        let mut status = StatusResponse { nodes, namespaces: self.configured_namespaces(), findings, notes: Vec::new() };
+        let mut status = StatusResponse { nodes, namespaces: self.configured_namespaces(), findings, strict_access: None };
         assess_health(&mut status, directory.as_ref());
         self.add_unreported_namespaces(&mut status.namespaces);
         Some(status)

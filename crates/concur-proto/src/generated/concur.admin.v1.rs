@@ -115,9 +115,9 @@ pub struct StatusResponse {
     /// Everything that needs attention, the most severe first.
     #[prost(message, repeated, tag = "3")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
-    /// Remarks that need no action, for people.
-    #[prost(string, repeated, tag = "4")]
-    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether strict access is on. Absent if the cluster is open, or the node runs an earlier release.
+    #[prost(bool, optional, tag = "4")]
+    pub strict_access: ::core::option::Option<bool>,
 }
 /// A fault or a risk of a node, a namespace, or one node's replica of a namespace.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1684,9 +1684,6 @@ pub struct CutBackupRequest {
     /// At most 3600.
     #[prost(uint32, tag = "6")]
     pub ttl_s: u32,
-    /// With RENEW: gives the cut this name at this member, unless another cut has it. At most 128 bytes.
-    #[prost(string, tag = "7")]
-    pub name: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `CutBackupRequest`.
 pub mod cut_backup_request {
@@ -1747,11 +1744,6 @@ pub struct CutBackupResponse {
     /// Whether an overdue part prevents the reservation.
     #[prost(bool, tag = "3")]
     pub is_blocked: bool,
-    /// The cut that has the request's name. Earlier releases return 0.
-    #[prost(uint64, tag = "4")]
-    pub id: u64,
-    #[prost(uint32, tag = "5")]
-    pub attempt: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmBackupRequest {
@@ -2176,7 +2168,7 @@ pub struct RemoveKeyspaceRequest {
 pub struct UsageRequest {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
-    /// Only the keys that begin with it, or in a tree the subtree at this path. Empty for all.
+    /// Only the keys that begin with it, or in a tree the subtree at this path. Empty for all. At most 4 KiB.
     #[prost(bytes = "bytes", tag = "2")]
     pub prefix: ::prost::bytes::Bytes,
     /// The number of path segments after `prefix` that a group's keys share. The default is 1.
