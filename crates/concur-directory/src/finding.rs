@@ -116,6 +116,7 @@ causes! {
     FormerCopies = "former_copies", Warning;
     CopySealed = "copy_sealed", Warning;
     RestoreIncomplete = "restore_incomplete", Warning;
+    ListOutdated = "list_outdated", Warning;
     DataSetAside = "data_set_aside", Warning;
     AccessRecordLost = "access_record_lost", Warning;
     Open = "open", Warning;

@@ -80,6 +80,8 @@ pub struct NodeListing {
     pub(crate) is_listed: bool,
     /// The peer address of each node in that list.
     pub nodes: BTreeMap<String, String>,
+    /// Whether the same command would found a cluster if all listed disks were empty.
+    pub may_found: bool,
     /// The incarnation of its disk.
     pub incarnation: u64,
     /// Whether it was given a password for `root`.

@@ -5,6 +5,7 @@ use crate::control::NodeSnapshot;
 use crate::directory::DirectoryHandle;
 use crate::handle::{GroupStatus, MemberState, MemberStatus};
 use crate::recorders::measurement_time;
+use concur_directory::NodeState;
 use concur_directory::finding::{Cause, Finding, Remedy, Severity};
 use concur_directory::health::assess_health;
 use concur_measure::Window;
@@ -65,6 +66,7 @@ impl NodeReport<'_> {
         let mut findings: Vec<_> = reported.filter(|finding| finding.namespace.is_empty()).cloned().collect();
         findings.extend(self.certificates.iter().filter_map(|(usage, validity)| expiry_finding(usage, validity, SystemTime::now())));
         findings.extend(crate::log_loss::finding());
+        findings.extend(self.outdated_list_finding());
 
         let refusals = self.directory.0.node.lineage.describe_refusals();
         findings.extend(refusals.into_iter().map(|refusal| Finding::new(Cause::OtherHistory, refusal)));
@@ -89,6 +91,17 @@ impl NodeReport<'_> {
         findings.sort_unstable_by(|a, b| a.message.cmp(&b.message));
         findings.dedup();
         findings
+    }
+
+    /// Empty nodes ask only the listed hosts for data before they found a cluster.
+    fn outdated_list_finding(&self) -> Option<Finding> {
+        let listing = self.directory.0.node.config.listing.as_ref().filter(|listing| listing.is_listed && listing.may_found)?;
+        let directory = self.directory.local_copy()?;
+        let is_listed = |name: &str| listing.nodes.keys().any(|listed| listed.eq_ignore_ascii_case(name));
+        let (name, _) = directory.nodes.iter().find(|(name, node)| node.state == NodeState::Active && !is_listed(name))?;
+
+        let message = format!("its --nodes lacks {name}, so the listed nodes would found a second cluster if they all lost their disks");
+        Some(Finding::new(Cause::ListOutdated, message).with_advice("restart it with the whole list"))
     }
 
     fn overload_finding(&self, status: &GroupStatus) -> Option<Finding> {

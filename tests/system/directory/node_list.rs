@@ -433,3 +433,16 @@ fn node_that_bootstrapped_from_an_outdated_list_is_not_ready() {
     cluster.lose_disk(0);
     start_until_ready(&mut cluster, 0..1);
 }
+
+#[test]
+fn status_warns_until_the_list_names_an_added_node() {
+    let mut cluster = node_list("list-warning", 1);
+    start_until_ready(&mut cluster, 0..1);
+    cluster.set_initial_members(0..2);
+    start_until_ready(&mut cluster, 1..2);
+    let warns = |output: &std::process::Output| text(&output.stdout).contains("its --nodes lacks n1");
+    cluster.cli_at(&[0]).retry_until("status -o json", |output| output.status.success() && warns(output));
+
+    roll(&mut cluster, 2, 0..1);
+    cluster.cli_at(&[0]).retry_until("status -o json", |output| output.status.success() && !warns(output));
+}

@@ -282,6 +282,7 @@ impl<'a> Enrolment<'a> {
     fn configure(&mut self, joined: Option<(JoinRecord, Option<Lineage>)>) {
         let (is_listed, EnrolmentRecord { applicant, promise, .. }) = (self.is_listed(), self.record.clone());
         let config = &mut *self.config;
+        let may_found = config.listing.as_ref().map_or(!config.join_existing, |listing| listing.may_found);
         config.join_existing = promise.is_none();
         if let Some(founders) = promise.as_ref().map(BootstrapRecord::founders) {
             let own_index = founders.iter().position(|founder| founder.disk_id == applicant.disk_id).unwrap_or(0);
@@ -300,6 +301,7 @@ impl<'a> Enrolment<'a> {
         config.listing = Some(NodeListing {
             is_listed,
             nodes: self.list.clone(),
+            may_found,
             incarnation: applicant.incarnation,
             has_root_password: false,
             bootstrap: promise,
