@@ -114,7 +114,9 @@ pub use restore_gap::{RestoreGap, RestoreGapChange, RestoreGapKind};
 pub use route::{NewRoute, Route, SHARDS_PER_ROUTE_MAX, keyspace_of_shard};
 pub use spec::{NamespaceSettings, NamespaceSpec, Placement, RegionRule, Survival};
 pub use start::{Census, DiskState, Founders, MemberReport, StartPolicy, StartingNode};
-pub use state::{Boot, Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, Region, ScopeOrder, UnscrubbedCopy};
+pub use state::{
+    Boot, Directory, Erasure, Holder, Lifecycle, Namespace, Node, NodeState, Region, ScopeOrder, UnscrubbedCopy, peer_address,
+};
 pub use succession::{
     CopyPosition, RestoreRequest, Seed, SeedSource, Succession, SuccessionStep, SuccessionView, Successions, restored_revision,
 };

@@ -292,9 +292,7 @@ impl Directory {
 
     pub(crate) fn newcomer(&self, name: &str) -> Option<Newcomer> {
         let Node { peer, client, region, .. } = self.nodes.get(name)?.clone();
-        // A node on an in-process network has no address, but a new member needs one.
-        let peer = if peer.is_empty() { format!("in-process:{name}") } else { peer };
-        Some(Newcomer { name: name.to_owned(), peer, client, region })
+        Some(Newcomer { name: name.to_owned(), peer: peer_address(name, &peer), client, region })
     }
 }
 
@@ -425,3 +423,8 @@ wire_struct!(UnscrubbedCopy { namespace, version });
 wire_struct!(ScopeOrder { scope, version, confirmed_by });
 wire_struct!(Erasure { group, namespace, epoch, awaited });
 wire_struct!(RecoveryState { history, ancestors, is_paused, awaited_nodes, inherited_ids, ordered_rules });
+
+/// The address at which peers reach a node. On an in-process network none is configured, so it is derived from the node's name.
+pub fn peer_address(name: &str, configured: &str) -> String {
+    if configured.is_empty() { format!("in-process:{name}") } else { configured.into() }
+}

@@ -84,6 +84,9 @@ pub(crate) struct DirectoryContext {
     /// Held while this node recovers the directory.
     #[cfg(feature = "serve")]
     pub(crate) recovery_lock: tokio::sync::Mutex<()>,
+    /// The other nodes' query handlers, on an in-process network.
+    #[cfg(feature = "serve")]
+    pub(crate) in_process_queries: Option<crate::peers::InProcessQueries>,
     pub(crate) seeder: crate::seeding::Seeder,
 }
 

@@ -5,6 +5,7 @@ use crate::group_table::GroupCallHandler;
 use crate::peer_queries::respond;
 use bytes::Bytes;
 use concur_core::GroupId;
+use concur_directory::peer_address;
 use concur_http::ResponseFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::Response;
@@ -33,8 +34,8 @@ impl DirectoryHandle {
             if name == self.node_name() {
                 return self.answer_group_call(id, request.clone()).await;
             }
-            let node = directory.nodes.get(&name).filter(|node| !node.peer.is_empty() && !node.peer.starts_with("in-process:"))?;
-            self.query_peer(&node.peer, path, REPLY_BYTES_MAX).await.map(Response::into_body)
+            let address = peer_address(&name, &directory.nodes.get(&name)?.peer);
+            self.query_peer(&address, path, REPLY_BYTES_MAX).await.map(Response::into_body)
         };
         let mut replies: FuturesUnordered<_> = (0..).zip(voters).map(ask).collect();
         let deadline = tokio::time::Instant::now() + config.request_timeout;

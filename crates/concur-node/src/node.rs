@@ -104,6 +104,11 @@ impl Node {
             next_directory: watch::Sender::default(),
             #[cfg(feature = "serve")]
             recovery_lock: Default::default(),
+            #[cfg(feature = "serve")]
+            in_process_queries: match &transport {
+                PeerTransport::InProcess(transport) => Some(transport.queries.clone()),
+                PeerTransport::Streams(..) => None,
+            },
             seeder: crate::seeding::Seeder { launcher: launcher.clone(), control: control.0.clone() },
             upload_lock: Default::default(),
             backup_times: crate::directory::BackupTimes::load(&context.config.data_dir),
@@ -221,9 +226,29 @@ impl Node {
         let monitor = Monitor::new(self.directory.clone());
         #[cfg(feature = "serve")]
         let surveyor = crate::surveyor::Surveyor::new(self.directory.clone(), &monitor);
+        #[cfg(feature = "serve")]
+        let queries: Arc<crate::peers::QueryHandler> = {
+            let (surveyor, directory) = (surveyor.clone(), self.directory.clone());
+            Arc::new(move |path: &str| {
+                surveyor
+                    .handle_query(path)
+                    .or_else(|| surveyor.handle_status_query(path))
+                    .or_else(|| directory.handle_protection_query(path))
+                    .or_else(|| directory.handle_recovery_query(path))
+                    .or_else(|| directory.handle_recoveries_query(path))
+                    .or_else(|| directory.handle_settings_query(path))
+                    .or_else(|| directory.handle_group_call(path))
+            })
+        };
         tracing::info!(directory = %self.data_dir.root().display(), "opened the data directory");
         let peers = match self.transport {
-            PeerTransport::InProcess(transport) => Peers::in_process(self.local_identity.clone(), transport),
+            PeerTransport::InProcess(transport) => {
+                #[cfg(feature = "serve")]
+                transport
+                    .queries
+                    .register(concur_directory::peer_address(&self.local_identity.name, &self.local_identity.peer_address), &queries);
+                Peers::in_process(self.local_identity.clone(), transport)
+            }
             #[cfg(feature = "serve")]
             PeerTransport::Streams(listeners, protocol) => {
                 tracing::info!(addresses = ?listeners.addresses(), transport = protocol.name(), "listening for peers");
@@ -238,17 +263,6 @@ impl Node {
                     self.directory.subscribe(),
                 );
                 let (listeners, limits) = (listeners.for_peers(acceptor.interceptor()), crate::peers::listener_limits());
-                let (surveyor, directory) = (surveyor.clone(), self.directory.clone());
-                let queries = move |path: &str| {
-                    surveyor
-                        .handle_query(path)
-                        .or_else(|| surveyor.handle_status_query(path))
-                        .or_else(|| directory.handle_protection_query(path))
-                        .or_else(|| directory.handle_recovery_query(path))
-                        .or_else(|| directory.handle_recoveries_query(path))
-                        .or_else(|| directory.handle_settings_query(path))
-                        .or_else(|| directory.handle_group_call(path))
-                };
                 let service = crate::peer_queries::QueryRouter { queries, peers: acceptor };
                 let service = crate::start::EnrolmentRouter { directory: self.directory.clone(), next: service };
                 listeners

@@ -1,13 +1,14 @@
 //! The transport of the queries that nodes send to each other's peer addresses. `peer.proto` specifies them.
 
 use crate::directory::DirectoryHandle;
-use crate::peers::GrpcChannel;
+use crate::peers::{GrpcChannel, QueryHandler};
 use concur_core::Wire;
 use concur_http::ResponseFuture;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use tonic::body::Body;
 use tower_service::Service;
@@ -28,12 +29,20 @@ impl DirectoryHandle {
 
     /// Like [`query_peer`](Self::query_peer), but also asks a node that is known to have another history.
     pub(crate) async fn query_any_history<T: Wire>(&self, address: &str, path: &str, bytes_max: usize) -> Option<Response<T>> {
+        if let Some(queries) = &self.0.in_process_queries {
+            return decode_reply(queries.call(address, path)?.await.ok()?, bytes_max).await;
+        }
+
         let mut channel = GrpcChannel::connect(&self.0.node.config.dialer, address).await.ok()?;
         let request = Request::post(path).header("content-type", "application/grpc").body(Body::empty()).ok()?;
-        let (head, body) = channel.call(request).await.ok()?.into_parts();
-        let body = Limited::new(body, bytes_max).collect().await.ok()?.to_bytes();
-        Some(Response::from_parts(head, T::from_bytes(&body).ok()?))
+        decode_reply(channel.call(request).await.ok()?.map(Body::new), bytes_max).await
     }
+}
+
+async fn decode_reply<T: Wire>(response: Response<Body>, bytes_max: usize) -> Option<Response<T>> {
+    let (head, body) = response.into_parts();
+    let body = Limited::new(body, bytes_max).collect().await.ok()?.to_bytes();
+    Some(Response::from_parts(head, T::from_bytes(&body).ok()?))
 }
 
 /// Encodes the reply to a query. `None` means that this node cannot answer it.
@@ -50,16 +59,14 @@ pub(crate) fn respond<T: Wire>(reply: impl Future<Output = Option<Response<T>>> 
 
 /// The service of the peer listener.
 #[derive(Clone)]
-pub(crate) struct QueryRouter<Q, S> {
-    /// Responds to a path, if it is a query's.
-    pub(crate) queries: Q,
+pub(crate) struct QueryRouter<S> {
+    pub(crate) queries: Arc<QueryHandler>,
     /// Serves all other requests.
     pub(crate) peers: S,
 }
 
-impl<Q, S> Service<Request<Incoming>> for QueryRouter<Q, S>
+impl<S> Service<Request<Incoming>> for QueryRouter<S>
 where
-    Q: Fn(&str) -> Option<ResponseFuture>,
     S: Service<Request<Incoming>, Future = ResponseFuture>,
 {
     type Response = Response<Body>;

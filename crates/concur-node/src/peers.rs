@@ -8,6 +8,8 @@
 //! not remember the disk would count its vote. A node whose disk is rejected for another reason continues with the peers that accept it.
 
 mod in_process;
+#[cfg(feature = "serve")]
+mod in_process_queries;
 mod peer_info;
 #[cfg(feature = "serve")]
 mod streams;
@@ -22,6 +24,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 pub use in_process::InProcessTransport;
+#[cfg(feature = "serve")]
+pub(crate) use in_process_queries::{InProcessQueries, QueryHandler};
 pub(crate) use peer_info::{Attributes, GroupListing, LocalIdentity, MembershipReport, Peer, PeerEvent, PeerInfo};
 use peer_info::{INBOX_MAX, PeerVerdicts, lock};
 #[cfg(fuzzing)]

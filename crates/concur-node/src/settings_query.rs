@@ -45,7 +45,8 @@ impl DirectoryHandle {
             self.await_settings(id, version).await
         } else {
             let path = format!("{}/{}/{version}", self.query_path(QUERY), id.0);
-            match timeout(PEER_TIMEOUT, self.query_peer(&member.peer, &path, REPLY_BYTES_MAX)).await {
+            let address = concur_directory::peer_address(&member.name, &member.peer);
+            match timeout(PEER_TIMEOUT, self.query_peer(&address, &path, REPLY_BYTES_MAX)).await {
                 Ok(Some(response)) => response.into_body(),
                 _ => Some("it did not answer, and may run an earlier release".into()),
             }

@@ -146,6 +146,7 @@ impl Surveyor {
             peers.entry(member.name.clone()).or_insert_with(|| (member.peer.clone(), member.region.clone()));
         }
         peers.remove(&node.local_identity.name);
+        peers.iter_mut().for_each(|(name, (address, _))| *address = concur_directory::peer_address(name, address));
         peers
     }
 

@@ -8,6 +8,7 @@ mod cache;
 mod cluster;
 mod conflicting_metadata;
 mod embedded;
+mod in_process_queries;
 mod nearest;
 mod outcomes;
 mod pipeline;

@@ -244,7 +244,8 @@ impl DirectoryHandle {
         let (snapshot, copy) = (self.0.control.snapshot().await.map_err(|error| self.failure(error))?, self.local_copy());
         let members = snapshot.groups.values().flat_map(|group| &group.configuration.members).map(|member| (&member.name, &member.peer));
         let nodes = copy.iter().flat_map(|copy| &copy.nodes).map(|(name, node)| (name, &node.peer));
-        let peers = members.chain(nodes).filter(|(name, _)| *name != self.0.name()).map(|(name, peer)| (name.clone(), peer.clone()));
+        let peers = members.chain(nodes).filter(|(name, _)| *name != self.0.name());
+        let peers = peers.map(|(name, peer)| (name.clone(), concur_directory::peer_address(name, peer)));
         let replica = DirectoryReport {
             node: own_node(&self.0, &snapshot),
             incarnation: self.0.node.local_identity.disk.incarnation,

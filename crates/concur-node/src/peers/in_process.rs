@@ -15,6 +15,8 @@ use tokio::sync::mpsc;
 #[derive(Debug, Clone, Default)]
 pub struct InProcessTransport {
     network: Arc<Mutex<InProcessNetwork>>,
+    #[cfg(feature = "serve")]
+    pub(crate) queries: super::InProcessQueries,
 }
 
 #[derive(Debug, Default)]
