@@ -225,6 +225,20 @@ async fn holder_and_waiter_outlast_their_auth_tokens() {
     assert!(waiter.wait_for_exit().success(), "{}", waiter.log());
 }
 
+#[test]
+fn lock_without_permission_for_its_queue_warns() {
+    let mut cluster = cluster("locks", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]).start_all();
+    cluster.wait_until_ready(0..1);
+    let user = ["role add app", "role grant-permission app readwrite n", "user add ada:secret", "user grant-role ada app"];
+    for line in user.into_iter().chain(["user add root:secret", "user grant-role root root", "auth enable"]) {
+        cluster.cli().run(line);
+    }
+    for (user, warns) in [("ada:secret", true), ("root:secret", false)] {
+        let output = cli(&cluster, &["lock", "n", "--user", user, "--", "true"]).output().unwrap();
+        assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains("does not exclude") == warns, "{output:?}");
+    }
+}
+
 /// Each round stops or kills a holder, whose command the watchdog must then end.
 #[test]
 fn stopped_holder_is_ended_and_its_token_is_rejected() {

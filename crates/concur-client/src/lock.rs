@@ -10,6 +10,7 @@ use concur_kv::lock::{Acquisition, Claim, LockMode, Progress, Sequencer, Wakeup}
 use concur_kv::{Answer, KvError, LeaseId, Query, RangeQuery, Revision, Txn};
 use std::fmt;
 use std::num::NonZeroU32;
+use std::sync::Once;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -145,6 +146,7 @@ pub struct Lock {
     contender: Contender,
     sequencer: Sequencer,
     lock_delay: Duration,
+    lacks_queue_permission: bool,
 }
 
 impl Lock {
@@ -157,6 +159,11 @@ impl Lock {
     /// The proof of this acquisition, for [`Store::check`] or to [guard](Sequencer::guard) a transaction.
     pub fn sequencer(&self) -> &Sequencer {
         &self.sequencer
+    }
+
+    /// Whether the user has no permission for the prefix `name/`. The lock then has no queue, and does not exclude etcd's lock clients.
+    pub fn lacks_queue_permission(&self) -> bool {
+        self.lacks_queue_permission
     }
 
     /// Whether the state is [`LockState::Held`].
@@ -318,10 +325,16 @@ impl Store {
             match self.acquire_with_lease(&mut contender.lease, options.lock_delay, acquisition, deadline).await {
                 Ok(sequencer) => {
                     contender.lease.lose_after(self.clone().wait_for_loss(sequencer.clone(), is_per_key));
-                    return Ok(Lock { contender, sequencer, lock_delay: options.lock_delay });
+                    let lacks_queue_permission = !has_queue && !is_per_key;
+                    return Ok(Lock { contender, sequencer, lock_delay: options.lock_delay, lacks_queue_permission });
                 }
                 Err(LockError::Client(ClientError::Store(KvError::LeaseNotFound))) => {}
-                Err(LockError::Client(ClientError::Store(KvError::PermissionDenied))) if has_queue && !needs_queue => has_queue = false,
+                Err(LockError::Client(ClientError::Store(KvError::PermissionDenied))) if has_queue && !needs_queue => {
+                    static WARNING: Once = Once::new();
+                    WARNING
+                        .call_once(|| tracing::warn!("without permission for the prefix `NAME/`, a lock does not exclude etcd's clients"));
+                    has_queue = false;
+                }
                 Err(LockError::Client(error)) => {
                     // A program that exits on this error would end a revocation in the background, and block the queue for a time to live.
                     if !error.is_transient() {
