@@ -364,7 +364,8 @@ const EXPLANATIONS: &[Explanation] = &[
         "Only the address decides whether a listener uses TLS. With `http://` or without a scheme, it accepts plaintext from anyone, even \
          with `--client-cert-auth`. An `https://` listener should also have a CA file (`--trusted-ca-file`, `--peer-trusted-ca-file`). \
          Without one, it asks for no certificate and ignores allowed names and revocation lists, or, with `--client-cert-auth`, trusts \
-         every CA of the operating system. The node starts anyway, as etcd does.",
+         every CA of the operating system. Peers that trust the CA of clients need allowed names, or any client can join. The node starts \
+         anyway, as etcd does.",
     ),
     entry(
         "C080",

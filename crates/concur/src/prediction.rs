@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The figure is from docs/benchmarks.md.
-const GRPC_NOTE: &str = "`protocol = \"grpc\"` selects gRPC between members; earlier releases used framed TCP for it. gRPC costs up to 10% more \
-                         CPU per operation, so remove the key unless a proxy needs HTTP/2";
+const GRPC_NOTE: &str = "`protocol = \"grpc\"` selects gRPC between members; earlier releases used framed TCP for it. Remove the key \
+                         unless a proxy needs HTTP/2";
 /// Direct votes are suggested if they save this much of a member's write, and at least a tenth.
 const SUGGESTED_GAIN_MIN: Duration = Duration::from_millis(10);
 

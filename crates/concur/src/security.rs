@@ -57,6 +57,10 @@ impl Security {
             }
             false if expects_encryption => ("accepts plaintext connections", "the certificate is used only for `https://`", use_tls()),
             false => return None,
+            true if has_ca && kind == ListenerKind::Peer && self.peers_accept_clients() => {
+                let fix = "give the peers their own CA, or set `allowed_names` (--peer-cert-allowed-cn)".to_owned();
+                ("accepts every client's certificate", "both trust the same CA, and a peer can read all data, and vote", fix)
+            }
             true if has_ca => return None,
             true if options.client_cert_auth => {
                 ("accepts a certificate from any CA that the operating system trusts", "no CA file is set", set_ca())
@@ -70,6 +74,10 @@ impl Security {
             true => return None,
         };
         Some(Finding::warning("C072", field, format!("the {name} listener on {address} {problem}"), why, fix))
+    }
+
+    fn peers_accept_clients(&self) -> bool {
+        self.peer.trusted_ca_file == self.client.trusted_ca_file && self.peer.allowed_names.is_empty() && self.peer.allowed_hosts.is_empty()
     }
 }
 
@@ -132,6 +140,16 @@ client = \"https://10.0.0.1:2379\"
                 assert_eq!(found, accepted, "{kind:?} on {scheme:?} with {options:?}");
             }
         }
+    }
+
+    #[test]
+    fn peers_that_trust_the_ca_of_clients_cause_a_warning() {
+        let options = TlsOptions { trusted_ca_file: "ca.pem".into(), ..TlsOptions::default() };
+        let mut security = Security { client: options.clone(), peer: options, ..Security::default() };
+        let warns = |security: &Security| security.listener_warning(ListenerKind::Peer, "https://10.0.0.1:2380", "peer").is_some();
+        assert!(warns(&security));
+        security.peer.allowed_names = vec!["node".into()];
+        assert!(!warns(&security));
     }
 
     #[test]
