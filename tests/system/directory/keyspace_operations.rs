@@ -90,6 +90,7 @@ fn matrix_keyspace_is_maintained_and_monitored_as_one() {
     for (prefix, shard_count) in [("a/{ada}/", 1), ("a/", 6)] {
         let erased = fleet.json(&format!("erase {prefix} --prefix --keyspace k"));
         assert_eq!((&erased["deleted"], erased["receipts"].as_array().unwrap().len()), (&json!(2), shard_count));
+        assert_eq!(erased["shards_left_out"].as_array().unwrap().len(), 6 - shard_count);
     }
     assert_eq!(fleet.json("erase a/b --keyspace k --all-shards")["receipts"].as_array().unwrap().len(), 6);
     fleet.command("erase b --keyspace k").assert_fails_with(3, &["no route"]);
@@ -168,7 +169,12 @@ fn matrix_keyspace_keeps_its_routes_in_every_restore() {
     old.command(&format!("{restore} --from {us} --yes")).assert_fails_with(3, &["is not the saved one"]);
     old.run("keyspace remove k --yes");
     old.run(&restore);
-    old.run(&format!("namespace restore --keyspace k --from {us} --allow-mixed-cuts"));
+    // The other jurisdiction compares the cuts by a copy of the manifest.
+    let manifest_only = old.cluster.dir().file("manifest-only");
+    std::fs::create_dir(&manifest_only).unwrap();
+    std::fs::copy(format!("{eu}/manifest.json"), format!("{manifest_only}/manifest.json")).unwrap();
+    old.command(&format!("namespace restore --keyspace k --from {us}")).assert_fails_with(3, &["manifest.json", "--skip-existing"]);
+    old.run(&format!("namespace restore --keyspace k --from {us} --from {manifest_only} --skip-existing"));
     assert_restored(&old);
     (0..3).for_each(|i| old.cluster.kill(i));
 

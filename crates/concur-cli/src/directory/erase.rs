@@ -59,8 +59,9 @@ impl EraseArgs {
             };
             let (key, range_end) = self.keys.to_etcd_range();
             if let Some(name) = &self.keyspace {
-                let results = request.admin()?.keyspace_admin(name).await?.erase(&key, &range_end, &options).await?;
-                return self.follow_shards(name, &results).await;
+                let keyspace = request.admin()?.keyspace_admin(name).await?;
+                let results = keyspace.erase(&key, &range_end, &options).await?;
+                return self.follow_shards(name, &results, &keyspace.shards_left_out(&results)).await;
             }
             let Erasure { id, namespace: name, key_count, view, admin, .. } = request.admin()?.erase(key, range_end, &options).await?;
             if request.dry_run {
@@ -82,7 +83,7 @@ impl EraseArgs {
     }
 
     /// Waits for the scrubs of a keyspace's shards, and prints one receipt for each.
-    async fn follow_shards(&self, keyspace: &str, results: &ShardResults<Erasure>) -> CliResult {
+    async fn follow_shards(&self, keyspace: &str, results: &ShardResults<Erasure>, left_out: &[String]) -> CliResult {
         let (request, erasures) = (&self.progress.request, &results.succeeded);
         let mut outcome = results.check().map_err(Failure::from);
         if erasures.is_empty() {
@@ -90,7 +91,7 @@ impl EraseArgs {
         }
         let key_count: u64 = erasures.values().map(|erasure| erasure.key_count).sum();
         let extent = format!("{} and all history in {}", pluralise(key_count as usize, "key"), pluralise(erasures.len(), "shard"));
-        let mut value = json!({ "keyspace": keyspace, "deleted": key_count, "dry_run": request.dry_run });
+        let mut value = json!({ "keyspace": keyspace, "deleted": key_count, "shards_left_out": left_out, "dry_run": request.dry_run });
         if request.dry_run {
             let planned = erasures.values().filter_map(|erasure| erasure.view.erasures.iter().find(|it| it.id == erasure.id));
             let nodes = BTreeSet::from_iter(planned.flat_map(|erasure| &erasure.awaited));
@@ -124,7 +125,11 @@ impl EraseArgs {
         }
         value["receipts"] = receipts.into();
         let hash = log.and_then(|log| log.chain).map(|chain| format!("audit hash {} (entry {})", chain.last_hash(), chain.count()));
-        let lines = [format!("erased {extent}")].into_iter().chain(fold_shard_messages(notes)).chain(hash);
+        let other_logs = (!left_out.is_empty()).then(|| {
+            let shards = pluralise(left_out.len(), "other shard");
+            format!("NOT REACHED  the logs of {shards}, which have a key's name if it was the bound of a range; add --all-shards")
+        });
+        let lines = [format!("erased {extent}")].into_iter().chain(fold_shard_messages(notes)).chain(other_logs).chain(hash);
         request.output.print(&value, |_| lines.fold(rows.render(), |text, line| text + &line + "\n")).and(outcome)
     }
 
@@ -205,7 +210,7 @@ fn caveats(namespace: &NamespaceHistory, receipt: &ErasureReceipt, view: &Cluste
         add_row("NOT REACHED", format!("disks that left the cluster without a scrub: {}", join(&receipt.lost)));
     }
     if let Some(backups) = namespace.backups.get(..receipt.earlier_backup_count).filter(|backups| !backups.is_empty()) {
-        add_row("NOT REACHED", format!("earlier backups: {}", backups_text(backups)));
+        add_row("NOT REACHED", format!("earlier backups: {}, and copies restored from them", backups_text(backups)));
     }
     if namespace.origin != concur_client::directory::Origin::Created {
         add_row(

@@ -71,6 +71,13 @@ impl KeyspaceAdmin {
         run_all(self.map.shards().map(|shard| (shard.to_owned(), operation(shard.to_owned()))).collect()).await
     }
 
+    /// The shards that an erasure has left out of the routes that it concerns. [`EraseOptions::all_shards`] includes them.
+    pub fn shards_left_out(&self, erasures: &ShardResults<Erasure>) -> Vec<String> {
+        let is_included = |shard: &String| erasures.succeeded.contains_key(shard) || erasures.failed.contains_key(shard);
+        let routes = self.map.routes().iter().filter(|route| route.shards.iter().any(is_included));
+        routes.flat_map(|route| &route.shards).filter(|shard| !is_included(shard)).cloned().collect()
+    }
+
     /// [Erases](Admin::erase) a key or a range in the shards that may have it, and ignores [`EraseOptions::namespace`].
     ///
     /// # Errors

@@ -186,7 +186,8 @@ impl Admin {
                 if options.namespace.is_none() && !options.allow_mixed_cuts && !saved_names.contains(name) {
                     return Err(Error::invalid(format!(
                         "{name} is in the same transaction scope but not in these backups, so transactions may be partial; add its \
-                         backup, or pass --allow-mixed-cuts if it was restored from the same cut"
+                         backup, or accept that with --allow-mixed-cuts. If it is already restored, a directory with only that backup's \
+                         manifest.json suffices, with --skip-existing"
                     )));
                 }
                 let warning = format!("{name} is in the same transaction scope, and keeps its parts of the transactions that are undone");
