@@ -53,6 +53,24 @@ async fn printed_command_undoes_a_deletion_but_no_later_write() {
     }
 }
 
+#[tokio::test]
+async fn probable_mistakes_need_a_confirmation_at_a_terminal() {
+    let cluster = cluster("mistakes", 1).with_args(&SHORT_TIMEOUTS).start_all();
+    cluster.put(0, "app/1", "old").await;
+    for (line, warning) in [
+        ("CONCUR_PREFIX=true concur del app/", "CONCUR_PREFIX is set"),
+        ("CONCUR_NAMESPACE=eu concur txn --then 'put app/1 new'", "does not apply to `concur txn`"),
+        ("CONCUR_NAMESPACE=eu concur lease grant 60", "does not apply to `concur lease`"),
+        ("concur where -n typo --user root:secret", "no namespace `typo`"),
+    ] {
+        // With job control, the shell starts the command as if it were typed. The answer is the end of the input.
+        let output = at_terminal(&format!("set -m; {line}; exit $?")).env("CONCUR_ENDPOINTS", cluster.client_address(0)).output().unwrap();
+        let screen = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.code() == Some(64) && screen.contains(warning), "{line}: {screen}");
+    }
+    assert_eq!(cluster.get(0, "app/1").await.as_deref(), Some("old"));
+}
+
 #[test]
 fn root_password_is_reset_through_a_data_directory_with_a_quorum() {
     let config = "[timeouts]\nheartbeat = \"60 ms\"\nelection = \"500 ms\"\nrequest = \"2 s\"\n";

@@ -1,6 +1,6 @@
 //! Asks a person at a terminal before a command destroys data.
 
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use rustix::process::{getpgrp, getpid};
 use std::io::{self, BufRead, IsTerminal, Write};
 
@@ -15,6 +15,14 @@ pub(crate) fn is_interactive() -> bool {
 /// At a terminal, states the consequence of a command, and fails unless the answer is yes.
 pub(crate) fn confirm_at_terminal(consequence: &str) -> CliResult {
     if is_interactive() { ask(consequence, io::stdin().lock(), io::stderr()) } else { Ok(()) }
+}
+
+/// Warns of a probable mistake. A script continues, because it may rely on the released behaviour, but a person must confirm.
+pub(crate) fn warn_and_confirm(warning: &str) -> CliResult {
+    if !is_interactive() {
+        print_message(MessageKind::Warning, warning);
+    }
+    confirm_at_terminal(warning).map_err(|failure| failure.with_message("nothing was changed".into()))
 }
 
 /// Asks a question at the terminal. The answer is empty if that fails.

@@ -1,5 +1,6 @@
 //! The flags that reach a cluster: endpoints, timeouts, credentials and TLS.
 
+use crate::confirmation::{is_interactive, warn_and_confirm};
 use crate::exit::{CliResult, ExitStatus, Failure, print_notice};
 use clap::Args;
 use concur::{TlsOptions, TlsPolicy};
@@ -82,13 +83,24 @@ impl ConnectArgs {
     /// A client for listings. If they are limited to a namespace, the user may be its `root`.
     pub(crate) async fn admin_for(&self, namespace: Option<&str>) -> CliResult<Admin> {
         let Some(name) = namespace else { return self.admin() };
-        Ok(self.admin()?.for_namespace(name).await?)
+        let admin = self.admin()?;
+        self.confirm_unknown_namespace(&admin, name).await?;
+        Ok(admin.for_namespace(name).await?)
+    }
+
+    /// An operator may ask about a removed namespace, but a tenant has made a typo.
+    async fn confirm_unknown_namespace(&self, admin: &Admin, name: &str) -> CliResult {
+        if self.user.is_some() && is_interactive() && admin.lacks_namespace(name).await {
+            warn_and_confirm(&format!("There is no namespace `{}`, so the password goes to any endpoint", name.escape_debug()))?;
+        }
+        Ok(())
     }
 
     /// Like [`admin_for`](Self::admin_for), for a command with which operators inspect a namespace whose members are down.
     pub(crate) async fn admin_preferring(&self, namespace: Option<&str>) -> CliResult<Admin> {
         let admin = self.admin()?;
         let Some(name) = namespace else { return Ok(admin) };
+        self.confirm_unknown_namespace(&admin, name).await?;
         match admin.for_namespace(name).await {
             Err(error) if error.kind() == ErrorKind::Unreachable => Ok(admin),
             result => Ok(result?),

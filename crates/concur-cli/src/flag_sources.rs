@@ -2,7 +2,8 @@
 //!
 //! One variable sets a flag for every command that has it, so a variable that was exported for one command can reach another by accident.
 
-use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::confirmation::warn_and_confirm;
+use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use std::collections::BTreeMap;
@@ -27,16 +28,24 @@ pub(crate) fn refuse_ignored_dry_run(matches: &ArgMatches) -> CliResult {
 }
 
 /// Warns if a variable that several commands share widens a deletion or a permission, or overrides a safety check.
-pub(crate) fn warn_of_risky_variables(matches: &ArgMatches) {
-    let Some((command, matches)) = matches.subcommand().filter(|(command, _)| !["get", "watch"].contains(command)) else { return };
+pub(crate) fn warn_of_risky_variables(matches: &ArgMatches) -> CliResult {
+    let Some((command, matches)) = matches.subcommand().filter(|(command, _)| !["get", "watch"].contains(command)) else { return Ok(()) };
     for field in ["prefix", "from_key", "force", "accept_loss"] {
         if matches!(matches.try_get_one(field), Ok(Some(true))) && matches.value_source(field) == Some(ValueSource::EnvVariable) {
             let (variable, flag) = (field.to_uppercase(), field.replace('_', "-"));
             let warning = format!("CONCUR_{variable} is set, so `{command}` runs with --{flag}; pass the flag, or unset the variable");
-            print_message(MessageKind::Warning, &warning);
+            warn_and_confirm(&warning)?;
         }
     }
-    warn_of_risky_variables(matches);
+    warn_of_risky_variables(matches)
+}
+
+/// Warns if `CONCUR_NAMESPACE` is set for a command that ignores it, and so would use the primary namespace.
+pub(crate) fn warn_of_ignored_namespace(command: &str, namespace: Option<&str>) -> CliResult {
+    if namespace.is_some() || std::env::var_os("CONCUR_NAMESPACE").is_none_or(|name| name.is_empty()) {
+        return Ok(());
+    }
+    warn_and_confirm(&format!("CONCUR_NAMESPACE does not apply to `concur {command}`, which uses the primary namespace; pass --namespace"))
 }
 
 /// The source of each flag's value, by field name. Flatten it before the other fields, because parsing a field consumes its source.

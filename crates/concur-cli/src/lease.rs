@@ -2,6 +2,7 @@
 
 use crate::connection::{ConnectArgs, block_on, call_any_member, client, parse_seconds};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::flag_sources::warn_of_ignored_namespace;
 use crate::output::{OutputArgs, Table, escape_bytes};
 use crate::store::{format_lease_id, parse_lease_id};
 use clap::{Args, Subcommand};
@@ -49,6 +50,7 @@ struct TargetArgs {
 
 impl TargetArgs {
     async fn connect(&self) -> CliResult<Connection> {
+        warn_of_ignored_namespace("lease", self.namespace.as_deref())?;
         self.connect_args.connect(self.namespace.as_deref()).await
     }
 }

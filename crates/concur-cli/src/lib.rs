@@ -221,8 +221,10 @@ impl Command {
 
 /// Runs `concur` with the arguments of this process.
 pub fn concur() -> ExitCode {
-    let matches = syntax::parse(std::env::args_os()).inspect(flag_sources::warn_of_risky_variables);
-    if let Ok(Err(failure)) = matches.as_ref().map(flag_sources::refuse_ignored_dry_run) {
+    let matches = syntax::parse(std::env::args_os());
+    let check_variables =
+        |matches| flag_sources::refuse_ignored_dry_run(matches).and_then(|()| flag_sources::warn_of_risky_variables(matches));
+    if let Ok(Err(failure)) = matches.as_ref().map(check_variables) {
         return failure.print_and_exit_code();
     }
     let exit_code = match matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {

@@ -5,7 +5,8 @@ mod parts;
 mod syntax;
 
 use crate::connection::{ConnectArgs, block_on, call_any_member};
-use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
+use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::flag_sources::warn_of_ignored_namespace;
 use crate::output::{OutputArgs, escape_bytes};
 use crate::store::{Stamp, StoreClient, from_etcd, key_value_json, stamp_etcd_response};
 use clap::Args;
@@ -77,12 +78,7 @@ impl TxnArgs {
             let parts = across::group_parts(self.conditions, self.success, self.namespace.as_deref())?;
             return block_on(self.across.run(parts, &self.connect_args, &self.output));
         }
-        if self.namespace.is_none() && std::env::var_os("CONCUR_NAMESPACE").is_some_and(|name| !name.is_empty()) {
-            print_message(
-                MessageKind::Warning,
-                "CONCUR_NAMESPACE does not apply to `concur txn`, which uses the primary namespace; pass --namespace",
-            );
-        }
+        warn_of_ignored_namespace("txn", self.namespace.as_deref())?;
         block_on(async {
             let connection = self.connect_args.connect(self.namespace.as_deref()).await?;
             let request = pb::TxnRequest { compare: items(self.conditions), success: items(self.success), failure: items(self.failure) };
