@@ -4,6 +4,7 @@
 //! The page's script only fetches a view every second, and merges it into the document.
 
 mod advice;
+mod history;
 mod html;
 mod overview;
 mod residency;

@@ -1,6 +1,7 @@
 //! The parts of this crate with which `concur console` draws its pages. They are not a stable interface.
 
 pub use crate::cluster_map::{ClusterMap, ClusterSite, NodeMarker};
+pub use crate::latency_history::LatencyHistory;
 
 /// The style sheet of all drawings.
 pub fn drawing_css() -> String {

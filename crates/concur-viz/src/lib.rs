@@ -50,6 +50,7 @@ pub mod console;
 mod crossovers;
 mod fault_timeline;
 mod inputs;
+mod latency_history;
 mod load_curve;
 mod loss_matrix;
 mod map;

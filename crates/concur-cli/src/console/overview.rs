@@ -60,6 +60,7 @@ pub(super) struct Node<'a> {
 pub(super) struct Namespace<'a> {
     pub(super) name: &'a str,
     pub(super) strategy: &'a str,
+    pub(super) epoch: u64,
     /// Empty if it has none, or its strategy is leaderless.
     pub(super) leader: &'a str,
     pub(super) voters: Vec<&'a str>,
@@ -174,6 +175,7 @@ impl<'a> Namespace<'a> {
         if let Some((_, view)) = newest {
             let is_leaderless = crate::serve::parse_strategy(Some(&view.strategy)).is_ok_and(|strategy| !strategy.0.traits.has_leader);
             namespace.strategy = &view.strategy;
+            namespace.epoch = view.epoch;
             namespace.leader = if has_leader(view) && !is_leaderless { &view.leader } else { "" };
             namespace.voters =
                 view.members.iter().filter(|member| member.role == MemberState::Voter).map(|member| member.name.as_str()).collect();

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
@@ -127,11 +127,17 @@ impl Server {
 
     fn render(&self, name: &str, selection: &Selection) -> Option<Value> {
         let (measurements, listing) = (self.sources.measurements.read(), self.sources.listing.read());
+        if self.sources.is_refused.get() {
+            return Some(json!({ "html": "", "age_ms": null, "is_stale": true, "error": measurements.error }));
+        }
+
         let (age_ms, is_stale) = (measurements.age.map(|age| age.as_millis() as u64), measurements.is_stale());
         let html = if name == "residency" {
             residency::render(&self.sources.audit.read(), selection)
         } else if name == "advice" {
             advice::render(&self.sources.advice.read(), selection)
+        } else if name == "history" {
+            self.sources.history.borrow().render(SystemTime::now())
         } else {
             let loading_note = listing.value.is_none().then_some("they are still loading");
             let (view, listed) = (views::find(name)?, listing.value.unwrap_or_default());

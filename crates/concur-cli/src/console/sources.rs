@@ -1,14 +1,16 @@
 //! The console's data. Each [`Source`] is fetched in the background, once for all tabs, and only while a page asks for it.
+//! The exception is the survey, which the history asks for every ten seconds.
 
-use super::overview::{Listing, WINDOW};
+use super::history::History;
+use super::overview::{Listing, Overview, WINDOW};
 use super::residency::AuditSummary;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use concur_client::admin::{Admin, ClusterMeasurements};
 use concur_client::directory::DirectoryRequest;
 use concur_lab::advice::{Advice, Scope, advise};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Notify;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,6 +25,9 @@ pub(super) struct Sources {
     pub(super) listing: Rc<Source<Listing>>,
     pub(super) audit: Rc<Source<AuditSummary>>,
     pub(super) advice: Rc<Source<Advice>>,
+    pub(super) history: Rc<RefCell<History>>,
+    /// Whether the cluster has refused a survey since its last successful one, as it does once the operator is removed.
+    pub(super) is_refused: Rc<Cell<bool>>,
 }
 
 /// The latest result of a repeated request.
@@ -43,8 +48,11 @@ pub(super) struct Reading<T> {
 impl Sources {
     pub(super) fn start(admin: &Admin) -> Self {
         let [measurer, lister, auditor, advisor] = std::array::from_fn(|_| admin.clone());
+        let (history, is_refused) = (Rc::default(), Rc::default());
         Self {
-            measurements: Source::start(async move || Ok(measurer.measure(WINDOW, None).await?), survey_interval),
+            measurements: start_surveys(measurer, Rc::clone(&history), Rc::clone(&is_refused)),
+            history,
+            is_refused,
             listing: Source::start(
                 async move || Ok(Listing::of(&lister.send(DirectoryRequest::list()).await?, &lister.health().await?)),
                 |listing| Duration::from_millis(2000 + 3 * listing.namespaces.len() as u64),
@@ -59,6 +67,26 @@ impl Sources {
             advice: Source::start(async move || compute_advice(&advisor).await, |_| ADVICE_INTERVAL),
         }
     }
+}
+
+fn start_surveys(admin: Admin, history: Rc<RefCell<History>>, is_refused: Rc<Cell<bool>>) -> Rc<Source<ClusterMeasurements>> {
+    let survey = async move || {
+        let result = admin.measure(WINDOW, None).await;
+        is_refused.set(result.as_ref().is_err_and(|error| is_refused.get() || !error.is_transient()));
+        let measurements = result?;
+        history.borrow_mut().record(SystemTime::now(), &Overview::new(&measurements, &Listing::default(), None));
+        Ok(measurements)
+    };
+    let source = Source::start(survey, survey_interval);
+
+    let shared = source.clone();
+    tokio::task::spawn_local(async move {
+        loop {
+            shared.demand.notify_one();
+            tokio::time::sleep(WINDOW).await;
+        }
+    });
+    source
 }
 
 /// A survey costs more with every namespace, so a large cluster is asked less often.

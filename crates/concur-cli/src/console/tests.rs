@@ -1,7 +1,8 @@
 //! Tests of the views on a synthetic cluster of the largest supported size, and of polling.
 
+use super::history::History;
 use super::html::{Selection, command_line};
-use super::overview::{ListedNamespace, Listing, Overview};
+use super::overview::{ListedNamespace, Listing, Namespace, Overview};
 use super::residency::{self, AuditSummary};
 use super::sources::{Reading, Source};
 use super::{advice, parse_loopback, server, views};
@@ -14,7 +15,7 @@ use concur_proto::concur::admin::v1::{Finding, NamespaceHealth, Severity};
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 const VIEWS: [&str; 4] = ["cluster", "namespaces", "latency", "load"];
 const REGIONS: [&str; 8] = ["virginia", "oregon", "ireland", "frankfurt", "paris", "tokyo", "singapore", "sydney"];
@@ -96,6 +97,17 @@ fn large_advice(measurements: &ClusterMeasurements, suffix: &str) -> Reading<Adv
     reading(advise(measurements, Scope::LEADERS), suffix)
 }
 
+fn at(second: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_secs(second)
+}
+
+/// The survey of one namespace, with one write from `region`.
+fn small_overview<'a>(epoch: u64, leader: &'a str, voters: &'a str, region: &'a str) -> Overview<'a> {
+    let mut namespace = Namespace { name: "orders", epoch, leader, voters: voters.split(' ').collect(), ..Namespace::default() };
+    namespace.clients.entry(region).or_default().writes.record(Duration::from_millis(70));
+    Overview { nodes: Vec::new(), namespaces: vec![namespace], keyspaces: &[], findings: &[], listing_error: None }
+}
+
 fn reading<T>(value: T, error: &str) -> Reading<T> {
     Reading { value: Some(Rc::new(value)), age: None, error: (!error.is_empty()).then(|| error.into()) }
 }
@@ -154,6 +166,36 @@ fn hostile_names_stay_text() {
     {
         assert!(html.contains("&lt;img") && !html.contains("<img") && !html.contains("\"'"), "{view}");
     }
+}
+
+#[test]
+fn history_tells_elections_from_moves_and_leaves_gaps() {
+    let mut history = History::default();
+    let surveys = [(0, 1, "a", "a b"), (10, 1, "", "a b"), (20, 1, "b", "b a"), (60, 2, "a", "a b"), (70, 3, "a", "a <img>")];
+    for (second, epoch, leader, voters) in surveys {
+        history.record(at(second), &small_overview(epoch, leader, voters, "<img>"));
+    }
+
+    let html = history.render(at(80));
+    let rows = Vec::from_iter(html.split("scope=\"row\"").skip(1));
+    let expected = [["10 s ago", ">move<", "become &lt;img&gt;, a"], ["20 s", ">move<", "a leads"], ["60 s", ">election<", "b leads"]];
+    assert!(rows.len() == 3 && rows.iter().zip(expected).all(|(row, parts)| parts.iter().all(|part| row.contains(part))), "{rows:?}");
+    assert_eq!(html.split_once("</svg>").unwrap().0.matches("<path").count(), 2);
+    assert!(!html.contains("<img"));
+}
+
+#[test]
+fn history_is_bounded_and_forgets_after_an_hour() {
+    let mut history = History::default();
+    for second in 0..1000 {
+        let name = format!("name{second}");
+        history.record(at(second), &small_overview(1, &name, "a b", &name));
+    }
+    let count_marks = |html: String| ["<circle", "<rect"].map(|tag| html.split_once("</svg>").unwrap().0.matches(tag).count());
+    assert_eq!(count_marks(history.render(at(1000))), [16, 200]);
+
+    history.record(at(4600), &small_overview(1, "", "a b", "later"));
+    assert_eq!(count_marks(history.render(at(4600))), [1, 0]);
 }
 
 #[test]
