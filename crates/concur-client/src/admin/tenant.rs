@@ -46,8 +46,8 @@ impl Admin {
 
     /// Whether a node answers that no namespace has this name. It gets no credentials.
     pub async fn lacks_namespace(&self, name: &str) -> bool {
-        let Ok(node) = self.connector.anonymous().connect().await else { return false };
-        node.attempt(locate(&node.anonymous_channel, name)).await.is_err_and(|status| status.code() == tonic::Code::NotFound)
+        let connector = self.connector.within(Scope::of(name), Purpose::Root).anonymous();
+        connector.connect().await.is_err_and(|failure| failure.is_not_found())
     }
 
     async fn is_on_primary_members(&self, name: &str) -> bool {
