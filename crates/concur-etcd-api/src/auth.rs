@@ -30,7 +30,7 @@ macro_rules! service {
         #[tonic::async_trait]
         impl Auth for Etcd {
             $(async fn $method(&self, request: Request<pb::$request>) -> Result<Response<pb::$response>, Status> {
-                self.metrics.record_call(Call::$call, self.$handler(request)).await
+                self.meter(Call::$call, &request).run(self.$handler(request)).await
             })*
         }
     };

@@ -24,23 +24,23 @@ const QUORUM_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 #[tonic::async_trait]
 impl Cluster for Etcd {
     async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Result<Response<pb::MemberAddResponse>, Status> {
-        self.metrics.record_call(Call::MemberAdd, self.handle_member_add(request)).await
+        self.meter(Call::MemberAdd, &request).run(self.handle_member_add(request)).await
     }
 
     async fn member_remove(&self, request: Request<pb::MemberRemoveRequest>) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        self.metrics.record_call(Call::MemberRemove, self.handle_member_remove(request)).await
+        self.meter(Call::MemberRemove, &request).run(self.handle_member_remove(request)).await
     }
 
     async fn member_update(&self, request: Request<pb::MemberUpdateRequest>) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        self.metrics.record_call(Call::MemberUpdate, self.handle_member_update(request)).await
+        self.meter(Call::MemberUpdate, &request).run(self.handle_member_update(request)).await
     }
 
     async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Result<Response<pb::MemberListResponse>, Status> {
-        self.metrics.record_call(Call::MemberList, self.handle_member_list(request)).await
+        self.meter(Call::MemberList, &request).run(self.handle_member_list(request)).await
     }
 
     async fn member_promote(&self, request: Request<pb::MemberPromoteRequest>) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        self.metrics.record_call(Call::MemberPromote, self.handle_member_promote(request)).await
+        self.meter(Call::MemberPromote, &request).run(self.handle_member_promote(request)).await
     }
 }
 

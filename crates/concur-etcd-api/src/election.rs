@@ -27,15 +27,17 @@ impl Election for Etcd {
     type ObserveStream = ReceiverStream<ObserveResult>;
 
     async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Result<Response<pb::CampaignResponse>, Status> {
+        let meter = self.meter(Call::Campaign, &request);
         let campaign = async {
             let waiter = Waiter::new(self, Call::Campaign, &request).await?;
             let _reservation = self.wait_budget.reserve(request.get_ref())?;
             waiter.run_with_deadline(campaign(&waiter, request.into_inner())).await.map(Response::new)
         };
-        self.metrics.record_call(Call::Campaign, campaign).await
+        meter.run(campaign).await
     }
 
     async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Result<Response<pb::ProclaimResponse>, Status> {
+        let meter = self.meter(Call::Proclaim, &request);
         let proclaim = async {
             let waiter = Waiter::new(self, Call::Proclaim, &request).await?;
             let pb::ProclaimRequest { leader, value } = request.into_inner();
@@ -44,7 +46,7 @@ impl Election for Etcd {
                 waiter.run_with_deadline(proclaim(&waiter, leader.key, Revision(leader.rev), value, LeaseId(leader.lease))).await?;
             Ok(Response::new(pb::ProclaimResponse { header: Some(header) }))
         };
-        self.metrics.record_call(Call::Proclaim, proclaim).await
+        meter.run(proclaim).await
     }
 
     async fn leader(&self, request: Request<pb::LeaderRequest>) -> Result<Response<pb::LeaderResponse>, Status> {
@@ -55,7 +57,7 @@ impl Election for Etcd {
             let oldest_key = oldest_key.ok_or_else(|| Status::unknown("election: no leader"))?;
             Ok(Response::new(pb::LeaderResponse { header: Some(header), kv: Some(key_value(oldest_key)) }))
         };
-        self.metrics.record_call(Call::Leader, leader).await
+        self.meter(Call::Leader, &request).run(leader).await
     }
 
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
@@ -80,10 +82,11 @@ impl Election for Etcd {
             });
             Ok(Response::new(ReceiverStream::new(stream)))
         };
-        self.metrics.record_call(Call::Observe, observe).await
+        self.meter(Call::Observe, &request).run_unsized(observe).await
     }
 
     async fn resign(&self, request: Request<pb::ResignRequest>) -> Result<Response<pb::ResignResponse>, Status> {
+        let meter = self.meter(Call::Resign, &request);
         let resign = async {
             let waiter = Waiter::new(self, Call::Resign, &request).await?;
             let leader = request.into_inner().leader.ok_or_else(missing_leader_field)?;
@@ -93,7 +96,7 @@ impl Election for Etcd {
                 waiter.run_with_deadline(waiter.execute_txn(Txn { compare, success: vec![delete], failure: vec![] })).await?;
             Ok(Response::new(pb::ResignResponse { header: Some(header) }))
         };
-        self.metrics.record_call(Call::Resign, resign).await
+        meter.run(resign).await
     }
 }
 

@@ -287,7 +287,7 @@ fn grpc_metadata(headers: &HeaderMap) -> HeaderMap {
             metadata.append(name, value.clone());
         } else if name == AUTHORIZATION
             || matches!(name.as_str(), NAMESPACE | NAMESPACE_ID)
-            || matches!(name.as_str(), "grpc-timeout" | "token" | read_levels::LEVEL_HEADER | read_levels::TOKEN_HEADER)
+            || matches!(name.as_str(), "grpc-timeout" | "token" | "traceparent" | read_levels::LEVEL_HEADER | read_levels::TOKEN_HEADER)
         {
             metadata.append(name.clone(), value.clone());
         }

@@ -47,7 +47,8 @@ impl Health for HealthService {
 impl HealthService {
     fn record<T>(&self, call: Call, response: Result<T, Status>) -> Result<T, Status> {
         if let Self::Store(etcd) = self {
-            etcd.metrics.record_response(call, etcd.metrics.record_start(call), &response);
+            etcd.metrics.record_start(call);
+            etcd.metrics.record_response(call, std::time::Duration::ZERO, response.as_ref().err().map_or(tonic::Code::Ok, Status::code));
         }
         response
     }

@@ -6,18 +6,21 @@ use super::{
     unexpected_reply,
 };
 use crate::answer_budget::key_value_bytes;
+use crate::call_meter::response_bytes;
 use crate::metrics::Call;
 use concur_core::Freshness;
 use concur_http::ResponseCharge;
 use concur_http::overload::unread_responses_status;
 use concur_http::scheduling::{admit_in_order, bulk_task, mark_bulk, response_budget};
 use concur_kv::{Account, Answer, Command, LazyRange, Query, RangeAnswer, RangeQuery, Reply, Revision, SortTarget};
-use concur_kv_grpc::{ReadSummary, WriteSummary, range_fingerprint};
+use concur_kv_grpc::{ReadSummary, WriteSummary, measure_error, range_fingerprint, user_name};
 use concur_node::handle::Level;
+use concur_node::requests::{RequestMeter, annotate};
 use concur_proto::etcdserverpb as pb;
 use concur_proto::etcdserverpb::kv_server::Kv;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, TryFutureExt, TryStreamExt};
+use prost::Message;
 use std::pin::pin;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -42,36 +45,79 @@ impl Kv for Etcd {
     type RangeStreamStream = RangeChunks;
 
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        let (head, request) = split_request(request);
-        self.metrics.record_call(Call::Range, self.handle_range(&head, request)).await
+        serve_routed(self, request).await
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
-        let (head, request) = split_request(request);
-        self.metrics.record_call(Call::Put, self.handle_put(&head, request)).await
+        serve_routed(self, request).await
     }
 
     async fn delete_range(&self, request: Request<pb::DeleteRangeRequest>) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let (head, request) = split_request(request);
-        self.metrics.record_call(Call::DeleteRange, self.handle_delete(&head, request)).await
+        serve_routed(self, request).await
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        let (head, request) = split_request(request);
-        self.metrics.record_call(Call::Txn, self.handle_txn(&head, request)).await
+        serve_routed(self, request).await
     }
 
     async fn compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
-        self.metrics.record_call(Call::Compact, self.handle_compact(request)).await
+        self.meter(Call::Compact, &request).run(self.handle_compact(request)).await
     }
 
     async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
-        self.metrics.record_call(Call::RangeStream, self.handle_range_stream(request)).await
+        self.meter(Call::RangeStream, &request).run_unsized(self.handle_range_stream(request)).await
     }
 }
 
+/// A request type that the fast path serves.
+pub(crate) trait Unary: Message + Default + 'static {
+    const CALL: Call;
+    type ResponseMessage: Message;
+
+    fn run(
+        self,
+        etcd: &Etcd,
+        head: &Request<()>,
+        meter: &RequestMeter<'_>,
+    ) -> impl Future<Output = Result<Response<Self::ResponseMessage>, Status>> + Send;
+}
+
+macro_rules! unary {
+    ($($call:ident: $run:ident($request:ident) -> $response:ident;)*) => {$(
+        impl Unary for pb::$request {
+            const CALL: Call = Call::$call;
+            type ResponseMessage = pb::$response;
+
+            fn run(self, etcd: &Etcd, head: &Request<()>, meter: &RequestMeter<'_>) -> impl Future<Output = Result<Response<pb::$response>, Status>> + Send {
+                etcd.$run(head, meter, self)
+            }
+        }
+    )*};
+}
+
+unary! {
+    Range: handle_range(RangeRequest) -> RangeResponse;
+    Put: handle_put(PutRequest) -> PutResponse;
+    DeleteRange: handle_delete(DeleteRangeRequest) -> DeleteRangeResponse;
+    Txn: handle_txn(TxnRequest) -> TxnResponse;
+}
+
+/// Serves such a request outside the fast path.
+async fn serve_routed<Q: Unary>(etcd: &Etcd, request: Request<Q>) -> Result<Response<Q::ResponseMessage>, Status> {
+    let mut meter = etcd.meter(Q::CALL, &request);
+    let (head, message) = split_request(request);
+    let result = meter.request.scope(pin!(message.run(etcd, &head, &meter.request))).await;
+    meter.finish(&result, response_bytes);
+    result
+}
+
 impl Etcd {
-    pub(super) async fn handle_range(&self, head: &Request<()>, request: pb::RangeRequest) -> Result<Response<pb::RangeResponse>, Status> {
+    async fn handle_range(
+        &self,
+        head: &Request<()>,
+        meter: &RequestMeter<'_>,
+        request: pb::RangeRequest,
+    ) -> Result<Response<pb::RangeResponse>, Status> {
         let context = self.authorize_request(Call::Range, head).await?;
         // The rare steps are boxed, so that the future of every read stays small.
         let read_metadata = ReadMetadata::from_metadata(head.metadata())?.map(Box::new);
@@ -79,23 +125,22 @@ impl Etcd {
         // `etcdctl endpoint health` reads this key.
         let is_health_check = || query.key == "health" && query.range_end.is_empty();
         self.check_shard(|shard| if is_health_check() { Ok(()) } else { shard.check_range(&query.key, &query.range_end) })?;
-        let (meter, summary) = (self.meter(head.metadata().as_ref()), ReadSummary::of(&query));
+        let summary = ReadSummary::of(&query);
         if let Some(read_metadata) = &read_metadata {
             Box::pin(self.wait_for_level(read_metadata, freshness, &context)).await?;
         }
         let started_at = std::time::Instant::now();
         let last_step = match self.read_range(query, read_level(freshness != Freshness::Strong), &context).await {
             Ok(range) => {
+                annotate(|record| record.revision = range.answer.revision.0.unsigned_abs());
                 let answer = self.range_response(range, &context);
-                if let Some(meter) = meter {
-                    meter.record_read(&summary, freshness, || response_fingerprint(&answer));
-                }
+                summary.measure(meter, head.metadata().as_ref(), freshness, || response_fingerprint(&answer));
                 concur_http::scheduling::record_success((&self.namespace, freshness == Freshness::Strong), started_at, context.deadline);
                 let Some(read_metadata) = read_metadata else { return Ok(answer) };
                 self.attach_token(*read_metadata, freshness, false, &context, answer).boxed()
             }
             Err(status) => {
-                meter.into_iter().for_each(|meter| meter.record_error(&status));
+                measure_error(&self.request_log, &status);
                 paced(status, context.deadline).map(Err).boxed()
             }
         };
@@ -112,6 +157,7 @@ impl Etcd {
             let answer = Box::pin(self.read_range_per_key(query, level, context));
             return answer.map_ok(|answer| LazyRange { answer, stored: Vec::new() }).left_future();
         }
+        annotate(|record| record.add_operation("range", &query.key, &query.range_end));
         RangeReader { store: &self.store, account: &context.account, deadline: context.deadline }.read(query, level).right_future()
     }
 
@@ -130,22 +176,28 @@ impl Etcd {
         }
     }
 
-    pub(super) async fn handle_put(&self, head: &Request<()>, request: pb::PutRequest) -> Result<Response<pb::PutResponse>, Status> {
+    async fn handle_put(
+        &self,
+        head: &Request<()>,
+        meter: &RequestMeter<'_>,
+        request: pb::PutRequest,
+    ) -> Result<Response<pb::PutResponse>, Status> {
         let (context, read_metadata) = self.admit(Call::Put, head, || true).await?;
-        let response = match self.execute_measured(Command::Put(convert::put(request)), head, &context).await? {
+        let response = match self.execute_measured(Command::Put(convert::put(request)), head, meter, &context).await? {
             Reply::Put(reply) => convert::put_response(self.header(reply.revision), reply),
             _ => return Err(unexpected_reply()),
         };
         self.attach_write_token(read_metadata, &context, response).await
     }
 
-    pub(super) async fn handle_delete(
+    async fn handle_delete(
         &self,
         head: &Request<()>,
+        meter: &RequestMeter<'_>,
         request: pb::DeleteRangeRequest,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let (context, read_metadata) = self.admit(Call::DeleteRange, head, || true).await?;
-        let response = match self.execute_measured(Command::DeleteRange(convert::delete(request)), head, &context).await? {
+        let response = match self.execute_measured(Command::DeleteRange(convert::delete(request)), head, meter, &context).await? {
             Reply::DeleteRange(reply) => convert::delete_response(self.header(reply.revision), reply),
             _ => return Err(unexpected_reply()),
         };
@@ -157,14 +209,14 @@ impl Etcd {
         &'a self,
         command: Command,
         head: &'a Request<()>,
+        meter: &'a RequestMeter<'_>,
         context: &'a RequestContext,
     ) -> impl Future<Output = Result<Reply, Status>> + 'a {
-        let (meter, summary) = (self.meter(head.metadata().as_ref()), WriteSummary::of(&command));
-        let measurement = meter.zip(summary);
+        let measurement = self.hosting.as_ref().zip(WriteSummary::of(&command));
         // A combinator holds the inner future once; an async block would hold it twice, and copy it.
         self.execute(command, context).inspect(move |result| match (measurement, result) {
-            (Some((meter, summary)), Ok(_)) => meter.record_write(summary),
-            (Some((meter, _)), Err(status)) => meter.record_error(status),
+            (Some((hosting, summary)), Ok(_)) => summary.measure(meter, &hosting.group, head.metadata().as_ref()),
+            (Some(_), Err(status)) => measure_error(&self.request_log, status),
             (None, _) => {}
         })
     }
@@ -174,14 +226,15 @@ impl Etcd {
         &self,
         call: Call,
         head: &Request<()>,
-        is_write: impl FnOnce() -> bool,
+        is_write: impl Fn() -> bool,
     ) -> Result<(RequestContext, Option<Box<ReadMetadata>>), Status> {
+        annotate(|record| record.is_write = is_write());
         let admission = pin!(async {
             let context = self.authorize_request(call, head).await?;
             let read_metadata = self.wait_for_read_token(head, &context).await?;
             Ok((context, read_metadata))
         });
-        admit_in_order(admission, || is_write().then(|| self.write_queue_id())).await
+        admit_in_order(admission, move || is_write().then(|| self.write_queue_id())).await
     }
 
     /// If the request carries a read token, waits until this member has applied everything that the token covers.
@@ -210,11 +263,16 @@ impl Etcd {
         }
     }
 
-    pub(super) async fn handle_txn(&self, head: &Request<()>, request: pb::TxnRequest) -> Result<Response<pb::TxnResponse>, Status> {
+    async fn handle_txn(
+        &self,
+        head: &Request<()>,
+        meter: &RequestMeter<'_>,
+        request: pb::TxnRequest,
+    ) -> Result<Response<pb::TxnResponse>, Status> {
         let (context, read_metadata) = self.admit(Call::Txn, head, || has_write(&request)).await?;
         let is_serializable = is_all_serializable(&request);
         let level = self.wait_if_serializable(is_serializable, read_metadata.as_deref(), &context).await?;
-        let response = self.run_txn(head, request, level != Freshness::Strong, &context).await?;
+        let response = self.run_txn(head, meter, request, level != Freshness::Strong, &context).await?;
         match read_metadata {
             Some(read_metadata) if is_serializable => {
                 Box::pin(self.attach_token(*read_metadata, level, true, &context, context.response(response))).await
@@ -226,6 +284,7 @@ impl Etcd {
     async fn run_txn(
         &self,
         head: &Request<()>,
+        meter: &RequestMeter<'_>,
         request: pb::TxnRequest,
         is_serializable: bool,
         context: &RequestContext,
@@ -237,19 +296,18 @@ impl Etcd {
         }
         let (txn, split_lists) = split_txn::split(txn).map_err(kv_error_status)?;
         let reply = if txn.is_read_only() {
-            let (meter, level) = (self.meter(head.metadata().as_ref()), read_level(is_serializable));
+            let level = read_level(is_serializable);
             let result = self.query(Query::Txn(txn), level, context).await;
-            match (meter, &result) {
-                (Some(meter), Ok(_)) => meter.record_read(&ReadSummary::default(), level.into(), || 0),
-                (Some(meter), Err(status)) => meter.record_error(status),
-                (None, _) => {}
+            match &result {
+                Ok(_) => ReadSummary::default().measure(meter, head.metadata().as_ref(), level.into(), || 0),
+                Err(status) => measure_error(&self.request_log, status),
             }
             match result? {
                 Answer::Txn(reply) => reply,
                 _ => return Err(unexpected_reply()),
             }
         } else {
-            match self.execute_measured(Command::Txn(txn), head, context).await? {
+            match self.execute_measured(Command::Txn(txn), head, meter, context).await? {
                 Reply::Txn(reply) => reply,
                 _ => return Err(unexpected_reply()),
             }
@@ -388,9 +446,13 @@ impl RangeStreamer {
             let deadline = std::time::Instant::now() + self.etcd.limits.request_timeout;
             let context = RequestContext::new(deadline, self.account.clone());
             // An eventual read suffices: the first chunk waited for the read barrier, and a revision is the same on every member.
-            let result = self.etcd.read_chunk(&self.query, self.remaining_limit, self.chunk_keys, Level::Eventual, &context).await;
+            let read_chunk = async {
+                annotate(|record| record.set_user(user_name(&self.account)));
+                charge_chunk(self.etcd.read_chunk(&self.query, self.remaining_limit, self.chunk_keys, Level::Eventual, &context).await?)
+            };
+            let result = self.etcd.meter_named("range_stream_chunk", &Default::default(), 0).run_unsized(read_chunk).await;
             drop(context);
-            match result.and_then(charge_chunk) {
+            match result {
                 Ok(next) => (answer, charge) = next,
                 Err(status) => {
                     let _ = chunks.send(Err(status)).await;
@@ -410,6 +472,7 @@ impl RangeStreamer {
 
 /// Counts a chunk as an unread response while it waits for its client.
 fn charge_chunk(chunk: RangeAnswer) -> Result<(RangeAnswer, ResponseCharge), Status> {
+    annotate(|record| record.sent_bytes = key_value_bytes(&chunk.kvs));
     let charge = response_budget().unwrap_or_default().reserve(key_value_bytes(&chunk.kvs));
     Ok((chunk, charge.ok_or_else(unread_responses_status)?))
 }

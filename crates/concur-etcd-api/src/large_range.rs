@@ -28,6 +28,10 @@ impl LargeRange {
         if bytes < LARGE_RANGE_BYTES && range.stored.is_empty() { Err((header, range.answer)) } else { Ok(Self { header, range }) }
     }
 
+    pub(crate) fn data_bytes(&self) -> usize {
+        concur_kv_grpc::range_bytes(&self.range)
+    }
+
     /// Encodes the range as a gRPC body, including the frame prefix and the trailers.
     pub(crate) fn into_grpc(self) -> Result<tonic::body::Body, Status> {
         let (head, tail) = self.head_and_tail();

@@ -30,11 +30,11 @@ impl Lease for Etcd {
     type LeaseKeepAliveStream = CountedStream<KeepAliveStream>;
 
     async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        self.metrics.record_call(Call::LeaseGrant, self.handle_grant(request)).await
+        self.meter(Call::LeaseGrant, &request).run(self.handle_grant(request)).await
     }
 
     async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        self.metrics.record_call(Call::LeaseRevoke, self.handle_revoke(request)).await
+        self.meter(Call::LeaseRevoke, &request).run(self.handle_revoke(request)).await
     }
 
     async fn lease_keep_alive(
@@ -48,11 +48,11 @@ impl Lease for Etcd {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        self.metrics.record_call(Call::LeaseTimeToLive, self.handle_time_to_live(request)).await
+        self.meter(Call::LeaseTimeToLive, &request).run(self.handle_time_to_live(request)).await
     }
 
     async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        self.metrics.record_call(Call::LeaseLeases, self.handle_leases(request)).await
+        self.meter(Call::LeaseLeases, &request).run(self.handle_leases(request)).await
     }
 }
 
@@ -134,7 +134,8 @@ impl Etcd {
     }
 
     async fn renew_batch(&self, ids: &[LeaseId], credentials: &Credentials) -> RenewOutcome {
-        match self.try_renew(ids, credentials).await {
+        let meter = self.meter_named(Call::LeaseKeepAlive.method(), &Default::default(), size_of_val(ids));
+        match meter.run_unsized(self.try_renew(ids, credentials)).await {
             Ok(responses) => (responses, None),
             Err(status) => (VecDeque::new(), Some(status)),
         }

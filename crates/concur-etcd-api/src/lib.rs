@@ -20,6 +20,7 @@ mod access;
 mod admin_http;
 mod answer_budget;
 mod auth;
+mod call_meter;
 mod cluster;
 mod convert;
 mod election;
@@ -53,10 +54,11 @@ mod wait_queue;
 mod waiting_client;
 mod watch;
 
-use concur_kv_grpc::{AccessControl, RangeReader, RequestMeter, paced};
+use concur_kv_grpc::{AccessControl, CommandTrace, RangeReader, paced};
 use concur_kv_service::ETCD_VERSION;
 use concur_kv_service::{alarm_name, full_read_footprint};
 use concur_node::monitor::Monitor;
+use concur_node::requests::RequestLog;
 use concur_node::{GroupEntry, Identity};
 use concur_proto::cause::ErrorCause;
 pub(crate) use convert::key_value;
@@ -129,6 +131,7 @@ pub struct Etcd {
     identity: Identity,
     pub(crate) limits: EtcdLimits,
     pub(crate) metrics: Arc<Metrics>,
+    request_log: Arc<RequestLog>,
     /// Limits concurrent snapshot streams.
     snapshot_permits: Arc<Semaphore>,
     pub(crate) wait_budget: wait_budget::WaitBudget,
@@ -160,6 +163,7 @@ impl Etcd {
             limits,
             metrics: Arc::new(Metrics::new(identity, Arc::default())),
             snapshot_permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
+            request_log: Arc::default(),
             wait_budget: Default::default(),
             authenticator: Arc::default(),
             hosting: None,
@@ -185,11 +189,6 @@ impl Etcd {
     fn token_scope(&self) -> TokenScope {
         let unhosted_scope = TokenScope { group: GroupId(0), history: 0, is_primary: true };
         self.hosting.as_ref().map_or(unhosted_scope, |hosting| hosting.access.token_scope(&hosting.group))
-    }
-
-    /// Starts to measure a request, if a node hosts this store.
-    fn meter<'a>(&'a self, headers: &'a HeaderMap) -> Option<RequestMeter<'a>> {
-        self.hosting.as_ref().map(|hosting| RequestMeter::start(&hosting.group, headers))
     }
 
     fn check_shard(&self, check: impl FnOnce(&ShardAssignment) -> Result<(), ForeignKey>) -> Result<(), Status> {
@@ -223,6 +222,7 @@ impl Etcd {
     ) -> impl Future<Output = Result<T, Status>> + Send {
         // Encode eagerly, so that the future of every call stays small.
         let (bytes, is_auth_command) = (self.encode(&command, context), matches!(command, Command::Auth(_)));
+        let mut trace = CommandTrace::start(|| Some(command.clone()));
         async move {
             let (bytes, started_at) = (bytes?, Instant::now());
             let (reply, confirmation, epoch) = match self.store.execute_with_epoch(ClientId(connection_id()), bytes, context.deadline).await
@@ -230,6 +230,7 @@ impl Etcd {
                 Ok(result) => result,
                 Err(rejection) => return Err(Box::pin(paced(rejection_status(rejection), context.deadline)).await),
             };
+            trace.finish(|| Reply::from_bytes(&reply).ok());
             concur_http::scheduling::record_success(&self.namespace, started_at, context.deadline);
             confirmation.into_iter().for_each(|confirmation| context.record_confirmation(confirmation));
             if is_auth_command {
@@ -273,6 +274,7 @@ impl Etcd {
         level: Level,
         context: &RequestContext,
     ) -> Result<Result<Answer, Oversized>, Status> {
+        let mut trace = CommandTrace::start(|| Some(Command::Read(query.clone())));
         self.check_shard(|shard| shard.check_query(&query))?;
         if level == Level::Strong && self.is_per_key() {
             return Box::pin(self.query_per_key(query, context)).await;
@@ -299,6 +301,7 @@ impl Etcd {
                 Some(Ok((_, Answer::Refused(error)))) => return Err(kv_error_status(error)),
                 Some(Ok((reservation, answer))) => {
                     context.hold(reservation);
+                    trace.finish(|| Some(Reply::Read(answer.clone())));
                     return Ok(Ok(answer));
                 }
                 Some(Err(oversized)) => return Ok(Err(oversized)),

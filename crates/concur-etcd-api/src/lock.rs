@@ -11,16 +11,17 @@ use crate::metrics::Call;
 #[tonic::async_trait]
 impl Lock for Etcd {
     async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
-        self.metrics.record_call(Call::Lock, self.handle_lock(request)).await
+        self.meter(Call::Lock, &request).run(self.handle_lock(request)).await
     }
 
     async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Result<Response<pb::UnlockResponse>, Status> {
+        let meter = self.meter(Call::Unlock, &request);
         let unlock = async {
             let waiter = Waiter::new(self, Call::Unlock, &request).await?;
             let header = waiter.run_with_deadline(waiter.delete(request.into_inner().key)).await?;
             Ok(Response::new(pb::UnlockResponse { header: Some(header) }))
         };
-        self.metrics.record_call(Call::Unlock, unlock).await
+        meter.run(unlock).await
     }
 }
 

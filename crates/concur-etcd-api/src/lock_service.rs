@@ -15,6 +15,7 @@ use concur_proto::cause::ErrorCause;
 use concur_proto::concur::lock::v1 as pb;
 use concur_proto::concur::lock::v1::locks_server::Locks;
 use concur_proto::etcdserverpb as etcd_pb;
+use prost::Message;
 use std::num::NonZeroU32;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,12 +31,39 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 type CallResult<T> = Result<Response<T>, Status>;
+type LeaderStream = ReceiverStream<Result<pb::LeaderResponse, Status>>;
 
-#[tonic::async_trait]
-impl Locks for Etcd {
-    type ObserveStream = ReceiverStream<Result<pb::LeaderResponse, Status>>;
+/// Meters each method under its handler's name.
+macro_rules! service {
+    ($($method:ident: $run:ident $handler:ident($request:ty) -> $response:ty;)*) => {
+        #[tonic::async_trait]
+        impl Locks for Etcd {
+            type ObserveStream = LeaderStream;
 
-    async fn open_session(&self, request: Request<pb::OpenSessionRequest>) -> CallResult<pb::Session> {
+            $(async fn $method(&self, request: Request<$request>) -> CallResult<$response> {
+                let meter = self.meter_named(stringify!($handler), request.metadata().as_ref(), request.get_ref().encoded_len());
+                meter.$run(self.$handler(request)).await
+            })*
+        }
+    };
+}
+
+service! {
+    open_session: run lock_open_session(pb::OpenSessionRequest) -> pb::Session;
+    keep_alive: run lock_keep_alive(pb::SessionRequest) -> pb::Session;
+    close_session: run lock_close_session(pb::SessionRequest) -> pb::Done;
+    acquire: run lock_acquire(pb::AcquireRequest) -> pb::AcquireResponse;
+    release: run lock_release(pb::ReleaseRequest) -> pb::Done;
+    check: run lock_check(pb::CheckRequest) -> pb::CheckResponse;
+    campaign: run lock_campaign(pb::AcquireRequest) -> pb::AcquireResponse;
+    proclaim: run lock_proclaim(pb::ProclaimRequest) -> pb::Done;
+    resign: run lock_resign(pb::ReleaseRequest) -> pb::Done;
+    leader: run lock_leader(pb::LeaderRequest) -> pb::LeaderResponse;
+    observe: run_unsized lock_observe(pb::LeaderRequest) -> LeaderStream;
+}
+
+impl Etcd {
+    async fn lock_open_session(&self, request: Request<pb::OpenSessionRequest>) -> CallResult<pb::Session> {
         let (caller, request) = Caller::split(self, request);
         if i64::from(request.ttl_s) < self.limits.lease_ttl_min_s {
             let minimum = self.limits.lease_ttl_min_s;
@@ -46,7 +74,7 @@ impl Locks for Etcd {
         Ok(Response::new(pb::Session { lease: lease.id, lease_ttl_s: lease.ttl }))
     }
 
-    async fn keep_alive(&self, request: Request<pb::SessionRequest>) -> CallResult<pb::Session> {
+    async fn lock_keep_alive(&self, request: Request<pb::SessionRequest>) -> CallResult<pb::Session> {
         let (caller, pb::SessionRequest { lease }) = Caller::split(self, request);
         match self.execute(Command::LeaseRenew { ids: vec![LeaseId(lease)] }, &caller.context().await?).await? {
             Reply::LeasesRenewed { ttls_s, .. } => match ttls_s[..] {
@@ -57,19 +85,19 @@ impl Locks for Etcd {
         }
     }
 
-    async fn close_session(&self, request: Request<pb::SessionRequest>) -> CallResult<pb::Done> {
+    async fn lock_close_session(&self, request: Request<pb::SessionRequest>) -> CallResult<pb::Done> {
         let (caller, request) = Caller::split(self, request);
         caller.close_session(LeaseId(request.lease)).await?;
         Ok(Response::new(pb::Done {}))
     }
 
-    async fn acquire(&self, request: Request<pb::AcquireRequest>) -> CallResult<pb::AcquireResponse> {
+    async fn lock_acquire(&self, request: Request<pb::AcquireRequest>) -> CallResult<pb::AcquireResponse> {
         let (caller, request) = Caller::split(self, request);
         let _reservation = self.wait_budget.reserve(&request)?;
         caller.acquire(request).await.map(Response::new)
     }
 
-    async fn release(&self, request: Request<pb::ReleaseRequest>) -> CallResult<pb::Done> {
+    async fn lock_release(&self, request: Request<pb::ReleaseRequest>) -> CallResult<pb::Done> {
         let (caller, request) = Caller::split(self, request);
         let claim = parse_claim(request.name, request.lease, request.mode, request.limit)?;
         // A release that names the wrong mode must not succeed and leave the lock held.
@@ -80,7 +108,7 @@ impl Locks for Etcd {
         Ok(Response::new(pb::Done {}))
     }
 
-    async fn check(&self, request: Request<pb::CheckRequest>) -> CallResult<pb::CheckResponse> {
+    async fn lock_check(&self, request: Request<pb::CheckRequest>) -> CallResult<pb::CheckResponse> {
         let (caller, request) = Caller::split(self, request);
         let sequencer = parse_sequencer(&request.sequencer)?;
         let _reservation = (request.wait_ms > 0).then(|| self.wait_budget.reserve(&request)).transpose()?;
@@ -98,15 +126,15 @@ impl Locks for Etcd {
         Ok(Response::new(pb::CheckResponse { held: false }))
     }
 
-    async fn campaign(&self, request: Request<pb::AcquireRequest>) -> CallResult<pb::AcquireResponse> {
+    async fn lock_campaign(&self, request: Request<pb::AcquireRequest>) -> CallResult<pb::AcquireResponse> {
         self.require_total_order()?;
         if request.get_ref().mode != pb::Mode::Exclusive as i32 {
             return Err(Status::invalid_argument("concur: the mode of a campaign must be EXCLUSIVE"));
         }
-        self.acquire(request).await
+        self.lock_acquire(request).await
     }
 
-    async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> CallResult<pb::Done> {
+    async fn lock_proclaim(&self, request: Request<pb::ProclaimRequest>) -> CallResult<pb::Done> {
         self.require_total_order()?;
         let (caller, request) = Caller::split(self, request);
         let sequencer = parse_sequencer(&request.sequencer)?;
@@ -119,16 +147,16 @@ impl Locks for Etcd {
         }
     }
 
-    async fn resign(&self, request: Request<pb::ReleaseRequest>) -> CallResult<pb::Done> {
-        self.release(request).await
+    async fn lock_resign(&self, request: Request<pb::ReleaseRequest>) -> CallResult<pb::Done> {
+        self.lock_release(request).await
     }
 
-    async fn leader(&self, request: Request<pb::LeaderRequest>) -> CallResult<pb::LeaderResponse> {
+    async fn lock_leader(&self, request: Request<pb::LeaderRequest>) -> CallResult<pb::LeaderResponse> {
         let (caller, request) = Caller::split(self, request);
         Ok(Response::new(caller.find_leader(&request.name).await?.0))
     }
 
-    async fn observe(&self, request: Request<pb::LeaderRequest>) -> CallResult<Self::ObserveStream> {
+    async fn lock_observe(&self, request: Request<pb::LeaderRequest>) -> CallResult<LeaderStream> {
         let (caller, request) = Caller::split(self, request);
         let (sender, receiver) = mpsc::channel(1);
         let reservation = self.wait_budget.reserve(&request)?;
@@ -141,9 +169,7 @@ impl Locks for Etcd {
         });
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
-}
 
-impl Etcd {
     fn require_total_order(&self) -> Result<(), Status> {
         if self.is_per_key() { Err(per_key::refusal("shared locks, counted locks and elections")) } else { Ok(()) }
     }
@@ -422,6 +448,11 @@ impl Caller {
         let context = self.context().await?;
         let footprint = if self.etcd.is_per_key() { Footprint::read(name.clone()) } else { txn.footprint() };
         let (account, query) = (context.account.clone(), Query::Txn(txn));
+        concur_node::requests::annotate(|record| {
+            if record.operations.is_empty() {
+                record.add_operation("range", name, b"");
+            }
+        });
         self.etcd.check_shard(|shard| shard.check_query(&query))?;
         let read = move |kv: &concur_kv::Kv| kv.serve_query_with_limit(&account, &query, RESPONSE_BYTES_MAX);
         let (answer, epoch) = self.etcd.store.read_with_epoch(level, footprint, context.deadline, read).await.map_err(rejection_status)?;

@@ -23,11 +23,11 @@ impl Maintenance for Etcd {
     type SnapshotStream = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
 
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
-        self.metrics.record_call(Call::Alarm, self.handle_alarm(request)).await
+        self.meter(Call::Alarm, &request).run(self.handle_alarm(request)).await
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
-        self.metrics.record_call(Call::Status, self.handle_status(request)).await
+        self.meter(Call::Status, &request).run(self.handle_status(request)).await
     }
 
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Result<Response<pb::DefragmentResponse>, Status> {
@@ -42,7 +42,7 @@ impl Maintenance for Etcd {
             })?;
             Ok(Response::new(pb::DefragmentResponse { header: None }))
         };
-        self.metrics.record_call(Call::Defragment, response).await
+        self.meter(Call::Defragment, &request).run(response).await
     }
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
@@ -50,7 +50,7 @@ impl Maintenance for Etcd {
             let (answer, hash) = self.hash_at(0, &self.authorize_request(Call::Hash, &request).await?).await?;
             Ok(Response::new(pb::HashResponse { header: self.header(answer.revision), hash }))
         };
-        self.metrics.record_call(Call::Hash, response).await
+        self.meter(Call::Hash, &request).run(response).await
     }
 
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
@@ -63,7 +63,7 @@ impl Maintenance for Etcd {
                 hash_revision: answer.hash_revision.0,
             }))
         };
-        self.metrics.record_call(Call::HashKv, response).await
+        self.meter(Call::HashKv, &request).run(response).await
     }
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
@@ -81,7 +81,7 @@ impl Maintenance for Etcd {
             };
             self.handle_snapshot(request.metadata(), admission).await
         };
-        self.metrics.record_call(Call::Snapshot, snapshot).await
+        self.meter(Call::Snapshot, &request).run_unsized(snapshot).await
     }
 
     async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Result<Response<pb::MoveLeaderResponse>, Status> {
@@ -90,11 +90,11 @@ impl Maintenance for Etcd {
             self.transfer_leadership(&context, request.get_ref().target_id).await?;
             Ok(Response::new(pb::MoveLeaderResponse { header: None }))
         };
-        self.metrics.record_call(Call::MoveLeader, transfer).await
+        self.meter(Call::MoveLeader, &request).run(transfer).await
     }
 
     async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> Result<Response<pb::DowngradeResponse>, Status> {
-        self.metrics.record_call(Call::Downgrade, self.handle_downgrade(request)).await
+        self.meter(Call::Downgrade, &request).run(self.handle_downgrade(request)).await
     }
 }
 

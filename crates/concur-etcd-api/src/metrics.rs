@@ -22,7 +22,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Instant;
+use std::time::Duration;
 use tonic::{Code, Response, Status};
 
 macro_rules! calls {
@@ -88,6 +88,12 @@ calls! {
     Resign "unary" "v3electionpb.Election" "Resign";
     HealthCheck "unary" "grpc.health.v1.Health" "Check";
     HealthWatch "server_stream" "grpc.health.v1.Health" "Watch";
+}
+
+impl Call {
+    pub(crate) fn method(self) -> &'static str {
+        CALLS[self as usize].2
+    }
 }
 
 /// Labels of a started call.
@@ -259,29 +265,17 @@ impl Metrics {
         );
     }
 
-    /// Records the start, status and duration of a unary call.
-    pub async fn record_call<T, F>(&self, call: Call, response: F) -> Result<T, Status>
-    where
-        F: Future<Output = Result<T, Status>>,
-    {
-        let start = self.record_start(call);
-        let response = response.await;
-        self.record_response(call, start, &response);
-        response
-    }
-
     /// Records the start of a unary call.
-    pub(crate) fn record_start(&self, call: Call) -> Instant {
+    pub(crate) fn record_start(&self, call: Call) {
         self.started_counters[call as usize].inc();
-        Instant::now()
     }
 
     /// Records the status and duration of a unary call.
-    pub(crate) fn record_response<T>(&self, call: Call, start: Instant, response: &Result<T, Status>) {
+    pub(crate) fn record_response(&self, call: Call, duration: Duration, code: Code) {
         let histogram = self.latency_histograms[call as usize]
             .get_or_init(|| self.latency_family.get_or_create_owned(&started_labels(CALLS[call as usize])));
-        histogram.observe(start.elapsed().as_secs_f64());
-        self.record_end(call, response.as_ref().err().map_or(Code::Ok, Status::code));
+        histogram.observe(duration.as_secs_f64());
+        self.record_end(call, code);
     }
 
     /// Records the start of a streaming call, and its status when the stream ends.

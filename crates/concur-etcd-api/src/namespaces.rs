@@ -192,6 +192,7 @@ impl EtcdNamespaces {
                 identity,
                 limits: self.limits.clone(),
                 metrics: Arc::new(Metrics::new(identity, self.traffic.clone())),
+                request_log: group.request_log().clone(),
                 snapshot_permits: self.snapshot_permits.clone(),
                 authenticator: self.access.authenticator.clone(),
                 hosting: Some(Hosting { group: group.clone(), access: self.access.clone() }),

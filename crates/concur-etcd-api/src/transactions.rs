@@ -1,6 +1,7 @@
 //! The service `concur.txn.v1.Transactions`: one namespace's side of the [commit protocol](concur_kv::cross_txn), with etcd's messages.
 
 use super::{Etcd, RequestContext, convert, errors, kv_error_status, per_key, rejection_status, unexpected_reply};
+use crate::call_meter::response_bytes;
 use crate::kv::split_request;
 use crate::metrics::Call;
 use bytes::Bytes;
@@ -10,14 +11,16 @@ use concur_kv::cross_txn::{
     Age, CrossCommand, CrossError, CrossReply, Decision, Guard, Inquiry, PartState, PreparedPart, StoreId, TxnId, Vote, check_part,
 };
 use concur_kv::{Kv, RangeAnswer, TXN_OPS_MAX, Txn};
-use concur_kv_grpc::{TransactionStore, WriteSummary, cross_error_status, paced};
+use concur_kv_grpc::{TransactionStore, WriteSummary, cross_error_status, describe_cross_command, describe_cross_reply, paced};
 use concur_node::DirectoryHandle;
 use concur_node::handle::{ClientId, Level};
 use concur_node::log_loss::ACCESS_RECORD;
+use concur_node::requests::{RequestMeter, annotate};
 use concur_proto::concur::txn::v1 as pb;
 use concur_proto::etcdserverpb::{RangeResponse, TxnRequest};
 use pb::Outcome;
 use pb::transactions_server::Transactions;
+use prost::Message;
 use std::pin::pin;
 use std::time::Instant;
 use tonic::{Request, Response, Status};
@@ -28,9 +31,38 @@ const LISTED_KEY_BYTES_MAX: usize = 256;
 
 type CallResult<T> = Result<Response<T>, Status>;
 
-#[tonic::async_trait]
-impl Transactions for Etcd {
-    async fn begin(&self, request: Request<pb::BeginRequest>) -> CallResult<pb::BeginResponse> {
+/// Meters each method under its handler's name.
+macro_rules! service {
+    ($($method:ident: $handler:ident($request:ty) -> $response:ty;)*) => {
+        #[tonic::async_trait]
+        impl Transactions for Etcd {
+            $(async fn $method(&self, request: Request<$request>) -> CallResult<$response> {
+                let mut meter = self.meter_named(stringify!($handler), request.metadata().as_ref(), request.get_ref().encoded_len());
+                let result = meter.request.scope(pin!(self.$handler(&meter.request, request))).await;
+                meter.finish(&result, response_bytes);
+                result
+            })*
+        }
+    };
+}
+
+service! {
+    begin: txn_begin(pb::BeginRequest) -> pb::BeginResponse;
+    prepare: txn_prepare(pb::PrepareRequest) -> pb::PrepareResponse;
+    commit: txn_commit(pb::CommitRequest) -> pb::Decision;
+    abort: txn_abort(pb::AbortRequest) -> pb::Decision;
+    resolve: txn_resolve(pb::ResolveRequest) -> pb::ResolveResponse;
+    reserve: txn_reserve(pb::ReserveRequest) -> pb::ReserveResponse;
+    await_turn: txn_await_turn(pb::AwaitTurnRequest) -> pb::AwaitTurnResponse;
+    lock: txn_lock(pb::LockRequest) -> pb::LockResponse;
+    unlock: txn_unlock(pb::UnlockRequest) -> pb::UnlockResponse;
+    release: txn_release(pb::ReleaseRequest) -> pb::ReleaseResponse;
+    list_parts: txn_list_parts(pb::ListPartsRequest) -> pb::ListPartsResponse;
+    recover_part: txn_recover_part(pb::RecoverPartRequest) -> pb::RecoverPartResponse;
+}
+
+impl Etcd {
+    async fn txn_begin(&self, _: &RequestMeter<'_>, request: Request<pb::BeginRequest>) -> CallResult<pb::BeginResponse> {
         let (context, (store, _)) = (self.authorize_request(Call::Txn, &request).await?, self.transaction_store()?);
         let account = context.account.clone();
         let read_status = move |kv: &Kv| kv.auth().check_user(&account).map(|()| kv.cross_status());
@@ -48,14 +80,14 @@ impl Transactions for Etcd {
         Ok(Response::new(pb::BeginResponse { ticket, scope, namespace_id: store.id.group.0, feature_level, per_key: self.is_per_key() }))
     }
 
-    async fn prepare(&self, request: Request<pb::PrepareRequest>) -> CallResult<pb::PrepareResponse> {
+    async fn txn_prepare(&self, meter: &RequestMeter<'_>, request: Request<pb::PrepareRequest>) -> CallResult<pb::PrepareResponse> {
         let (head, pb::PrepareRequest { id, age, part, guard }) = split_request(request);
         let (id, age, part) = (parse_id(&id)?, parse_age(age)?, self.parse_part(part)?);
         let command = match guard {
             None => CrossCommand::Prepare { id, age, part },
             guard => CrossCommand::PrepareGuarded { id, age, guard: parse_guard(guard, &part)?, part },
         };
-        self.execute_cross(&head, command, |reply| {
+        self.execute_cross(meter, &head, command, |reply| {
             let (outcome, vote, reads) = match reply {
                 CrossReply::Prepared { vote, reads } => (Outcome::Prepared, vote.to_bytes(), reads),
                 reply => (failure_outcome(&reply)?, Bytes::new(), None),
@@ -65,37 +97,37 @@ impl Transactions for Etcd {
         .await
     }
 
-    async fn commit(&self, request: Request<pb::CommitRequest>) -> CallResult<pb::Decision> {
+    async fn txn_commit(&self, meter: &RequestMeter<'_>, request: Request<pb::CommitRequest>) -> CallResult<pb::Decision> {
         let (head, pb::CommitRequest { id, part, votes, age, guard }) = split_request(request);
         let (id, part, votes) = (parse_id(&id)?, self.parse_part(part)?, parse_votes(&votes)?);
         let command = match (age, guard) {
             (None, None) => CrossCommand::Commit { id, part, votes },
             (age, guard) => CrossCommand::CommitGuarded { id, age: parse_age(age)?, guard: parse_guard(guard, &part)?, part, votes },
         };
-        self.execute_cross(&head, command, |reply| self.decision_response(reply)).await
+        self.execute_cross(meter, &head, command, |reply| self.decision_response(reply)).await
     }
 
-    async fn abort(&self, request: Request<pb::AbortRequest>) -> CallResult<pb::Decision> {
+    async fn txn_abort(&self, meter: &RequestMeter<'_>, request: Request<pb::AbortRequest>) -> CallResult<pb::Decision> {
         let (head, pb::AbortRequest { id }) = split_request(request);
-        self.execute_cross(&head, CrossCommand::Abort { id: parse_id(&id)? }, |reply| self.decision_response(reply)).await
+        self.execute_cross(meter, &head, CrossCommand::Abort { id: parse_id(&id)? }, |reply| self.decision_response(reply)).await
     }
 
-    async fn resolve(&self, request: Request<pb::ResolveRequest>) -> CallResult<pb::ResolveResponse> {
+    async fn txn_resolve(&self, meter: &RequestMeter<'_>, request: Request<pb::ResolveRequest>) -> CallResult<pb::ResolveResponse> {
         let (head, pb::ResolveRequest { id, votes }) = split_request(request);
         let respond = |reply| match reply {
             CrossReply::Done { revision } => Ok(pb::ResolveResponse { revision: revision.0 }),
             _ => Err(Status::failed_precondition("no vote is this namespace's: it may have been recovered or restored without its part")),
         };
-        self.execute_cross(&head, CrossCommand::Resolve { id: parse_id(&id)?, votes: parse_votes(&votes)? }, respond).await
+        self.execute_cross(meter, &head, CrossCommand::Resolve { id: parse_id(&id)?, votes: parse_votes(&votes)? }, respond).await
     }
 
-    async fn reserve(&self, request: Request<pb::ReserveRequest>) -> CallResult<pb::ReserveResponse> {
+    async fn txn_reserve(&self, meter: &RequestMeter<'_>, request: Request<pb::ReserveRequest>) -> CallResult<pb::ReserveResponse> {
         let (head, pb::ReserveRequest { age, part }) = split_request(request);
         let command = CrossCommand::Reserve { age: parse_age(age)?, part: self.parse_part(part)? };
-        self.execute_cross(&head, command, |reply| Ok(pb::ReserveResponse { reserved: reply != CrossReply::Conflict })).await
+        self.execute_cross(meter, &head, command, |reply| Ok(pb::ReserveResponse { reserved: reply != CrossReply::Conflict })).await
     }
 
-    async fn await_turn(&self, request: Request<pb::AwaitTurnRequest>) -> CallResult<pb::AwaitTurnResponse> {
+    async fn txn_await_turn(&self, _: &RequestMeter<'_>, request: Request<pb::AwaitTurnRequest>) -> CallResult<pb::AwaitTurnResponse> {
         let (head, pb::AwaitTurnRequest { age, part, wait_ms, checks_conditions }) = split_request(request);
         let command = CrossCommand::AwaitTurn { age: parse_age(age)?, part: self.parse_part(part)?, wait_ms, checks_conditions };
         let (context, bytes) = self.admit_cross(&head, &command).await?;
@@ -108,7 +140,7 @@ impl Transactions for Etcd {
         Ok(Response::new(pb::AwaitTurnResponse { outcome: outcome.into() }))
     }
 
-    async fn lock(&self, request: Request<pb::LockRequest>) -> CallResult<pb::LockResponse> {
+    async fn txn_lock(&self, meter: &RequestMeter<'_>, request: Request<pb::LockRequest>) -> CallResult<pb::LockResponse> {
         let (head, pb::LockRequest { id, age, part, guard, only_part }) = split_request(request);
         let (id, age, part) = (parse_id(&id)?, parse_age(age)?, self.parse_part(part)?);
         let command = CrossCommand::Lock { id, age, guard: parse_guard(guard, &part)?, part, is_only_part: only_part };
@@ -120,22 +152,22 @@ impl Transactions for Etcd {
             }
             reply => Ok(pb::LockResponse { outcome: failure_outcome(&reply)?.into(), ..pb::LockResponse::default() }),
         };
-        self.execute_cross(&head, command, respond).await
+        self.execute_cross(meter, &head, command, respond).await
     }
 
-    async fn unlock(&self, request: Request<pb::UnlockRequest>) -> CallResult<pb::UnlockResponse> {
+    async fn txn_unlock(&self, meter: &RequestMeter<'_>, request: Request<pb::UnlockRequest>) -> CallResult<pb::UnlockResponse> {
         let (head, pb::UnlockRequest { id, vote }) = split_request(request);
         let vote = if vote.is_empty() { None } else { parse_votes(&[vote])?.pop() };
         let respond = |reply| Ok(pb::UnlockResponse { held: matches!(reply, CrossReply::Done { .. }) });
-        self.execute_cross(&head, CrossCommand::Unlock { id: parse_id(&id)?, vote }, respond).await
+        self.execute_cross(meter, &head, CrossCommand::Unlock { id: parse_id(&id)?, vote }, respond).await
     }
 
-    async fn release(&self, request: Request<pb::ReleaseRequest>) -> CallResult<pb::ReleaseResponse> {
+    async fn txn_release(&self, meter: &RequestMeter<'_>, request: Request<pb::ReleaseRequest>) -> CallResult<pb::ReleaseResponse> {
         let (head, pb::ReleaseRequest { age }) = split_request(request);
-        self.execute_cross(&head, CrossCommand::Release { age: parse_age(age)? }, |_| Ok(pb::ReleaseResponse {})).await
+        self.execute_cross(meter, &head, CrossCommand::Release { age: parse_age(age)? }, |_| Ok(pb::ReleaseResponse {})).await
     }
 
-    async fn list_parts(&self, request: Request<pb::ListPartsRequest>) -> CallResult<pb::ListPartsResponse> {
+    async fn txn_list_parts(&self, _: &RequestMeter<'_>, request: Request<pb::ListPartsRequest>) -> CallResult<pb::ListPartsResponse> {
         let context = self.authorize_request(Call::Txn, &request).await?;
         let directory = self.transaction_store()?.1.local_copy().unwrap_or_default();
         let describe = move |(id, part): (TxnId, &PreparedPart)| {
@@ -156,8 +188,13 @@ impl Transactions for Etcd {
         Ok(Response::new(self.read_as_root(&context, list).await?))
     }
 
-    async fn recover_part(&self, request: Request<pb::RecoverPartRequest>) -> CallResult<pb::RecoverPartResponse> {
+    async fn txn_recover_part(
+        &self,
+        _: &RequestMeter<'_>,
+        request: Request<pb::RecoverPartRequest>,
+    ) -> CallResult<pb::RecoverPartResponse> {
         let (context, (store, directory)) = (self.authorize_request(Call::Txn, &request).await?, self.transaction_store()?);
+        annotate(|record| (record.is_write, record.has_unnamed_keys) = (true, true));
         let (id, store_id) = (parse_id(&request.get_ref().id)?, store.id);
         let find = move |kv: &Kv| {
             kv.prepared_parts()
@@ -183,9 +220,7 @@ impl Transactions for Etcd {
             }
         }
     }
-}
 
-impl Etcd {
     fn transaction_store(&self) -> Result<(TransactionStore, &DirectoryHandle), Status> {
         let hosting = self.hosting.as_ref().ok_or_else(|| cross_error_status(CrossError::NotInScope))?;
         let store = TransactionStore::of(&hosting.group, self.limits.request_timeout).ok_or_else(unexpected_reply)?;
@@ -193,6 +228,7 @@ impl Etcd {
     }
 
     async fn admit_cross(&self, head: &Request<()>, command: &CrossCommand) -> Result<(RequestContext, Bytes), Status> {
+        annotate(|record| describe_cross_command(record, command));
         let (context, (store, directory)) = (self.authorize_request(Call::Txn, head).await?, self.transaction_store()?);
         self.check_shard(|shard| command.check_shard(shard))?;
         let bytes = store.admit(directory, &context.account, command).await?;
@@ -204,11 +240,11 @@ impl Etcd {
 
     async fn execute_cross<T>(
         &self,
+        meter: &RequestMeter<'_>,
         head: &Request<()>,
         command: CrossCommand,
         respond: impl FnOnce(CrossReply) -> Result<T, Status>,
     ) -> CallResult<T> {
-        let meter = self.meter(head.metadata().as_ref());
         let admission = pin!(async {
             let (context, bytes) = self.admit_cross(head, &command).await?;
             let read_metadata = self.wait_for_read_token(head, &context).await?;
@@ -223,11 +259,13 @@ impl Etcd {
             Ok(result) => result,
             Err(rejection) => return Err(paced(rejection_status(rejection), context.deadline).await),
         };
-        if let Some(meter) = meter {
-            meter.record_write(summary);
+        if let Some(hosting) = &self.hosting {
+            summary.measure(meter, &hosting.group, head.metadata().as_ref());
         }
         confirmation.into_iter().for_each(|confirmation| context.record_confirmation(confirmation));
-        match CrossReply::decode(&reply) {
+        let reply = CrossReply::decode(&reply);
+        annotate(|record| describe_cross_reply(record, &reply));
+        match reply {
             CrossReply::Refused(error) => Err(cross_error_status(error)),
             reply => self.attach_write_token(read_metadata, &context, respond(reply)?).await,
         }

@@ -23,6 +23,8 @@ use tonic::{Request, Response, Status};
 use super::errors::translate_decode_error;
 use super::frontend::EtcdFrontend;
 use super::{Etcd, LargeRange, find_header, gateway};
+use crate::call_meter::response_bytes;
+use crate::kv::Unary;
 use crate::metrics::Call;
 use crate::outcome::mark_status;
 use concur_http::overload::{OverloadCause, TOO_MANY_REQUESTS, overload_status};
@@ -45,7 +47,7 @@ where
     let kv_method = request.uri().path().strip_prefix("/etcdserverpb.KV/");
     if kv_method.is_some() && is_overdue(frontend.etcd().timeout(request.headers())) {
         let status = overload_status(OverloadCause::Backlog, TOO_MANY_REQUESTS);
-        frontend.etcd().meter(request.headers()).into_iter().for_each(|meter| meter.record_error(&status));
+        meter_overdue_call(frontend.etcd(), kv_method, request.headers(), &status);
         responder.send_error(mark_status(status));
         return None;
     }
@@ -55,6 +57,15 @@ where
         Some("DeleteRange") => start_unary::<pb::DeleteRangeRequest>(frontend, request, responder),
         Some("Txn") => start_unary::<pb::TxnRequest>(frontend, request, responder),
         _ => start_routed(&frontend, request, responder),
+    }
+}
+
+/// Such a call is not decoded, so its record has no keys and no user.
+fn meter_overdue_call(etcd: &Etcd, method: Option<&str>, headers: &http::HeaderMap, status: &Status) {
+    concur_kv_grpc::measure_error(&etcd.request_log, status);
+    let names = [Call::Range, Call::Put, Call::Txn, Call::DeleteRange, Call::RangeStream, Call::Compact].map(Call::method);
+    if let Some(name) = names.into_iter().find(|name| method == Some(name)) {
+        etcd.meter_named(name, headers, 0).request.finish(|record| concur_kv_grpc::describe_status(record, Err(status)));
     }
 }
 
@@ -108,6 +119,7 @@ fn serve_message<'f, Q: Unary>(
     let Some(message) = message else { return start_routed(&frontend, request, responder) };
     let head = Request::from_http(request.map(drop));
     Some(Box::pin(async move {
+        let received_bytes = message.len();
         let message = match Q::decode(message) {
             Ok(message) => message,
             Err(error) => return responder.send_error(translate_decode_error(Status::internal(error.to_string()))),
@@ -116,9 +128,10 @@ fn serve_message<'f, Q: Unary>(
             return responder.send_error(status);
         }
         let etcd = frontend.etcd();
-        let start = etcd.metrics.record_start(Q::CALL);
-        let Some(result) = responder.unless_cancelled(pin!(message.run(etcd, &head))).await else { return };
-        etcd.metrics.record_response(Q::CALL, start, &result);
+        let mut meter = etcd.meter_sized(Q::CALL, head.metadata().as_ref(), received_bytes);
+        let result = responder.unless_cancelled(pin!(meter.request.scope(pin!(message.run(etcd, &head, &meter.request))))).await;
+        let Some(result) = result else { return };
+        meter.finish(&result, response_bytes);
         match result {
             Ok(result) => respond(&frontend, responder, head, result),
             Err(status) => responder.send_error(mark_status(status)),
@@ -140,32 +153,4 @@ fn respond(frontend: &EtcdFrontend, responder: Responder, head: Request<()>, res
         Some(Ok(body)) => responder.send_grpc_body(metadata, body),
         Some(Err(status)) => responder.send_error(status),
     }
-}
-
-/// A request type that the fast path serves.
-trait Unary: Message + Default + 'static {
-    const CALL: Call;
-    type ResponseMessage: Message;
-
-    fn run(self, etcd: &Etcd, head: &Request<()>) -> impl Future<Output = Result<Response<Self::ResponseMessage>, Status>> + Send;
-}
-
-macro_rules! unary {
-    ($($call:ident: $run:ident($request:ident) -> $response:ident;)*) => {$(
-        impl Unary for pb::$request {
-            const CALL: Call = Call::$call;
-            type ResponseMessage = pb::$response;
-
-            fn run(self, etcd: &Etcd, head: &Request<()>) -> impl Future<Output = Result<Response<pb::$response>, Status>> + Send {
-                etcd.$run(head, self)
-            }
-        }
-    )*};
-}
-
-unary! {
-    Range: handle_range(RangeRequest) -> RangeResponse;
-    Put: handle_put(PutRequest) -> PutResponse;
-    DeleteRange: handle_delete(DeleteRangeRequest) -> DeleteRangeResponse;
-    Txn: handle_txn(TxnRequest) -> TxnResponse;
 }

@@ -21,13 +21,16 @@ use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Etcd, Identity, check_client_version, errors, key_value, rejection_status, requires_leader};
+use crate::call_meter::API;
 use crate::metrics::{Call, CountedStream};
 use concur_http::ResponseFuture;
 use concur_http::scheduling::{mark_bulk, request_task};
+use concur_kv::Account;
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::watch::{
     self, Backlog, Change, ResponseKind, ResponseReceiver, StreamId, WatchAction, WatchRequest, WatchSpec, queue,
 };
+use concur_node::requests::WatchMeter;
 
 /// The maximum number of responses queued for one stream.
 const RESPONSES_MAX: usize = 256;
@@ -78,7 +81,7 @@ impl Etcd {
         Ok(Response::new(WatchResponseStream(receiver)))
     }
 
-    async fn admit_watch(&self, credentials: &Credentials, request: &WatchCreateRequest) -> Result<concur_kv::Account, Status> {
+    async fn admit_watch(&self, credentials: &Credentials, request: &WatchCreateRequest) -> Result<Account, Status> {
         self.check_shard(|shard| shard.check_range(&request.key, &request.range_end))?;
         Ok(self.reauthenticate(Call::Watch, credentials).await?.account)
     }
@@ -105,10 +108,10 @@ impl Etcd {
             };
             let action = match request.request_union {
                 Some(RequestUnion::CreateRequest(create_request)) => match self.admit_watch(&credentials, &create_request).await {
-                    Ok(account) => WatchAction::Create(WatchSpec { account, ..to_watch_spec(create_request) }),
+                    Ok(account) => WatchAction::Create(to_watch_spec(create_request, account)),
                     Err(status) => WatchAction::Create(WatchSpec {
                         auth_error: Some(errors::format_cancel_reason(&status)),
-                        ..to_watch_spec(create_request)
+                        ..to_watch_spec(create_request, Account::Nobody)
                     }),
                 },
                 Some(RequestUnion::CancelRequest(cancel)) => WatchAction::Cancel(cancel.watch_id),
@@ -122,7 +125,7 @@ impl Etcd {
     }
 }
 
-fn to_watch_spec(create_request: WatchCreateRequest) -> WatchSpec {
+fn to_watch_spec(create_request: WatchCreateRequest, account: Account) -> WatchSpec {
     let has_filter = |kind: FilterType| create_request.filters.contains(&(kind as i32));
     WatchSpec {
         no_put: has_filter(FilterType::Noput),
@@ -134,7 +137,9 @@ fn to_watch_spec(create_request: WatchCreateRequest) -> WatchSpec {
         prev_kv: create_request.prev_kv,
         fragment: create_request.fragment,
         progress_notify: create_request.progress_notify,
-        ..WatchSpec::default()
+        meter: Some(Box::new(WatchMeter::new(API, concur_kv_grpc::user_name(&account)))),
+        account,
+        auth_error: None,
     }
 }
 

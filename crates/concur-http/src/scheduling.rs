@@ -36,11 +36,18 @@ pub fn connection_id() -> u64 {
     with_current_task(|task| task.connection.id).unwrap_or(0)
 }
 
+/// The address of the current connection's client; `None` for a Unix socket.
+pub fn client_address() -> Option<std::net::SocketAddr> {
+    with_current_task(|task| task.connection.origin.get().and_then(|origin| Some((origin.ip?, origin.port).into()))).flatten()
+}
+
 /// The verified facts about the other end of a client connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientOrigin {
     /// The IP address; `None` for a Unix socket.
     pub ip: Option<std::net::IpAddr>,
+    /// The TCP port.
+    pub port: u16,
     /// The spellings of the subject of the client's certificate, if the listener authenticates clients by certificate.
     pub subject_names: Vec<String>,
 }

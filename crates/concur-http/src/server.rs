@@ -325,9 +325,8 @@ impl Connection {
         drop(self.handshake_permit);
         if let Some(connection) = ClientConnection::current() {
             let ip = Some(self.remote_address.ip()).filter(|ip| !ip.is_unspecified());
-            connection
-                .origin
-                .get_or_init(|| ClientOrigin { ip, subject_names: name.iter().flat_map(|_| stream.peer_subject_names()).collect() });
+            let subject_names = name.iter().flat_map(|_| stream.peer_subject_names()).collect();
+            connection.origin.get_or_init(|| ClientOrigin { ip, port: self.remote_address.port(), subject_names });
         }
         set_class(Class::Request);
         let Some(stream) = self.interceptor.intercept(stream).await else { return };

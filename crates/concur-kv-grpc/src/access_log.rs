@@ -23,6 +23,7 @@ pub struct AccessLog(Arc<Mutex<HashMap<(GroupId, String), Instant>>>);
 
 impl AccessLog {
     pub(crate) async fn record(&self, namespaces: &Namespaces, group: &GroupEntry, operator: &str) {
+        concur_node::requests::annotate(|record| record.set_user(operator));
         let key = (group.id, operator.to_owned());
         if namespaces.is_primary(group.id) || !self.claim_entry(&key) {
             return;

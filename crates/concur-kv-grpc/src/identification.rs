@@ -1,6 +1,7 @@
 //! Resolves a request's token or certificate to an operator, or to a user of a namespace.
 
 use crate::access_control::{AccessControl, is_auth_enabled, read_auth};
+use crate::command_trace::user_name;
 use crate::status::{auth_status, kv_error_status};
 use bytes::Bytes;
 use concur_directory::{Credential, OPERATOR_NAME_BYTES_MAX, Operator, OperatorRole};
@@ -9,6 +10,7 @@ use concur_kv_service::auth::{AuthError, Credentials, SignedToken};
 use concur_kv_service::{ROOT, StoreHandle};
 use concur_node::GroupEntry;
 use concur_node::handle::Level;
+use concur_node::requests::annotate;
 use std::time::Instant;
 use tonic::Status;
 
@@ -61,6 +63,7 @@ impl AccessControl {
             return Ok(account);
         }
         let account = self.authenticator.identify(store, self.token_scope(group), credentials, deadline).await.map_err(auth_status)?;
+        annotate(|record| record.set_user(user_name(&account)));
         // The store would refuse a read only after it has waited for locks, and reserved its keys.
         let may_have_locks = || self.namespaces.directory.local_copy().is_some_and(|copy| copy.scope_order(group.id).is_some());
         if account == Account::Nobody
@@ -160,6 +163,7 @@ impl AccessControl {
             Some(account) => account,
             None => self.authenticator.identify(store, self.token_scope(group), credentials, deadline).await.map_err(auth_status)?,
         };
+        annotate(|record| record.set_user(user_name(&account)));
         read_auth(store, Level::Eventual, self.timeout, move |auth| check(auth, &account).map(|()| account)).await?.map_err(kv_error_status)
     }
 

@@ -92,7 +92,8 @@ impl Kind for StoreKind {
         serving_state.auth().update_from(kv.auth());
         // Streams that need a leader end after three election timeouts without one, as in etcd.
         let limits = WatchLimits { notify_interval, leaderless_timeout: context.config.election_timeout * 3, ..WatchLimits::default() };
-        let watch_hub = WatchHub::new(limits, serving_state.clone(), store.watch_stats().clone(), kv.revision());
+        let mut watch_hub = WatchHub::new(limits, serving_state.clone(), store.watch_stats().clone(), kv.revision());
+        watch_hub.request_log = local.request_log.clone();
         let (state_file, last_alive_ms) = (context.state_file.clone(), context.last_alive_ms);
         let tasks = StoreTasks::new(StoreTasksOptions {
             watch_requests,

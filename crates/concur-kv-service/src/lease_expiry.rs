@@ -1,11 +1,20 @@
-//! Pacing of the leader's lease expiry proposals.
+//! The pacing and the reporting of the leader's lease expiry proposals.
 
-use concur_kv::DueLease;
+use concur_core::Wire;
+use concur_kv::{Command, DueLease, Kv, LeaseId, Reply};
+use concur_node::handle::Answer;
+use concur_node::requests::{Outcome, RequestLog, RequestRecord};
+use concur_node::{LocalReplica, Urgency};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The maximum number of leases that one command expires.
 pub(super) const LEASES_PER_COMMAND_MAX: usize = 1024;
 /// How long the leader waits before it repeats a proposal, and after a full proposal so that mass expiry does not starve clients.
 const PAUSE_MS: u64 = 500;
+/// The tag of a reported proposal. The other tags are quotas.
+pub(super) const EXPIRY_TAG: u64 = u64::MAX - 1;
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct ExpiryPacer {
@@ -28,6 +37,45 @@ impl ExpiryPacer {
         self.pause(now_ms);
         self.pending_lease = due_leases.first().filter(|_| due_leases.len() < LEASES_PER_COMMAND_MAX).copied();
         true
+    }
+}
+
+/// Reports the expiries that this member proposes. Only the reply tells which leases they have ended, and by then the keys are gone.
+#[derive(Debug, Default)]
+pub(super) struct ExpiryReporter {
+    records: BTreeMap<LeaseId, RequestRecord>,
+    unanswered_count: usize,
+}
+
+impl ExpiryReporter {
+    pub(super) fn propose(&mut self, leases: Vec<DueLease>, local: &mut LocalReplica<Kv>) {
+        let command = Command::LeaseExpire { leases: leases.clone() }.by_node().to_bytes();
+        if !local.request_log.has_subscribers() || local.refuses_clients() {
+            return local.propose_urgently(command);
+        }
+
+        for DueLease { id, .. } in leases {
+            let mut record = RequestRecord::expiry("lease_expiry", id.0.cast_unsigned());
+            local.replica().machine().lease_keys(id).for_each(|key| record.add_operation("delete", key, b""));
+            self.records.insert(id, record);
+        }
+        self.unanswered_count += 1;
+        local.submit_for_tasks(EXPIRY_TAG, command, Urgency::Critical, None, REPORT_TIMEOUT);
+    }
+
+    pub(super) fn handle_response(&mut self, response: &Answer, log: &RequestLog) {
+        if let Ok(Ok(Reply::LeasesExpired { revision, ids })) = response.as_ref().map(|reply| Reply::from_bytes(&reply.body)) {
+            let records = ids.iter().filter_map(|id| self.records.remove(id));
+            records.for_each(|record| log.publish(RequestRecord { revision: revision.0.unsigned_abs(), ..record }));
+        } else {
+            let records = std::mem::take(&mut self.records).into_values();
+            records.for_each(|record| log.publish(RequestRecord { outcome: Outcome::Unknown, ..record }));
+        }
+
+        self.unanswered_count = self.unanswered_count.saturating_sub(1);
+        if self.unanswered_count == 0 {
+            self.records.clear();
+        }
     }
 }
 

@@ -7,7 +7,7 @@
 //! leader, so a new leader first proposes to extend all leases by the length of that gap.
 
 use crate::handle::{WatchRequests, needs_space};
-use crate::lease_expiry::{ExpiryPacer, LEASES_PER_COMMAND_MAX};
+use crate::lease_expiry::{EXPIRY_TAG, ExpiryPacer, ExpiryReporter, LEASES_PER_COMMAND_MAX};
 use crate::per_key_maintenance::PerKeyMaintenance;
 use crate::quota::{QUOTA_RETRY_MS, QuotaProposer, UNLIMITED_BYTES};
 use crate::root_inheritance::root_hash;
@@ -64,6 +64,7 @@ pub(crate) struct StoreTasks {
     /// Whether this node was the leader at the last check.
     is_leader: bool,
     expiry_pacer: ExpiryPacer,
+    expiry_reporter: ExpiryReporter,
     per_key_maintenance: PerKeyMaintenance,
     /// [`Kv::non_renewal_count`] at the last tick.
     non_renewal_count: u64,
@@ -85,6 +86,7 @@ impl StoreTasks {
             leader_seen_wall_ms,
             is_leader: false,
             expiry_pacer: ExpiryPacer::default(),
+            expiry_reporter: ExpiryReporter::default(),
             per_key_maintenance: PerKeyMaintenance::default(),
             non_renewal_count: 0,
         }
@@ -118,7 +120,7 @@ impl StoreTasks {
         if is_leader || local.replica().is_tick_proposer() {
             let leases = local.replica().machine().expired(wall_ms, LEASES_PER_COMMAND_MAX);
             if self.expiry_pacer.should_propose(&leases, now_ms) {
-                local.propose_urgently(Command::LeaseExpire { leases }.by_node().to_bytes());
+                self.expiry_reporter.propose(leases, local);
             }
         }
     }
@@ -161,8 +163,12 @@ impl GroupTasks<Kv> for StoreTasks {
         has_requests
     }
 
-    /// Only a quota's proposal awaits its response, with the quota as its tag.
-    fn handle_responses(&mut self, responses: &mut Vec<(u64, Answer)>, _: &mut LocalReplica<Kv>) {
+    /// A quota's proposal has the quota as its tag.
+    fn handle_responses(&mut self, responses: &mut Vec<(u64, Answer)>, local: &mut LocalReplica<Kv>) {
+        for (_, response) in responses.iter().filter(|(tag, _)| *tag == EXPIRY_TAG) {
+            self.expiry_reporter.handle_response(response, &local.request_log);
+        }
+
         let is_applied = |body: &Bytes| matches!(concur_kv::Reply::from_bytes(body), Ok(concur_kv::Reply::Done { .. }));
         for (quota_bytes, _) in responses.drain(..).filter(|(_, response)| response.as_ref().is_ok_and(|reply| is_applied(&reply.body))) {
             self.quota_proposer.record_applied(quota_bytes);

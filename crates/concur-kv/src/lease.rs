@@ -265,6 +265,11 @@ impl Kv {
         self.leases.contains(id)
     }
 
+    /// The keys of a lease, even if it is due.
+    pub fn lease_keys(&self, id: LeaseId) -> impl Iterator<Item = &[u8]> {
+        self.leases.by_id.get(&id).into_iter().flat_map(|lease| lease.keys.iter().map(|key| &key[..]))
+    }
+
     /// All lease ids, earliest deadline first.
     pub fn lease_ids(&self) -> Vec<LeaseId> {
         self.leases.by_deadline.iter().map(|&(_, id)| id).collect()

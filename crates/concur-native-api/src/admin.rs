@@ -13,6 +13,7 @@ mod erasure;
 mod keyspaces;
 mod members;
 mod operation;
+mod requests;
 mod restore;
 mod restored_users;
 mod tree_erasure;
@@ -254,6 +255,10 @@ impl Admin for NativeFrontend {
         let pb::SetQuorumsRequest { namespace, namespace_id, epoch, quorums } = request.get_ref();
         let call = self.member_call(&request, namespace, *namespace_id, *epoch, AdminScope::Consensus).await?;
         call.set_quorums(quorums.unwrap_or_default()).await
+    }
+
+    async fn requests(&self, request: Request<pb::RequestsRequest>) -> CallResult<tonic::codegen::BoxStream<pb::RequestsResponse>> {
+        self.handle_requests(request).await
     }
 
     async fn erase(&self, request: Request<pb::EraseRequest>) -> CallResult<pb::EraseResponse> {

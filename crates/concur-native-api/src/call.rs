@@ -25,6 +25,12 @@ pub(crate) struct ReadResult {
     pub(crate) large_range: Option<Box<concur_kv::LazyRange>>,
 }
 
+impl ReadResult {
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.large_range.as_deref().map_or(self.result.payload.len(), concur_kv_grpc::range_bytes)
+    }
+}
+
 /// Whether a call that this frontend ends with this code had no effect.
 pub(crate) fn is_rejection(code: Code) -> bool {
     !matches!(code, Code::Ok | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal)

@@ -60,8 +60,8 @@ use frontend::{NativeFrontend, Shared};
 use concur_http::overload::{OverloadCause, overload_status};
 use concur_http::scheduling::{admit_in_order, connection_id, is_overdue, record_success};
 use concur_kv_grpc::{
-    AdminScope, MachineRequest, Protection, RequestMeter, check_namespace_id, namespace_response, paced, planned_members_message,
-    token_rejection_status,
+    AdminScope, MachineRequest, Protection, check_namespace_id, describe_status, measure_error, namespace_response, paced,
+    planned_members_message, start_meter, token_rejection_status,
 };
 use concur_proto::cause::ErrorCause;
 
@@ -72,6 +72,7 @@ use concur_kv::cross_txn::{CrossCommand, CrossError};
 use concur_kv::{Command, Oversized};
 use concur_kv_service::auth::Credentials;
 use concur_node::handle::{ClientId, GroupStatus, MemberStatus, ReadOptions, TokenRequest};
+use concur_node::requests::{CallInfo, RequestMeter};
 use concur_node::{GroupEntry, Identity};
 use concur_peers::{Change, Outcome};
 use concur_proto::concur::v1 as pb;
@@ -95,7 +96,16 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 impl NativeFrontend {
     pub(crate) fn new(context: NativeContext) -> Self {
         let snapshot_permits = Arc::new(Semaphore::new(1));
-        Self { shared: Arc::new(Shared { context, snapshot_permits, pinned_views: Arc::default(), recent_erasures: Default::default() }) }
+        let subscription_permits = Arc::new(Semaphore::new(frontend::SUBSCRIPTIONS_MAX));
+        Self {
+            shared: Arc::new(Shared {
+                context,
+                snapshot_permits,
+                subscription_permits,
+                pinned_views: Arc::default(),
+                recent_erasures: Default::default(),
+            }),
+        }
     }
 
     #[allow(clippy::result_large_err)]
@@ -297,10 +307,28 @@ impl Concur for NativeFrontend {
 
 impl NativeFrontend {
     async fn handle_execute(&self, context: &CallContext, request: pb::ExecuteRequest) -> Result<pb::CallResult, Status> {
-        let CallContext { metadata, credentials, .. } = context;
+        let metadata = &context.metadata;
         let group = self.find_group(&request.namespace)?;
         check_namespace_header(metadata, &group)?;
-        let (name, handle, meter) = (group.name.as_str(), group.any_handle(), RequestMeter::start(&group, metadata.as_ref()));
+
+        let may_wait = matches!(CrossCommand::decode(&request.command), Some((_, _, CrossCommand::AwaitTurn { .. })));
+        let call = CallInfo { api: summaries::API, name: "execute", client: None, received_bytes: request.command.len(), may_wait };
+        let mut meter = start_meter(group.request_log(), call, metadata.as_ref());
+        let result = meter.scope(pin!(self.execute_in_group(&group, &meter, context, request))).await;
+        meter.finish(|record| describe_status(record, result.as_ref().map(|result| result.payload.len())));
+        result
+    }
+
+    async fn execute_in_group(
+        &self,
+        group: &Arc<GroupEntry>,
+        meter: &RequestMeter<'_>,
+        context: &CallContext,
+        request: pb::ExecuteRequest,
+    ) -> Result<pb::CallResult, Status> {
+        let mut trace = summaries::trace_request(group, &request.command, true);
+        let CallContext { metadata, credentials, .. } = context;
+        let (name, handle) = (group.name.as_str(), group.any_handle());
         // A copy between keyspaces must be able to wrap the largest put.
         let header_bytes = if CrossCommand::is_encoded(&request.command) { 64 } else { 0 };
         if request.command.len() > self.shared.request_bytes_max + header_bytes {
@@ -317,18 +345,18 @@ impl NativeFrontend {
             return Err(Status::invalid_argument("the client has already acknowledged the reply to this command"));
         }
         let timeout = self.timeout(request.deadline_ms);
-        if is_overdue(timeout) && !is_urgent(&group, &request.command) {
-            return Err(overdue_status(meter));
+        if is_overdue(timeout) && !is_urgent(group, &request.command) {
+            return Err(overdue_status(group));
         }
         let deadline = Instant::now() + timeout;
         let session = SessionId(request.session);
         let session_position = (request.session != 0).then_some(SessionPosition { session, number, received_below });
-        let summary = summaries::summarize_command(&group, &request.command);
-        let queue_id = || (!is_urgent(&group, &request.command)).then_some(group.id.0);
-        let command = admit_in_order(pin!(self.authenticated_command(&group, credentials, &request.command)), queue_id).await?;
+        let summary = summaries::summarize_command(group, &request.command);
+        let queue_id = || (!is_urgent(group, &request.command)).then_some(group.id.0);
+        let command = admit_in_order(pin!(self.authenticated_command(group, credentials, &request.command)), queue_id).await?;
         drop(request.command);
         if CrossCommand::is_encoded(&command)
-            && let Some(store) = concur_kv_grpc::TransactionStore::of(&group, timeout)
+            && let Some(store) = concur_kv_grpc::TransactionStore::of(group, timeout)
             && let Some(reply) = Box::pin(store.await_turn(&command, timeout)).await?
         {
             return Ok(pb::CallResult { payload: reply.to_bytes(), namespace_id: Some(group.id.0), ..Default::default() });
@@ -337,8 +365,8 @@ impl NativeFrontend {
         let handle = handle.for_client(ClientId(connection_id()));
         let result = handle.with_token_confirmed(parse_token(&request.token)?, operation, timeout).await;
         let lacks_space = || {
-            store_of(&group).is_some_and(|store| store.lacks_space_for(&command))
-                || tree_access::tree_of(&group).is_some_and(|tree| tree.is_disk_full() && concur_tree::Command::needs_space(&command))
+            store_of(group).is_some_and(|store| store.lacks_space_for(&command))
+                || tree_access::tree_of(group).is_some_and(|tree| tree.is_disk_full() && concur_tree::Command::needs_space(&command))
         };
         let result = result.map_err(|reason| {
             token_rejection_status(reason, |reason| match reason {
@@ -351,12 +379,13 @@ impl NativeFrontend {
         let (reply, token, confirmation) = match result {
             Ok(result) => result,
             Err(status) => {
-                meter.record_error(&status);
+                measure_error(group.request_log(), &status);
                 return Err(paced(status, deadline).await);
             }
         };
+        summaries::trace_reply(&mut trace, group, &command, &reply.body);
         if let Some(summary) = summary {
-            meter.record_write(summary);
+            summary.measure(meter, group, metadata.as_ref());
         }
         record_success(name, deadline - timeout, deadline);
         let confirmation = confirmation.map(|confirmation| pb::Confirmation { unconfirmed: confirmation.unconfirmed });
@@ -386,7 +415,27 @@ impl NativeFrontend {
         if group.machine_service().is_some() {
             Box::pin(self.await_news(&group, credentials, &mut request)).await?;
         }
-        let (name, handle, meter) = (group.name.as_str(), group.any_handle(), RequestMeter::start(&group, metadata.as_ref()));
+
+        let call = CallInfo { api: summaries::API, name: "read", client: None, received_bytes: request.query.len(), may_wait: false };
+        let mut meter = start_meter(group.request_log(), call, metadata.as_ref());
+        let result = meter.scope(pin!(self.read_in_group(&group, &meter, context, request))).await;
+        match result.as_ref().map(Option::as_ref).transpose() {
+            Some(result) => _ = meter.finish(|record| describe_status(record, result.map(ReadResult::size_bytes))),
+            None => meter.discard(),
+        }
+        result
+    }
+
+    async fn read_in_group(
+        &self,
+        group: &GroupEntry,
+        meter: &RequestMeter<'_>,
+        context: &CallContext,
+        request: pb::ReadRequest,
+    ) -> Result<Option<ReadResult>, Status> {
+        let mut trace = summaries::trace_request(group, &request.query, false);
+        let CallContext { metadata, credentials, .. } = context;
+        let (name, handle) = (group.name.as_str(), group.any_handle());
         let level = match pb::Level::try_from(request.level) {
             Ok(pb::Level::Strong) => Freshness::Strong,
             Ok(pb::Level::Bounded) => Freshness::Bounded(Duration::from_millis(request.staleness_ms_max.into())),
@@ -400,31 +449,32 @@ impl NativeFrontend {
         let uses_default_level = level.is_none();
         let timeout = self.timeout(request.deadline_ms);
         if is_overdue(timeout) {
-            return Err(overdue_status(meter));
+            return Err(overdue_status(group));
         }
         let deadline = Instant::now() + timeout;
-        let summary = summaries::summarize_query(&group, &request.query);
-        let (body, client_token) = (self.authenticated_query(&group, credentials, request.query).await?, parse_token(&request.token)?);
+        let summary = summaries::summarize_query(group, &request.query);
+        let (body, client_token) = (self.authenticated_query(group, credentials, request.query).await?, parse_token(&request.token)?);
         let options = ReadOptions { level, degrade: request.degrade };
-        let default_level = if uses_default_level { self.default_read_level(&group) } else { Freshness::Strong };
+        let default_level = if uses_default_level { self.default_read_level(group) } else { Freshness::Strong };
         let (served_level, result) = handle.read(client_token, options, default_level, body.clone(), timeout).await;
         let (mut reply, mut token) = match result {
             Ok(result) => result,
             Err(reason) => {
                 let status = token_rejection_status(reason, rejection_status);
-                meter.record_error(&status);
+                measure_error(group.request_log(), &status);
                 return Err(paced(status, deadline).await);
             }
         };
         // Clients of earlier releases cannot decode this refusal, but understand its status.
-        if let Some(error) = store_of(&group).and_then(|_| CrossError::from_reply(&reply.body)) {
+        if let Some(error) = store_of(group).and_then(|_| CrossError::from_reply(&reply.body)) {
             return Err(concur_kv_grpc::cross_error_status(error));
         }
-        let store = store_of(&group).filter(|_| Oversized::from_reply(&reply.body).is_some());
+        let store = store_of(group).filter(|_| Oversized::from_reply(&reply.body).is_some());
         if store.is_some() && context.is_pipelined {
             return Ok(None);
         }
-        meter.record_read(&summary, served_level, || summaries::answer_fingerprint(&reply.body));
+        summaries::trace_reply(&mut trace, group, &body, &reply.body);
+        summary.measure(meter, metadata.as_ref(), served_level, || summaries::answer_fingerprint(&reply.body));
         record_success((name, served_level == Freshness::Strong), deadline - timeout, deadline);
         let large_range = match store {
             // Boxed, so that the future of every request stays small.
@@ -559,12 +609,12 @@ fn is_urgent(group: &GroupEntry, command: &Bytes) -> bool {
     store_of(group).is_some() && (matches!(Command::from_bytes(command), Ok(Command::LeaseRenew { .. })) || ends_transaction())
 }
 
-fn overdue_status(meter: RequestMeter<'_>) -> Status {
+fn overdue_status(group: &GroupEntry) -> Status {
     let status = overload_status(
         OverloadCause::Backlog,
         "this member's processor is overloaded: the request waited in its connection for half of its timeout; retry with backoff",
     );
-    meter.record_error(&status);
+    measure_error(group.request_log(), &status);
     status
 }
 

@@ -1,12 +1,19 @@
-//! The summaries with which native requests are measured.
+//! The summaries with which native requests are measured, and their descriptions for subscribers.
 
 use bytes::Bytes;
 use concur_core::Wire;
-use concur_kv::cross_txn::CrossCommand;
+use concur_kv::cross_txn::{CrossCommand, CrossError, CrossReply};
 use concur_kv::{Answer, Command, Query, Reply};
-use concur_kv_grpc::{ReadSummary, WriteSummary, range_fingerprint};
+use concur_kv_grpc::{
+    CommandTrace, ReadSummary, WriteSummary, cross_error_status, describe_cross_command, describe_cross_reply, range_fingerprint,
+};
 use concur_kv_service::StoreHandle;
 use concur_node::GroupEntry;
+use concur_node::requests::{Outcome, RequestRecord, annotate};
+use concur_tree::Operation;
+use concur_tree_service::TreeHandle;
+
+pub(crate) const API: &str = "native";
 
 /// Summarises a client's command, unless it is one of a store that writes no key.
 pub(crate) fn summarize_command(group: &GroupEntry, command: &Bytes) -> Option<WriteSummary> {
@@ -31,4 +38,65 @@ pub(crate) fn answer_fingerprint(answer: &Bytes) -> u64 {
         // Such an answer equals no other.
         _ => concur_node::random::random(),
     }
+}
+
+/// Describes a command or a query in the current call's record. The request of an application's machine is opaque.
+pub(crate) fn trace_request(group: &GroupEntry, body: &Bytes, is_command: bool) -> CommandTrace {
+    CommandTrace::start(|| {
+        if group.service::<StoreHandle>().is_none() {
+            let operation = group.service::<TreeHandle>().and_then(|_| concur_tree::native::decode_request(body));
+            annotate(|record| match &operation {
+                Some(operation) => describe_tree_operation(record, operation),
+                None => record.is_write = is_command,
+            });
+            return None;
+        }
+        if is_command && let Some((_, _, command)) = CrossCommand::decode(body) {
+            annotate(|record| describe_cross_command(record, &command));
+            return None;
+        }
+
+        let command = if is_command { Command::from_bytes(body).ok()? } else { Command::Read(Query::from_bytes(body).ok()?) };
+        annotate(|record| record.call.name = etcd_call_name(&command).unwrap_or(record.call.name));
+        Some(command)
+    })
+}
+
+/// Adds the reply, which has the state machine's refusals too.
+pub(crate) fn trace_reply(trace: &mut CommandTrace, group: &GroupEntry, request: &Bytes, reply: &Bytes) {
+    trace.finish(|| Reply::from_bytes(reply).ok());
+    annotate(|record| {
+        let is_store = group.service::<StoreHandle>().is_some();
+        if is_store && CrossCommand::is_encoded(request) {
+            describe_cross_reply(record, &CrossReply::decode(reply));
+        } else if is_store && let Some(error) = CrossError::from_reply(reply) {
+            record.outcome = Outcome::failed(cross_error_status(error).code());
+        } else if let Some(reply) = group.service::<TreeHandle>().and_then(|_| concur_tree::Reply::from_bytes(reply).ok()) {
+            record.revision = reply.zxid.0;
+            if let concur_tree::Outcome::Failed(error) | concur_tree::Outcome::MultiFailed { error, .. } = reply.outcome {
+                record.outcome = Outcome::failed(error);
+            }
+        }
+    });
+}
+
+fn describe_tree_operation(record: &mut RequestRecord, operation: &Operation) {
+    concur_tree_service::records::describe_operation(record, operation);
+    record.call.name = if let [only] = &record.operations[..] { only.kind } else { "multi" };
+}
+
+/// A store's call has one name in both APIs.
+fn etcd_call_name(command: &Command) -> Option<&'static str> {
+    Some(match command {
+        Command::Put(_) => "put",
+        Command::DeleteRange(_) => "delete_range",
+        Command::Read(Query::Range(_)) => "range",
+        Command::Txn(_) | Command::Read(Query::Txn(_)) => "txn",
+        Command::Compact { .. } => "compact",
+        Command::LeaseGrant { .. } => "lease_grant",
+        Command::LeaseRevoke { .. } => "lease_revoke",
+        Command::LeaseRenew { .. } => "lease_keep_alive",
+        Command::Erase { .. } => "erase",
+        _ => return None,
+    })
 }

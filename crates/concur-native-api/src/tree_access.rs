@@ -90,6 +90,7 @@ impl NativeFrontend {
         if may_be_operator && self.shared.access.admit_as_superuser(group, credentials).await? {
             identities.push(Identity::superuser());
         }
+        concur_node::requests::annotate(|record| record.set_user(concur_tree_service::records::user_name(&identities)));
         let schemes = &config.required_auth_schemes;
         if !schemes.is_empty() && !identities.iter().any(|it| schemes.contains(&it.scheme) || *it == Identity::superuser()) {
             let message = format!("this tree requires authentication by {}", schemes.join(" or "));

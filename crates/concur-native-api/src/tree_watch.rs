@@ -3,15 +3,20 @@
 //! An event's key is a path, its revision is a zxid, and its value says whether the node was created or changed. A watch reads the
 //! journal at its client's pace, and holds no queue. If it falls behind the journal, it ends as a compacted watch of a store does.
 
+use crate::summaries::API;
 use crate::watch::{EndReason, PROGRESS_INTERVAL, ReplySender, end_reply};
 use bytes::Bytes;
 use concur_core::{Footprint, GroupId};
+use concur_node::GroupEntry;
 use concur_node::handle::{Level, Refused};
+use concur_node::requests::{RequestLog, WATCH_REPORT_INTERVAL, WatchMeter};
 use concur_proto::concur::v1 as pb;
 use concur_tree::native::{CHANGED_EVENT, CREATED_EVENT};
 use concur_tree::{Identity, JournalEvent, Permissions, Tree, Zxid, validate_path};
 use concur_tree_service::TreeHandle;
+use concur_tree_service::records::user_name;
 use pb::watch_event::Kind;
+use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +31,8 @@ pub(crate) struct TreeWatch {
     /// The events up to this zxid are sent or not wanted; `None` until a watch of new events has begun.
     sent_zxid: Option<Zxid>,
     timeout: Duration,
+    meter: WatchMeter,
+    request_log: Arc<RequestLog>,
 }
 
 struct EventFilter {
@@ -52,7 +59,7 @@ impl AsRef<[u8]> for ReservedKey {
 impl TreeWatch {
     pub(crate) fn new(
         create: &pb::WatchCreate,
-        group: GroupId,
+        group: &GroupEntry,
         tree: TreeHandle,
         identities: Vec<Identity>,
         timeout: Duration,
@@ -60,8 +67,25 @@ impl TreeWatch {
         let root = std::str::from_utf8(&create.key).ok().filter(|path| validate_path(path).is_ok());
         let root = root.ok_or_else(|| EndReason::Final("the namespace is a tree, so the key must be a path such as /app".into()))?;
         let reservation = tree.reserve_watch_memory(WATCH_BYTES + root.len()).ok_or_else(memory_limit_reason)?;
+        let (meter, request_log) = (WatchMeter::new(API, user_name(&identities)), group.request_log().clone());
         let filter = Arc::new(EventFilter { root: root.into(), identities, _reservation: reservation });
-        Ok(Self { id: create.id, group, tree, filter, sent_zxid: create.revision.checked_sub(1).map(Zxid), timeout })
+        Ok(Self {
+            id: create.id,
+            group: group.id,
+            tree,
+            filter,
+            sent_zxid: create.revision.checked_sub(1).map(Zxid),
+            timeout,
+            meter,
+            request_log,
+        })
+    }
+
+    fn report(&mut self, name: &'static str, lag: Option<u64>) {
+        self.meter.report(&self.request_log, name, |record| {
+            record.add_operation("watch", self.filter.root.as_bytes(), b"");
+            record.lag = lag;
+        });
     }
 
     /// Sends events until either side ends.
@@ -70,6 +94,8 @@ impl TreeWatch {
         // The first read is linearizable, so the watch begins after every write that preceded it.
         let mut level = Level::Strong;
         let mut progress_due_at = Instant::now();
+        let mut reported_at = Instant::now();
+        self.report("watch_create", None);
         let last_reply = loop {
             changes.mark_unchanged();
             let (filter, sent_zxid, handle) = (self.filter.clone(), self.sent_zxid, self.tree.clone());
@@ -85,6 +111,11 @@ impl TreeWatch {
                 }
                 Err(rejection) => break end_reply(self.id, EndReason::RetryElsewhere(rejection.to_string())),
             };
+            self.meter.sent_bytes += events.iter().map(Message::encoded_len).sum::<usize>();
+            if self.meter.sent_bytes > 0 && reported_at.elapsed() >= WATCH_REPORT_INTERVAL {
+                reported_at = Instant::now();
+                self.report("watch_progress", Some(0));
+            }
             self.sent_zxid = self.sent_zxid.max(Some(zxid));
             // A reply without events moves the point at which the client would resume, which must stay within the journal.
             let is_due = Instant::now() >= progress_due_at || sent_zxid != self.sent_zxid;
@@ -101,6 +132,12 @@ impl TreeWatch {
             }
         };
         let _ = replies.send(Ok(last_reply)).await;
+    }
+}
+
+impl Drop for TreeWatch {
+    fn drop(&mut self) {
+        self.report("watch_end", Some(0));
     }
 }
 

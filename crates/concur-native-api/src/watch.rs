@@ -7,6 +7,7 @@
 
 use super::NativeFrontend;
 use super::access::store_of;
+use crate::summaries::API;
 use crate::tree_access::tree_of;
 use crate::tree_watch::TreeWatch;
 use concur_core::{Freshness, GroupId, ReadToken};
@@ -16,6 +17,7 @@ use concur_kv_service::auth::Credentials;
 use concur_kv_service::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
 use concur_node::GroupEntry;
 use concur_node::handle::{Refused, TokenRefused, TokenRequest};
+use concur_node::requests::WatchMeter;
 use concur_proto::cause::ErrorCause;
 use concur_proto::concur::v1 as pb;
 use pb::watch_request::Request as RequestKind;
@@ -120,7 +122,7 @@ impl WatchSession {
         }
         if let Some(tree) = tree_of(&group) {
             let identities = self.frontend.identify_in_tree(&group, tree, &self.credentials).await?;
-            let watch = TreeWatch::new(&create, group.id, tree.clone(), identities, self.frontend.shared.request_timeout)?;
+            let watch = TreeWatch::new(&create, &group, tree.clone(), identities, self.frontend.shared.request_timeout)?;
             self.spawn_watch(create.id, group, watch.run(self.replies.clone()));
             return Ok(());
         }
@@ -134,7 +136,8 @@ impl WatchSession {
         let account = self.frontend.shared.access.identify(&group, &self.credentials).await?;
         let pb::WatchCreate { id, key, range_end, previous, .. } = create;
         self.frontend.shared.access.namespaces.check_shard(&group, |shard| shard.check_range(&key, &range_end))?;
-        let request = WatchSpec { key, range_end, start_revision, prev_kv: previous, account, ..WatchSpec::default() };
+        let meter = Some(Box::new(WatchMeter::new(API, concur_kv_grpc::user_name(&account))));
+        let request = WatchSpec { key, range_end, start_revision, prev_kv: previous, account, meter, ..WatchSpec::default() };
         let subscription =
             Subscription::open(store, request, true).await.map_err(|rejection| EndReason::RetryElsewhere(rejection.to_string()))?;
         self.spawn_watch(id, group.clone(), forward_events(id, group.id, subscription, self.replies.clone()));

@@ -133,6 +133,8 @@ pub struct NodeConfig {
     pub election_timeout: Duration,
     /// The timeout of a request without a deadline.
     pub request_timeout: Duration,
+    /// The duration above which a request is logged; `None` or zero for the default.
+    pub slow_request_duration: Option<Duration>,
     /// The time limit for a graceful shutdown.
     pub shutdown_timeout: Duration,
     /// The maximum size of a request.
@@ -168,6 +170,12 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    /// The default is etcd's, unless the election timeout shows that the members are far apart.
+    pub(crate) fn slow_request_threshold(&self) -> Duration {
+        let default = Duration::from_millis(300).max(self.election_timeout / 3);
+        self.slow_request_duration.filter(|duration| !duration.is_zero()).unwrap_or(default)
+    }
+
     /// The names of each configured group's voters, by namespace.
     pub fn voter_names(&self) -> BTreeMap<String, String> {
         let voters = |group: &GroupOptions| {

@@ -5,6 +5,7 @@ use crate::handle::{AnyHandle, Handle};
 use crate::machine_service::MachineService;
 #[cfg(feature = "serve")]
 use crate::recorders::RequestRecorder;
+use crate::requests::RequestLog;
 use bytes::Bytes;
 use concur_core::{GroupId, StateMachine};
 use concur_directory::NamespaceSettings;
@@ -93,8 +94,7 @@ pub struct GroupEntry {
     sleeps_with_quorum: Arc<AtomicBool>,
     is_hidden: AtomicBool,
     is_planned: AtomicBool,
-    #[cfg(feature = "serve")]
-    requests: RequestRecorder,
+    pub(crate) request_log: Arc<RequestLog>,
 }
 
 impl GroupEntry {
@@ -112,15 +112,19 @@ impl GroupEntry {
             sleeps_with_quorum: Arc::default(),
             is_hidden,
             is_planned,
-            #[cfg(feature = "serve")]
-            requests: RequestRecorder::new(),
+            request_log: Arc::default(),
         }
     }
 
     /// The recorder in which frontends count the requests that they serve.
     #[cfg(feature = "serve")]
     pub fn requests(&self) -> &RequestRecorder {
-        &self.requests
+        &self.request_log.recorder
+    }
+
+    /// The destinations of the requests that frontends serve.
+    pub fn request_log(&self) -> &Arc<RequestLog> {
+        &self.request_log
     }
 
     /// The group's latest view, in a channel that closes when the group stops. Only an entry that a test has created has none.

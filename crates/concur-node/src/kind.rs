@@ -262,8 +262,9 @@ impl<K: Kind> AnyKind for K {
         let requests_max = context.config.pending_commands_max.max(REQUEST_QUEUE_MIN);
         let (handle, requests) = Handle::with_budget(requests_max, context.budget.clone());
         let (tasks, service) = self.attach(&context, &handle, &mut local).map(|attachment| (attachment.tasks, attachment.service)).unzip();
-        let entry = GroupEntry::new(options.id, options.name, handle, service)
+        let mut entry = GroupEntry::new(options.id, options.name, handle, service)
             .with_views(local.views.subscribe(), local.sleeps_with_quorum.clone());
+        entry.request_log = local.request_log.clone();
         let entry = Arc::new(entry.with_settings(options.settings, is_hidden));
         let registration = local.registration(entry, recovered_bytes, options.checkpoint_bytes);
         Ok(StartedGroup { group: Box::new(ReplicaGroup::new(local, tasks, output, requests, memory_share)), registration })

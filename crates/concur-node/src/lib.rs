@@ -63,6 +63,7 @@ mod recorders;
 #[cfg(feature = "serve")]
 mod recovery_query;
 mod region;
+pub mod requests;
 mod seeding;
 mod serving_gate;
 #[cfg(feature = "serve")]

@@ -115,6 +115,7 @@ impl NodeOptions {
             me: self.me,
             join_existing: self.joins,
             listing: None,
+            slow_request_duration: None,
             initial_cluster_only_at_bootstrap: self.described_once,
             dynamic_membership: self.dynamic,
             find_strategy: self.strategies,

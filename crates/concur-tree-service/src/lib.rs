@@ -29,6 +29,7 @@ mod options;
 mod proposals;
 mod quorum_probe;
 mod reconfig;
+pub mod records;
 mod tasks;
 
 pub use concur_zookeeper::{ServerConfig, certificate_identities};

@@ -11,6 +11,7 @@ use crate::member::{MemberFacts, MemberView};
 use crate::proposals::Proposals;
 use crate::quorum_probe::{PROBE_TAG, QuorumProbe};
 use crate::reconfig::ReconfigJob;
+use crate::records::report_expiries;
 use bytes::Bytes;
 use concur_core::{Time, Wire};
 use concur_node::finding::{Cause, Finding};
@@ -160,6 +161,7 @@ impl TreeTasks {
 
     fn serve_connections(&mut self, now: Time, local: &mut LocalReplica<Tree>) {
         let (mut frame_count, started_at) = (0, Instant::now());
+        self.server.keep_request_details(local.request_log.has_subscribers());
         while frame_count < FRAMES_PER_ROUND_MAX
             && self.accepts_requests()
             && let Some(id) = self.connections.begin_turn()
@@ -180,7 +182,7 @@ impl TreeTasks {
             self.disconnect_if_finished(id, local);
         }
         #[cfg(feature = "serve")]
-        measurements::record_served_requests(&self.tree, &mut self.server);
+        measurements::record_served_requests(&local.request_log, &mut self.server, now);
     }
 
     fn perform_effects(&mut self, now: Time, local: &mut LocalReplica<Tree>) {
@@ -283,7 +285,7 @@ impl GroupTasks<Tree> for TreeTasks {
             if let Err(refusal) = &response
                 && self.proposals.is_from_client(ProposalId(tag))
             {
-                measurements::record_refusal(&self.tree, *refusal);
+                measurements::record_refusal(&local.request_log, &self.tree, *refusal);
             }
             self.proposals.finish(ProposalId(tag));
             match response {
@@ -299,6 +301,10 @@ impl GroupTasks<Tree> for TreeTasks {
 
     fn after_step(&mut self, local: &mut LocalReplica<Tree>) {
         let (now, machine) = (self.now(), local.replica().machine());
+        // Every member applies an expiry, and one reports it.
+        if local.request_log.has_subscribers() && local.is_leader() {
+            report_expiries(&local.request_log, machine, self.journal_end);
+        }
         if std::mem::replace(&mut self.journal_end, machine.journal_end()) != self.journal_end {
             self.tree.notify_subscribers();
         }

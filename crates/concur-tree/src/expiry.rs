@@ -17,6 +17,7 @@ impl Tree {
     pub(crate) fn advance_clock(&mut self, elapsed_ms: u64) {
         let clock_ms = self.header.clock_ms.saturating_add(elapsed_ms);
         self.header.clock_ms = clock_ms;
+        self.journal.is_expiring = true;
         let mut budget = EXPIRIES_PER_TICK_MAX;
         while budget > 0
             && let Some(session) = self.sessions.first_due(clock_ms)
@@ -26,6 +27,7 @@ impl Tree {
         if clock_ms.saturating_sub(self.header.swept_ms) >= self.header.settings.container_interval_ms {
             self.sweep(budget);
         }
+        self.journal.is_expiring = false;
     }
 
     /// Deletes at most `budget` nodes, each at its own zxid. A parent that becomes empty waits for the next sweep.

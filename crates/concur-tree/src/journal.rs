@@ -11,6 +11,8 @@ pub struct JournalEntry {
     pub zxid: Zxid,
     /// The change.
     pub event: JournalEvent,
+    /// Whether the passing of time caused it, and no command.
+    pub is_expiry: bool,
 }
 
 /// A kind of change. Events need READ permission, so they carry the ACLs that applied at that time.
@@ -43,6 +45,8 @@ pub(crate) struct Journal {
     /// The journal has every entry with a higher zxid.
     complete_after: Zxid,
     bytes: usize,
+    /// Whether the new entries are expiries.
+    pub(crate) is_expiring: bool,
 }
 
 impl Journal {
@@ -62,7 +66,7 @@ impl Journal {
             self.start += 1;
             self.complete_after = oldest.zxid;
         }
-        self.entries.push_back((JournalEntry { zxid, event }, bytes));
+        self.entries.push_back((JournalEntry { zxid, event, is_expiry: self.is_expiring }, bytes));
     }
 
     pub(crate) fn end(&self) -> JournalPosition {

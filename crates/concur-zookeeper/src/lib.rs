@@ -18,4 +18,6 @@ pub use certificate::certificate_identities;
 pub use config::{Health, MemberInfo, Role, SaslUsers, ServerConfig};
 pub use effect::{CloseReason, ConnectionId, Effect, Peer, ProposalId};
 pub use reconfiguration::{ReconfigError, Reconfiguration, ServerSpec};
-pub use server::{FOUR_LETTER_WORDS, ServedRequest, Server, ServerStatistics, TICK_INTERVAL, VERSION, password_hash};
+pub use server::{
+    FOUR_LETTER_WORDS, RequestDetails, RequestRoute, ServedRequest, Server, ServerStatistics, TICK_INTERVAL, VERSION, password_hash,
+};

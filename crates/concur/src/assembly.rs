@@ -128,6 +128,7 @@ impl System {
         let node = {
             let Services { options: serve_options, mut clients, metrics, client_tls, has_remote_peers, must_restart } = member.services;
             let mut config = NodeConfig { threads_max: serve_options.group_threads.unwrap_or(1), ..config };
+            config.slow_request_duration = serve_options.slow_request_duration;
             let other_trees = TreeOptions { listen: Vec::new(), ..serve_options.other_trees };
             let trees = TreeKind { trees: serve_options.trees, other_trees, ..trees };
 

@@ -53,6 +53,8 @@ pub struct ServeOptions {
     pub txn_ops_max: Option<usize>,
     /// The interval between progress notifications to idle watchers that request them; if `None`, 10 minutes.
     pub notify_interval: Option<Duration>,
+    /// The duration above which a request is logged; if `None` or zero, 300 ms or a third of the election timeout, whichever is longer.
+    pub slow_request_duration: Option<Duration>,
     /// The rules for plain HTTP requests.
     pub http: HttpRules,
     /// The limits of the client listeners.

@@ -80,6 +80,8 @@ pub(super) const FLAGS: &[Flag] = &[
     supported("grpc-keepalive-timeout", "20s"),
     supported("watch-progress-notify-interval", "10m"),
     supported("experimental-watch-progress-notify-interval", ""),
+    supported("warning-unary-request-duration", "0s"),
+    supported("experimental-warning-unary-request-duration", ""),
     supported("auto-compaction-mode", "periodic"),
     supported("auto-compaction-retention", "0"),
     // Clustering.
@@ -171,7 +173,6 @@ pub(super) const FLAGS: &[Flag] = &[
     ignored("corrupt-check-time"),
     ignored("downgrade-check-time"),
     ignored("warning-apply-duration"),
-    ignored("warning-unary-request-duration"),
     ignored("bootstrap-defrag-threshold-megabytes"),
     ignored_bool("memory-mlock"),
     ignored_bool("enable-distributed-tracing"),
@@ -207,7 +208,6 @@ pub(super) const FLAGS: &[Flag] = &[
     ignored_bool("experimental-stop-grpc-service-on-defrag"),
     ignored_bool("experimental-txn-mode-write-with-shared-buffer"),
     ignored("experimental-warning-apply-duration"),
-    ignored("experimental-warning-unary-request-duration"),
 ];
 
 /// The prefix of the environment variables that set flags.

@@ -78,7 +78,12 @@ pub(super) fn node_spec(settings: &Settings) -> Result<NodeSpec, String> {
         },
         serve: build_serve_limits(settings)?,
         txn_ops_max: Some(txn_ops_max(settings)?),
-        notify_interval: notify_interval(settings)?,
+        notify_interval: optional_duration(settings, "watch-progress-notify-interval", "experimental-watch-progress-notify-interval")?,
+        slow_request_duration: optional_duration(
+            settings,
+            "warning-unary-request-duration",
+            "experimental-warning-unary-request-duration",
+        )?,
         ..ServeOptions::default()
     };
     warn_about_plaintext_listeners(&options);
@@ -221,12 +226,10 @@ fn bcrypt_cost(settings: &Settings) -> Result<u32, String> {
     Ok(requested_value)
 }
 
-/// Returns the interval of watch progress notifications. Zero gives `None`, which selects the default.
-fn notify_interval(settings: &Settings) -> Result<Option<Duration>, String> {
-    let legacy_flag = "experimental-watch-progress-notify-interval";
-    let interval =
-        parse_duration_flag(settings, if settings.is_set(legacy_flag) { legacy_flag } else { "watch-progress-notify-interval" })?;
-    Ok(Some(interval).filter(|interval| !interval.is_zero()))
+/// Returns a duration that has two flags. Zero gives `None`, which selects the default.
+fn optional_duration(settings: &Settings, flag: &'static str, legacy_flag: &'static str) -> Result<Option<Duration>, String> {
+    let duration = parse_duration_flag(settings, if settings.is_set(legacy_flag) { legacy_flag } else { flag })?;
+    Ok(Some(duration).filter(|duration| !duration.is_zero()))
 }
 
 /// Parses a Go duration (`1h30m`, `500ms`), or nanoseconds as in the configuration file. A negative duration becomes zero.

@@ -44,6 +44,9 @@ pub(crate) struct FrontendArgs {
     /// Interval between progress notifications to idle watchers that request them
     #[arg(long, env = "CONCUR_WATCH_PROGRESS_NOTIFY_INTERVAL", value_parser = parse_interval, value_name = "TIME", default_value = "10min")]
     watch_progress_notify_interval: Duration,
+    /// Log requests that take longer than this; by default 300ms or a third of the election timeout, whichever is longer
+    #[arg(long, env = "CONCUR_WARNING_UNARY_REQUEST_DURATION", value_parser = parse_interval, value_name = "TIME")]
+    warning_unary_request_duration: Option<Duration>,
 }
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
@@ -64,6 +67,7 @@ impl FrontendArgs {
             threads: self.threads.into(),
             ..ServeLimits::default()
         };
+        options.slow_request_duration = self.warning_unary_request_duration;
         options.notify_interval = Some(self.watch_progress_notify_interval);
     }
 }

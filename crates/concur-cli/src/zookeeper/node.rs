@@ -31,7 +31,10 @@ const REFUSED_SWITCHES: [(&str, &str); 6] = [
     ("client.portUnification", "a port serves either TLS or plaintext; use `secureClientPort` beside `clientPort`"),
     ("quorum.auth.serverRequireSasl", "servers cannot authenticate each other by SASL; use `sslQuorum` with a CA of their own"),
     ("emulate353TTLNodes", "the TTL nodes of ZooKeeper 3.5.3 are not supported"),
-    ("audit.enable", "there is no audit log of clients' operations; remove the key to run without one"),
+    (
+        "audit.enable",
+        "there is no audit log of clients' operations; remove the key to run without one, and follow them with `concur requests --writes`",
+    ),
 ];
 
 /// One server, as its configuration describes it.

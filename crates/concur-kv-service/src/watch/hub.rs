@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use concur_kv::{Kv, KvError, Record, Revision};
+use concur_node::requests::{Outcome, RequestLog, WATCH_REPORT_INTERVAL, WatchMeter};
 
 use super::index::{WatchedRange, WatcherIndex};
 use super::response::{Change, CreateError, NO_WATCH, Response, ResponseKind, StreamEndReason};
@@ -67,6 +68,9 @@ const SHORT_KEY_BYTES: usize = 256;
 /// The maximum number of pairs of a change and a watcher in one dispatch. If there are more, watchers are served from the history.
 const DISPATCH_PAIRS_MAX: usize = 4 << 20;
 
+/// The maximum number of watchers that one tick examines for a report.
+const REPORTS_PER_TICK_MAX: usize = 1024;
+
 /// A watcher's id within the hub.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct WatcherKey(pub(super) u64);
@@ -94,6 +98,10 @@ pub struct WatchHub {
     leaderless_since: Option<Instant>,
     /// Whether the last slice ended before all runnable watchers were served.
     has_pending_work: bool,
+    pub(crate) request_log: Arc<RequestLog>,
+    /// When the last round of reports ended, and the watcher with which the current one continues.
+    reported_at: Option<Instant>,
+    next_reported: WatcherKey,
 }
 
 #[derive(Debug)]
@@ -122,6 +130,7 @@ struct Watcher {
     next_revision: Revision,
     /// When the watcher was first seen idle; `None` if events were sent since the last check.
     idle_since: Option<Instant>,
+    meter: Option<Box<WatchMeter>>,
 }
 
 /// Builds a change at most once with its previous value and once without.
@@ -153,6 +162,15 @@ impl Stream {
 }
 
 impl Watcher {
+    fn report(&mut self, log: &RequestLog, name: &'static str, revision: Revision, is_lagging: bool) {
+        let Some(meter) = &mut self.meter else { return };
+        meter.report(log, name, |record| {
+            let (key, range_end) = self.range.bounds();
+            record.add_operation("watch", key, &range_end);
+            record.lag = Some(if is_lagging { (revision.next().0 - self.next_revision.0).try_into().unwrap_or(0) } else { 0 });
+        });
+    }
+
     /// The size of the previous values that these changes would carry.
     fn previous_bytes<'r>(&self, kv: &Kv, records: impl Iterator<Item = &'r Record>) -> usize {
         if self.prev_kv { records.map(|record| kv.previous_bytes(record)).sum() } else { 0 }
@@ -186,6 +204,9 @@ impl WatchHub {
             next_key: 0,
             leaderless_since: None,
             has_pending_work: false,
+            request_log: Arc::default(),
+            reported_at: None,
+            next_reported: WatcherKey(0),
         }
     }
 
@@ -244,6 +265,7 @@ impl WatchHub {
             .collect();
         streams_to_flush.into_iter().for_each(|stream| self.flush_stream(stream));
         self.send_progress_notifications(now);
+        self.report_watchers(now);
         self.runnable_watchers.clone_from(&self.lagging_watchers);
         self.advance(kv);
     }
@@ -288,7 +310,7 @@ impl WatchHub {
         }
     }
 
-    fn create_watch(&mut self, stream: StreamId, spec: WatchSpec, kv: &Kv) {
+    fn create_watch(&mut self, stream: StreamId, mut spec: WatchSpec, kv: &Kv) {
         let Some(state) = self.streams.get_mut(&stream) else { return };
         let key = if spec.key.is_empty() { &[0][..] } else { &spec.key };
         let permission = kv.auth().check_read(&spec.account, key, &spec.range_end);
@@ -313,6 +335,12 @@ impl WatchHub {
         } else {
             watched_range
         };
+        if let Some(meter) = &mut spec.meter {
+            meter.report(&self.request_log, "watch_create", |record| {
+                record.add_operation("watch", &spec.key, &spec.range_end);
+                record.outcome = if watched_range.is_ok() { Outcome::Ok } else { Outcome::Failed("refused".into()) };
+            });
+        }
         let range = match watched_range {
             Ok(watched_range) => watched_range,
             Err(reason) => return self.respond(stream, NO_WATCH, ResponseKind::CreateFailed(reason)),
@@ -322,8 +350,9 @@ impl WatchHub {
         self.next_key += 1;
         state.watchers_by_id.insert(id, key);
         let next_revision = if spec.start_revision == 0 { self.revision.next() } else { Revision(spec.start_revision) };
-        let WatchSpec { no_put, no_delete, prev_kv, fragment, progress_notify, .. } = spec;
-        let watcher = Watcher { stream, id, range, no_put, no_delete, prev_kv, fragment, progress_notify, next_revision, idle_since: None };
+        let WatchSpec { no_put, no_delete, prev_kv, fragment, progress_notify, meter, .. } = spec;
+        let watcher =
+            Watcher { stream, id, range, no_put, no_delete, prev_kv, fragment, progress_notify, next_revision, idle_since: None, meter };
         self.stats.watchers.add(1);
         self.key_bytes += watcher.range.size_bytes();
         if next_revision > self.revision {
@@ -375,7 +404,8 @@ impl WatchHub {
     }
 
     fn remove_watcher(&mut self, key: WatcherKey) {
-        if let Some(watcher) = self.watchers.remove(&key) {
+        if let Some(mut watcher) = self.watchers.remove(&key) {
+            watcher.report(&self.request_log, "watch_end", self.revision, self.lagging_watchers.contains(&key));
             self.stats.watchers.add(-1);
             self.key_bytes -= watcher.range.size_bytes();
             self.runnable_watchers.remove(&key);
@@ -577,6 +607,25 @@ impl WatchHub {
         self.respond(stream, id, reason);
     }
 
+    /// Reports the watchers that have sent events or lag. Without a subscriber, this only resets their counts.
+    fn report_watchers(&mut self, now: Instant) {
+        if self.reported_at.is_some_and(|time| now < time + WATCH_REPORT_INTERVAL) {
+            return;
+        }
+        let mut watchers = self.watchers.range_mut(self.next_reported..);
+        for (key, watcher) in watchers.by_ref().take(REPORTS_PER_TICK_MAX) {
+            let is_lagging = self.lagging_watchers.contains(key);
+            if is_lagging || watcher.meter.as_ref().is_some_and(|meter| meter.sent_bytes > 0) {
+                watcher.report(&self.request_log, "watch_progress", self.revision, is_lagging);
+            }
+        }
+
+        match watchers.next() {
+            Some((key, _)) => self.next_reported = *key,
+            None => (self.next_reported, self.reported_at) = (WatcherKey(0), Some(now)),
+        }
+    }
+
     /// Sends a progress notification to each watcher that requested them and has been idle for an interval.
     fn send_progress_notifications(&mut self, now: Instant) {
         let interval = self.limits.notify_interval.max(NOTIFY_INTERVAL_MIN);
@@ -633,6 +682,7 @@ fn send_events(
         }
         stats.events_sent.fetch_add(changes.len() as u64, std::sync::atomic::Ordering::Relaxed);
         watcher.idle_since = None;
+        watcher.meter.iter_mut().for_each(|meter| meter.sent_bytes += bytes);
         let header = Response { watch_id: watcher.id, ..header.clone() };
         if watcher.fragment && bytes > limits.fragment_bytes {
             push_fragments(state, &header, changes, limits.fragment_bytes);

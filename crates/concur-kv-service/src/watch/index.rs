@@ -33,6 +33,16 @@ impl WatchedRange {
         }
     }
 
+    /// The key and the end of the range, as in a request.
+    pub(super) fn bounds(&self) -> (&[u8], Vec<u8>) {
+        match self {
+            Self::Key(key) => (key, Vec::new()),
+            Self::Prefix(prefix) => (prefix, prefix_end(prefix)),
+            Self::Range { start, end } => (start, end.to_vec()),
+            Self::From(start) => (start, vec![0]),
+        }
+    }
+
     pub(super) fn size_bytes(&self) -> usize {
         match self {
             Self::Key(key) | Self::Prefix(key) | Self::From(key) => key.len(),

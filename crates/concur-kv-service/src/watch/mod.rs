@@ -27,6 +27,7 @@ pub use subscription::{KeyChange, Subscription, WatchUpdate};
 
 use bytes::Bytes;
 use concur_kv::Account;
+use concur_node::requests::WatchMeter;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 /// A gauge that can be shared between threads.
@@ -127,4 +128,6 @@ pub struct WatchSpec {
     pub account: Account,
     /// Why authentication failed, if it did.
     pub auth_error: Option<String>,
+    /// `None` for the node's own watches, which are not reported.
+    pub meter: Option<Box<WatchMeter>>,
 }

@@ -75,7 +75,7 @@ impl NativeFrontend {
 
 /// Returns a function that tells whether the group's keys may have been erased since its last call. This node has an erasure's audit entry
 /// before it scrubs, so no view outlasts the receipt.
-fn erasure_detector(directory: DirectoryHandle, group: GroupId) -> impl FnMut() -> bool {
+pub(super) fn erasure_detector(directory: DirectoryHandle, group: GroupId) -> impl FnMut() -> bool {
     let mut previous = directory.local_copy().unwrap_or_default();
     move || {
         let current = directory.local_copy().unwrap_or_default();

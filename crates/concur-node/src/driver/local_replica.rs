@@ -11,6 +11,7 @@ use crate::handle::token::{TOKEN_FEATURE_LEVEL, TokenWaiter};
 use crate::handle::{Answer, ConfirmedResult, ReadCallback, ReplyBudget, SnapshotSource, TokenRefused, TokenRequest};
 use crate::ids::Identity;
 use crate::peers::{Attributes, GroupListing, LocalIdentity};
+use crate::requests::RequestLog;
 use crate::serving_gate::{GroupGate, Verdict};
 use crate::skip_file::SkipFile;
 use bytes::Bytes;
@@ -51,6 +52,8 @@ pub struct LocalReplica<M> {
     pub(crate) id: GroupId,
     pub(crate) name: String,
     node_name: String,
+    /// The destinations of the requests that this member serves.
+    pub request_log: Arc<RequestLog>,
     pub(crate) replica: Replica<M>,
     /// Maps replica ids to node ids and back. The ids of removed members remain until they are reassigned.
     pub(crate) member_ids: MemberIds,
@@ -179,6 +182,7 @@ impl<M: StateMachine> LocalReplica<M> {
             id: options.id,
             name: options.name.clone(),
             node_name: identity.name.clone(),
+            request_log: Arc::new(RequestLog::new(&options.name, config.slow_request_threshold())),
             member_ids: MemberIds::new(identity.link_cluster_id, &replica.settings().configuration),
             // The configuration may omit this node's client URLs, so take them from the node itself.
             attributes: BTreeMap::from([(identity.node_id, identity.attributes())]),

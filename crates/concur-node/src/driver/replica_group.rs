@@ -253,6 +253,9 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
                 tasks.close();
             }
         }
+        if self.is_closing {
+            self.local.request_log.close();
+        }
         self.release_held_commands();
         let condition = self.local.condition();
         self.needs_tick |= !condition.has_leader || self.local.is_stopping || self.local.is_holding();
@@ -301,6 +304,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
     }
 
     fn close(&mut self, io: &mut GroupIo<'_>) {
+        self.local.request_log.close();
         if let Some(tasks) = &mut self.tasks {
             tasks.close();
         }

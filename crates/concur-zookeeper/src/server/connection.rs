@@ -114,6 +114,11 @@ impl Connection {
         };
         let frame = response.encode(ReplyHeader { xid, zxid, error });
         let bytes = frame.len();
+        // A failed multi has its code already, because its header reports success.
+        context
+            .shared
+            .counters
+            .update_request(|request| (request.code, request.zxid, request.reply_bytes) = (request.code.or(Some(error)), zxid, bytes));
         self.send(frame, context).map(|()| bytes)
     }
 

@@ -80,9 +80,14 @@ impl Server {
         }
     }
 
-    /// Takes the reads and writes that were answered since the last call. The server records none before the first call.
+    /// Takes the requests that have ended since the last call. The server records none before the first call.
     pub fn drain_served_requests(&mut self) -> std::vec::Drain<'_, ServedRequest> {
         self.shared.counters.served_requests.get_or_insert_default().drain(..)
+    }
+
+    /// Sets whether the requests that arrive from now on keep their [details](ServedRequest::details).
+    pub fn keep_request_details(&mut self, keeps_details: bool) {
+        self.shared.counters.keeps_details = keeps_details;
     }
 
     fn allows_word(&self, word: &str) -> bool {

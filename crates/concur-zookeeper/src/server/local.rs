@@ -18,7 +18,7 @@ const FULL_MEMBER_WATCH_DIVISOR: usize = 8192;
 impl Connection {
     /// Executes a request and queues its reply. Returns the reply's size, or the cost of its read if that is higher.
     pub(super) fn execute(&mut self, entry: Entry, context: &mut Context) -> Result<usize, CloseReason> {
-        let Entry { mut xid, opcode, action, received_at, .. } = entry;
+        let Entry { mut xid, opcode, action, .. } = entry;
         self.last_zxid = self.last_zxid.max(context.shared.zxid);
         let mut read_cost = 0;
         let result = match action {
@@ -31,7 +31,7 @@ impl Connection {
             Action::Read { read, watch } => {
                 let outcome = self.read(&read, context.tree, &mut read_cost);
                 let poller = (!watch).then_some((self.id.0 << 8) | opcode as u64);
-                context.shared.counters.record_local_read(context.now.since(received_at), &read, &outcome, poller);
+                context.shared.counters.record_local_read(&read, &outcome, poller);
                 if let Some(path) = translation::watched_path(&read, watch) {
                     self.watch_read(opcode, path, &outcome, context)?;
                 }
@@ -39,7 +39,7 @@ impl Connection {
             }
             Action::MultiRead(read, response_context) => {
                 let outcome = self.read(&read, context.tree, &mut read_cost);
-                context.shared.counters.record_local_read(context.now.since(received_at), &read, &outcome, None);
+                context.shared.counters.record_local_read(&read, &outcome, None);
                 translation::to_response(opcode, response_context, outcome)
             }
             Action::Ping => {

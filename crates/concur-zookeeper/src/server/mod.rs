@@ -31,7 +31,7 @@ mod watches;
 
 pub use four_letter_words::{FOUR_LETTER_WORDS, VERSION};
 pub use handshake::password_hash;
-pub use statistics::{ServedRequest, ServerStatistics};
+pub use statistics::{RequestDetails, RequestRoute, ServedRequest, ServerStatistics};
 
 use crate::{CloseReason, ConnectionId, Effect, MemberInfo, Peer, ProposalId, ReconfigError, ServerConfig};
 use bytes::Bytes;
@@ -248,7 +248,8 @@ impl Server {
     }
 
     fn remove(&mut self, id: ConnectionId) -> Option<Box<Connection>> {
-        let connection = self.connections.remove(&id)?;
+        let mut connection = self.connections.remove(&id)?;
+        while connection.pop_request(&mut self.shared.counters).is_some() {}
         self.timers.remove(&(connection.wake_at, id));
         self.shared.watches.remove_connection(id);
         if let Some(session) = connection.session() {

@@ -11,6 +11,7 @@
 use super::auth::CREDENTIAL_BYTES_MAX;
 use super::connection::Connection;
 use super::context::Context;
+use super::statistics::{Counters, RequestDetails, ServedRequest};
 use super::translation::{self, Action, ResponseContext};
 use crate::codec::{ReplyHeader, Request, Response, code, opcode};
 use crate::{CloseReason, Effect, ProposalId};
@@ -42,7 +43,8 @@ pub(super) struct Entry {
     pub(super) opcode: i32,
     pub(super) action: Action,
     bytes: usize,
-    pub(super) received_at: Time,
+    received_at: Time,
+    details: Option<Box<RequestDetails>>,
 }
 
 impl Pipeline {
@@ -100,8 +102,28 @@ impl Connection {
         }
         let bytes = frame.len() + pipeline.credential_bytes;
         pipeline.bytes += bytes;
-        pipeline.entries.push_back(Entry { xid, opcode, action, bytes, received_at: context.now });
+        let details = context
+            .shared
+            .counters
+            .keeps_details
+            .then(|| Box::new(RequestDetails { operation: action.to_operation(), ..Default::default() }));
+        pipeline.entries.push_back(Entry { xid, opcode, action, bytes, received_at: context.now, details });
         self.advance(context)
+    }
+
+    /// Takes the first request, and lists it as served. Its reply, if it gets one, completes that entry.
+    pub(super) fn pop_request(&mut self, counters: &mut Counters) -> Option<Entry> {
+        let mut entry = self.pipeline.pop()?;
+        let mut details = entry.details.take();
+        if let Some(details) = &mut details {
+            (details.session, details.identities) = (self.session().map(|session| session.id), self.auth.identities().to_vec());
+        }
+
+        if let Some(requests) = &mut counters.served_requests {
+            let (&Entry { opcode, received_at, bytes, .. }, client) = (&entry, self.peer.address);
+            requests.push(ServedRequest { opcode, client, received_at, bytes, route: None, code: None, zxid: 0, reply_bytes: 0, details });
+        }
+        Some(entry)
     }
 
     pub(super) fn handle_operation_reply(
@@ -111,8 +133,8 @@ impl Connection {
         proposed_at: Time,
         context: &mut Context,
     ) -> Result<(), CloseReason> {
-        let Some(Entry { xid, opcode, action: Action::Proposed { id: expected, response_context, watched_path }, received_at, bytes }) =
-            self.pipeline.pop()
+        let Some(Entry { xid, opcode, action: Action::Proposed { id: expected, response_context, watched_path }, received_at, .. }) =
+            self.pop_request(&mut context.shared.counters)
         else {
             return Err(CloseReason::Refused);
         };
@@ -133,7 +155,7 @@ impl Connection {
         self.last_zxid = self.last_zxid.max(reply.zxid);
         let zxid = self.last_zxid.0 as i64;
         self.record_latency(xid, opcode, received_at, context);
-        context.shared.counters.record_logged(context.now.since(received_at), bytes);
+        context.shared.counters.record_logged(&reply.outcome, zxid);
         if opcode == opcode::CLOSE_SESSION {
             // The gate protects a client's trust in its session, which this client has given up.
             self.release_held_frames(context);
@@ -161,7 +183,7 @@ impl Connection {
             if self.advance_reconfig(context) {
                 break;
             }
-            let Some(entry) = self.pipeline.pop() else { break };
+            let Some(entry) = self.pop_request(&mut context.shared.counters) else { break };
             let (xid, opcode, received_at) = (entry.xid, entry.opcode, entry.received_at);
             reply_bytes += self.execute(entry, context)?;
             self.record_latency(xid, opcode, received_at, context);

@@ -1,8 +1,9 @@
-//! The counters behind the four-letter words, and the requests for the node's measurements.
+//! The counters behind the four-letter words, and the requests for the node's meter.
 
 use concur_core::Time;
 use concur_core::internal::fnv1a;
-use concur_tree::{Outcome, Read};
+use concur_tree::{Identity, Operation, Outcome, Read, SessionId};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// A server's current load and its totals. The four-letter word `srst` resets the frame counts.
@@ -25,20 +26,47 @@ pub struct ServerStatistics {
     pub auth_failures: u64,
 }
 
-/// An answered request.
+/// A request that was answered, or whose connection has closed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServedRequest {
+    /// Its [`opcode`](crate::codec::opcode).
+    pub opcode: i32,
+    /// The client's address.
+    pub client: SocketAddr,
+    /// When it arrived.
+    pub received_at: Time,
+    /// Its size.
+    pub bytes: usize,
+    /// How it reached the tree, if it did.
+    pub route: Option<RequestRoute>,
+    /// Its error code or 0; `None` if it has no result.
+    pub code: Option<i32>,
+    /// The zxid of its reply.
+    pub zxid: i64,
+    /// The size of its reply.
+    pub reply_bytes: usize,
+    /// Present if the driver [wanted them](crate::Server::keep_request_details) when it arrived.
+    pub details: Option<Box<RequestDetails>>,
+}
+
+/// The caller and the content of a request.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RequestDetails {
+    /// The caller's session.
+    pub session: Option<SessionId>,
+    /// The caller's identities.
+    pub identities: Vec<Identity>,
+    /// Its operation. A change of a watch counts as a read of its path.
+    pub operation: Option<Operation>,
+}
+
+/// How a request reached the tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ServedRequest {
-    /// A request that went through the log: a write, a sync, or a read between two writes.
-    Logged {
-        /// The time from its arrival to its reply.
-        latency: Duration,
-        /// Its size.
-        bytes: usize,
-    },
-    /// A read of this member's state.
+pub enum RequestRoute {
+    /// Through the log: a write, a sync, or a read between two writes.
+    Logged,
+    /// As a read of this member's state.
     LocalRead {
-        /// The time from its arrival to its reply.
-        latency: Duration,
         /// Identifies the connection, the operation and the path, unless the read set a watch or no watch could replace it.
         key: Option<u64>,
         /// Changes with the result.
@@ -50,6 +78,7 @@ pub enum ServedRequest {
 pub(super) struct Counters {
     /// `None` unless the driver takes them.
     pub(super) served_requests: Option<Vec<ServedRequest>>,
+    pub(super) keeps_details: bool,
     pub(super) started: Option<Time>,
     pub(super) traffic: Traffic,
     pub(super) rejected_connections: u64,
@@ -57,13 +86,18 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    pub(super) fn record_logged(&mut self, latency: Duration, bytes: usize) {
-        self.served_requests.iter_mut().for_each(|requests| requests.push(ServedRequest::Logged { latency, bytes }));
+    /// Changes the request that has last left its pipeline.
+    pub(super) fn update_request(&mut self, update: impl FnOnce(&mut ServedRequest)) {
+        self.served_requests.as_mut().and_then(|requests| requests.last_mut()).map(update);
+    }
+
+    pub(super) fn record_logged(&mut self, outcome: &Outcome, zxid: i64) {
+        let code = if let Outcome::Failed(error) | Outcome::MultiFailed { error, .. } = outcome { error.code() } else { 0 };
+        self.update_request(|request| (request.route, request.code, request.zxid) = (Some(RequestRoute::Logged), Some(code), zxid));
     }
 
     /// `poller` identifies the connection and the operation, if the read set no watch.
-    pub(super) fn record_local_read(&mut self, latency: Duration, read: &Read, outcome: &Outcome, poller: Option<u64>) {
-        let Some(requests) = &mut self.served_requests else { return };
+    pub(super) fn record_local_read(&mut self, read: &Read, outcome: &Outcome, poller: Option<u64>) {
         let key = match read {
             Read::Exists { path } | Read::GetData { path } | Read::GetChildren { path } => poller.map(|id| id ^ fnv1a(path.as_bytes())),
             _ => None,
@@ -72,7 +106,7 @@ impl Counters {
             Outcome::Stat(stat) | Outcome::Data { stat, .. } | Outcome::Children { stat, .. } => stat.mzxid.max(stat.pzxid).0,
             _ => 0,
         };
-        requests.push(ServedRequest::LocalRead { latency, key, fingerprint });
+        self.update_request(|request| request.route = Some(RequestRoute::LocalRead { key, fingerprint }));
     }
 }
 

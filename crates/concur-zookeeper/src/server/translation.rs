@@ -63,6 +63,18 @@ pub(super) enum ResponseContext {
 }
 
 impl Action {
+    /// The operation for a request's [details](crate::RequestDetails).
+    pub(super) fn to_operation(&self) -> Option<Operation> {
+        match self {
+            Self::Write(operation, _) => Some(operation.clone()),
+            Self::Read { read, .. } | Self::MultiRead(read, _) => Some(Operation::Read(read.clone())),
+            Self::AddWatch { path, .. } | Self::CheckWatches { path, .. } | Self::RemoveWatches { path, .. } => {
+                Some(Operation::Read(Read::Exists { path: path.clone() }))
+            }
+            _ => None,
+        }
+    }
+
     /// Whether later requests must wait until it has been executed.
     pub(super) fn is_barrier(&self) -> bool {
         !matches!(

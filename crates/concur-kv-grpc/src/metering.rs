@@ -1,13 +1,17 @@
-//! `RequestMeter` counts a request in its namespace's [measurements](concur_measure), and observes the keys of sampled writes.
+//! Passes a gRPC call's metadata, summary and status to its [`RequestMeter`], and observes the keys of sampled writes.
 
 use bytes::Bytes;
 use concur_core::{Footprint, Freshness};
 use concur_http::overload::PUSHBACK_HEADER;
-use concur_kv::{Command, Kv, Op, RangeQuery, SortTarget, Txn};
+use concur_http::scheduling::client_address;
+use concur_kv::{Command, Kv, LazyRange, Op, RangeQuery, SortTarget, Txn};
 use concur_kv_service::StoreHandle;
 use concur_measure::{REGION_HEADER, Read, Write, WriteSample};
 use concur_node::handle::Level;
+use concur_node::requests::{CallInfo, Outcome, RequestLog, RequestMeter, RequestRecord};
 use concur_node::{GroupEntry, measurement_time};
+use concur_proto::cause::ErrorCause;
+use concur_proto::metadata::NOT_APPLIED;
 use http::HeaderMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,6 +19,8 @@ use tonic::{Code, Status};
 
 /// The longest time for which a sampled key is observed, and the timeout of each read of it.
 const OBSERVATION_TIME_MAX: Duration = Duration::from_secs(2);
+/// The length of a W3C trace context.
+const TRACEPARENT_BYTES: usize = 55;
 
 /// What the measurements need to know about a write.
 #[derive(Debug, Default)]
@@ -40,6 +46,19 @@ impl WriteSummary {
     /// Summarises a command of another state machine.
     pub fn of_size(value_bytes: usize) -> Self {
         Self { value_bytes, ..Self::default() }
+    }
+
+    /// Counts the write, which has succeeded.
+    pub fn measure(self, meter: &RequestMeter<'_>, group: &Arc<GroupEntry>, headers: &HeaderMap) {
+        let write = Write { key: &self.key, value_bytes: self.value_bytes, is_deletion: self.is_deletion };
+        if let Some(latency) = meter.measure_write(region(headers), write) {
+            // The summary's key is a slice of the whole request.
+            let (group, key) = (group.clone(), Bytes::copy_from_slice(&self.key));
+            tokio::spawn(async move {
+                let sample = observe_key(&group, key, latency).await;
+                group.requests().lock().finish_write_sample(measurement_time(Instant::now()), sample);
+            });
+        }
     }
 
     fn of_txn(txn: &Txn) -> Option<Self> {
@@ -68,63 +87,56 @@ impl ReadSummary {
         let is_head_read = query.limit == 1 && !query.range_end.is_empty() && query.sort_target != SortTarget::Create;
         Self { key: query.key.clone(), is_head_read }
     }
+
+    /// Counts the read, which has succeeded. `fingerprint` identifies its result, and is called only for sampled keys.
+    pub fn measure(&self, meter: &RequestMeter<'_>, headers: &HeaderMap, level: Freshness, fingerprint: impl FnOnce() -> u64) {
+        meter.measure_read(region(headers), Read { level, key: &self.key, is_head_read: self.is_head_read }, fingerprint);
+    }
 }
 
-/// Measures one request.
-#[derive(Debug)]
-pub struct RequestMeter<'a> {
-    group: &'a Arc<GroupEntry>,
-    headers: &'a HeaderMap,
-    started_at: Instant,
+/// Starts to meter a call of the current connection.
+#[inline]
+pub fn start_meter<'a>(log: &'a RequestLog, call: CallInfo, headers: &HeaderMap) -> RequestMeter<'a> {
+    RequestMeter::start(log, CallInfo { client: client_address(), ..call }, |record| {
+        // Viewers see it, so it must not carry other text.
+        let is_valid = |text: &&str| text.len() == TRACEPARENT_BYTES && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit());
+        record.traceparent = headers.get("traceparent").and_then(|value| value.to_str().ok()).filter(is_valid).unwrap_or_default().into();
+    })
 }
 
-impl<'a> RequestMeter<'a> {
-    /// Starts to measure a request with this metadata.
-    #[inline]
-    pub fn start(group: &'a Arc<GroupEntry>, headers: &'a HeaderMap) -> Self {
-        Self { group, headers, started_at: Instant::now() }
+/// Counts a read or a write that failed, unless the client is at fault.
+pub fn measure_error(log: &RequestLog, status: &Status) {
+    let now = measurement_time(Instant::now());
+    if status.metadata().contains_key(PUSHBACK_HEADER) {
+        log.recorder.lock().record_refusal(now);
+    } else if matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) {
+        log.recorder.lock().record_failure(now);
     }
+}
 
-    /// Counts a successful write.
-    pub fn record_write(self, summary: WriteSummary) {
-        let (now, latency) = self.stop();
-        let write = Write { key: &summary.key, value_bytes: summary.value_bytes, is_deletion: summary.is_deletion };
-        if self.group.requests().record_write(now, self.region(), write, latency) {
-            // The summary's key is a slice of the whole request.
-            let (group, key) = (self.group.clone(), Bytes::copy_from_slice(&summary.key));
-            tokio::spawn(async move {
-                let sample = observe_key(&group, key, latency).await;
-                group.requests().lock().finish_write_sample(measurement_time(Instant::now()), sample);
-            });
-        }
+/// Adds the size of a call's response to its record, or its error.
+pub fn describe_status(record: &mut RequestRecord, result: Result<usize, &Status>) {
+    let is_uncertain = |status: &Status| {
+        matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal)
+            && !status.metadata().contains_key(NOT_APPLIED)
+    };
+    match result {
+        Ok(sent_bytes) => record.sent_bytes += sent_bytes,
+        Err(status) if ErrorCause::attached_to(status) == Some(ErrorCause::WriteApplied) => {}
+        Err(status) if record.is_write && is_uncertain(status) => record.outcome = Outcome::Unknown,
+        Err(status) => record.outcome = Outcome::failed(status.code()),
     }
+}
 
-    /// Counts a successful read. `fingerprint` identifies its result, and is called only for sampled keys.
-    pub fn record_read(self, summary: &ReadSummary, level: Freshness, fingerprint: impl FnOnce() -> u64) {
-        let ((now, latency), read) = (self.stop(), Read { level, key: &summary.key, is_head_read: summary.is_head_read });
-        self.group.requests().lock().record_read(now, self.region(), read, latency, fingerprint);
-    }
+/// Requests have so few headers that a linear search is faster than hashing the name.
+fn region(headers: &HeaderMap) -> &[u8] {
+    headers.iter().find(|(name, _)| name.as_str() == REGION_HEADER).map_or(b"", |(_, value)| value.as_bytes())
+}
 
-    /// Counts a request that failed, unless the client is at fault.
-    pub fn record_error(self, status: &Status) {
-        let now = measurement_time(Instant::now());
-        if status.metadata().contains_key(PUSHBACK_HEADER) {
-            self.group.requests().lock().record_refusal(now);
-        } else if matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) {
-            self.group.requests().lock().record_failure(now);
-        }
-    }
-
-    /// The current time, and the request's latency.
-    fn stop(&self) -> (Duration, Duration) {
-        let now = Instant::now();
-        (measurement_time(now), now.saturating_duration_since(self.started_at))
-    }
-
-    /// Requests have so few headers that a linear search is faster than hashing the name.
-    fn region(&self) -> &[u8] {
-        self.headers.iter().find(|(name, _)| name.as_str() == REGION_HEADER).map_or(b"", |(_, value)| value.as_bytes())
-    }
+/// The size of a range's keys and values, including those that are still on disk.
+pub fn range_bytes(range: &LazyRange) -> usize {
+    let loaded = range.answer.kvs.iter().map(|kv| kv.key.len() + kv.value.len());
+    loaded.chain(range.stored.iter().map(|(_, value)| value.bytes())).sum()
 }
 
 /// The fingerprint of a range's result, from its number of keys and their revisions.
