@@ -10,9 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// The most subscriptions to requests that a node serves.
-pub(crate) const SUBSCRIPTIONS_MAX: usize = 8;
-
 /// The native API of one node.
 #[derive(Clone)]
 pub(crate) struct NativeFrontend {
@@ -69,7 +66,6 @@ pub(crate) struct Shared {
     pub(crate) context: NativeContext,
     /// Allows one snapshot at a time, because each is a copy of the state.
     pub(crate) snapshot_permits: Arc<Semaphore>,
-    pub(crate) subscription_permits: Arc<Semaphore>,
     pub(crate) pinned_views: Arc<PinnedViews>,
     pub(crate) recent_erasures: RecentErasures,
 }

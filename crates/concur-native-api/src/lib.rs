@@ -96,16 +96,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 impl NativeFrontend {
     pub(crate) fn new(context: NativeContext) -> Self {
         let snapshot_permits = Arc::new(Semaphore::new(1));
-        let subscription_permits = Arc::new(Semaphore::new(frontend::SUBSCRIPTIONS_MAX));
-        Self {
-            shared: Arc::new(Shared {
-                context,
-                snapshot_permits,
-                subscription_permits,
-                pinned_views: Arc::default(),
-                recent_erasures: Default::default(),
-            }),
-        }
+        Self { shared: Arc::new(Shared { context, snapshot_permits, pinned_views: Arc::default(), recent_erasures: Default::default() }) }
     }
 
     #[allow(clippy::result_large_err)]

@@ -88,6 +88,15 @@ impl TreeWatch {
         });
     }
 
+    /// Reports a watch whose client has not taken the events of `unsent_zxid`.
+    async fn report_lag(&mut self, unsent_zxid: Zxid) {
+        if self.request_log.has_subscribers()
+            && let Ok((zxid, _)) = self.tree.handle().read_with(Level::Eventual, Footprint::Everything, self.timeout, Tree::zxid).await
+        {
+            self.report("watch_progress", Some(zxid.0.saturating_sub(unsent_zxid.0) + 1));
+        }
+    }
+
     /// Sends events until either side ends.
     pub(crate) async fn run(mut self, replies: ReplySender) {
         let mut changes = self.tree.subscribe();
@@ -121,7 +130,11 @@ impl TreeWatch {
             let is_due = Instant::now() >= progress_due_at || sent_zxid != self.sent_zxid;
             let reply = pb::WatchReply { id: self.id, revision: zxid.0, events, namespace_id: self.group.0, ..Default::default() };
             if is_due {
-                if replies.send(Ok(reply)).await.is_err() {
+                let mut delivery = std::pin::pin!(replies.send(Ok(reply)));
+                while tokio::time::timeout(WATCH_REPORT_INTERVAL, &mut delivery).await.is_err() {
+                    self.report_lag(zxid).await;
+                }
+                if replies.is_closed() {
                     return;
                 }
                 progress_due_at = Instant::now() + PROGRESS_INTERVAL;

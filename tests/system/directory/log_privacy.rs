@@ -19,6 +19,7 @@ fn assert_no_mark(place: &str, text: &str) {
 #[test]
 fn marked_requests_leave_no_trace_in_logs_metrics_or_errors() {
     let cluster = crate::cluster("log-privacy", 3).with_args(&crate::SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]);
+    let cluster = cluster.with_args(&["--warning-unary-request-duration", "1us"]);
     let fleet = &mut Fleet::of(cluster.with_env("CONCUR_LOG", FILTER).start_all());
     fleet.retry("namespace create orders --members n0 --quota 4KiB");
     let (root, user) = (format!("--user root:{MARK}-root"), format!("--user {MARK}-user:{MARK}-password"));
@@ -82,6 +83,7 @@ fn marked_requests_leave_no_trace_in_logs_metrics_or_errors() {
     // A node writes its queued lines before it exits.
     (0..2).for_each(|i| fleet.cluster.process(i).terminate());
     assert!(fleet.cluster.log(0).contains("TRACE"), "the filter has no effect");
+    assert!(fleet.cluster.log(0).lines().any(|line| line.contains("slow request") && line.contains("client=127.")));
     (0..3).for_each(|i| assert_no_mark(&format!("the log of n{i}"), &fleet.cluster.log(i)));
 }
 

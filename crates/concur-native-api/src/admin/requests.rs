@@ -4,17 +4,16 @@ use super::cut::erasure_detector;
 use super::{CallResult, pb};
 use crate::NativeFrontend;
 use crate::access::{credentials_of, store_of};
-use crate::frontend::SUBSCRIPTIONS_MAX;
 use concur_directory::OperatorRole;
 use concur_kv_grpc::{AdminScope, Caller, namespace_response};
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
-use concur_node::requests::{KeyOperation, Outcome, QueuedRecord, RecordBatch, RequestFilter, Subscription, snake_case};
+use concur_node::requests::{KeyOperation, Outcome, QueuedRecord, RecordBatch, RequestFilter, SUBSCRIPTIONS_MAX, Subscription, snake_case};
 use concur_proto::cause::ErrorCause;
 use pb::request_record::Outcome as PbOutcome;
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Status};
@@ -56,9 +55,6 @@ impl NativeFrontend {
             return Err(ErrorCause::PermissionDenied.attach(Status::permission_denied(reason)));
         }
 
-        let permit = self.shared.subscription_permits.clone().try_acquire_owned().map_err(|_| {
-            Status::resource_exhausted(format!("this node already streams requests to {SUBSCRIPTIONS_MAX} subscribers; end one, and retry"))
-        })?;
         let filter = RequestFilter {
             prefix: prefix.to_vec(),
             user,
@@ -66,12 +62,14 @@ impl NativeFrontend {
             writes_only,
             sample_above_per_second,
         };
-        let subscription = group.request_log().subscribe(filter);
+        let subscription = group.request_log().subscribe(filter).ok_or_else(|| {
+            Status::resource_exhausted(format!("the namespace has {SUBSCRIPTIONS_MAX} subscribers at this member; end one, and retry"))
+        })?;
 
         let (sender, receiver) = mpsc::channel(1);
         let _ = sender.try_send(Ok(subscriber.response(RecordBatch::default(), rights.is_redacted)));
         tokio::spawn(concur_http::scheduling::request_task(async move {
-            if let Err(status) = subscriber.send_records(rights, subscription, permit, &sender).await {
+            if let Err(status) = subscriber.send_records(rights, subscription, &sender).await {
                 let _ = sender.send(Err(status)).await;
             }
         }));
@@ -85,7 +83,7 @@ impl Subscriber {
         &self,
         mut rights: Rights,
         subscription: Subscription,
-        _permit: OwnedSemaphorePermit,
+
         sender: &mpsc::Sender<ResponseResult>,
     ) -> Result<(), Status> {
         let mut was_erased = erasure_detector(self.frontend.shared.directory.clone(), self.group.id);

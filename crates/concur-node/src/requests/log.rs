@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+/// The most subscriptions to one group at one node.
+pub const SUBSCRIPTIONS_MAX: usize = 8;
 const SLOW_LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The destinations of one group's requests.
@@ -67,11 +69,11 @@ impl RequestLog {
         lock(&self.queues).iter_mut().for_each(|(_, queue)| queue.offer(&record, time));
     }
 
-    /// Subscribes to the calls that start from now on. The caller limits the number of subscriptions.
-    pub fn subscribe(self: &Arc<Self>, filter: RequestFilter) -> Subscription {
+    /// Subscribes to the calls that start from now on; `None` if there are [`SUBSCRIPTIONS_MAX`] subscribers.
+    pub fn subscribe(self: &Arc<Self>, filter: RequestFilter) -> Option<Subscription> {
         let mut queues = lock(&self.queues);
         self.has_subscribers.store(true, Relaxed);
-        Subscription { log: self.clone(), key: queues.insert(RecordQueue::new(filter)) }
+        (queues.len() < SUBSCRIPTIONS_MAX).then(|| Subscription { log: self.clone(), key: queues.insert(RecordQueue::new(filter)) })
     }
 
     /// Whether the group has stopped serving clients.
@@ -117,7 +119,7 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         let mut queues = lock(&self.log.queues);
-        queues.remove(self.key);
+        queues.remove(self.key).clear();
         self.log.has_subscribers.store(!queues.is_empty(), Relaxed);
     }
 }

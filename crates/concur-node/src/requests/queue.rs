@@ -4,12 +4,17 @@ use super::record::{RequestRecord, cut_name};
 use crate::random::random;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 const QUEUE_BYTES_MAX: usize = 1 << 20;
+const PROCESS_BYTES_MAX: usize = 64 << 20;
 const BATCH_BYTES_MAX: usize = 128 << 10;
 /// A response of this size is never sampled away: a few of them can be most of the load.
 const LARGE_RESPONSE_BYTES: usize = 64 << 10;
+
+/// The size of all queues of this process.
+static PROCESS_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// The records that a subscriber wants. The default is all.
 #[derive(Debug, Default)]
@@ -81,9 +86,10 @@ impl RecordQueue {
             return;
         }
 
-        let bytes = self.bytes + record.size_bytes();
-        if bytes <= QUEUE_BYTES_MAX {
-            self.bytes = bytes;
+        let bytes = record.size_bytes();
+        if self.bytes + bytes <= QUEUE_BYTES_MAX && PROCESS_BYTES.load(Relaxed) + bytes <= PROCESS_BYTES_MAX {
+            self.bytes += bytes;
+            PROCESS_BYTES.fetch_add(bytes, Relaxed);
             self.records.push_back(QueuedRecord { number: self.next_number, weight, time, record: record.clone() });
         }
         self.next_number += 1;
@@ -94,19 +100,21 @@ impl RecordQueue {
     }
 
     pub(super) fn take_batch(&mut self) -> RecordBatch {
-        let (mut records, bytes_left) = (Vec::new(), self.bytes.saturating_sub(BATCH_BYTES_MAX));
-        while self.bytes > bytes_left
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while bytes < BATCH_BYTES_MAX
             && let Some(queued) = self.records.pop_front()
         {
-            self.bytes -= queued.record.size_bytes();
+            bytes += queued.record.size_bytes();
             records.push(queued);
         }
+        self.bytes -= bytes;
+        PROCESS_BYTES.fetch_sub(bytes, Relaxed);
         RecordBatch { records, next_number: self.records.front().map_or(self.next_number, |queued| queued.number) }
     }
 
     pub(super) fn clear(&mut self) {
         self.records.clear();
-        self.bytes = 0;
+        PROCESS_BYTES.fetch_sub(std::mem::take(&mut self.bytes), Relaxed);
     }
 
     fn next_weight(&mut self, time: SystemTime) -> u64 {
@@ -117,5 +125,36 @@ impl RecordQueue {
         }
         self.current_count += 1;
         self.current_count.max(self.previous_count).div_ceil(self.filter.sample_above_per_second.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Offers a record in each of `count` milliseconds, and then takes all.
+    fn offer_and_take(filter: RequestFilter, record: RequestRecord, count: u64) -> Vec<QueuedRecord> {
+        let (mut queue, record) = (RecordQueue::new(filter), Arc::new(record));
+        (0..count).for_each(|ms| queue.offer(&record, SystemTime::UNIX_EPOCH + Duration::from_millis(ms)));
+        std::iter::from_fn(|| (!queue.is_empty()).then(|| queue.take_batch().records)).flatten().collect()
+    }
+
+    #[test]
+    fn weights_of_a_sample_add_up_to_the_calls() {
+        let filter = RequestFilter { sample_above_per_second: 100, ..RequestFilter::default() };
+        let sample = offer_and_take(filter, RequestRecord::default(), 20_000);
+        // Both limits are about ten standard deviations away.
+        assert!(sample.len() < 2600);
+        assert!(sample.iter().map(|queued| queued.weight).sum::<u64>().abs_diff(20_000) < 4000);
+    }
+
+    #[test]
+    fn prefix_selects_the_ranges_that_overlap_it() {
+        for (key, range_end, count) in [("b/1", "", 1), ("a", "c", 1), ("a", "\0", 1), ("a", "b/", 0), ("b", "", 0), ("c", "\0", 0)] {
+            let mut record = RequestRecord::default();
+            record.add_operation("delete", key.as_bytes(), range_end.as_bytes());
+            let filter = RequestFilter { prefix: "b/".into(), ..RequestFilter::default() };
+            assert_eq!(offer_and_take(filter, record, 1).len(), count, "{key} to {range_end}");
+        }
     }
 }

@@ -6,6 +6,7 @@
 //! that `requests.txt` names. Any other result, such as a timeout, proves neither, so the call is repeated.
 
 mod catalog;
+mod request_records;
 mod table;
 mod transport;
 
