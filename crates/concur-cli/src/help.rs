@@ -37,6 +37,8 @@ pub(crate) const GROUPS: &[(&str, &[(&str, &str)])] = &[
         "Monitor and maintain",
         &[
             ("status", "Show the health of the nodes and namespaces"),
+            ("usage", "Show which prefixes fill a namespace"),
+            ("requests", "Show live calls, slow calls or the top clients"),
             ("console", "Serve a live page that shows the cluster"),
             ("alarm", "List and disarm a namespace's alarms"),
             ("compact", "Discard old versions to free space"),

@@ -30,6 +30,7 @@ mod export;
 mod flag_sources;
 mod help;
 mod import;
+mod insight;
 mod keyspace_copy;
 mod keyspace_tables;
 mod kv;
@@ -138,6 +139,8 @@ enum Command {
     #[command(subcommand)]
     Audit(directory::AuditCommand),
     Status(cluster::StatusArgs),
+    Usage(insight::UsageArgs),
+    Requests(insight::RequestsArgs),
     Console(console::ConsoleArgs),
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
@@ -199,6 +202,8 @@ impl Command {
             Self::Where(command) => command.run(),
             Self::Audit(command) => command.run(),
             Self::Status(command) => command.run(),
+            Self::Usage(command) => command.run(),
+            Self::Requests(command) => command.run(),
             Self::Console(command) => command.run(),
             Self::Snapshot(command) => command.run(),
             Self::Backup(command) => command.run(),

@@ -9,7 +9,7 @@
 //! | transactions across namespaces | [`prepared_parts`](Admin::prepared_parts), [`recover_part`](Admin::recover_part), [`cut_backup`](Admin::cut_backup) |
 //! | disasters | [`plan_recovery`](Admin::plan_recovery), [`apply_recovery`](Admin::apply_recovery) |
 //! | erasure and audits | [`erase`](Admin::erase), [`audit_entries`](Admin::audit_entries) |
-//! | health and advice | [`status`](Admin::status), [`measure`](Admin::measure) |
+//! | health and advice | [`status`](Admin::status), [`measure`](Admin::measure), [`usage`](Admin::usage), [`requests`](Admin::requests) |
 //! | operators | [`add_operator`](Admin::add_operator), [`operators`](Admin::operators), [`set_root_password`](Admin::set_root_password) |
 //! | users, roles and the rest of etcd's API | [`connect`](Admin::connect) |
 //!
@@ -36,6 +36,7 @@ mod operators;
 mod reconfiguration;
 mod recovery;
 mod recovery_survey;
+mod requests;
 mod restore;
 mod routing;
 mod shard_messages;
@@ -43,6 +44,7 @@ mod snapshot;
 mod status;
 mod tenant;
 mod transactions;
+mod usage;
 
 pub use backup::{BackupOptions, IncompleteBackup};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};
@@ -55,6 +57,7 @@ pub use concur_directory::alarms::divergence_alarm;
 pub use concur_directory::health::{Cause, ReportedFinding};
 pub use concur_directory::recovery::{NamespaceAction, NamespaceRecovery, RecoveryPlan, RecoveryStep};
 pub use concur_measure::ClusterMeasurements;
+pub use concur_proto::concur::admin::v1::{KeyOperation, RequestRecord, RequestsRequest, UsageGroup, UsageRequest, UsageResponse};
 pub(crate) use connector::Connector;
 pub use connector::Notice;
 pub use copy::{CopyOptions, CopyReport};
@@ -67,6 +70,7 @@ pub use keyspace::{AuthChange, KeyspaceAdmin, KeyspaceStatus, KeyspaceUsers, Sha
 pub use member_list::{ListedMember, MemberList};
 pub use operators::{Credential, Operator, OperatorList, OperatorRole};
 pub use reconfiguration::{ChangeResult, QuorumSetting, Reconfiguration, ReconfigureOptions};
+pub use requests::{GapKind, RequestEvent, RequestGap, RequestStream, SAMPLE_ABOVE_PER_SECOND, TopBy, TopRequests, TopRow};
 pub use restore::{RestoreOptions, RestoreReport};
 pub use snapshot::files::check_local_path;
 pub use snapshot::{SavedSnapshot, SnapshotFormat, SnapshotOptions};

@@ -136,6 +136,13 @@ impl Versions {
         oldest
     }
 
+    /// The versions after this id, oldest first.
+    pub(crate) fn after(&self, version_id: (Revision, u64)) -> impl Iterator<Item = &Version> {
+        let is_skipped = move |version: &Version| version.id() <= version_id;
+        let older = self.older_versions.iter().flat_map(move |older| older.0.range(older.0.partition_point(is_skipped)..));
+        older.chain(Some(&self.latest).filter(|latest| !is_skipped(latest)))
+    }
+
     /// All retained versions, oldest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Version> {
         self.older_versions.iter().flat_map(|older| &older.0).chain([&self.latest])

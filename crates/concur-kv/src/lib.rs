@@ -74,6 +74,8 @@ mod stored_index;
 mod stored_state;
 mod successor_state;
 mod txn;
+#[doc(hidden)]
+pub mod usage;
 mod validation;
 mod values;
 

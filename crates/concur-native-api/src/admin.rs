@@ -17,6 +17,7 @@ mod requests;
 mod restore;
 mod restored_users;
 mod tree_erasure;
+mod usage;
 mod users;
 
 use crate::access::credentials_of;
@@ -268,6 +269,10 @@ impl Admin for NativeFrontend {
     async fn scrub(&self, request: Request<pb::ScrubRequest>) -> CallResult<pb::EraseResponse> {
         check_namespace_name(request.metadata(), or_default(&request.get_ref().namespace))?;
         self.directory_call(&request).scrub(request.get_ref()).await
+    }
+
+    async fn usage(&self, request: Request<pb::UsageRequest>) -> CallResult<pb::UsageResponse> {
+        self.handle_usage(request).await
     }
 
     async fn list_audit_entries(&self, request: Request<pb::ListAuditEntriesRequest>) -> CallResult<pb::ListAuditEntriesResponse> {

@@ -247,8 +247,23 @@ impl Nodes {
 
     /// All nodes with their paths, depth first and with siblings in byte order.
     pub(crate) fn walk(&self) -> impl Iterator<Item = (String, &Node)> {
-        let root = &self[NodeId::ROOT];
-        let (mut path, mut stack) = (String::new(), vec![(0, root.children_after(""))]);
+        self.walk_subtree("/", None).map(|(path, id)| (path, &self[id]))
+    }
+
+    /// Like [`walk`](Self::walk) for one subtree, optionally after one of its paths. Neither node needs to exist.
+    pub(crate) fn walk_subtree<'a>(&'a self, root: &str, after: Option<&str>) -> impl Iterator<Item = (String, NodeId)> + use<'a> {
+        let mut ancestor = self.find(root);
+        let first = ancestor.filter(|_| after.is_none()).map(|id| (root.to_owned(), id));
+
+        let (mut path, mut stack) = (root.trim_end_matches('/').to_owned(), Vec::new());
+        let relative_path = after.and_then(|after| after.strip_prefix(&path)).unwrap_or_default();
+        for name in relative_path.split('/').skip(1).chain([""]) {
+            let Some(id) = ancestor else { break };
+            stack.push((path.len(), self[id].children_after(name)));
+            path.extend(["/", name]);
+            ancestor = self[id].child(name);
+        }
+
         let descendants = std::iter::from_fn(move || {
             loop {
                 let (parent_len, children) = stack.last_mut()?;
@@ -260,10 +275,10 @@ impl Nodes {
                 path.push('/');
                 path.push_str(name);
                 stack.push((path.len(), self[id].children_after("")));
-                return Some((path.clone(), &self[id]));
+                return Some((path.clone(), id));
             }
         });
-        std::iter::once(("/".to_owned(), root)).chain(descendants)
+        first.into_iter().chain(descendants)
     }
 
     fn release_acl(&mut self, id: AclId) {

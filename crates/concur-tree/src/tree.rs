@@ -156,6 +156,14 @@ impl Tree {
         self.nodes.find(path).is_some_and(|id| self.nodes[id].is_hidden)
     }
 
+    /// The paths of a subtree, depth first and optionally after one of them, each with its share of [`Statistics::used_bytes`].
+    pub fn node_sizes<'a>(&'a self, root: &str, after: Option<&str>) -> impl Iterator<Item = (String, u64)> + use<'a> {
+        self.nodes.walk_subtree(root, after).map(|(path, id)| {
+            let size_bytes = path.len() + self.nodes[id].data_len() + self.nodes.acl_bytes(id);
+            (path, size_bytes as u64)
+        })
+    }
+
     /// A node's ACL, without an ACL check.
     pub fn acl(&self, path: &str) -> Option<&Arc<[Acl]>> {
         self.nodes.find(path).map(|id| self.nodes.acl(&self.nodes[id]))

@@ -1023,6 +1023,56 @@ func (CutBackupRequest_Step) EnumDescriptor() ([]byte, []int) {
 	return file_concur_admin_proto_rawDescGZIP(), []int{66, 0}
 }
 
+type RequestRecord_Outcome int32
+
+const (
+	// A write may have been applied, or may still be.
+	RequestRecord_UNKNOWN RequestRecord_Outcome = 0
+	RequestRecord_OK      RequestRecord_Outcome = 1
+	RequestRecord_FAILED  RequestRecord_Outcome = 2
+)
+
+// Enum value maps for RequestRecord_Outcome.
+var (
+	RequestRecord_Outcome_name = map[int32]string{
+		0: "UNKNOWN",
+		1: "OK",
+		2: "FAILED",
+	}
+	RequestRecord_Outcome_value = map[string]int32{
+		"UNKNOWN": 0,
+		"OK":      1,
+		"FAILED":  2,
+	}
+)
+
+func (x RequestRecord_Outcome) Enum() *RequestRecord_Outcome {
+	p := new(RequestRecord_Outcome)
+	*p = x
+	return p
+}
+
+func (x RequestRecord_Outcome) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (RequestRecord_Outcome) Descriptor() protoreflect.EnumDescriptor {
+	return file_concur_admin_proto_enumTypes[16].Descriptor()
+}
+
+func (RequestRecord_Outcome) Type() protoreflect.EnumType {
+	return &file_concur_admin_proto_enumTypes[16]
+}
+
+func (x RequestRecord_Outcome) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use RequestRecord_Outcome.Descriptor instead.
+func (RequestRecord_Outcome) EnumDescriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{119, 0}
+}
+
 type Rejection struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1277,7 +1327,9 @@ type StatusResponse struct {
 	// Sorted by name. The directory is the namespace `@directory`.
 	Namespaces []*NamespaceStatus `protobuf:"bytes,2,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
 	// Everything that needs attention, the most severe first.
-	Findings      []*Finding `protobuf:"bytes,3,rep,name=findings,proto3" json:"findings,omitempty"`
+	Findings []*Finding `protobuf:"bytes,3,rep,name=findings,proto3" json:"findings,omitempty"`
+	// Whether strict access is on. Absent if the cluster is open, or the node runs an earlier release.
+	StrictAccess  *bool `protobuf:"varint,4,opt,name=strict_access,json=strictAccess,proto3,oneof" json:"strict_access,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1331,6 +1383,13 @@ func (x *StatusResponse) GetFindings() []*Finding {
 		return x.Findings
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetStrictAccess() bool {
+	if x != nil && x.StrictAccess != nil {
+		return *x.StrictAccess
+	}
+	return false
 }
 
 // A fault or a risk of a node, a namespace, or one node's replica of a namespace.
@@ -7390,8 +7449,10 @@ type ListOperatorsResponse struct {
 	Protected bool `protobuf:"varint,2,opt,name=protected,proto3" json:"protected,omitempty"`
 	// The auth revision of the primary namespace up to which its users are mirrored; 0 if they are not yet.
 	PrimaryAuthRevision uint64 `protobuf:"varint,3,opt,name=primary_auth_revision,json=primaryAuthRevision,proto3" json:"primary_auth_revision,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// The grace period of strict access; 0 if that is off.
+	StrictAccessGraceSeconds uint32 `protobuf:"varint,4,opt,name=strict_access_grace_seconds,json=strictAccessGraceSeconds,proto3" json:"strict_access_grace_seconds,omitempty"`
+	unknownFields            protoimpl.UnknownFields
+	sizeCache                protoimpl.SizeCache
 }
 
 func (x *ListOperatorsResponse) Reset() {
@@ -7441,6 +7502,13 @@ func (x *ListOperatorsResponse) GetProtected() bool {
 func (x *ListOperatorsResponse) GetPrimaryAuthRevision() uint64 {
 	if x != nil {
 		return x.PrimaryAuthRevision
+	}
+	return 0
+}
+
+func (x *ListOperatorsResponse) GetStrictAccessGraceSeconds() uint32 {
+	if x != nil {
+		return x.StrictAccessGraceSeconds
 	}
 	return 0
 }
@@ -7735,6 +7803,87 @@ func (*RemoveOperatorResponse) Descriptor() ([]byte, []int) {
 	return file_concur_admin_proto_rawDescGZIP(), []int{91}
 }
 
+type SetStrictAccessRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Required. How long a node serves data without reaching the directory's quorum. 0 turns strict access off.
+	GraceSeconds  *uint32 `protobuf:"varint,1,opt,name=grace_seconds,json=graceSeconds,proto3,oneof" json:"grace_seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetStrictAccessRequest) Reset() {
+	*x = SetStrictAccessRequest{}
+	mi := &file_concur_admin_proto_msgTypes[92]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetStrictAccessRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetStrictAccessRequest) ProtoMessage() {}
+
+func (x *SetStrictAccessRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[92]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetStrictAccessRequest.ProtoReflect.Descriptor instead.
+func (*SetStrictAccessRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{92}
+}
+
+func (x *SetStrictAccessRequest) GetGraceSeconds() uint32 {
+	if x != nil && x.GraceSeconds != nil {
+		return *x.GraceSeconds
+	}
+	return 0
+}
+
+type SetStrictAccessResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetStrictAccessResponse) Reset() {
+	*x = SetStrictAccessResponse{}
+	mi := &file_concur_admin_proto_msgTypes[93]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetStrictAccessResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetStrictAccessResponse) ProtoMessage() {}
+
+func (x *SetStrictAccessResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[93]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetStrictAccessResponse.ProtoReflect.Descriptor instead.
+func (*SetStrictAccessResponse) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{93}
+}
+
 type ExportUsersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -7744,7 +7893,7 @@ type ExportUsersRequest struct {
 
 func (x *ExportUsersRequest) Reset() {
 	*x = ExportUsersRequest{}
-	mi := &file_concur_admin_proto_msgTypes[92]
+	mi := &file_concur_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7756,7 +7905,7 @@ func (x *ExportUsersRequest) String() string {
 func (*ExportUsersRequest) ProtoMessage() {}
 
 func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[92]
+	mi := &file_concur_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7769,7 +7918,7 @@ func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
 func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{92}
+	return file_concur_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ExportUsersRequest) GetNamespace() string {
@@ -7790,7 +7939,7 @@ type ExportUsersResponse struct {
 
 func (x *ExportUsersResponse) Reset() {
 	*x = ExportUsersResponse{}
-	mi := &file_concur_admin_proto_msgTypes[93]
+	mi := &file_concur_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7802,7 +7951,7 @@ func (x *ExportUsersResponse) String() string {
 func (*ExportUsersResponse) ProtoMessage() {}
 
 func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[93]
+	mi := &file_concur_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7815,7 +7964,7 @@ func (x *ExportUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportUsersResponse.ProtoReflect.Descriptor instead.
 func (*ExportUsersResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{93}
+	return file_concur_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ExportUsersResponse) GetAuthEnabled() bool {
@@ -7851,7 +8000,7 @@ type StoreUser struct {
 
 func (x *StoreUser) Reset() {
 	*x = StoreUser{}
-	mi := &file_concur_admin_proto_msgTypes[94]
+	mi := &file_concur_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7863,7 +8012,7 @@ func (x *StoreUser) String() string {
 func (*StoreUser) ProtoMessage() {}
 
 func (x *StoreUser) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[94]
+	mi := &file_concur_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7876,7 +8025,7 @@ func (x *StoreUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreUser.ProtoReflect.Descriptor instead.
 func (*StoreUser) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{94}
+	return file_concur_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *StoreUser) GetName() string {
@@ -7917,7 +8066,7 @@ type StoreRole struct {
 
 func (x *StoreRole) Reset() {
 	*x = StoreRole{}
-	mi := &file_concur_admin_proto_msgTypes[95]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7929,7 +8078,7 @@ func (x *StoreRole) String() string {
 func (*StoreRole) ProtoMessage() {}
 
 func (x *StoreRole) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[95]
+	mi := &file_concur_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7942,7 +8091,7 @@ func (x *StoreRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreRole.ProtoReflect.Descriptor instead.
 func (*StoreRole) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{95}
+	return file_concur_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *StoreRole) GetName() string {
@@ -7971,7 +8120,7 @@ type KeyPermission struct {
 
 func (x *KeyPermission) Reset() {
 	*x = KeyPermission{}
-	mi := &file_concur_admin_proto_msgTypes[96]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7983,7 +8132,7 @@ func (x *KeyPermission) String() string {
 func (*KeyPermission) ProtoMessage() {}
 
 func (x *KeyPermission) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[96]
+	mi := &file_concur_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7996,7 +8145,7 @@ func (x *KeyPermission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyPermission.ProtoReflect.Descriptor instead.
 func (*KeyPermission) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{96}
+	return file_concur_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *KeyPermission) GetKey() []byte {
@@ -8037,7 +8186,7 @@ type HashPasswordRequest struct {
 
 func (x *HashPasswordRequest) Reset() {
 	*x = HashPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[97]
+	mi := &file_concur_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8049,7 +8198,7 @@ func (x *HashPasswordRequest) String() string {
 func (*HashPasswordRequest) ProtoMessage() {}
 
 func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[97]
+	mi := &file_concur_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8062,7 +8211,7 @@ func (x *HashPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordRequest.ProtoReflect.Descriptor instead.
 func (*HashPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{97}
+	return file_concur_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *HashPasswordRequest) GetNamespace() string {
@@ -8088,7 +8237,7 @@ type HashPasswordResponse struct {
 
 func (x *HashPasswordResponse) Reset() {
 	*x = HashPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[98]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8100,7 +8249,7 @@ func (x *HashPasswordResponse) String() string {
 func (*HashPasswordResponse) ProtoMessage() {}
 
 func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[98]
+	mi := &file_concur_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8113,7 +8262,7 @@ func (x *HashPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashPasswordResponse.ProtoReflect.Descriptor instead.
 func (*HashPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{98}
+	return file_concur_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *HashPasswordResponse) GetPasswordHash() []byte {
@@ -8132,7 +8281,7 @@ type ConvertRootPasswordRequest struct {
 
 func (x *ConvertRootPasswordRequest) Reset() {
 	*x = ConvertRootPasswordRequest{}
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8144,7 +8293,7 @@ func (x *ConvertRootPasswordRequest) String() string {
 func (*ConvertRootPasswordRequest) ProtoMessage() {}
 
 func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[99]
+	mi := &file_concur_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8157,7 +8306,7 @@ func (x *ConvertRootPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordRequest.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{99}
+	return file_concur_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ConvertRootPasswordRequest) GetNamespace() string {
@@ -8177,7 +8326,7 @@ type ConvertRootPasswordResponse struct {
 
 func (x *ConvertRootPasswordResponse) Reset() {
 	*x = ConvertRootPasswordResponse{}
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8189,7 +8338,7 @@ func (x *ConvertRootPasswordResponse) String() string {
 func (*ConvertRootPasswordResponse) ProtoMessage() {}
 
 func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[100]
+	mi := &file_concur_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8202,7 +8351,7 @@ func (x *ConvertRootPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConvertRootPasswordResponse.ProtoReflect.Descriptor instead.
 func (*ConvertRootPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{100}
+	return file_concur_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ConvertRootPasswordResponse) GetConverted() bool {
@@ -8221,7 +8370,7 @@ type LocateKeyspaceRequest struct {
 
 func (x *LocateKeyspaceRequest) Reset() {
 	*x = LocateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8233,7 +8382,7 @@ func (x *LocateKeyspaceRequest) String() string {
 func (*LocateKeyspaceRequest) ProtoMessage() {}
 
 func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[101]
+	mi := &file_concur_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8246,7 +8395,7 @@ func (x *LocateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{101}
+	return file_concur_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *LocateKeyspaceRequest) GetKeyspace() string {
@@ -8272,7 +8421,7 @@ type LocateKeyspaceResponse struct {
 
 func (x *LocateKeyspaceResponse) Reset() {
 	*x = LocateKeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8284,7 +8433,7 @@ func (x *LocateKeyspaceResponse) String() string {
 func (*LocateKeyspaceResponse) ProtoMessage() {}
 
 func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[102]
+	mi := &file_concur_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8297,7 +8446,7 @@ func (x *LocateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*LocateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{102}
+	return file_concur_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *LocateKeyspaceResponse) GetKeyspace() string {
@@ -8348,7 +8497,7 @@ type RouteLocation struct {
 
 func (x *RouteLocation) Reset() {
 	*x = RouteLocation{}
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8360,7 +8509,7 @@ func (x *RouteLocation) String() string {
 func (*RouteLocation) ProtoMessage() {}
 
 func (x *RouteLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[103]
+	mi := &file_concur_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8373,7 +8522,7 @@ func (x *RouteLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteLocation.ProtoReflect.Descriptor instead.
 func (*RouteLocation) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{103}
+	return file_concur_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *RouteLocation) GetPrefix() []byte {
@@ -8400,7 +8549,7 @@ type Keyspace struct {
 
 func (x *Keyspace) Reset() {
 	*x = Keyspace{}
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8412,7 +8561,7 @@ func (x *Keyspace) String() string {
 func (*Keyspace) ProtoMessage() {}
 
 func (x *Keyspace) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[104]
+	mi := &file_concur_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8425,7 +8574,7 @@ func (x *Keyspace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Keyspace.ProtoReflect.Descriptor instead.
 func (*Keyspace) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{104}
+	return file_concur_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *Keyspace) GetName() string {
@@ -8458,7 +8607,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8470,7 +8619,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[105]
+	mi := &file_concur_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8483,7 +8632,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{105}
+	return file_concur_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Route) GetPrefix() []byte {
@@ -8541,7 +8690,7 @@ type KeyspaceResponse struct {
 
 func (x *KeyspaceResponse) Reset() {
 	*x = KeyspaceResponse{}
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8553,7 +8702,7 @@ func (x *KeyspaceResponse) String() string {
 func (*KeyspaceResponse) ProtoMessage() {}
 
 func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[106]
+	mi := &file_concur_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8566,7 +8715,7 @@ func (x *KeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*KeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{106}
+	return file_concur_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *KeyspaceResponse) GetKeyspace() *Keyspace {
@@ -8602,7 +8751,7 @@ type CreateKeyspaceRequest struct {
 
 func (x *CreateKeyspaceRequest) Reset() {
 	*x = CreateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8614,7 +8763,7 @@ func (x *CreateKeyspaceRequest) String() string {
 func (*CreateKeyspaceRequest) ProtoMessage() {}
 
 func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[107]
+	mi := &file_concur_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8627,7 +8776,7 @@ func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{107}
+	return file_concur_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *CreateKeyspaceRequest) GetName() string {
@@ -8674,7 +8823,7 @@ type AddRouteRequest struct {
 
 func (x *AddRouteRequest) Reset() {
 	*x = AddRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8686,7 +8835,7 @@ func (x *AddRouteRequest) String() string {
 func (*AddRouteRequest) ProtoMessage() {}
 
 func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[108]
+	mi := &file_concur_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8699,7 +8848,7 @@ func (x *AddRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddRouteRequest.ProtoReflect.Descriptor instead.
 func (*AddRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{108}
+	return file_concur_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *AddRouteRequest) GetName() string {
@@ -8801,7 +8950,7 @@ type UpdateKeyspaceRequest struct {
 
 func (x *UpdateKeyspaceRequest) Reset() {
 	*x = UpdateKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8813,7 +8962,7 @@ func (x *UpdateKeyspaceRequest) String() string {
 func (*UpdateKeyspaceRequest) ProtoMessage() {}
 
 func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[109]
+	mi := &file_concur_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8826,7 +8975,7 @@ func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{109}
+	return file_concur_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *UpdateKeyspaceRequest) GetName() string {
@@ -8879,7 +9028,7 @@ type RemoveRouteRequest struct {
 
 func (x *RemoveRouteRequest) Reset() {
 	*x = RemoveRouteRequest{}
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8891,7 +9040,7 @@ func (x *RemoveRouteRequest) String() string {
 func (*RemoveRouteRequest) ProtoMessage() {}
 
 func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[110]
+	mi := &file_concur_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8904,7 +9053,7 @@ func (x *RemoveRouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRouteRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRouteRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{110}
+	return file_concur_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *RemoveRouteRequest) GetName() string {
@@ -8955,7 +9104,7 @@ type RemoveKeyspaceRequest struct {
 
 func (x *RemoveKeyspaceRequest) Reset() {
 	*x = RemoveKeyspaceRequest{}
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8967,7 +9116,7 @@ func (x *RemoveKeyspaceRequest) String() string {
 func (*RemoveKeyspaceRequest) ProtoMessage() {}
 
 func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_concur_admin_proto_msgTypes[111]
+	mi := &file_concur_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8980,7 +9129,7 @@ func (x *RemoveKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*RemoveKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_concur_admin_proto_rawDescGZIP(), []int{111}
+	return file_concur_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *RemoveKeyspaceRequest) GetName() string {
@@ -9009,6 +9158,679 @@ func (x *RemoveKeyspaceRequest) GetIncludeCluster() bool {
 		return x.IncludeCluster
 	}
 	return false
+}
+
+type UsageRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// Only the keys that begin with it, or in a tree the subtree at this path. Empty for all. At most 4 KiB.
+	Prefix []byte `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The number of path segments after `prefix` that a group's keys share. The default is 1.
+	Depth uint32 `protobuf:"varint,3,opt,name=depth,proto3" json:"depth,omitempty"`
+	// The byte that ends a segment. The default, and the only one for a tree, is `/`.
+	Separator []byte `protobuf:"bytes,4,opt,name=separator,proto3" json:"separator,omitempty"`
+	// The number of groups to list. The default is 100, and the maximum 1000.
+	Limit         uint32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UsageRequest) Reset() {
+	*x = UsageRequest{}
+	mi := &file_concur_admin_proto_msgTypes[114]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UsageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UsageRequest) ProtoMessage() {}
+
+func (x *UsageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[114]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
+func (*UsageRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{114}
+}
+
+func (x *UsageRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *UsageRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *UsageRequest) GetDepth() uint32 {
+	if x != nil {
+		return x.Depth
+	}
+	return 0
+}
+
+func (x *UsageRequest) GetSeparator() []byte {
+	if x != nil {
+		return x.Separator
+	}
+	return nil
+}
+
+func (x *UsageRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+// Without a prefix, the groups, the remainder, the leases and the transactions add up to the bytes that count towards the quota.
+type UsageResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The largest first.
+	Groups []*UsageGroup `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
+	// The sum of the groups that are not listed.
+	Remainder *UsageGroup `protobuf:"bytes,2,opt,name=remainder,proto3" json:"remainder,omitempty"`
+	// Both are 0 if the request has a prefix.
+	LeaseBytes       uint64 `protobuf:"varint,3,opt,name=lease_bytes,json=leaseBytes,proto3" json:"lease_bytes,omitempty"`
+	TransactionBytes uint64 `protobuf:"varint,4,opt,name=transaction_bytes,json=transactionBytes,proto3" json:"transaction_bytes,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *UsageResponse) Reset() {
+	*x = UsageResponse{}
+	mi := &file_concur_admin_proto_msgTypes[115]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UsageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UsageResponse) ProtoMessage() {}
+
+func (x *UsageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[115]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
+func (*UsageResponse) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{115}
+}
+
+func (x *UsageResponse) GetGroups() []*UsageGroup {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *UsageResponse) GetRemainder() *UsageGroup {
+	if x != nil {
+		return x.Remainder
+	}
+	return nil
+}
+
+func (x *UsageResponse) GetLeaseBytes() uint64 {
+	if x != nil {
+		return x.LeaseBytes
+	}
+	return 0
+}
+
+func (x *UsageResponse) GetTransactionBytes() uint64 {
+	if x != nil {
+		return x.TransactionBytes
+	}
+	return 0
+}
+
+type UsageGroup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A prefix, a whole key that has fewer segments, or the path of a subtree. It is cut 256 bytes after the request's prefix.
+	Prefix []byte `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The keys or nodes that exist, and their size.
+	KeyCount  uint64 `protobuf:"varint,2,opt,name=key_count,json=keyCount,proto3" json:"key_count,omitempty"`
+	LiveBytes uint64 `protobuf:"varint,3,opt,name=live_bytes,json=liveBytes,proto3" json:"live_bytes,omitempty"`
+	// The size of the older versions and the deletions, which a compaction frees.
+	HistoryBytes  uint64 `protobuf:"varint,4,opt,name=history_bytes,json=historyBytes,proto3" json:"history_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UsageGroup) Reset() {
+	*x = UsageGroup{}
+	mi := &file_concur_admin_proto_msgTypes[116]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UsageGroup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UsageGroup) ProtoMessage() {}
+
+func (x *UsageGroup) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[116]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UsageGroup.ProtoReflect.Descriptor instead.
+func (*UsageGroup) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{116}
+}
+
+func (x *UsageGroup) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *UsageGroup) GetKeyCount() uint64 {
+	if x != nil {
+		return x.KeyCount
+	}
+	return 0
+}
+
+func (x *UsageGroup) GetLiveBytes() uint64 {
+	if x != nil {
+		return x.LiveBytes
+	}
+	return 0
+}
+
+func (x *UsageGroup) GetHistoryBytes() uint64 {
+	if x != nil {
+		return x.HistoryBytes
+	}
+	return 0
+}
+
+// A record must pass every filter that is set.
+type RequestsRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// Only calls with a key or range that overlaps this prefix.
+	Prefix       []byte `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	User         string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	SlowerThanUs uint64 `protobuf:"varint,4,opt,name=slower_than_us,json=slowerThanUs,proto3" json:"slower_than_us,omitempty"`
+	WritesOnly   bool   `protobuf:"varint,5,opt,name=writes_only,json=writesOnly,proto3" json:"writes_only,omitempty"`
+	// Above this rate, the member sends only a sample of the calls. With 0 it sends all.
+	SampleAbovePerSecond uint32 `protobuf:"varint,6,opt,name=sample_above_per_second,json=sampleAbovePerSecond,proto3" json:"sample_above_per_second,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
+}
+
+func (x *RequestsRequest) Reset() {
+	*x = RequestsRequest{}
+	mi := &file_concur_admin_proto_msgTypes[117]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RequestsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RequestsRequest) ProtoMessage() {}
+
+func (x *RequestsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[117]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RequestsRequest.ProtoReflect.Descriptor instead.
+func (*RequestsRequest) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{117}
+}
+
+func (x *RequestsRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *RequestsRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *RequestsRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *RequestsRequest) GetSlowerThanUs() uint64 {
+	if x != nil {
+		return x.SlowerThanUs
+	}
+	return 0
+}
+
+func (x *RequestsRequest) GetWritesOnly() bool {
+	if x != nil {
+		return x.WritesOnly
+	}
+	return false
+}
+
+func (x *RequestsRequest) GetSampleAbovePerSecond() uint32 {
+	if x != nil {
+		return x.SampleAbovePerSecond
+	}
+	return 0
+}
+
+// The first response has no records, and confirms the subscription. An idle member sends one about every second.
+type RequestsResponse struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Records []*RequestRecord       `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
+	// Every record below this number has now been sent, or dropped by a full queue or an erasure.
+	NextNumber uint64 `protobuf:"varint,2,opt,name=next_number,json=nextNumber,proto3" json:"next_number,omitempty"`
+	Member     string `protobuf:"bytes,3,opt,name=member,proto3" json:"member,omitempty"`
+	// Whether the records lack keys and users.
+	Redacted      bool `protobuf:"varint,4,opt,name=redacted,proto3" json:"redacted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RequestsResponse) Reset() {
+	*x = RequestsResponse{}
+	mi := &file_concur_admin_proto_msgTypes[118]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RequestsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RequestsResponse) ProtoMessage() {}
+
+func (x *RequestsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[118]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RequestsResponse.ProtoReflect.Descriptor instead.
+func (*RequestsResponse) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{118}
+}
+
+func (x *RequestsResponse) GetRecords() []*RequestRecord {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *RequestsResponse) GetNextNumber() uint64 {
+	if x != nil {
+		return x.NextNumber
+	}
+	return 0
+}
+
+func (x *RequestsResponse) GetMember() string {
+	if x != nil {
+		return x.Member
+	}
+	return ""
+}
+
+func (x *RequestsResponse) GetRedacted() bool {
+	if x != nil {
+		return x.Redacted
+	}
+	return false
+}
+
+// A finished call, a report of a watch, or an expiry. It never has a value, a password or a token.
+type RequestRecord struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Counts the subscription's records from 0, including the dropped ones.
+	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	// The number of calls that a sampled record stands for; otherwise 1.
+	Weight uint64 `protobuf:"varint,2,opt,name=weight,proto3" json:"weight,omitempty"`
+	// When the call ended, in microseconds since 1970.
+	TimeUs uint64 `protobuf:"varint,3,opt,name=time_us,json=timeUs,proto3" json:"time_us,omitempty"`
+	Member string `protobuf:"bytes,4,opt,name=member,proto3" json:"member,omitempty"`
+	// The IP address. Empty if the cluster acted by itself.
+	Client string `protobuf:"bytes,5,opt,name=client,proto3" json:"client,omitempty"`
+	// Distinguishes the connections from one address to this member.
+	Connection uint64 `protobuf:"varint,6,opt,name=connection,proto3" json:"connection,omitempty"`
+	User       string `protobuf:"bytes,7,opt,name=user,proto3" json:"user,omitempty"`
+	// `etcd`, `native`, `zookeeper` or `node`.
+	Api string `protobuf:"bytes,8,opt,name=api,proto3" json:"api,omitempty"`
+	// Such as `range`, `put` or `lease_expiry`. Later releases may add calls.
+	Call  string `protobuf:"bytes,9,opt,name=call,proto3" json:"call,omitempty"`
+	Write bool   `protobuf:"varint,10,opt,name=write,proto3" json:"write,omitempty"`
+	// A transaction lists the first 128 operations of its executed branch, and counts the rest.
+	Operations        []*KeyOperation `protobuf:"bytes,11,rep,name=operations,proto3" json:"operations,omitempty"`
+	OmittedOperations uint64          `protobuf:"varint,12,opt,name=omitted_operations,json=omittedOperations,proto3" json:"omitted_operations,omitempty"`
+	// The level of a read.
+	Level   string                `protobuf:"bytes,13,opt,name=level,proto3" json:"level,omitempty"`
+	Outcome RequestRecord_Outcome `protobuf:"varint,14,opt,name=outcome,proto3,enum=concur.admin.v1.RequestRecord_Outcome" json:"outcome,omitempty"`
+	// The name of the error's code.
+	Error string `protobuf:"bytes,15,opt,name=error,proto3" json:"error,omitempty"`
+	// The revision or zxid, or 0.
+	Revision int64 `protobuf:"varint,16,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The id of the lease or of the tree's session, or 0.
+	Lease int64 `protobuf:"varint,17,opt,name=lease,proto3" json:"lease,omitempty"`
+	// The sizes of the request and of the response. A watch reports what it has sent since its previous record.
+	ReceivedBytes uint64 `protobuf:"varint,18,opt,name=received_bytes,json=receivedBytes,proto3" json:"received_bytes,omitempty"`
+	SentBytes     uint64 `protobuf:"varint,19,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"`
+	// 0 in the reports of a running or ended watch.
+	DurationUs uint64 `protobuf:"varint,20,opt,name=duration_us,json=durationUs,proto3" json:"duration_us,omitempty"`
+	// The number of revisions by which a watch is behind its member.
+	Lag uint64 `protobuf:"varint,21,opt,name=lag,proto3" json:"lag,omitempty"`
+	// The request's W3C trace context.
+	Traceparent   string `protobuf:"bytes,22,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RequestRecord) Reset() {
+	*x = RequestRecord{}
+	mi := &file_concur_admin_proto_msgTypes[119]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RequestRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RequestRecord) ProtoMessage() {}
+
+func (x *RequestRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[119]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
+func (*RequestRecord) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{119}
+}
+
+func (x *RequestRecord) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *RequestRecord) GetWeight() uint64 {
+	if x != nil {
+		return x.Weight
+	}
+	return 0
+}
+
+func (x *RequestRecord) GetTimeUs() uint64 {
+	if x != nil {
+		return x.TimeUs
+	}
+	return 0
+}
+
+func (x *RequestRecord) GetMember() string {
+	if x != nil {
+		return x.Member
+	}
+	return ""
+}
+
+func (x *RequestRecord) GetClient() string {
+	if x != nil {
+		return x.Client
+	}
+	return ""
+}
+
+func (x *RequestRecord) GetConnection() uint64 {
+	if x != nil {
+		return x.Connection
+	}
+	return 0
+}
+
+func (x *RequestRecord) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *RequestRecord) GetApi() string {
+	if x != nil {
+		return x.Api
+	}
+	return ""
+}
+
+func (x *RequestRecord) GetCall() string {
+	if x != nil {
+		return x.Call
+	}
+	return ""
+}
+
+func (x *RequestRecord) GetWrite() bool {
+	if x != nil {
+		return x.Write
+	}
+	return false
+}
+
+func (x *RequestRecord) GetOperations() []*KeyOperation {
+	if x != nil {
+		return x.Operations
+	}
+	return nil
+}
+
+func (x *RequestRecord) GetOmittedOperations() uint64 {
+	if x != nil {
+		return x.OmittedOperations
+	}
+	return 0
+}
+
+func (x *RequestRecord) GetLevel() string {
+	if x != nil {
+		return x.Level
+	}
+	return ""
+}
+
+func (x *RequestRecord) GetOutcome() RequestRecord_Outcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return RequestRecord_UNKNOWN
+}
+
+func (x *RequestRecord) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *RequestRecord) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *RequestRecord) GetLease() int64 {
+	if x != nil {
+		return x.Lease
+	}
+	return 0
+}
+
+func (x *RequestRecord) GetReceivedBytes() uint64 {
+	if x != nil {
+		return x.ReceivedBytes
+	}
+	return 0
+}
+
+func (x *RequestRecord) GetSentBytes() uint64 {
+	if x != nil {
+		return x.SentBytes
+	}
+	return 0
+}
+
+func (x *RequestRecord) GetDurationUs() uint64 {
+	if x != nil {
+		return x.DurationUs
+	}
+	return 0
+}
+
+func (x *RequestRecord) GetLag() uint64 {
+	if x != nil {
+		return x.Lag
+	}
+	return 0
+}
+
+func (x *RequestRecord) GetTraceparent() string {
+	if x != nil {
+		return x.Traceparent
+	}
+	return ""
+}
+
+// What a call did to a key, a range or a node.
+type KeyOperation struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Such as `range` or `put`.
+	Action string `protobuf:"bytes,1,opt,name=action,proto3" json:"action,omitempty"`
+	// Both are cut at 256 bytes.
+	Key           []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	RangeEnd      []byte `protobuf:"bytes,3,opt,name=range_end,json=rangeEnd,proto3" json:"range_end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyOperation) Reset() {
+	*x = KeyOperation{}
+	mi := &file_concur_admin_proto_msgTypes[120]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyOperation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyOperation) ProtoMessage() {}
+
+func (x *KeyOperation) ProtoReflect() protoreflect.Message {
+	mi := &file_concur_admin_proto_msgTypes[120]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyOperation.ProtoReflect.Descriptor instead.
+func (*KeyOperation) Descriptor() ([]byte, []int) {
+	return file_concur_admin_proto_rawDescGZIP(), []int{120}
+}
+
+func (x *KeyOperation) GetAction() string {
+	if x != nil {
+		return x.Action
+	}
+	return ""
+}
+
+func (x *KeyOperation) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *KeyOperation) GetRangeEnd() []byte {
+	if x != nil {
+		return x.RangeEnd
+	}
+	return nil
 }
 
 var File_concur_admin_proto protoreflect.FileDescriptor
@@ -9042,13 +9864,15 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\n" +
 	"client_url\x18\x03 \x01(\tR\tclientUrl\x12\x19\n" +
 	"\bis_voter\x18\x04 \x01(\bR\aisVoter\"\x0f\n" +
-	"\rStatusRequest\"\xbb\x01\n" +
+	"\rStatusRequest\"\xf7\x01\n" +
 	"\x0eStatusResponse\x121\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x1b.concur.admin.v1.NodeStatusR\x05nodes\x12@\n" +
 	"\n" +
 	"namespaces\x18\x02 \x03(\v2 .concur.admin.v1.NamespaceStatusR\n" +
 	"namespaces\x124\n" +
-	"\bfindings\x18\x03 \x03(\v2\x18.concur.admin.v1.FindingR\bfindings\"\xd3\x01\n" +
+	"\bfindings\x18\x03 \x03(\v2\x18.concur.admin.v1.FindingR\bfindings\x12(\n" +
+	"\rstrict_access\x18\x04 \x01(\bH\x00R\fstrictAccess\x88\x01\x01B\x10\n" +
+	"\x0e_strict_access\"\xd3\x01\n" +
 	"\aFinding\x12\x14\n" +
 	"\x05cause\x18\x01 \x01(\tR\x05cause\x125\n" +
 	"\bseverity\x18\x02 \x01(\x0e2\x19.concur.admin.v1.SeverityR\bseverity\x12\x12\n" +
@@ -9736,11 +10560,12 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\rpassword_hash\x18\x03 \x01(\tR\fpasswordHash\"N\n" +
 	"\x0eSavedOperators\x12<\n" +
 	"\toperators\x18\x01 \x03(\v2\x1e.concur.admin.v1.SavedOperatorR\toperators\"\x16\n" +
-	"\x14ListOperatorsRequest\"\xa2\x01\n" +
+	"\x14ListOperatorsRequest\"\xe1\x01\n" +
 	"\x15ListOperatorsResponse\x127\n" +
 	"\toperators\x18\x01 \x03(\v2\x19.concur.admin.v1.OperatorR\toperators\x12\x1c\n" +
 	"\tprotected\x18\x02 \x01(\bR\tprotected\x122\n" +
-	"\x15primary_auth_revision\x18\x03 \x01(\x04R\x13primaryAuthRevision\"\xa2\x01\n" +
+	"\x15primary_auth_revision\x18\x03 \x01(\x04R\x13primaryAuthRevision\x12=\n" +
+	"\x1bstrict_access_grace_seconds\x18\x04 \x01(\rR\x18strictAccessGraceSeconds\"\xa2\x01\n" +
 	"\x12AddOperatorRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1d.concur.admin.v1.OperatorRoleR\x04role\x12\x1a\n" +
@@ -9755,7 +10580,11 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x16UpdateOperatorResponse\"+\n" +
 	"\x15RemoveOperatorRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x18\n" +
-	"\x16RemoveOperatorResponse\"2\n" +
+	"\x16RemoveOperatorResponse\"T\n" +
+	"\x16SetStrictAccessRequest\x12(\n" +
+	"\rgrace_seconds\x18\x01 \x01(\rH\x00R\fgraceSeconds\x88\x01\x01B\x10\n" +
+	"\x0e_grace_seconds\"\x19\n" +
+	"\x17SetStrictAccessResponse\"2\n" +
 	"\x12ExportUsersRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\"\x9c\x01\n" +
 	"\x13ExportUsersResponse\x12!\n" +
@@ -9853,7 +10682,79 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x17\n" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12'\n" +
-	"\x0finclude_cluster\x18\x04 \x01(\bR\x0eincludeCluster*e\n" +
+	"\x0finclude_cluster\x18\x04 \x01(\bR\x0eincludeCluster\"\x8e\x01\n" +
+	"\fUsageRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x14\n" +
+	"\x05depth\x18\x03 \x01(\rR\x05depth\x12\x1c\n" +
+	"\tseparator\x18\x04 \x01(\fR\tseparator\x12\x14\n" +
+	"\x05limit\x18\x05 \x01(\rR\x05limit\"\xcd\x01\n" +
+	"\rUsageResponse\x123\n" +
+	"\x06groups\x18\x01 \x03(\v2\x1b.concur.admin.v1.UsageGroupR\x06groups\x129\n" +
+	"\tremainder\x18\x02 \x01(\v2\x1b.concur.admin.v1.UsageGroupR\tremainder\x12\x1f\n" +
+	"\vlease_bytes\x18\x03 \x01(\x04R\n" +
+	"leaseBytes\x12+\n" +
+	"\x11transaction_bytes\x18\x04 \x01(\x04R\x10transactionBytes\"\x85\x01\n" +
+	"\n" +
+	"UsageGroup\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x1b\n" +
+	"\tkey_count\x18\x02 \x01(\x04R\bkeyCount\x12\x1d\n" +
+	"\n" +
+	"live_bytes\x18\x03 \x01(\x04R\tliveBytes\x12#\n" +
+	"\rhistory_bytes\x18\x04 \x01(\x04R\fhistoryBytes\"\xd9\x01\n" +
+	"\x0fRequestsRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12$\n" +
+	"\x0eslower_than_us\x18\x04 \x01(\x04R\fslowerThanUs\x12\x1f\n" +
+	"\vwrites_only\x18\x05 \x01(\bR\n" +
+	"writesOnly\x125\n" +
+	"\x17sample_above_per_second\x18\x06 \x01(\rR\x14sampleAbovePerSecond\"\xa1\x01\n" +
+	"\x10RequestsResponse\x128\n" +
+	"\arecords\x18\x01 \x03(\v2\x1e.concur.admin.v1.RequestRecordR\arecords\x12\x1f\n" +
+	"\vnext_number\x18\x02 \x01(\x04R\n" +
+	"nextNumber\x12\x16\n" +
+	"\x06member\x18\x03 \x01(\tR\x06member\x12\x1a\n" +
+	"\bredacted\x18\x04 \x01(\bR\bredacted\"\xcd\x05\n" +
+	"\rRequestRecord\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x16\n" +
+	"\x06weight\x18\x02 \x01(\x04R\x06weight\x12\x17\n" +
+	"\atime_us\x18\x03 \x01(\x04R\x06timeUs\x12\x16\n" +
+	"\x06member\x18\x04 \x01(\tR\x06member\x12\x16\n" +
+	"\x06client\x18\x05 \x01(\tR\x06client\x12\x1e\n" +
+	"\n" +
+	"connection\x18\x06 \x01(\x04R\n" +
+	"connection\x12\x12\n" +
+	"\x04user\x18\a \x01(\tR\x04user\x12\x10\n" +
+	"\x03api\x18\b \x01(\tR\x03api\x12\x12\n" +
+	"\x04call\x18\t \x01(\tR\x04call\x12\x14\n" +
+	"\x05write\x18\n" +
+	" \x01(\bR\x05write\x12=\n" +
+	"\n" +
+	"operations\x18\v \x03(\v2\x1d.concur.admin.v1.KeyOperationR\n" +
+	"operations\x12-\n" +
+	"\x12omitted_operations\x18\f \x01(\x04R\x11omittedOperations\x12\x14\n" +
+	"\x05level\x18\r \x01(\tR\x05level\x12@\n" +
+	"\aoutcome\x18\x0e \x01(\x0e2&.concur.admin.v1.RequestRecord.OutcomeR\aoutcome\x12\x14\n" +
+	"\x05error\x18\x0f \x01(\tR\x05error\x12\x1a\n" +
+	"\brevision\x18\x10 \x01(\x03R\brevision\x12\x14\n" +
+	"\x05lease\x18\x11 \x01(\x03R\x05lease\x12%\n" +
+	"\x0ereceived_bytes\x18\x12 \x01(\x04R\rreceivedBytes\x12\x1d\n" +
+	"\n" +
+	"sent_bytes\x18\x13 \x01(\x04R\tsentBytes\x12\x1f\n" +
+	"\vduration_us\x18\x14 \x01(\x04R\n" +
+	"durationUs\x12\x10\n" +
+	"\x03lag\x18\x15 \x01(\x04R\x03lag\x12 \n" +
+	"\vtraceparent\x18\x16 \x01(\tR\vtraceparent\"*\n" +
+	"\aOutcome\x12\v\n" +
+	"\aUNKNOWN\x10\x00\x12\x06\n" +
+	"\x02OK\x10\x01\x12\n" +
+	"\n" +
+	"\x06FAILED\x10\x02\"U\n" +
+	"\fKeyOperation\x12\x16\n" +
+	"\x06action\x18\x01 \x01(\tR\x06action\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1b\n" +
+	"\trange_end\x18\x03 \x01(\fR\brangeEnd*e\n" +
 	"\bSeverity\x12\x18\n" +
 	"\x14SEVERITY_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10SEVERITY_WARNING\x10\x01\x12\x12\n" +
@@ -9878,7 +10779,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x06VIEWER\x10\x01\x12\n" +
 	"\n" +
 	"\x06BACKUP\x10\x02\x12\t\n" +
-	"\x05ADMIN\x10\x032\xf4(\n" +
+	"\x05ADMIN\x10\x032\xf5*\n" +
 	"\x05Admin\x12F\n" +
 	"\x05Login\x12\x1d.concur.admin.v1.LoginRequest\x1a\x1e.concur.admin.v1.LoginResponse\x12I\n" +
 	"\x06Locate\x12\x1e.concur.admin.v1.LocateRequest\x1a\x1f.concur.admin.v1.LocateResponse\x12a\n" +
@@ -9938,10 +10839,13 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\rListOperators\x12%.concur.admin.v1.ListOperatorsRequest\x1a&.concur.admin.v1.ListOperatorsResponse\x12X\n" +
 	"\vAddOperator\x12#.concur.admin.v1.AddOperatorRequest\x1a$.concur.admin.v1.AddOperatorResponse\x12a\n" +
 	"\x0eUpdateOperator\x12&.concur.admin.v1.UpdateOperatorRequest\x1a'.concur.admin.v1.UpdateOperatorResponse\x12a\n" +
-	"\x0eRemoveOperator\x12&.concur.admin.v1.RemoveOperatorRequest\x1a'.concur.admin.v1.RemoveOperatorResponse\x12p\n" +
+	"\x0eRemoveOperator\x12&.concur.admin.v1.RemoveOperatorRequest\x1a'.concur.admin.v1.RemoveOperatorResponse\x12d\n" +
+	"\x0fSetStrictAccess\x12'.concur.admin.v1.SetStrictAccessRequest\x1a(.concur.admin.v1.SetStrictAccessResponse\x12p\n" +
 	"\x13ConvertRootPassword\x12+.concur.admin.v1.ConvertRootPasswordRequest\x1a,.concur.admin.v1.ConvertRootPasswordResponse\x12X\n" +
 	"\vExportUsers\x12#.concur.admin.v1.ExportUsersRequest\x1a$.concur.admin.v1.ExportUsersResponse\x12[\n" +
-	"\fHashPassword\x12$.concur.admin.v1.HashPasswordRequest\x1a%.concur.admin.v1.HashPasswordResponseb\x06proto3"
+	"\fHashPassword\x12$.concur.admin.v1.HashPasswordRequest\x1a%.concur.admin.v1.HashPasswordResponse\x12F\n" +
+	"\x05Usage\x12\x1d.concur.admin.v1.UsageRequest\x1a\x1e.concur.admin.v1.UsageResponse\x12Q\n" +
+	"\bRequests\x12 .concur.admin.v1.RequestsRequest\x1a!.concur.admin.v1.RequestsResponse0\x01b\x06proto3"
 
 var (
 	file_concur_admin_proto_rawDescOnce sync.Once
@@ -9955,8 +10859,8 @@ func file_concur_admin_proto_rawDescGZIP() []byte {
 	return file_concur_admin_proto_rawDescData
 }
 
-var file_concur_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 16)
-var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 112)
+var file_concur_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 17)
+var file_concur_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 121)
 var file_concur_admin_proto_goTypes = []any{
 	(Severity)(0),                        // 0: concur.admin.v1.Severity
 	(NodeHealth)(0),                      // 1: concur.admin.v1.NodeHealth
@@ -9974,329 +10878,350 @@ var file_concur_admin_proto_goTypes = []any{
 	(AuditEntry_Origin)(0),               // 13: concur.admin.v1.AuditEntry.Origin
 	(AuditEntry_Cause)(0),                // 14: concur.admin.v1.AuditEntry.Cause
 	(CutBackupRequest_Step)(0),           // 15: concur.admin.v1.CutBackupRequest.Step
-	(*Rejection)(nil),                    // 16: concur.admin.v1.Rejection
-	(*LocateRequest)(nil),                // 17: concur.admin.v1.LocateRequest
-	(*LocateResponse)(nil),               // 18: concur.admin.v1.LocateResponse
-	(*MemberLocation)(nil),               // 19: concur.admin.v1.MemberLocation
-	(*StatusRequest)(nil),                // 20: concur.admin.v1.StatusRequest
-	(*StatusResponse)(nil),               // 21: concur.admin.v1.StatusResponse
-	(*Finding)(nil),                      // 22: concur.admin.v1.Finding
-	(*Remedy)(nil),                       // 23: concur.admin.v1.Remedy
-	(*NodeStatus)(nil),                   // 24: concur.admin.v1.NodeStatus
-	(*ReplicaStatus)(nil),                // 25: concur.admin.v1.ReplicaStatus
-	(*NamespaceStatus)(nil),              // 26: concur.admin.v1.NamespaceStatus
-	(*Problem)(nil),                      // 27: concur.admin.v1.Problem
-	(*GetClusterRequest)(nil),            // 28: concur.admin.v1.GetClusterRequest
-	(*BootstrapRequest)(nil),             // 29: concur.admin.v1.BootstrapRequest
-	(*Cluster)(nil),                      // 30: concur.admin.v1.Cluster
-	(*Succession)(nil),                   // 31: concur.admin.v1.Succession
-	(*Move)(nil),                         // 32: concur.admin.v1.Move
-	(*PendingErasure)(nil),               // 33: concur.admin.v1.PendingErasure
-	(*GetOperationRequest)(nil),          // 34: concur.admin.v1.GetOperationRequest
-	(*Operation)(nil),                    // 35: concur.admin.v1.Operation
-	(*Region)(nil),                       // 36: concur.admin.v1.Region
-	(*ListRegionsRequest)(nil),           // 37: concur.admin.v1.ListRegionsRequest
-	(*ListRegionsResponse)(nil),          // 38: concur.admin.v1.ListRegionsResponse
-	(*AddRegionRequest)(nil),             // 39: concur.admin.v1.AddRegionRequest
-	(*RegionResponse)(nil),               // 40: concur.admin.v1.RegionResponse
-	(*Node)(nil),                         // 41: concur.admin.v1.Node
-	(*ListNodesRequest)(nil),             // 42: concur.admin.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),            // 43: concur.admin.v1.ListNodesResponse
-	(*AddNodeRequest)(nil),               // 44: concur.admin.v1.AddNodeRequest
-	(*NodeRequest)(nil),                  // 45: concur.admin.v1.NodeRequest
-	(*RemoveNodeRequest)(nil),            // 46: concur.admin.v1.RemoveNodeRequest
-	(*NodeResponse)(nil),                 // 47: concur.admin.v1.NodeResponse
-	(*Namespace)(nil),                    // 48: concur.admin.v1.Namespace
-	(*NameList)(nil),                     // 49: concur.admin.v1.NameList
-	(*Settings)(nil),                     // 50: concur.admin.v1.Settings
-	(*Outage)(nil),                       // 51: concur.admin.v1.Outage
-	(*ListNamespacesRequest)(nil),        // 52: concur.admin.v1.ListNamespacesRequest
-	(*ListNamespacesResponse)(nil),       // 53: concur.admin.v1.ListNamespacesResponse
-	(*GetNamespaceRequest)(nil),          // 54: concur.admin.v1.GetNamespaceRequest
-	(*GetNamespaceResponse)(nil),         // 55: concur.admin.v1.GetNamespaceResponse
-	(*CreateNamespaceRequest)(nil),       // 56: concur.admin.v1.CreateNamespaceRequest
-	(*UpdateNamespaceRequest)(nil),       // 57: concur.admin.v1.UpdateNamespaceRequest
-	(*RemoveNamespaceRequest)(nil),       // 58: concur.admin.v1.RemoveNamespaceRequest
-	(*CancelNamespaceChangeRequest)(nil), // 59: concur.admin.v1.CancelNamespaceChangeRequest
-	(*RecoverNamespaceRequest)(nil),      // 60: concur.admin.v1.RecoverNamespaceRequest
-	(*RecoverNamespaceResponse)(nil),     // 61: concur.admin.v1.RecoverNamespaceResponse
-	(*ReleaseFormerCopiesRequest)(nil),   // 62: concur.admin.v1.ReleaseFormerCopiesRequest
-	(*SetTransactionScopeRequest)(nil),   // 63: concur.admin.v1.SetTransactionScopeRequest
-	(*NamespaceResponse)(nil),            // 64: concur.admin.v1.NamespaceResponse
-	(*Configuration)(nil),                // 65: concur.admin.v1.Configuration
-	(*Member)(nil),                       // 66: concur.admin.v1.Member
-	(*Quorums)(nil),                      // 67: concur.admin.v1.Quorums
-	(*ListMembersRequest)(nil),           // 68: concur.admin.v1.ListMembersRequest
-	(*MemberRequest)(nil),                // 69: concur.admin.v1.MemberRequest
-	(*AddMemberRequest)(nil),             // 70: concur.admin.v1.AddMemberRequest
-	(*SetMemberAddressesRequest)(nil),    // 71: concur.admin.v1.SetMemberAddressesRequest
-	(*SetMemberWeightRequest)(nil),       // 72: concur.admin.v1.SetMemberWeightRequest
-	(*SwitchStrategyRequest)(nil),        // 73: concur.admin.v1.SwitchStrategyRequest
-	(*SetQuorumsRequest)(nil),            // 74: concur.admin.v1.SetQuorumsRequest
-	(*ConfigurationResponse)(nil),        // 75: concur.admin.v1.ConfigurationResponse
-	(*EraseRequest)(nil),                 // 76: concur.admin.v1.EraseRequest
-	(*ScrubRequest)(nil),                 // 77: concur.admin.v1.ScrubRequest
-	(*EraseResponse)(nil),                // 78: concur.admin.v1.EraseResponse
-	(*ListAuditEntriesRequest)(nil),      // 79: concur.admin.v1.ListAuditEntriesRequest
-	(*ListAuditEntriesResponse)(nil),     // 80: concur.admin.v1.ListAuditEntriesResponse
-	(*AuditEntry)(nil),                   // 81: concur.admin.v1.AuditEntry
-	(*CutBackupRequest)(nil),             // 82: concur.admin.v1.CutBackupRequest
-	(*CutBackupResponse)(nil),            // 83: concur.admin.v1.CutBackupResponse
-	(*ConfirmBackupRequest)(nil),         // 84: concur.admin.v1.ConfirmBackupRequest
-	(*ConfirmBackupResponse)(nil),        // 85: concur.admin.v1.ConfirmBackupResponse
-	(*LoginRequest)(nil),                 // 86: concur.admin.v1.LoginRequest
-	(*LoginResponse)(nil),                // 87: concur.admin.v1.LoginResponse
-	(*Operator)(nil),                     // 88: concur.admin.v1.Operator
-	(*RecoverDirectoryRequest)(nil),      // 89: concur.admin.v1.RecoverDirectoryRequest
-	(*RecoverDirectoryResponse)(nil),     // 90: concur.admin.v1.RecoverDirectoryResponse
-	(*ResumeDirectoryRequest)(nil),       // 91: concur.admin.v1.ResumeDirectoryRequest
-	(*ResumeDirectoryResponse)(nil),      // 92: concur.admin.v1.ResumeDirectoryResponse
-	(*RestoreTarget)(nil),                // 93: concur.admin.v1.RestoreTarget
-	(*PlanRestoreResponse)(nil),          // 94: concur.admin.v1.PlanRestoreResponse
-	(*RestoreNamespaceRequest)(nil),      // 95: concur.admin.v1.RestoreNamespaceRequest
-	(*GetRestoreRequest)(nil),            // 96: concur.admin.v1.GetRestoreRequest
-	(*RestoreProgress)(nil),              // 97: concur.admin.v1.RestoreProgress
-	(*SavedOperator)(nil),                // 98: concur.admin.v1.SavedOperator
-	(*SavedOperators)(nil),               // 99: concur.admin.v1.SavedOperators
-	(*ListOperatorsRequest)(nil),         // 100: concur.admin.v1.ListOperatorsRequest
-	(*ListOperatorsResponse)(nil),        // 101: concur.admin.v1.ListOperatorsResponse
-	(*AddOperatorRequest)(nil),           // 102: concur.admin.v1.AddOperatorRequest
-	(*AddOperatorResponse)(nil),          // 103: concur.admin.v1.AddOperatorResponse
-	(*UpdateOperatorRequest)(nil),        // 104: concur.admin.v1.UpdateOperatorRequest
-	(*UpdateOperatorResponse)(nil),       // 105: concur.admin.v1.UpdateOperatorResponse
-	(*RemoveOperatorRequest)(nil),        // 106: concur.admin.v1.RemoveOperatorRequest
-	(*RemoveOperatorResponse)(nil),       // 107: concur.admin.v1.RemoveOperatorResponse
-	(*ExportUsersRequest)(nil),           // 108: concur.admin.v1.ExportUsersRequest
-	(*ExportUsersResponse)(nil),          // 109: concur.admin.v1.ExportUsersResponse
-	(*StoreUser)(nil),                    // 110: concur.admin.v1.StoreUser
-	(*StoreRole)(nil),                    // 111: concur.admin.v1.StoreRole
-	(*KeyPermission)(nil),                // 112: concur.admin.v1.KeyPermission
-	(*HashPasswordRequest)(nil),          // 113: concur.admin.v1.HashPasswordRequest
-	(*HashPasswordResponse)(nil),         // 114: concur.admin.v1.HashPasswordResponse
-	(*ConvertRootPasswordRequest)(nil),   // 115: concur.admin.v1.ConvertRootPasswordRequest
-	(*ConvertRootPasswordResponse)(nil),  // 116: concur.admin.v1.ConvertRootPasswordResponse
-	(*LocateKeyspaceRequest)(nil),        // 117: concur.admin.v1.LocateKeyspaceRequest
-	(*LocateKeyspaceResponse)(nil),       // 118: concur.admin.v1.LocateKeyspaceResponse
-	(*RouteLocation)(nil),                // 119: concur.admin.v1.RouteLocation
-	(*Keyspace)(nil),                     // 120: concur.admin.v1.Keyspace
-	(*Route)(nil),                        // 121: concur.admin.v1.Route
-	(*KeyspaceResponse)(nil),             // 122: concur.admin.v1.KeyspaceResponse
-	(*CreateKeyspaceRequest)(nil),        // 123: concur.admin.v1.CreateKeyspaceRequest
-	(*AddRouteRequest)(nil),              // 124: concur.admin.v1.AddRouteRequest
-	(*UpdateKeyspaceRequest)(nil),        // 125: concur.admin.v1.UpdateKeyspaceRequest
-	(*RemoveRouteRequest)(nil),           // 126: concur.admin.v1.RemoveRouteRequest
-	(*RemoveKeyspaceRequest)(nil),        // 127: concur.admin.v1.RemoveKeyspaceRequest
+	(RequestRecord_Outcome)(0),           // 16: concur.admin.v1.RequestRecord.Outcome
+	(*Rejection)(nil),                    // 17: concur.admin.v1.Rejection
+	(*LocateRequest)(nil),                // 18: concur.admin.v1.LocateRequest
+	(*LocateResponse)(nil),               // 19: concur.admin.v1.LocateResponse
+	(*MemberLocation)(nil),               // 20: concur.admin.v1.MemberLocation
+	(*StatusRequest)(nil),                // 21: concur.admin.v1.StatusRequest
+	(*StatusResponse)(nil),               // 22: concur.admin.v1.StatusResponse
+	(*Finding)(nil),                      // 23: concur.admin.v1.Finding
+	(*Remedy)(nil),                       // 24: concur.admin.v1.Remedy
+	(*NodeStatus)(nil),                   // 25: concur.admin.v1.NodeStatus
+	(*ReplicaStatus)(nil),                // 26: concur.admin.v1.ReplicaStatus
+	(*NamespaceStatus)(nil),              // 27: concur.admin.v1.NamespaceStatus
+	(*Problem)(nil),                      // 28: concur.admin.v1.Problem
+	(*GetClusterRequest)(nil),            // 29: concur.admin.v1.GetClusterRequest
+	(*BootstrapRequest)(nil),             // 30: concur.admin.v1.BootstrapRequest
+	(*Cluster)(nil),                      // 31: concur.admin.v1.Cluster
+	(*Succession)(nil),                   // 32: concur.admin.v1.Succession
+	(*Move)(nil),                         // 33: concur.admin.v1.Move
+	(*PendingErasure)(nil),               // 34: concur.admin.v1.PendingErasure
+	(*GetOperationRequest)(nil),          // 35: concur.admin.v1.GetOperationRequest
+	(*Operation)(nil),                    // 36: concur.admin.v1.Operation
+	(*Region)(nil),                       // 37: concur.admin.v1.Region
+	(*ListRegionsRequest)(nil),           // 38: concur.admin.v1.ListRegionsRequest
+	(*ListRegionsResponse)(nil),          // 39: concur.admin.v1.ListRegionsResponse
+	(*AddRegionRequest)(nil),             // 40: concur.admin.v1.AddRegionRequest
+	(*RegionResponse)(nil),               // 41: concur.admin.v1.RegionResponse
+	(*Node)(nil),                         // 42: concur.admin.v1.Node
+	(*ListNodesRequest)(nil),             // 43: concur.admin.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),            // 44: concur.admin.v1.ListNodesResponse
+	(*AddNodeRequest)(nil),               // 45: concur.admin.v1.AddNodeRequest
+	(*NodeRequest)(nil),                  // 46: concur.admin.v1.NodeRequest
+	(*RemoveNodeRequest)(nil),            // 47: concur.admin.v1.RemoveNodeRequest
+	(*NodeResponse)(nil),                 // 48: concur.admin.v1.NodeResponse
+	(*Namespace)(nil),                    // 49: concur.admin.v1.Namespace
+	(*NameList)(nil),                     // 50: concur.admin.v1.NameList
+	(*Settings)(nil),                     // 51: concur.admin.v1.Settings
+	(*Outage)(nil),                       // 52: concur.admin.v1.Outage
+	(*ListNamespacesRequest)(nil),        // 53: concur.admin.v1.ListNamespacesRequest
+	(*ListNamespacesResponse)(nil),       // 54: concur.admin.v1.ListNamespacesResponse
+	(*GetNamespaceRequest)(nil),          // 55: concur.admin.v1.GetNamespaceRequest
+	(*GetNamespaceResponse)(nil),         // 56: concur.admin.v1.GetNamespaceResponse
+	(*CreateNamespaceRequest)(nil),       // 57: concur.admin.v1.CreateNamespaceRequest
+	(*UpdateNamespaceRequest)(nil),       // 58: concur.admin.v1.UpdateNamespaceRequest
+	(*RemoveNamespaceRequest)(nil),       // 59: concur.admin.v1.RemoveNamespaceRequest
+	(*CancelNamespaceChangeRequest)(nil), // 60: concur.admin.v1.CancelNamespaceChangeRequest
+	(*RecoverNamespaceRequest)(nil),      // 61: concur.admin.v1.RecoverNamespaceRequest
+	(*RecoverNamespaceResponse)(nil),     // 62: concur.admin.v1.RecoverNamespaceResponse
+	(*ReleaseFormerCopiesRequest)(nil),   // 63: concur.admin.v1.ReleaseFormerCopiesRequest
+	(*SetTransactionScopeRequest)(nil),   // 64: concur.admin.v1.SetTransactionScopeRequest
+	(*NamespaceResponse)(nil),            // 65: concur.admin.v1.NamespaceResponse
+	(*Configuration)(nil),                // 66: concur.admin.v1.Configuration
+	(*Member)(nil),                       // 67: concur.admin.v1.Member
+	(*Quorums)(nil),                      // 68: concur.admin.v1.Quorums
+	(*ListMembersRequest)(nil),           // 69: concur.admin.v1.ListMembersRequest
+	(*MemberRequest)(nil),                // 70: concur.admin.v1.MemberRequest
+	(*AddMemberRequest)(nil),             // 71: concur.admin.v1.AddMemberRequest
+	(*SetMemberAddressesRequest)(nil),    // 72: concur.admin.v1.SetMemberAddressesRequest
+	(*SetMemberWeightRequest)(nil),       // 73: concur.admin.v1.SetMemberWeightRequest
+	(*SwitchStrategyRequest)(nil),        // 74: concur.admin.v1.SwitchStrategyRequest
+	(*SetQuorumsRequest)(nil),            // 75: concur.admin.v1.SetQuorumsRequest
+	(*ConfigurationResponse)(nil),        // 76: concur.admin.v1.ConfigurationResponse
+	(*EraseRequest)(nil),                 // 77: concur.admin.v1.EraseRequest
+	(*ScrubRequest)(nil),                 // 78: concur.admin.v1.ScrubRequest
+	(*EraseResponse)(nil),                // 79: concur.admin.v1.EraseResponse
+	(*ListAuditEntriesRequest)(nil),      // 80: concur.admin.v1.ListAuditEntriesRequest
+	(*ListAuditEntriesResponse)(nil),     // 81: concur.admin.v1.ListAuditEntriesResponse
+	(*AuditEntry)(nil),                   // 82: concur.admin.v1.AuditEntry
+	(*CutBackupRequest)(nil),             // 83: concur.admin.v1.CutBackupRequest
+	(*CutBackupResponse)(nil),            // 84: concur.admin.v1.CutBackupResponse
+	(*ConfirmBackupRequest)(nil),         // 85: concur.admin.v1.ConfirmBackupRequest
+	(*ConfirmBackupResponse)(nil),        // 86: concur.admin.v1.ConfirmBackupResponse
+	(*LoginRequest)(nil),                 // 87: concur.admin.v1.LoginRequest
+	(*LoginResponse)(nil),                // 88: concur.admin.v1.LoginResponse
+	(*Operator)(nil),                     // 89: concur.admin.v1.Operator
+	(*RecoverDirectoryRequest)(nil),      // 90: concur.admin.v1.RecoverDirectoryRequest
+	(*RecoverDirectoryResponse)(nil),     // 91: concur.admin.v1.RecoverDirectoryResponse
+	(*ResumeDirectoryRequest)(nil),       // 92: concur.admin.v1.ResumeDirectoryRequest
+	(*ResumeDirectoryResponse)(nil),      // 93: concur.admin.v1.ResumeDirectoryResponse
+	(*RestoreTarget)(nil),                // 94: concur.admin.v1.RestoreTarget
+	(*PlanRestoreResponse)(nil),          // 95: concur.admin.v1.PlanRestoreResponse
+	(*RestoreNamespaceRequest)(nil),      // 96: concur.admin.v1.RestoreNamespaceRequest
+	(*GetRestoreRequest)(nil),            // 97: concur.admin.v1.GetRestoreRequest
+	(*RestoreProgress)(nil),              // 98: concur.admin.v1.RestoreProgress
+	(*SavedOperator)(nil),                // 99: concur.admin.v1.SavedOperator
+	(*SavedOperators)(nil),               // 100: concur.admin.v1.SavedOperators
+	(*ListOperatorsRequest)(nil),         // 101: concur.admin.v1.ListOperatorsRequest
+	(*ListOperatorsResponse)(nil),        // 102: concur.admin.v1.ListOperatorsResponse
+	(*AddOperatorRequest)(nil),           // 103: concur.admin.v1.AddOperatorRequest
+	(*AddOperatorResponse)(nil),          // 104: concur.admin.v1.AddOperatorResponse
+	(*UpdateOperatorRequest)(nil),        // 105: concur.admin.v1.UpdateOperatorRequest
+	(*UpdateOperatorResponse)(nil),       // 106: concur.admin.v1.UpdateOperatorResponse
+	(*RemoveOperatorRequest)(nil),        // 107: concur.admin.v1.RemoveOperatorRequest
+	(*RemoveOperatorResponse)(nil),       // 108: concur.admin.v1.RemoveOperatorResponse
+	(*SetStrictAccessRequest)(nil),       // 109: concur.admin.v1.SetStrictAccessRequest
+	(*SetStrictAccessResponse)(nil),      // 110: concur.admin.v1.SetStrictAccessResponse
+	(*ExportUsersRequest)(nil),           // 111: concur.admin.v1.ExportUsersRequest
+	(*ExportUsersResponse)(nil),          // 112: concur.admin.v1.ExportUsersResponse
+	(*StoreUser)(nil),                    // 113: concur.admin.v1.StoreUser
+	(*StoreRole)(nil),                    // 114: concur.admin.v1.StoreRole
+	(*KeyPermission)(nil),                // 115: concur.admin.v1.KeyPermission
+	(*HashPasswordRequest)(nil),          // 116: concur.admin.v1.HashPasswordRequest
+	(*HashPasswordResponse)(nil),         // 117: concur.admin.v1.HashPasswordResponse
+	(*ConvertRootPasswordRequest)(nil),   // 118: concur.admin.v1.ConvertRootPasswordRequest
+	(*ConvertRootPasswordResponse)(nil),  // 119: concur.admin.v1.ConvertRootPasswordResponse
+	(*LocateKeyspaceRequest)(nil),        // 120: concur.admin.v1.LocateKeyspaceRequest
+	(*LocateKeyspaceResponse)(nil),       // 121: concur.admin.v1.LocateKeyspaceResponse
+	(*RouteLocation)(nil),                // 122: concur.admin.v1.RouteLocation
+	(*Keyspace)(nil),                     // 123: concur.admin.v1.Keyspace
+	(*Route)(nil),                        // 124: concur.admin.v1.Route
+	(*KeyspaceResponse)(nil),             // 125: concur.admin.v1.KeyspaceResponse
+	(*CreateKeyspaceRequest)(nil),        // 126: concur.admin.v1.CreateKeyspaceRequest
+	(*AddRouteRequest)(nil),              // 127: concur.admin.v1.AddRouteRequest
+	(*UpdateKeyspaceRequest)(nil),        // 128: concur.admin.v1.UpdateKeyspaceRequest
+	(*RemoveRouteRequest)(nil),           // 129: concur.admin.v1.RemoveRouteRequest
+	(*RemoveKeyspaceRequest)(nil),        // 130: concur.admin.v1.RemoveKeyspaceRequest
+	(*UsageRequest)(nil),                 // 131: concur.admin.v1.UsageRequest
+	(*UsageResponse)(nil),                // 132: concur.admin.v1.UsageResponse
+	(*UsageGroup)(nil),                   // 133: concur.admin.v1.UsageGroup
+	(*RequestsRequest)(nil),              // 134: concur.admin.v1.RequestsRequest
+	(*RequestsResponse)(nil),             // 135: concur.admin.v1.RequestsResponse
+	(*RequestRecord)(nil),                // 136: concur.admin.v1.RequestRecord
+	(*KeyOperation)(nil),                 // 137: concur.admin.v1.KeyOperation
 }
 var file_concur_admin_proto_depIdxs = []int32{
-	19,  // 0: concur.admin.v1.LocateResponse.members:type_name -> concur.admin.v1.MemberLocation
-	24,  // 1: concur.admin.v1.StatusResponse.nodes:type_name -> concur.admin.v1.NodeStatus
-	26,  // 2: concur.admin.v1.StatusResponse.namespaces:type_name -> concur.admin.v1.NamespaceStatus
-	22,  // 3: concur.admin.v1.StatusResponse.findings:type_name -> concur.admin.v1.Finding
+	20,  // 0: concur.admin.v1.LocateResponse.members:type_name -> concur.admin.v1.MemberLocation
+	25,  // 1: concur.admin.v1.StatusResponse.nodes:type_name -> concur.admin.v1.NodeStatus
+	27,  // 2: concur.admin.v1.StatusResponse.namespaces:type_name -> concur.admin.v1.NamespaceStatus
+	23,  // 3: concur.admin.v1.StatusResponse.findings:type_name -> concur.admin.v1.Finding
 	0,   // 4: concur.admin.v1.Finding.severity:type_name -> concur.admin.v1.Severity
-	23,  // 5: concur.admin.v1.Finding.remedy:type_name -> concur.admin.v1.Remedy
+	24,  // 5: concur.admin.v1.Finding.remedy:type_name -> concur.admin.v1.Remedy
 	1,   // 6: concur.admin.v1.NodeStatus.health:type_name -> concur.admin.v1.NodeHealth
-	25,  // 7: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
-	22,  // 8: concur.admin.v1.NodeStatus.findings:type_name -> concur.admin.v1.Finding
-	22,  // 9: concur.admin.v1.ReplicaStatus.findings:type_name -> concur.admin.v1.Finding
+	26,  // 7: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
+	23,  // 8: concur.admin.v1.NodeStatus.findings:type_name -> concur.admin.v1.Finding
+	23,  // 9: concur.admin.v1.ReplicaStatus.findings:type_name -> concur.admin.v1.Finding
 	2,   // 10: concur.admin.v1.NamespaceStatus.health:type_name -> concur.admin.v1.NamespaceHealth
-	27,  // 11: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
+	28,  // 11: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
 	5,   // 12: concur.admin.v1.Problem.kind:type_name -> concur.admin.v1.Problem.Kind
-	36,  // 13: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
-	41,  // 14: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
-	48,  // 15: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
-	32,  // 16: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
-	33,  // 17: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
-	31,  // 18: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
-	120, // 19: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
+	37,  // 13: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
+	42,  // 14: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
+	49,  // 15: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
+	33,  // 16: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
+	34,  // 17: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
+	32,  // 18: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
+	123, // 19: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
 	6,   // 20: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
-	36,  // 21: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
-	36,  // 22: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
-	30,  // 23: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
+	37,  // 21: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
+	37,  // 22: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
+	31,  // 23: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
 	7,   // 24: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
-	41,  // 25: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
-	41,  // 26: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
-	35,  // 27: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
-	30,  // 28: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
+	42,  // 25: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
+	42,  // 26: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
+	36,  // 27: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 28: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
 	8,   // 29: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
 	9,   // 30: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
-	49,  // 31: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
-	50,  // 32: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
-	50,  // 33: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
-	51,  // 34: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
-	49,  // 35: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
-	48,  // 36: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
-	48,  // 37: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	50,  // 31: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
+	51,  // 32: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
+	51,  // 33: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
+	52,  // 34: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
+	50,  // 35: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
+	49,  // 36: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
+	49,  // 37: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
 	9,   // 38: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	49,  // 39: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	50,  // 40: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	50,  // 39: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	51,  // 40: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
 	9,   // 41: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	49,  // 42: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	50,  // 43: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	31,  // 44: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
-	35,  // 45: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	30,  // 46: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	48,  // 47: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	35,  // 48: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	30,  // 49: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	66,  // 50: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
-	67,  // 51: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
+	50,  // 42: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	51,  // 43: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	32,  // 44: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
+	36,  // 45: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 46: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	49,  // 47: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	36,  // 48: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 49: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	67,  // 50: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
+	68,  // 51: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
 	10,  // 52: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
 	11,  // 53: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
-	67,  // 54: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
-	65,  // 55: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
-	35,  // 56: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
-	35,  // 57: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
-	30,  // 58: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
-	81,  // 59: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
-	30,  // 60: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
+	68,  // 54: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
+	66,  // 55: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
+	36,  // 56: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
+	36,  // 57: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 58: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
+	82,  // 59: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
+	31,  // 60: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
 	12,  // 61: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
-	49,  // 62: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
-	49,  // 63: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
+	50,  // 62: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
+	50,  // 63: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
 	13,  // 64: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
 	14,  // 65: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
 	15,  // 66: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
 	3,   // 67: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
 	3,   // 68: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
-	56,  // 69: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
-	93,  // 70: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
+	57,  // 69: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
+	94,  // 70: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
 	3,   // 71: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
-	98,  // 72: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
-	88,  // 73: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
+	99,  // 72: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
+	89,  // 73: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
 	3,   // 74: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
 	3,   // 75: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	110, // 76: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
-	111, // 77: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
-	112, // 78: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
-	119, // 79: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
-	18,  // 80: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
-	121, // 81: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
-	120, // 82: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
-	35,  // 83: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
-	30,  // 84: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	113, // 76: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
+	114, // 77: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
+	115, // 78: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
+	122, // 79: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
+	19,  // 80: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
+	124, // 81: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
+	123, // 82: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
+	36,  // 83: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 84: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
 	9,   // 85: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	50,  // 86: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
-	57,  // 87: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
-	86,  // 88: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
-	17,  // 89: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
-	117, // 90: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
-	20,  // 91: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
-	28,  // 92: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
-	29,  // 93: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
-	34,  // 94: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
-	37,  // 95: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
-	39,  // 96: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
-	42,  // 97: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
-	44,  // 98: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
-	45,  // 99: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
-	45,  // 100: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
-	46,  // 101: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
-	45,  // 102: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
-	52,  // 103: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
-	54,  // 104: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
-	56,  // 105: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
-	57,  // 106: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
-	58,  // 107: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
-	59,  // 108: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
-	60,  // 109: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
-	62,  // 110: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
-	63,  // 111: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
-	123, // 112: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
-	124, // 113: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
-	125, // 114: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
-	126, // 115: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
-	127, // 116: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
-	68,  // 117: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
-	70,  // 118: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
-	69,  // 119: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
-	69,  // 120: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
-	69,  // 121: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
-	71,  // 122: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
-	72,  // 123: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
-	69,  // 124: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
-	73,  // 125: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
-	74,  // 126: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
-	76,  // 127: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
-	77,  // 128: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
-	79,  // 129: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
-	84,  // 130: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
-	82,  // 131: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
-	93,  // 132: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
-	95,  // 133: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
-	96,  // 134: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
-	100, // 135: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	99,  // 136: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
-	89,  // 137: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
-	91,  // 138: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
-	100, // 139: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	102, // 140: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
-	104, // 141: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
-	106, // 142: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
-	115, // 143: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
-	108, // 144: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
-	113, // 145: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
-	87,  // 146: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
-	18,  // 147: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
-	118, // 148: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
-	21,  // 149: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
-	30,  // 150: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
-	30,  // 151: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
-	35,  // 152: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
-	38,  // 153: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
-	40,  // 154: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
-	43,  // 155: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
-	47,  // 156: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
-	47,  // 157: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
-	47,  // 158: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
-	47,  // 159: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
-	47,  // 160: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
-	53,  // 161: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
-	55,  // 162: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
-	64,  // 163: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	64,  // 164: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	64,  // 165: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	64,  // 166: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
-	61,  // 167: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
-	64,  // 168: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
-	64,  // 169: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
-	122, // 170: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	122, // 171: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	122, // 172: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	122, // 173: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	122, // 174: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	65,  // 175: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
-	75,  // 176: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
-	75,  // 177: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
-	75,  // 178: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
-	75,  // 179: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
-	75,  // 180: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
-	75,  // 181: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
-	75,  // 182: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
-	75,  // 183: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
-	75,  // 184: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
-	78,  // 185: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
-	78,  // 186: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
-	80,  // 187: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
-	85,  // 188: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
-	83,  // 189: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
-	94,  // 190: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
-	97,  // 191: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
-	97,  // 192: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
-	99,  // 193: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
-	99,  // 194: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
-	90,  // 195: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
-	92,  // 196: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
-	101, // 197: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
-	103, // 198: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
-	105, // 199: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
-	107, // 200: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
-	116, // 201: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
-	109, // 202: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
-	114, // 203: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
-	146, // [146:204] is the sub-list for method output_type
-	88,  // [88:146] is the sub-list for method input_type
-	88,  // [88:88] is the sub-list for extension type_name
-	88,  // [88:88] is the sub-list for extension extendee
-	0,   // [0:88] is the sub-list for field type_name
+	51,  // 86: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
+	58,  // 87: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
+	133, // 88: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
+	133, // 89: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
+	136, // 90: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
+	137, // 91: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
+	16,  // 92: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
+	87,  // 93: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
+	18,  // 94: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
+	120, // 95: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
+	21,  // 96: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
+	29,  // 97: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
+	30,  // 98: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
+	35,  // 99: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
+	38,  // 100: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
+	40,  // 101: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
+	43,  // 102: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
+	45,  // 103: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
+	46,  // 104: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
+	46,  // 105: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
+	47,  // 106: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
+	46,  // 107: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
+	53,  // 108: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
+	55,  // 109: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
+	57,  // 110: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
+	58,  // 111: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
+	59,  // 112: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
+	60,  // 113: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
+	61,  // 114: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
+	63,  // 115: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
+	64,  // 116: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
+	126, // 117: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
+	127, // 118: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
+	128, // 119: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
+	129, // 120: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
+	130, // 121: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
+	69,  // 122: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
+	71,  // 123: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
+	70,  // 124: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
+	70,  // 125: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
+	70,  // 126: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
+	72,  // 127: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
+	73,  // 128: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
+	70,  // 129: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
+	74,  // 130: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
+	75,  // 131: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
+	77,  // 132: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
+	78,  // 133: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
+	80,  // 134: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
+	85,  // 135: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
+	83,  // 136: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
+	94,  // 137: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
+	96,  // 138: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
+	97,  // 139: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
+	101, // 140: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	100, // 141: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
+	90,  // 142: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
+	92,  // 143: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
+	101, // 144: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	103, // 145: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
+	105, // 146: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
+	107, // 147: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
+	109, // 148: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
+	118, // 149: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
+	111, // 150: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
+	116, // 151: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
+	131, // 152: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
+	134, // 153: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
+	88,  // 154: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
+	19,  // 155: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
+	121, // 156: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
+	22,  // 157: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
+	31,  // 158: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
+	31,  // 159: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
+	36,  // 160: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
+	39,  // 161: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
+	41,  // 162: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
+	44,  // 163: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
+	48,  // 164: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 165: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 166: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 167: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 168: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
+	54,  // 169: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
+	56,  // 170: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
+	65,  // 171: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	65,  // 172: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	65,  // 173: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	65,  // 174: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
+	62,  // 175: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
+	65,  // 176: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
+	65,  // 177: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
+	125, // 178: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	125, // 179: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	125, // 180: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	125, // 181: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	125, // 182: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	66,  // 183: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
+	76,  // 184: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 185: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 186: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 187: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 188: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 189: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 190: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 191: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 192: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
+	79,  // 193: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
+	79,  // 194: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
+	81,  // 195: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
+	86,  // 196: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
+	84,  // 197: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
+	95,  // 198: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
+	98,  // 199: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
+	98,  // 200: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
+	100, // 201: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
+	100, // 202: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
+	91,  // 203: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
+	93,  // 204: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
+	102, // 205: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
+	104, // 206: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
+	106, // 207: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
+	108, // 208: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
+	110, // 209: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
+	119, // 210: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
+	112, // 211: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
+	117, // 212: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
+	132, // 213: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
+	135, // 214: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
+	154, // [154:215] is the sub-list for method output_type
+	93,  // [93:154] is the sub-list for method input_type
+	93,  // [93:93] is the sub-list for extension type_name
+	93,  // [93:93] is the sub-list for extension extendee
+	0,   // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_concur_admin_proto_init() }
@@ -10304,6 +11229,7 @@ func file_concur_admin_proto_init() {
 	if File_concur_admin_proto != nil {
 		return
 	}
+	file_concur_admin_proto_msgTypes[5].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[9].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[14].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[16].OneofWrappers = []any{}
@@ -10329,17 +11255,18 @@ func file_concur_admin_proto_init() {
 	file_concur_admin_proto_msgTypes[66].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[68].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[77].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[105].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[108].OneofWrappers = []any{}
-	file_concur_admin_proto_msgTypes[109].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[92].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[107].OneofWrappers = []any{}
 	file_concur_admin_proto_msgTypes[110].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[111].OneofWrappers = []any{}
+	file_concur_admin_proto_msgTypes[112].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_concur_admin_proto_rawDesc), len(file_concur_admin_proto_rawDesc)),
-			NumEnums:      16,
-			NumMessages:   112,
+			NumEnums:      17,
+			NumMessages:   121,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

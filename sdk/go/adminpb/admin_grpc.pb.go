@@ -73,9 +73,12 @@ const (
 	Admin_AddOperator_FullMethodName           = "/concur.admin.v1.Admin/AddOperator"
 	Admin_UpdateOperator_FullMethodName        = "/concur.admin.v1.Admin/UpdateOperator"
 	Admin_RemoveOperator_FullMethodName        = "/concur.admin.v1.Admin/RemoveOperator"
+	Admin_SetStrictAccess_FullMethodName       = "/concur.admin.v1.Admin/SetStrictAccess"
 	Admin_ConvertRootPassword_FullMethodName   = "/concur.admin.v1.Admin/ConvertRootPassword"
 	Admin_ExportUsers_FullMethodName           = "/concur.admin.v1.Admin/ExportUsers"
 	Admin_HashPassword_FullMethodName          = "/concur.admin.v1.Admin/HashPassword"
+	Admin_Usage_FullMethodName                 = "/concur.admin.v1.Admin/Usage"
+	Admin_Requests_FullMethodName              = "/concur.admin.v1.Admin/Requests"
 )
 
 // AdminClient is the client API for Admin service.
@@ -193,12 +196,20 @@ type AdminClient interface {
 	// Changes an operator's role or credentials, which ends its tokens.
 	UpdateOperator(ctx context.Context, in *UpdateOperatorRequest, opts ...grpc.CallOption) (*UpdateOperatorResponse, error)
 	RemoveOperator(ctx context.Context, in *RemoveOperatorRequest, opts ...grpc.CallOption) (*RemoveOperatorResponse, error)
+	// Turns strict access on or off in a protected cluster. Repeating the call is harmless.
+	SetStrictAccess(ctx context.Context, in *SetStrictAccessRequest, opts ...grpc.CallOption) (*SetStrictAccessResponse, error)
 	// Replaces a store's copy of an operator's password hash with a reference. Only the store's members serve it.
 	ConvertRootPassword(ctx context.Context, in *ConvertRootPasswordRequest, opts ...grpc.CallOption) (*ConvertRootPasswordResponse, error)
 	// Returns a store's users and roles, with the password hashes that its snapshots also have. Only its members serve it.
 	ExportUsers(ctx context.Context, in *ExportUsersRequest, opts ...grpc.CallOption) (*ExportUsersResponse, error)
 	// Hashes a password for a store's user, so that all shards of a keyspace can get one hash. Only its members serve it.
 	HashPassword(ctx context.Context, in *HashPasswordRequest, opts ...grpc.CallOption) (*HashPasswordResponse, error)
+	// Returns the prefixes of a store, or the subtrees of a tree, that use the most bytes. Only its members serve it, from their own state
+	// and without a quorum, so the result is approximate under writes. It needs permission to read those keys, or in a tree the role ADMIN.
+	Usage(ctx context.Context, in *UsageRequest, opts ...grpc.CallOption) (*UsageResponse, error)
+	// Streams the calls that this member serves for a namespace, until the caller's rights change. The namespace's own `root` may call it. A
+	// VIEWER gets no keys and no users, and may not filter by them.
+	Requests(ctx context.Context, in *RequestsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RequestsResponse], error)
 }
 
 type adminClient struct {
@@ -762,6 +773,16 @@ func (c *adminClient) RemoveOperator(ctx context.Context, in *RemoveOperatorRequ
 	return out, nil
 }
 
+func (c *adminClient) SetStrictAccess(ctx context.Context, in *SetStrictAccessRequest, opts ...grpc.CallOption) (*SetStrictAccessResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetStrictAccessResponse)
+	err := c.cc.Invoke(ctx, Admin_SetStrictAccess_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) ConvertRootPassword(ctx context.Context, in *ConvertRootPasswordRequest, opts ...grpc.CallOption) (*ConvertRootPasswordResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ConvertRootPasswordResponse)
@@ -791,6 +812,35 @@ func (c *adminClient) HashPassword(ctx context.Context, in *HashPasswordRequest,
 	}
 	return out, nil
 }
+
+func (c *adminClient) Usage(ctx context.Context, in *UsageRequest, opts ...grpc.CallOption) (*UsageResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UsageResponse)
+	err := c.cc.Invoke(ctx, Admin_Usage_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) Requests(ctx context.Context, in *RequestsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RequestsResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Admin_ServiceDesc.Streams[1], Admin_Requests_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[RequestsRequest, RequestsResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Admin_RequestsClient = grpc.ServerStreamingClient[RequestsResponse]
 
 // AdminServer is the server API for Admin service.
 // All implementations must embed UnimplementedAdminServer
@@ -907,12 +957,20 @@ type AdminServer interface {
 	// Changes an operator's role or credentials, which ends its tokens.
 	UpdateOperator(context.Context, *UpdateOperatorRequest) (*UpdateOperatorResponse, error)
 	RemoveOperator(context.Context, *RemoveOperatorRequest) (*RemoveOperatorResponse, error)
+	// Turns strict access on or off in a protected cluster. Repeating the call is harmless.
+	SetStrictAccess(context.Context, *SetStrictAccessRequest) (*SetStrictAccessResponse, error)
 	// Replaces a store's copy of an operator's password hash with a reference. Only the store's members serve it.
 	ConvertRootPassword(context.Context, *ConvertRootPasswordRequest) (*ConvertRootPasswordResponse, error)
 	// Returns a store's users and roles, with the password hashes that its snapshots also have. Only its members serve it.
 	ExportUsers(context.Context, *ExportUsersRequest) (*ExportUsersResponse, error)
 	// Hashes a password for a store's user, so that all shards of a keyspace can get one hash. Only its members serve it.
 	HashPassword(context.Context, *HashPasswordRequest) (*HashPasswordResponse, error)
+	// Returns the prefixes of a store, or the subtrees of a tree, that use the most bytes. Only its members serve it, from their own state
+	// and without a quorum, so the result is approximate under writes. It needs permission to read those keys, or in a tree the role ADMIN.
+	Usage(context.Context, *UsageRequest) (*UsageResponse, error)
+	// Streams the calls that this member serves for a namespace, until the caller's rights change. The namespace's own `root` may call it. A
+	// VIEWER gets no keys and no users, and may not filter by them.
+	Requests(*RequestsRequest, grpc.ServerStreamingServer[RequestsResponse]) error
 	mustEmbedUnimplementedAdminServer()
 }
 
@@ -1088,6 +1146,9 @@ func (UnimplementedAdminServer) UpdateOperator(context.Context, *UpdateOperatorR
 func (UnimplementedAdminServer) RemoveOperator(context.Context, *RemoveOperatorRequest) (*RemoveOperatorResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveOperator not implemented")
 }
+func (UnimplementedAdminServer) SetStrictAccess(context.Context, *SetStrictAccessRequest) (*SetStrictAccessResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetStrictAccess not implemented")
+}
 func (UnimplementedAdminServer) ConvertRootPassword(context.Context, *ConvertRootPasswordRequest) (*ConvertRootPasswordResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConvertRootPassword not implemented")
 }
@@ -1096,6 +1157,12 @@ func (UnimplementedAdminServer) ExportUsers(context.Context, *ExportUsersRequest
 }
 func (UnimplementedAdminServer) HashPassword(context.Context, *HashPasswordRequest) (*HashPasswordResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method HashPassword not implemented")
+}
+func (UnimplementedAdminServer) Usage(context.Context, *UsageRequest) (*UsageResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Usage not implemented")
+}
+func (UnimplementedAdminServer) Requests(*RequestsRequest, grpc.ServerStreamingServer[RequestsResponse]) error {
+	return status.Error(codes.Unimplemented, "method Requests not implemented")
 }
 func (UnimplementedAdminServer) mustEmbedUnimplementedAdminServer() {}
 func (UnimplementedAdminServer) testEmbeddedByValue()               {}
@@ -2097,6 +2164,24 @@ func _Admin_RemoveOperator_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_SetStrictAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetStrictAccessRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).SetStrictAccess(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_SetStrictAccess_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).SetStrictAccess(ctx, req.(*SetStrictAccessRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_ConvertRootPassword_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ConvertRootPasswordRequest)
 	if err := dec(in); err != nil {
@@ -2150,6 +2235,35 @@ func _Admin_HashPassword_Handler(srv interface{}, ctx context.Context, dec func(
 	}
 	return interceptor(ctx, in, info, handler)
 }
+
+func _Admin_Usage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UsageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).Usage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_Usage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).Usage(ctx, req.(*UsageRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_Requests_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(RequestsRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(AdminServer).Requests(m, &grpc.GenericServerStream[RequestsRequest, RequestsResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Admin_RequestsServer = grpc.ServerStreamingServer[RequestsResponse]
 
 // Admin_ServiceDesc is the grpc.ServiceDesc for Admin service.
 // It's only intended for direct use with grpc.RegisterService,
@@ -2375,6 +2489,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Admin_RemoveOperator_Handler,
 		},
 		{
+			MethodName: "SetStrictAccess",
+			Handler:    _Admin_SetStrictAccess_Handler,
+		},
+		{
 			MethodName: "ConvertRootPassword",
 			Handler:    _Admin_ConvertRootPassword_Handler,
 		},
@@ -2386,12 +2504,21 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "HashPassword",
 			Handler:    _Admin_HashPassword_Handler,
 		},
+		{
+			MethodName: "Usage",
+			Handler:    _Admin_Usage_Handler,
+		},
 	},
 	Streams: []grpc.StreamDesc{
 		{
 			StreamName:    "RestoreNamespace",
 			Handler:       _Admin_RestoreNamespace_Handler,
 			ClientStreams: true,
+		},
+		{
+			StreamName:    "Requests",
+			Handler:       _Admin_Requests_Handler,
+			ServerStreams: true,
 		},
 	},
 	Metadata: "concur/admin.proto",

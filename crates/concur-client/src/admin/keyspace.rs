@@ -26,9 +26,9 @@ const CONCURRENT_SHARDS_MAX: usize = 8;
 /// their `root`. Its operations are not atomic: a shard that fails does not stop the others, and repeating the call completes it.
 #[derive(Debug, Clone)]
 pub struct KeyspaceAdmin {
-    admin: Admin,
-    name: String,
-    map: KeyspaceMap,
+    pub(super) admin: Admin,
+    pub(super) name: String,
+    pub(super) map: KeyspaceMap,
 }
 
 /// The results of one operation on several shards, by shard.
@@ -118,7 +118,7 @@ impl KeyspaceAdmin {
         self.for_each_shard(|shard| async move { self.admin.wait_for_settings(&shard).await }).await.check()
     }
 
-    fn no_route_error(&self) -> Error {
+    pub(super) fn no_route_error(&self) -> Error {
         Error::invalid(format!("no route has these keys; `concur keyspace show {}` lists the prefixes", self.name))
     }
 }
@@ -140,7 +140,7 @@ impl<T> ShardResults<T> {
     }
 }
 
-async fn run_all<T>(calls: Vec<(String, impl Future<Output = Result<T>>)>) -> ShardResults<T> {
+pub(super) async fn run_all<T>(calls: Vec<(String, impl Future<Output = Result<T>>)>) -> ShardResults<T> {
     let calls = Vec::from_iter(calls.into_iter().map(|(shard, call)| async move { (shard, call.await) }));
     let mut calls = stream::iter(calls).buffer_unordered(CONCURRENT_SHARDS_MAX);
     let mut results = ShardResults { succeeded: BTreeMap::new(), failed: BTreeMap::new() };
