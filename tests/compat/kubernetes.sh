@@ -55,6 +55,8 @@ count_events() { grep -o '"name": *"test-[0-9]*"' | sort -u | wc -l; }
 add_event
 "${curl_api[@]}" -N "$events_url?watch=true" > "$dir/watch" &
 pids+=($!)
+"$concur" requests -n events --writes > "$dir/requests" 2>&1 &
+pids+=($!)
 "$concur" namespace set events --members n3,n4,n5 > "$dir/move.log" 2>&1 &
 move_pid=$!
 while kill -0 "$move_pid" 2> /dev/null; do add_event; done
@@ -70,4 +72,7 @@ count_keys() { etcdctl --endpoints "$1" get /registry/events/default/test- --pre
 expect_eq "a new member has every event" "$event_count" "$(count_keys "127.0.0.5:$events_port")"
 expect_eq "the default namespace has none" 0 "$(count_keys "127.0.0.1:$client_port")"
 expect_eq "a leaver's port is closed" 7 "$(curl -s --noproxy '*' "http://127.0.0.1:$events_port/health" > /dev/null; echo $?)"
+expect_contains "usage names the events" /registry/events/ "$("$concur" usage -n events --depth 2)"
+shows_event() { add_event && grep -q "txn .* put /registry/events/default/test-$((event_count - 1))\b" "$dir/requests"; }
+wait_for shows_event || abort "concur requests did not follow the move"
 finish

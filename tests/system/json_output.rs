@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 const COMMANDS: &str = "put k v; get k; watch k --revision 1 --count 1; del k; compact; alarm list; alarm disarm
     lease grant 600 --id a; lease list; lease timetolive a; lease keep-alive a --once; lease revoke a; lock list
+    usage; requests --top call --for 10ms
     user add u:p; role add r; user grant-role u r; role grant-permission r read k; user get u; role get r; user list; role list
     user rm u; role rm r; auth status; status; member list; strategy list; strategy switch multipaxos; quorums show; quorums list
     audit list; backup list; config list; explain; region add paris; region list; node list

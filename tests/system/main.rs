@@ -36,6 +36,7 @@ mod gallery;
 #[cfg(target_os = "linux")]
 mod group_threads;
 mod identity;
+mod insight;
 mod json_output;
 mod kinds;
 mod lab;

@@ -109,6 +109,18 @@ fn documented_commands_parse() {
 }
 
 #[test]
+fn every_alert_names_a_command_that_finds_its_cause() {
+    let rules = std::fs::read_to_string(repository_path("packaging/monitoring/alerts.yml")).unwrap();
+    let rules: serde_json::Value = serde_saphyr::from_str(&rules).unwrap();
+    let only_reads = |span: &str| ["status", "usage", "requests", "backup list"].iter().any(|it| span.starts_with(&format!("concur {it}")));
+
+    for rule in rules["groups"].as_array().unwrap().iter().flat_map(|group| group["rules"].as_array().unwrap()) {
+        let commands = Vec::from_iter(rule["annotations"]["description"].as_str().unwrap().split('`').filter(|span| only_reads(span)));
+        assert!(!commands.is_empty() && commands.iter().all(|command| syntax::parse(command.split(' ')).is_ok()), "{rule}");
+    }
+}
+
+#[test]
 fn documented_systems_are_valid() {
     let mut system_count = 0;
     for (name, text) in read_pages() {

@@ -32,7 +32,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has no leader in namespace {{ or $labels.exported_namespace $labels.namespace }}"
-          description: The member cannot reach a quorum, and rejects writes and strong reads.
+          description: The member cannot reach a quorum, and rejects writes and strong reads. `concur status` says whether only this member is cut off.
 
       - alert: ConcurAlarm
         expr: max by (job, namespace, exported_namespace, alarm) (concur_alarm{job="concur", alarm!~"DIVERGED|INCONSISTENT"}) == 1
@@ -40,7 +40,7 @@ groups:
           severity: critical
         annotations:
           summary: "Namespace {{ or $labels.exported_namespace $labels.namespace }} has the alarm {{ $labels.alarm }}"
-          description: The namespace rejects writes until the alarm is disarmed. Other namespaces are not affected.
+          description: The namespace rejects writes until the alarm is disarmed. Other namespaces are not affected. For NOSPACE, `concur usage` shows what fills it; for CORRUPT, see `concur status`.
 
       - alert: ConcurDivergence
         expr: concur_alarm{job="concur", alarm=~"DIVERGED|INCONSISTENT"} == 1
@@ -48,7 +48,7 @@ groups:
           severity: critical
         annotations:
           summary: "The state of {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} differs from another member's"
-          description: A DIVERGED member serves no clients until it is rebuilt. INCONSISTENT members keep serving different data.
+          description: A DIVERGED member serves no clients until it is rebuilt. INCONSISTENT members keep serving different data. `concur status` names the members.
 
       - alert: ConcurStorageError
         expr: concur_storage_error{job="concur"} == 1
@@ -65,7 +65,7 @@ groups:
           severity: critical
         annotations:
           summary: "A certificate of {{ $labels.instance }} has expired"
-          description: Open connections still work, but new ones fail. Replace the files before any node restarts.
+          description: Open connections still work, but new ones fail. Replace the files before any node restarts. `concur status` names the certificate.
 
       # Every cause that has no alert of its own, and that an operator has not chosen.
       - alert: ConcurFinding
@@ -87,7 +87,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is down"
-          description: The cluster tolerates one failure fewer until the member returns.
+          description: The cluster tolerates one failure fewer until the member returns. `concur status` shows whether its peers reach it.
 
       - alert: ConcurNodeWaiting
         expr: concur_waiting_for_cluster{job="concur"} == 1
@@ -96,7 +96,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is waiting to start"
-          description: Its log and /readyz/node state the reason.
+          description: Its log and /readyz/node state the reason. `concur status` shows which nodes respond.
 
       - alert: ConcurDiskRebuilt
         expr: time() - (concur_disk_rebuilt_timestamp_seconds{job="concur"} > 0) < 3600
@@ -104,7 +104,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} started with an empty disk, and replaced its previous one"
-          description: If that was not planned, check that its volume is mounted and persistent.
+          description: If that was not planned, check that its volume is mounted and persistent. `concur status` shows whether it has caught up.
 
       # Members are scraped at different moments, so each is compared with the others' progress of a minute ago.
       - alert: ConcurMemberLags
@@ -122,7 +122,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is far behind in namespace {{ or $labels.exported_namespace $labels.namespace }}"
-          description: The member must catch up before it can compensate for another member's failure.
+          description: The member must catch up before it can compensate for another member's failure. `concur status` reports a slow disk or link.
 
       - alert: ConcurLeaderChanges
         expr: increase(concur_leader_changes_total{job="concur"}[15m]) >= 4
@@ -130,7 +130,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} saw {{ $value | humanize }} leader changes in 15 minutes in namespace {{ or $labels.exported_namespace $labels.namespace }}"
-          description: Writes pause at each change. Common causes are a slow disk, an overloaded machine, or an election timeout that is too short for the network.
+          description: Writes pause at each change. Common causes are a slow disk, an overloaded machine, or an election timeout that is too short for the network. `concur status` reports slow and unreachable members.
 
       - alert: ConcurDiskSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="concur"}[5m])) > 0.1
@@ -139,7 +139,7 @@ groups:
           severity: warning
         annotations:
           summary: "The p99 log sync latency of {{ $labels.instance }} is {{ $value }} s"
-          description: Every write waits for a quorum to sync its log.
+          description: Every write waits for a quorum to sync its log. `concur requests --writes --top client` shows who writes most.
 
       - alert: ConcurSlowMember
         expr: max by (job, namespace, exported_namespace, member, cause) (concur_slow_member{job="concur"}) == 1
@@ -148,7 +148,7 @@ groups:
           severity: warning
         annotations:
           summary: "The {{ $labels.cause }} of {{ $labels.member }} is much slower than its peers' in namespace {{ or $labels.exported_namespace $labels.namespace }}"
-          description: A slow leader transfers its leadership. Without a leader, a slow member can delay every write.
+          description: A slow leader transfers its leadership. Without a leader, a slow member can delay every write. `concur status` shows the details.
 
       - alert: ConcurPeerLinkSaturated
         expr: avg_over_time(concur_peer_link_delay_seconds{job="concur"}[5m]) > 0.05
@@ -157,7 +157,7 @@ groups:
           severity: warning
         annotations:
           summary: "Data waits {{ $value | humanizeDuration }} on the link from {{ $labels.instance }} to {{ $labels.To }}"
-          description: The link limits the write throughput, or the peer falls behind.
+          description: The link limits the write throughput, or the peer falls behind. `concur requests --writes --top client` shows who writes most.
 
       - alert: ConcurQueueDelayHigh
         expr: avg_over_time(concur_queue_delay_seconds{job="concur"}[5m]) > 0.05
@@ -166,7 +166,7 @@ groups:
           severity: warning
         annotations:
           summary: "Writes queue for {{ $value | humanizeDuration }} on {{ $labels.instance }} in namespace {{ or $labels.exported_namespace $labels.namespace }}"
-          description: The member is near its capacity. In a flood, it rejects writes once they wait 100 ms.
+          description: The member is near its capacity. In a flood, it rejects writes once they wait 100 ms. `concur requests --top client` shows who causes the load.
 
       - alert: ConcurWritesRejected
         expr: |
@@ -177,7 +177,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} rejects {{ $value | humanize }} writes per second in namespace {{ or $labels.exported_namespace $labels.namespace }} ({{ $labels.cause }})"
-          description: The member is overloaded, or its disk is slow or full. docs/overload.md explains each cause.
+          description: The member is overloaded, or its disk is slow or full. docs/overload.md explains each cause. `concur requests --writes --top client` shows who writes most.
 
       # The queue of a member that is cut off says nothing about an idle namespace.
       - alert: ConcurNoGoodput
@@ -191,7 +191,7 @@ groups:
           severity: critical
         annotations:
           summary: "No write succeeds in namespace {{ or $labels.exported_namespace $labels.namespace }}"
-          description: Writes are rejected or queued, and no member acknowledges any.
+          description: Writes are rejected or queued, and no member acknowledges any. `concur status` checks the quorum and the disks, and `concur requests --writes` shows the errors.
 
       - alert: ConcurQuotaLow
         expr: concur_quota_used_ratio{job="concur"} > 0.8
@@ -200,7 +200,7 @@ groups:
           severity: warning
         annotations:
           summary: "Namespace {{ or $labels.exported_namespace $labels.namespace }} on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota"
-          description: At 100%, the namespace rejects requests that add data. Compact, delete keys or raise the quota.
+          description: At 100%, the namespace rejects requests that add data. Compact, delete keys or raise the quota. `concur usage` shows what fills it.
 
       # Only the member that sent a backup knows its time, and it may have stopped since. A new namespace has one period for its first backup.
       - alert: ConcurBackupOverdue
@@ -212,7 +212,7 @@ groups:
           severity: warning
         annotations:
           summary: "Namespace {{ or $labels.exported_namespace $labels.namespace }} has had no successful backup for 26 hours"
-          description: Check the job that runs `concur backup save`. Failed, skipped and stale snapshots do not count.
+          description: Check the job that runs `concur backup save`. Failed, skipped and stale snapshots do not count. `concur backup list` shows the recorded backups.
 
       - alert: ConcurRequestsFail
         expr: |
@@ -224,7 +224,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value | humanizePercentage }} of requests fail on {{ $labels.instance }}{{ with or $labels.exported_namespace $labels.namespace }} in namespace {{ . }}{{ end }}"
-          description: The dashboard's “Failed requests” panel shows the status codes.
+          description: The dashboard's “Failed requests” panel shows the status codes. `concur requests` shows each call with its client and its error.
 
       - alert: ConcurWatchersBehind
         expr: concur_lagging_watchers{job="concur"} > 0
@@ -233,7 +233,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} watchers on {{ $labels.instance }} are lagging in namespace {{ or $labels.exported_namespace $labels.namespace }}"
-          description: Their clients read events more slowly than the events occur.
+          description: Their clients read events more slowly than the events occur. `concur requests --top client` shows their lag.
 
       - alert: ConcurFilesLow
         expr: process_open_fds{job="concur"} / process_max_fds{job="concur"} > 0.8
@@ -242,7 +242,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
-          description: Each connection uses a file descriptor. When none is left, the member cannot accept connections.
+          description: Each connection uses a file descriptor. When none is left, the member cannot accept connections. `concur requests --top connection` lists the active ones.
 
       - alert: ConcurRestarts
         expr: resets(process_cpu_seconds_total{job="concur"}[1h]) >= 3
@@ -250,4 +250,4 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} restarted {{ $value }} times in the last hour"
-          description: Check the member's log for the reason that it exited.
+          description: Check the member's log for the reason that it exited. `concur status` reports a failing disk.

@@ -66,3 +66,18 @@ fn quota_limits_the_number_of_nodes() {
     write_all(&mut tree, [create("/b")]);
     assert_eq!(tree.check_limits(&creates, &[], None), Err(TreeError::QuotaExceeded));
 }
+
+#[test]
+fn size_scan_resumes_after_any_path_even_a_deleted_one() {
+    let mut tree = tree_with(Settings::default());
+    write_all(&mut tree, ["/a", "/a/b", "/a/b/c", "/a/d", "/a-e"].map(create));
+    for root in ["/", "/a"] {
+        let sizes = Vec::from_iter(tree.node_sizes(root, None));
+        for (index, (path, _)) in sizes.iter().enumerate() {
+            assert_eq!(Vec::from_iter(tree.node_sizes(root, Some(path))), sizes[index + 1..]);
+        }
+    }
+
+    write_all(&mut tree, ["/a/b/c", "/a/b"].map(delete));
+    assert_eq!(Vec::from_iter(tree.node_sizes("/a", Some("/a/b/c")).map(|(path, _)| path)), ["/a/d"]);
+}
