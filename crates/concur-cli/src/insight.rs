@@ -179,7 +179,7 @@ impl RequestsArgs {
     }
 }
 
-async fn next_before(stream: &mut RequestStream, deadline: Option<Instant>) -> CliResult<Option<RequestEvent>> {
+pub(crate) async fn next_before(stream: &mut RequestStream, deadline: Option<Instant>) -> CliResult<Option<RequestEvent>> {
     Ok(match deadline {
         // A timeout alone never ends a stream that always has an event.
         Some(deadline) if Instant::now() >= deadline => None,

@@ -11,7 +11,7 @@ import sys
 
 from ensemble import Ensemble
 
-from testkit import Checks
+from testkit import Checks, free_port
 
 SCRIPT = """
 create /a data
@@ -50,16 +50,34 @@ quit
 VARIABLE_LINE = re.compile(r"SLF4J|Connecting to|WatchedEvent state:\w+ type:None|[cm]time =|[cmp]Zxid =|ephemeralOwner = 0x[1-9a-f]|WATCHER::|^ip: |^$")
 
 
+def run_zkcli(tools: str, ensemble: Ensemble, script: str) -> str:
+    command = ["java", "-cp", f"{tools}/server/*", "org.apache.zookeeper.ZooKeeperMain", "-waitforconnection", "-server", ensemble[0].address]
+    return subprocess.run(command, input=script, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=180).stdout
+
+
 def run_script(concur: str, tools: str) -> list[str]:
     os.environ |= {"CONCUR": concur, "ZOOKEEPER_JARS": f"{tools}/server"}
     ensemble = Ensemble(arguments=["-Dzookeeper.extendedTypesEnabled=true"])
     ensemble.start()
-    command = ["java", "-cp", f"{tools}/server/*", "org.apache.zookeeper.ZooKeeperMain", "-waitforconnection", "-server", ensemble[0].address]
-    output = subprocess.run(command, input=SCRIPT.lstrip(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=180).stdout
+    output = run_zkcli(tools, ensemble, SCRIPT.lstrip())
     ensemble.terminate()
     lines = [line for line in output.splitlines() if not VARIABLE_LINE.search(line)]
     # zkCli prints events from another thread, so they are ordered only among themselves.
     return sorted(lines, key=lambda line: line.startswith("WatchedEvent"))
+
+
+def trace_deletion(concur: str, tools: str) -> str:
+    """Returns the line with which `concur requests` reports zkCli's deletion."""
+    endpoint = f"127.0.0.1:{free_port()}"
+    ensemble = Ensemble(arguments=["--native-address", endpoint], size=1)
+    ensemble.start()
+    command = [concur, "requests", "--writes", "--for", "3min", "-n", "zookeeper", "--endpoints", endpoint]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as requests:
+        assert requests.stdout and "subscribed" in requests.stdout.readline()
+        run_zkcli(tools, ensemble, "create /traced\ndelete /traced\nquit\n")
+        line = next((line for line in requests.stdout if " delete " in line), "")
+    ensemble.terminate()
+    return line
 
 
 def main(concur: str, tools: str) -> None:
@@ -68,6 +86,8 @@ def main(concur: str, tools: str) -> None:
     checks.expect_eq("the number of lines", len(expected), len(actual))
     for number, (expected_line, actual_line) in enumerate(zip(expected, actual, strict=False)):
         checks.expect_eq(f"line {number}", expected_line, actual_line)
+    deletion = trace_deletion(concur, tools)
+    checks.expect("concur requests shows a deletion", "/traced" in deletion, deletion)
     checks.finish()
 
 

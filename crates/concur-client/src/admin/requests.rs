@@ -172,9 +172,10 @@ impl Source {
 
         let mut members = BTreeSet::new();
         for location in locations {
-            for member in location.members {
+            for member in &location.members {
                 let address = connector.check.address_of(&member.name, &member.client_url);
-                members.insert(Member { namespace: location.namespace.clone(), name: member.name, address });
+                let shares_url = location.members.iter().any(|other| other != member && other.client_url == member.client_url);
+                members.insert(Member { namespace: location.namespace.clone(), name: member.name.clone(), address, shares_url });
             }
         }
         Ok(members)

@@ -74,3 +74,21 @@ fn further_pages_continue_the_first_count() {
         assert!(further_work.iter().all(|&work| work < first_work / 100), "{first_work:?}, then {further_work:?}");
     }
 }
+
+#[test]
+fn size_scan_resumes_within_the_versions_of_a_key() {
+    let mut store = fill(TestStore::new());
+    for _ in 0..5000 {
+        store.set(&key(7), "again");
+    }
+
+    let (mut rest, mut slice_count, mut live_count, mut total_bytes) = (Some(usage::SizeScan::new(b"k")), 0, 0, 0);
+    while let Some(scan) = rest {
+        slice_count += 1;
+        rest = scan.advance(&store.0, |_, size_bytes, is_live| {
+            live_count += u64::from(is_live);
+            total_bytes += size_bytes;
+        });
+    }
+    assert_eq!((slice_count, live_count, total_bytes), (3, KEY_COUNT, store.0.used_bytes()));
+}

@@ -78,6 +78,8 @@ pub(super) struct Member {
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) address: String,
+    /// Whether another member advertises the same URL, such as a loopback one.
+    pub(super) shares_url: bool,
 }
 
 pub(super) struct Subscription {
@@ -146,6 +148,9 @@ impl Subscription {
         };
 
         let reason = match tokio::time::timeout(HEARTBEAT_INTERVAL + self.connector.timeout(), responses.message()).await {
+            Ok(Ok(Some(response))) if self.member.shares_url && response.member != self.member.name => {
+                format!("its advertised address leads to {}", response.member)
+            }
             Ok(Ok(Some(response))) => {
                 self.responses = Some(responses);
                 return Ok(response);

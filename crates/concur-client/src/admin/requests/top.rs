@@ -98,7 +98,7 @@ impl TopBy {
     pub fn label_names(self) -> &'static [&'static str] {
         match self {
             Self::Client => &["client", "user", "call"],
-            Self::Connection => &["client", "user", "member", "connection", "call"],
+            Self::Connection => &["client", "user", "member", "port", "call"],
             Self::User => &["user", "call"],
             Self::Prefix { .. } => &["prefix", "call"],
             Self::Call => &["api", "call"],
