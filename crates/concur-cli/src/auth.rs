@@ -2,9 +2,11 @@
 
 mod reset_root;
 mod role;
+mod strict;
 mod user;
 
 pub(crate) use role::RoleCommand;
+pub(crate) use strict::parse_grace;
 pub(crate) use user::UserCommand;
 
 use crate::connection::{ConnectArgs, block_on};
@@ -43,6 +45,11 @@ use call_auth;
 pub(crate) enum AuthCommand {
     #[command(flatten)]
     Switch(Box<SwitchCommand>),
+    /// Require a login in every namespace, end revoked users' watches, and stop cut-off nodes
+    ///
+    /// A tree's clients must then be users of the primary namespace that may write the key TREE/connect, and a certificate counts in a
+    /// tenant's store only if its name is USER@NAMESPACE. Without a quorum of the directory, all namespaces stop after the grace period.
+    Strict(Box<strict::StrictArgs>),
     /// Replace a lost password of the cluster's `root`, on a voter's machine
     ResetRoot(reset_root::ResetRootArgs),
 }
@@ -111,6 +118,7 @@ impl AuthCommand {
     pub(crate) fn run(self) -> CliResult {
         match self {
             Self::Switch(command) => command.run(),
+            Self::Strict(command) => command.run(),
             Self::ResetRoot(command) => command.run(),
         }
     }

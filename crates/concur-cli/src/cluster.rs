@@ -203,7 +203,8 @@ fn namespaces_text(status: &ClusterStatus, is_wide: bool) -> String {
     text += &leaders_text(status);
 
     let lines = status.health.findings.iter().map(|finding| (finding.namespace.as_str(), finding_line(finding)));
-    let lines: Vec<String> = if is_wide { lines.map(|(_, line)| line).collect() } else { fold_shard_messages(lines) };
+    let mut lines: Vec<String> = if is_wide { lines.map(|(_, line)| line).collect() } else { fold_shard_messages(lines) };
+    lines.extend(status.health.notes.iter().map(|note| format!("note: {note}")));
     if lines.is_empty() { text } else { format!("{text}\n{}\n", lines.join("\n")) }
 }
 

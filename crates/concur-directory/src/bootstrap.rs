@@ -207,7 +207,7 @@ impl EmptyNode {
     }
 }
 
-const SETTINGS: &str = "the token, strategy, namespaces, release, root password or backups";
+const SETTINGS: &str = "the token, strategy, namespaces, release, strict access, root password or backups";
 
 wire_enum!(Presence { 0 => Empty(node), 1 => Member { name, cluster, is_blank } });
 wire_struct!(Applicant { node, incarnation, disk_id });

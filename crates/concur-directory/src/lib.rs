@@ -102,7 +102,7 @@ pub use lineage::{DiskId, ForcedRecovery, HistoryRelation, Lineage};
 pub use namespace_change::{NamespaceChange, replaced_error};
 pub use node_list::{Admission, check_listed_name};
 pub use operation::{Operation, RunningGroup};
-pub use operator_changes::OperatorChange;
+pub use operator_changes::{OperatorChange, STRICT_ACCESS_LEVEL, checked_grace_s};
 pub use operators::{
     AuthVersion, Credential, OPERATOR_LEVEL, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, Operator, OperatorRole, Operators, RootHash, Secret,
 };

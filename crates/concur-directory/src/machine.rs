@@ -21,6 +21,8 @@ const PLACEMENTS_KEY: Bytes = Bytes::from_static(b"placements/1");
 const RECOVERY_KEY: Bytes = Bytes::from_static(b"directory/recovery/1");
 /// The key of the gaps of restores. It is absent until there are any.
 const GAPS_KEY: Bytes = Bytes::from_static(b"restore-gaps/1");
+/// The key of the grace period of strict access. It is absent until that is set.
+const STRICT_ACCESS_KEY: Bytes = Bytes::from_static(b"operators/strict/1");
 /// The key of the successions. It exists only while there are any.
 const SUCCESSIONS_KEY: Bytes = Bytes::from_static(b"successions/1");
 /// The key of the transaction scopes. It is absent until there are any.
@@ -122,6 +124,8 @@ impl StateMachine for Directory {
                 directory.listings = Wire::from_bytes(&value)?;
             } else if key == OPERATORS_KEY {
                 operators = Operators::from_bytes(&value)?;
+            } else if key == STRICT_ACCESS_KEY {
+                directory.strict_access_grace_s = Some(Wire::from_bytes(&value)?);
             } else if key == PLACEMENTS_KEY {
                 directory.previous_placements = Wire::from_bytes(&value)?;
             } else if key == GAPS_KEY {
@@ -167,6 +171,7 @@ impl Directory {
             .chain((!self.node_fences.is_empty()).then(|| (FENCES_KEY, self.node_fences.to_bytes())))
             .chain(listings)
             .chain((self.operators.change_count > 0).then(|| (OPERATORS_KEY, self.operators.to_bytes())))
+            .chain(self.strict_access_grace_s.map(|grace_s| (STRICT_ACCESS_KEY, grace_s.to_bytes())))
     }
 }
 

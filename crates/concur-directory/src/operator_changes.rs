@@ -5,10 +5,15 @@ use crate::{
     AuditEvent, AuthVersion, Author, Credential, Directory, DirectoryError, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, Operator, OperatorRole,
     Origin, RootHash,
 };
-use DirectoryError::{AlreadyExists, Conflict, Impossible, Invalid, NotFound};
+use DirectoryError::{AlreadyExists, Conflict, Impossible, Invalid, NotFound, NotReady};
 use concur_core::{GroupId, wire_enum};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+/// The first feature level with strict access.
+pub const STRICT_ACCESS_LEVEL: u32 = 6;
+/// The audit log records strict access as an operator of this name, because earlier releases cannot read a log with a new kind of event.
+const STRICT_ACCESS_NAME: &str = "(strict access)";
 /// The number of `root`'s hashes whose copies are recognised. Only the earliest can have any, because new namespaces get a reference.
 const ROOT_DIGESTS_MAX: usize = 16;
 /// The names that the audit log gives to callers who are not operators.
@@ -26,6 +31,20 @@ pub enum OperatorChange {
     Remove { name: String },
     /// The primary namespace had these users with the `root` role at this version.
     Mirror { version: AuthVersion, users: BTreeMap<String, Credential> },
+    /// Sets the grace period of strict access; 0 turns it off. An adoption never replaces a setting. It needs [`STRICT_ACCESS_LEVEL`].
+    SetStrictAccess { grace_s: u32, is_adoption: bool },
+}
+
+/// A grace period of strict access in seconds.
+///
+/// # Errors
+///
+/// Fails if it is so short that an election would end it, or longer than a day.
+pub fn checked_grace_s(grace: Duration) -> Result<u32, DirectoryError> {
+    match grace.as_secs() {
+        grace_s @ 5..=86_400 => Ok(grace_s as u32),
+        _ => Err(Invalid(format!("the grace period of strict access is {grace:?}, and must be from 5 seconds to 24 hours"))),
+    }
 }
 
 impl Directory {
@@ -60,10 +79,31 @@ impl Directory {
             // A member that lags must not bring an old password back.
             OperatorChange::Mirror { version, .. } if version < self.operators.primary => return Err(Conflict),
             // The operators stay, because a namespace's `root` may still refer to the last password.
-            OperatorChange::Mirror { version, .. } if !version.is_enabled => self.operators.primary = version,
+            OperatorChange::Mirror { version, .. } if !version.is_enabled => {
+                self.operators.primary = version;
+                // An open cluster has nobody whom strict access could admit.
+                if self.strict_access_grace_s.is_some() {
+                    self.set_strict_access(0, author)?;
+                }
+            }
             OperatorChange::Mirror { version, users } => self.mirror_users(version, users, author),
+            OperatorChange::SetStrictAccess { is_adoption: true, .. } if self.strict_access_grace_s.is_some() => return Err(Conflict),
+            OperatorChange::SetStrictAccess { grace_s, .. } => self.set_strict_access(grace_s, author)?,
         }
         self.operators.change_count += 1;
+        Ok(())
+    }
+
+    fn set_strict_access(&mut self, grace_s: u32, author: &Author) -> Result<(), DirectoryError> {
+        let name = STRICT_ACCESS_NAME.into();
+        let event = match grace_s {
+            0 => AuditEvent::OperatorRemoved { name },
+            _ if self.operators.primary.is_enabled => AuditEvent::OperatorSet { name, role: format!("grace {grace_s}s") },
+            _ => return Err(NotReady("the directory does not list the cluster's `root` yet; retry".into())),
+        };
+        if self.strict_access_grace_s.replace(grace_s).unwrap_or(0) != grace_s {
+            self.record(author, GroupId(0), "", event);
+        }
         Ok(())
     }
 
@@ -139,4 +179,5 @@ wire_enum!(OperatorChange {
     1 => Update { name, role, credential },
     2 => Remove { name },
     3 => Mirror { version, users },
+    4 => SetStrictAccess { grace_s, is_adoption },
 });

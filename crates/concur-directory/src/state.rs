@@ -41,6 +41,8 @@ pub struct Directory {
     pub(crate) keyspaces: BTreeMap<String, Vec<Route>>,
     /// The operators. The directory's encoding omits them, because clients receive it.
     pub operators: Operators,
+    /// The grace period of strict access: 0 if that is off, and `None` if it was never set. The directory's encoding omits it.
+    pub strict_access_grace_s: Option<u32>,
     /// The audit log. The directory's encoding omits it, because it is stored in blocks and read in pages.
     pub audit: AuditLog,
 }
@@ -375,6 +377,7 @@ impl Wire for Directory {
             removed_ids,
             erasures,
             operators: _,
+            strict_access_grace_s: _,
             audit: _,
             successions: _,
             recovery: _,

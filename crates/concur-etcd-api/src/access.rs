@@ -84,7 +84,7 @@ impl Etcd {
         request: &Request<R>,
     ) -> impl Future<Output = Result<RequestContext, Status>> + Send {
         // While auth is disabled, credentials are neither parsed nor copied.
-        let needs_auth = requirement_of(call) != Requirement::Public && self.store.serving_state().auth().is_enabled();
+        let needs_auth = requirement_of(call) != Requirement::Public && self.needs_credentials();
         let admin_scope = admin_scope_of(call).filter(|_| self.hosting.is_some());
         let credentials =
             (needs_auth || admin_scope.is_some()).then(|| concur_kv_grpc::credentials_from(request.metadata(), request.extensions()));
@@ -138,10 +138,14 @@ impl Etcd {
     /// Identifies the client's user again, for the next message of a stream.
     pub(super) async fn reauthenticate(&self, call: Call, credentials: &Credentials) -> Result<RequestContext, Status> {
         let deadline = Instant::now() + self.limits.request_timeout;
-        if !self.store.serving_state().auth().is_enabled() {
+        if !self.needs_credentials() {
             return Ok(RequestContext::new(deadline, Account::Nobody));
         }
         self.authorize(call, credentials, deadline).await
+    }
+
+    fn needs_credentials(&self) -> bool {
+        self.store.serving_state().auth().is_enabled() || self.hosting.as_ref().is_some_and(|hosting| hosting.access.is_strict())
     }
 
     async fn authorize(&self, call: Call, credentials: &Credentials, deadline: Instant) -> Result<RequestContext, Status> {

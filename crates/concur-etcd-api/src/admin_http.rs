@@ -171,7 +171,8 @@ async fn run_readiness_checks(etcd: &Etcd, params: &HealthQuery) -> Vec<CheckRes
 
 /// Under some strategies, a member that cannot write can still serve linearizable reads, so those prove too little.
 async fn service_fault(etcd: &Etcd) -> Option<String> {
-    etcd.store.status().await.ok()?.service_fault
+    let refusal = etcd.hosting.as_ref().and_then(|hosting| hosting.access.namespaces.directory.access_mode().refusal());
+    etcd.store.status().await.ok()?.service_fault.or(refusal.map(String::from))
 }
 
 /// Waits while a starting node has not found a leader.

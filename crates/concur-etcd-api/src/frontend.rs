@@ -185,7 +185,9 @@ impl EtcdFrontend {
         }
         match &services.etcd.hosting {
             Some(hosting) if is_long_call(request.uri().path()) => {
-                Revocation::guard_call(&hosting.access, request, |request| self.call_method(request))
+                // A snapshot has only the data of the moment at which it was authorised.
+                let store = (!request.uri().path().ends_with("/Snapshot")).then(|| hosting.group.clone());
+                Revocation::guard_call(&hosting.access, store, request, |request| self.call_method(request))
             }
             _ => self.call_method(request),
         }

@@ -10,6 +10,7 @@
 //! | `protection` | is the cluster protected? |
 //! | `authorization` | may this caller make this call? |
 //! | `machine_access` | may this caller send this request to an application's machine? |
+//! | `strict_access` | what does strict access add, for every kind of namespace? |
 //! | `revocation` | may a call that has begun continue? |
 //! | `access_log`, `backups` | what does the audit log record of it? |
 //! | `operator_mirror` | how does the directory learn of the primary namespace's administrators? |

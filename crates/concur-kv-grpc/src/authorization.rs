@@ -92,10 +92,11 @@ impl Caller {
 impl AccessControl {
     /// Authorises a call that concerns the whole cluster.
     pub async fn authorize_cluster(&self, credentials: &Credentials, scope: AdminScope) -> Result<Caller, Status> {
-        match self.authorize_operator(credentials, scope).await? {
-            Some(operator) => Ok(Caller::Operator(operator)),
-            None => self.authorize_by_primary(None, credentials, scope).await,
-        }
+        let caller = match self.authorize_operator(credentials, scope).await? {
+            Some(operator) => Caller::Operator(operator),
+            None => self.authorize_by_primary(None, credentials, scope).await?,
+        };
+        self.check_lease_for(&caller, scope).await.map(|()| caller)
     }
 
     /// Authorises an administrative call to a namespace.
@@ -110,6 +111,7 @@ impl AccessControl {
                 result => result?,
             },
         };
+        self.check_lease_for(&caller, scope).await?;
         if let (Caller::Operator(operator), AdminScope::Data) = (&caller, scope) {
             self.access_log.record(&self.namespaces, group, &operator.name).await;
         }
@@ -154,6 +156,9 @@ impl AccessControl {
     /// Authorises enabling or disabling auth in a namespace, so that the primary namespace is the first to be protected and the last to be
     /// opened. The call must also be authorised for [`AdminScope::Data`].
     pub async fn authorize_auth_switch(&self, group: &GroupEntry, credentials: &Credentials, enables: bool) -> Result<(), Status> {
+        if !enables && self.is_strict() && is_auth_enabled(group) {
+            return Err(Status::permission_denied("permission denied: access is strict; run `concur auth strict off` first"));
+        }
         let is_primary = self.namespaces.is_primary(group.id);
         if !is_primary && (!enables || is_auth_enabled(group)) {
             return Ok(());
@@ -179,6 +184,15 @@ impl AccessControl {
                 self.check_other_namespaces_are_open().await
             }
             (false, false) | (true, true) => Ok(()),
+        }
+    }
+
+    /// A cut-off node still lets an `admin` save a backup. That role can recover the directory anyway, and should save the data first.
+    async fn check_lease_for(&self, caller: &Caller, scope: AdminScope) -> Result<(), Status> {
+        match (scope, caller) {
+            (AdminScope::Backup, Caller::Operator(operator)) if operator.role == OperatorRole::Admin => Ok(()),
+            (AdminScope::Backup | AdminScope::Data, _) => self.check_access_lease().await,
+            _ => Ok(()),
         }
     }
 

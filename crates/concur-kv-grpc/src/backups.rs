@@ -1,7 +1,7 @@
 //! The residency check of a snapshot call, and its entries in the audit log.
 //!
 //! A client declares the region in which it stores the snapshot in the request's metadata. Without that the backup is *undeclared*, and
-//! allowed, because etcd's clients know no regions.
+//! allowed unless access is strict, because etcd's clients know no regions.
 //!
 //! The log records a snapshot's start before its first byte. The snapshot counts as saved once the client confirms that, or, for a client
 //! that does not promise to, once the connection has its last byte.
@@ -125,7 +125,7 @@ impl AccessControl {
         let configured_regions = self.namespaces.configured_regions(group.id).filter(|_| listed_rule.is_none());
         let own_regions = status.configuration.allowed_regions.as_ref().or(configured_regions);
         let is_restricted = own_regions.is_some() || listed_rule.as_ref().is_some_and(|rule| *rule != RegionRule::Anywhere);
-        if is_restricted && region.is_empty() && destination.is_unrestricted_only {
+        if is_restricted && region.is_empty() && (destination.is_unrestricted_only || self.is_strict()) {
             return Err(refusal(format!("the namespace `{name}` has a residency rule, and the backup declares no region")));
         }
         let check_own_regions = || match own_regions.filter(|regions| !region.is_empty() && !regions.contains(region)) {

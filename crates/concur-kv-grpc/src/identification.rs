@@ -40,13 +40,14 @@ impl AccessControl {
 
     /// Like [`identify`](Self::identify), for any kind of access.
     pub async fn identify_for(&self, group: &GroupEntry, credentials: &Credentials, access: StoreAccess) -> Result<Account, Status> {
-        match self.store_with_auth(group).await {
+        match self.store_with_auth(group).await.or_else(|| group.service().filter(|_| self.is_strict())) {
             Some(store) => self.identify_in_store(group, store, credentials, access, Instant::now() + self.timeout).await,
             None => Ok(Account::Nobody),
         }
     }
 
-    /// The account with which a client's request reaches a store that has auth enabled. An operator whose role suffices acts as its `root`.
+    /// The account with which a client's request reaches a store that has auth enabled, or any store under strict access. An operator
+    /// whose role suffices acts as its `root`.
     pub async fn identify_in_store(
         &self,
         group: &GroupEntry,
@@ -55,6 +56,17 @@ impl AccessControl {
         access: StoreAccess,
         deadline: Instant,
     ) -> Result<Account, Status> {
+        let is_open = || !store.serving_state().auth().is_enabled();
+        if access == StoreAccess::Data && self.is_strict() {
+            self.check_access_lease().await?;
+            if is_open() {
+                Box::pin(self.admit_to_open_store(group, store, credentials)).await?;
+            }
+        }
+        if is_open() {
+            return Ok(Account::Nobody);
+        }
+
         // Boxed, so that the future of every request stays small.
         if self.may_be_operator(credentials) && Box::pin(self.acts_as_root(group, credentials, access)).await? {
             return Ok(Account::User { name: ROOT.into(), revision: store.serving_state().auth().revision() });
@@ -62,6 +74,7 @@ impl AccessControl {
         if let Some(account) = self.rescuing_user(group, credentials) {
             return Ok(account);
         }
+        let credentials = self.credentials_in(group, credentials);
         let account = self.authenticator.identify(store, self.token_scope(group), credentials, deadline).await.map_err(auth_status)?;
         annotate(|record| record.set_user(user_name(&account)));
         // The store would refuse a read only after it has waited for locks, and reserved its keys.
@@ -114,6 +127,7 @@ impl AccessControl {
     /// Whether the credentials identify a user of a protected namespace, without asking other members.
     pub fn recognizes(&self, group: &GroupEntry, credentials: &Credentials) -> bool {
         let store = group.service::<StoreHandle>().filter(|_| is_auth_enabled(group));
+        let credentials = self.credentials_in(group, credentials);
         let account = store.and_then(|store| self.authenticator.identify_locally(store, self.token_scope(group), credentials));
         account.is_some_and(|account| account != Account::Nobody)
     }
@@ -139,7 +153,7 @@ impl AccessControl {
                 credentials.token.is_some() && self.namespaces.primary().is_some_and(|primary| self.recognizes(&primary, credentials));
             return !is_token_of_primary && self.check_user(group, credentials, Auth::check_root).await.is_ok();
         }
-        match (credentials.token.as_deref().map(SignedToken::parse), &credentials.common_name) {
+        match (credentials.token.as_deref().map(SignedToken::parse), &self.credentials_in(group, credentials).common_name) {
             _ if self.namespaces.is_primary(group.id) => false,
             (Some(Some(token)), _) if token.claims.group == Some(group.id) => {
                 let secrets = self.open_store_secrets(store, &token.claims.name).await;
@@ -158,7 +172,7 @@ impl AccessControl {
         check: fn(&Auth, &Account) -> Result<(), KvError>,
     ) -> Result<Account, Status> {
         let Some(store) = group.service().filter(|_| is_auth_enabled(group)) else { return Ok(Account::Nobody) };
-        let deadline = Instant::now() + self.timeout;
+        let (credentials, deadline) = (self.credentials_in(group, credentials), Instant::now() + self.timeout);
         let account = match self.rescuing_user(group, credentials) {
             Some(account) => account,
             None => self.authenticator.identify(store, self.token_scope(group), credentials, deadline).await.map_err(auth_status)?,

@@ -25,6 +25,7 @@ mod rescue_login;
 mod revocation;
 mod root_reset;
 mod status;
+mod strict_access;
 mod transaction_duties;
 mod transactions;
 
@@ -47,5 +48,6 @@ pub use protection::{Protection, QuorumCheck};
 pub use range_reader::RangeReader;
 pub use revocation::Revocation;
 pub use status::{auth_status, kv_error_status, oversized_status, paced, rejection_status, token_rejection_status};
+pub use strict_access::Interruption;
 pub use transaction_duties::maintain_transactions;
 pub use transactions::{TransactionStore, cross_error_status};

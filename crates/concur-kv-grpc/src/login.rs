@@ -132,6 +132,9 @@ impl AccessControl {
 
     async fn log_in_user(&self, group: &GroupEntry, store: &StoreHandle, login: Login<'_>) -> Result<Grant, Status> {
         if !self.namespaces.is_primary(group.id) && self.is_restored_admin(login).await? {
+            if self.is_strict() {
+                return Err(unresolved_reference_status());
+            }
             tracing::warn!(name: ACCESS_RECORD, namespace = group.name, operator = login.name, "an operator logs in as `root` before the audit log exists");
             return Login { name: ROOT, ..login }.issue_token(&self.authenticator, store, self.token_scope(group), None, true).await;
         }
@@ -176,6 +179,8 @@ impl AccessControl {
             return Ok(Some(Bytes::new()));
         }
         match self.primary_ahead_of(self.mirrored_version()).filter(|primary| primary.serving_state().auth().is_enabled()) {
+            // The token would outlive a change of the operator's password.
+            _ if self.is_strict() => Ok(None),
             Some(primary) => self.administrator_hash(&primary, ROOT).await,
             // Anybody can change the users of an open cluster, so the last password of the protected one counts.
             None => {

@@ -5,6 +5,7 @@
 use crate::access_control::{AccessControl, applied_version, read_auth};
 use crate::protection::{Protection, QuorumCheck};
 use crate::status::kv_error_status;
+use crate::strict_access::open_store_refusal;
 use bytes::Bytes;
 use concur_kv::{Account, Auth, KvError};
 use concur_kv_service::auth::Credentials;
@@ -34,7 +35,9 @@ pub enum MachineRequest<'a> {
 impl AccessControl {
     /// Authorises a client's command for a group that is neither a store nor a tree, and adds its caller.
     pub async fn admit_machine_command(&self, group: &GroupEntry, credentials: &Credentials, command: &Bytes) -> Result<Bytes, Status> {
-        let Some(machine) = group.machine_service() else { return Ok(command.clone()) };
+        let Some(machine) = group.machine_service() else {
+            return self.authorize_untyped(group, credentials).await.map(|()| command.clone());
+        };
         if machine.is_reserved(command) {
             return Err(Status::invalid_argument("a client's command must not announce a version or name its caller"));
         }
@@ -51,7 +54,8 @@ impl AccessControl {
         credentials: &Credentials,
         request: MachineRequest<'_>,
     ) -> Result<Option<String>, Status> {
-        let Some(machine) = group.machine_service() else { return Ok(None) };
+        let Some(machine) = group.machine_service() else { return self.authorize_untyped(group, credentials).await.map(|()| None) };
+        self.check_access_lease().await?;
         let users = self.user_store(machine);
         let store = match &users {
             Some(users) => self.trusted_store(users).await,
@@ -61,7 +65,11 @@ impl AccessControl {
             return self.authorize_without_users(group, machine, credentials).await;
         };
         if !applied_version(store).is_enabled {
-            return Ok(None);
+            return match self.is_strict() {
+                true if self.admit_as_superuser(group, credentials).await? => Ok(Some(ROOT.into())),
+                true => Err(open_store_refusal(&users.name)),
+                false => Ok(None),
+            };
         }
         if self.is_operator(credentials).await {
             if self.admit_as_superuser(group, credentials).await? {
@@ -95,6 +103,15 @@ impl AccessControl {
         Ok(Some(name))
     }
 
+    /// A machine that names no permissions is open, unless access is strict.
+    async fn authorize_untyped(&self, group: &GroupEntry, credentials: &Credentials) -> Result<(), Status> {
+        self.check_access_lease().await?;
+        if !self.is_strict() || self.admit_as_superuser(group, credentials).await? {
+            return Ok(());
+        }
+        self.admit_primary_user(group, credentials, None).await
+    }
+
     /// This node's replica of the namespace that has a machine's users.
     pub(crate) fn user_store(&self, machine: &dyn MachineService) -> Option<Arc<GroupEntry>> {
         let users = match machine.user_store().ok()? {
@@ -105,7 +122,7 @@ impl AccessControl {
     }
 
     /// A replica that starts, joins or lags may not know that auth is enabled.
-    async fn trusted_store<'g>(&self, users: &'g GroupEntry) -> Option<&'g StoreHandle> {
+    pub(crate) async fn trusted_store<'g>(&self, users: &'g GroupEntry) -> Option<&'g StoreHandle> {
         let is_open = self.store_with_auth(users).await.is_none();
         let store: &StoreHandle = users.service()?;
         let lags = is_open && self.namespaces.is_primary(users.id) && applied_version(store).max(self.mirrored_version()).is_enabled;
@@ -140,7 +157,7 @@ impl AccessControl {
     }
 
     async fn is_remote_primary_open(&self) -> bool {
-        if self.mirrored_version().is_enabled {
+        if self.mirrored_version().is_enabled || self.is_strict() {
             return false;
         }
         let directory = &self.namespaces.directory;

@@ -6,12 +6,14 @@
 use crate::access_control::{AccessControl, applied_version};
 use crate::credentials::credentials_from_headers;
 use crate::status::auth_status;
+use crate::strict_access::Interruption;
 use bytes::Bytes;
 use concur_directory::OperatorRole;
 use concur_http::ResponseFuture;
 use concur_kv::Account;
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::{AuthError, Credentials, SignedToken};
+use concur_node::GroupEntry;
 use futures_util::future::{BoxFuture, FutureExt};
 use http::{HeaderMap, Request};
 use hyper::body::Frame;
@@ -22,12 +24,13 @@ use std::task::{Context, Poll, ready};
 use tonic::Status;
 use tonic::body::Body;
 
-/// The revocation of the operator who makes one call. For any other caller it never happens.
+/// The revocation of the operator who makes one call.
 pub struct Revocation {
     access: Arc<AccessControl>,
     credentials: Credentials,
     /// Completes at the revocation; `None` unless the credentials could name an operator.
     signal: Option<BoxFuture<'static, Status>>,
+    interruption: Option<Interruption>,
 }
 
 /// The kinds of credentials that can name an operator.
@@ -52,21 +55,29 @@ struct Rights {
 impl Revocation {
     /// Starts to follow the caller. Call it before the call is authorised, so that no change is missed.
     pub fn new(access: Arc<AccessControl>, credentials: Credentials) -> Self {
-        Self { signal: revocation_signal(&access, &credentials), access, credentials }
+        Self { signal: revocation_signal(&access, &credentials), access, credentials, interruption: None }
     }
 
-    /// Serves a gRPC call with `serve`, and ends the call or its stream at the revocation.
+    /// Serves a gRPC call with `serve`, and ends the call or its stream at the revocation. With the `store` whose data it uses, it also
+    /// [follows the access](AccessControl::follow_access) to that.
     pub fn guard_call(
         access: &Arc<AccessControl>,
+        store: Option<Arc<GroupEntry>>,
         request: Request<Body>,
         serve: impl FnOnce(Request<Body>) -> ResponseFuture,
     ) -> ResponseFuture {
         let credentials = credentials_from_headers(request.headers(), request.extensions());
-        if credentials == Credentials::default() {
+        if credentials == Credentials::default() && store.is_none() {
             return serve(request);
         }
         let (mut revocation, response) = (Self::new(access.clone(), credentials), serve(request));
         Box::pin(async move {
+            if let Some(store) = store {
+                match revocation.access.follow_access(&store, &revocation.credentials, None).await {
+                    Ok(interruption) => revocation.interruption = Some(interruption),
+                    Err(status) => return Ok(status.into_http()),
+                }
+            }
             let response = match revocation.unless_revoked(response).await {
                 Ok(response) => response?,
                 Err(status) => return Ok(status.into_http()),
@@ -87,8 +98,9 @@ impl Revocation {
 
     /// Fails if the operator is revoked, and otherwise wakes the task when it is.
     fn check(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
-        let Some(Poll::Ready(status)) = self.signal.as_mut().map(|signal| signal.poll_unpin(cx)) else { return Ok(()) };
-        self.signal = None;
+        let mut results = self.signal.iter_mut().chain(&mut self.interruption).map(|signal| signal.poll_unpin(cx));
+        let Some(Poll::Ready(status)) = results.find(Poll::is_ready) else { return Ok(()) };
+        (self.signal, self.interruption) = (None, None);
         Err(status)
     }
 }

@@ -1,11 +1,13 @@
 //! `AuthCache` is a node's local copy of the auth settings and tokens. The driver updates it, and every request reads it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use concur_core::Wire;
 use concur_kv::{Auth, AuthRevision, ROOT};
 use tokio::sync::watch;
 
@@ -27,6 +29,15 @@ pub struct AuthCache {
     ttl: Duration,
     tokens: Mutex<TokenTable>,
     administrators: watch::Sender<Administrators>,
+    followed_users: Mutex<HashMap<String, FollowedUser>>,
+    rights_hasher: RandomState,
+}
+
+/// A user with open streams. Dropping the sender ends them.
+#[derive(Debug)]
+struct FollowedUser {
+    rights: BTreeSet<u64>,
+    streams: watch::Sender<()>,
 }
 
 /// The password hash of each user with the `root` role. There are none while auth is disabled.
@@ -56,7 +67,8 @@ impl AuthCache {
     /// Starts empty. A simple token lives for `ttl` after its last use.
     pub fn new(ttl: Duration) -> Self {
         let (is_enabled, revision, version) = (AtomicBool::new(false), AtomicU64::new(1), AtomicU64::new(0));
-        Self { is_enabled, revision, version, ttl, tokens: Mutex::default(), administrators: watch::Sender::default() }
+        let (tokens, administrators, followed_users, rights_hasher) = Default::default();
+        Self { is_enabled, revision, version, ttl, tokens, administrators, followed_users, rights_hasher }
     }
 
     /// Whether auth is enabled.
@@ -77,6 +89,16 @@ impl AuthCache {
     /// Returns a receiver that is notified when [`administrator_hash`](Self::administrator_hash) may have changed.
     pub fn subscribe_to_administrators(&self) -> watch::Receiver<Administrators> {
         self.administrators.subscribe()
+    }
+
+    /// Returns a receiver that closes once a user loses its password, a role or a permission.
+    pub fn follow_user(&self, auth: &Auth, name: String) -> watch::Receiver<()> {
+        let mut users = self.followed_users.lock().unwrap_or_else(PoisonError::into_inner);
+        if !users.contains_key(&name) {
+            users.retain(|_, user| !user.streams.is_closed());
+        }
+        let new_user = |name: &String| FollowedUser { rights: self.hash_rights(auth, name), streams: watch::Sender::default() };
+        users.entry(name).or_insert_with_key(new_user).streams.subscribe()
     }
 
     /// Updates the cache from the store. The driver calls this at startup and after each step.
@@ -115,7 +137,19 @@ impl AuthCache {
         if has_new_users {
             let users = auth.users().filter(|(_, user)| auth.is_enabled() && user.roles.contains(ROOT));
             self.administrators.send_replace(users.map(|(name, user)| (name.to_owned(), user.password.clone())).collect());
+            self.followed_users.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, user| {
+                let former_rights = std::mem::replace(&mut user.rights, self.hash_rights(auth, name));
+                former_rights.is_subset(&user.rights) && !user.streams.is_closed()
+            });
         }
+    }
+
+    /// One hash for a user's password, and for each of its roles and permissions.
+    fn hash_rights(&self, auth: &Auth, name: &str) -> BTreeSet<u64> {
+        let (Some(user), hasher) = (auth.user(name), &self.rights_hasher) else { return BTreeSet::new() };
+        let permissions = user.roles.iter().flat_map(|role| auth.permissions_of(role).unwrap_or_default());
+        let permissions = permissions.map(|permission| hasher.hash_one(permission.to_bytes()));
+        user.roles.iter().map(|role| hasher.hash_one(role)).chain(permissions).chain([hasher.hash_one(&user.password)]).collect()
     }
 
     /// Returns the user of a known, unexpired token, and renews the token.

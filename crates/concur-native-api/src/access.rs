@@ -1,7 +1,7 @@
 //! Authentication and authorisation for the native API.
 //!
 //! A store checks its calls once its auth is enabled. A tree checks its ACLs, and a typed machine uses a store's users.
-//! Other state machines accept all clients. A request cannot specify its own user: it
+//! Other state machines accept all clients unless access is strict. A request cannot specify its own user: it
 //! runs as the user that its token identifies. [`AccessControl`](concur_kv_grpc::AccessControl) has the rules for administrative calls.
 
 use std::sync::Arc;
@@ -85,6 +85,18 @@ impl NativeFrontend {
             (Protection::Remote, _) => Err(access.unidentified_status(credentials).await),
             (_, Some(status)) => Err(status),
             (_, None) => Ok(visible_groups),
+        }
+    }
+
+    /// Every user of a namespace may open a session.
+    pub(super) async fn authorize_session(&self, group: &GroupEntry, credentials: &Credentials) -> Result<(), Status> {
+        let access = &self.shared.access;
+        access.authorize_user(group, credentials).await?;
+        match (store_of(group), tree_of(group)) {
+            (None, None) => access.authorize_machine(group, credentials, MachineRequest::OpenSession).await.map(drop),
+            _ if !access.is_strict() => Ok(()),
+            (_, Some(tree)) => self.identify_in_tree(group, tree, credentials).await.map(drop),
+            _ => access.identify(group, credentials).await.map(drop),
         }
     }
 

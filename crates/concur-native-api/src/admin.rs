@@ -43,8 +43,14 @@ impl Admin for NativeFrontend {
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> CallResult<pb::StatusResponse> {
         let pb::StatusRequest {} = request.get_ref();
-        self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::View).await?;
-        self.shared.surveyor.status().await.map(Response::new).ok_or_else(|| Status::unavailable("the node is stopping"))
+        let caller = self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::View).await?;
+        let mut status = self.shared.surveyor.status().await.ok_or_else(|| Status::unavailable("the node is stopping"))?;
+        if caller != concur_kv_grpc::Caller::Anonymous && !self.shared.access.is_strict() {
+            let note = "strict access is off, so watches outlive their users' rights, cut-off nodes accept removed operators, and \
+                        namespaces without users need no login; see `concur auth strict --help`";
+            status.notes.push(note.into());
+        }
+        Ok(Response::new(status))
     }
 
     async fn get_cluster(&self, request: Request<pb::GetClusterRequest>) -> CallResult<pb::Cluster> {
@@ -352,6 +358,10 @@ impl Admin for NativeFrontend {
 
     async fn hash_password(&self, request: Request<pb::HashPasswordRequest>) -> CallResult<pb::HashPasswordResponse> {
         self.handle_hash_password(request).await
+    }
+
+    async fn set_strict_access(&self, request: Request<pb::SetStrictAccessRequest>) -> CallResult<pb::SetStrictAccessResponse> {
+        self.handle_set_strict_access(request).await
     }
 
     async fn convert_root_password(&self, request: Request<pb::ConvertRootPasswordRequest>) -> CallResult<pb::ConvertRootPasswordResponse> {

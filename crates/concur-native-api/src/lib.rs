@@ -51,7 +51,7 @@ mod watch;
 pub use frontend::{NativeContext, RegionCatalog};
 pub use service::NativeService;
 pub use snapshot::snapshot_namespace;
-pub use tree_access::{ConfiguredTrees, is_tree_superuser};
+pub use tree_access::{ConfiguredTrees, TreeLogins, is_tree_superuser};
 
 use access::{check_namespace_header, check_namespace_name, is_auth_enabled, store_of};
 use call::{CallContext, ReadResult};
@@ -219,8 +219,7 @@ impl Concur for NativeFrontend {
         let group = self.find_group(&request.namespace)?;
         check_namespace_id(metadata.as_ref(), None, &group)?;
         let (name, handle) = (group.name.as_str(), group.any_handle());
-        self.shared.access.authorize_user(&group, &credentials).await?;
-        self.shared.access.authorize_machine(&group, &credentials, MachineRequest::OpenSession).await?;
+        self.authorize_session(&group, &credentials).await?;
         if request.session == 0 {
             return Err(Status::invalid_argument("the session id must not be 0"));
         }
@@ -266,7 +265,7 @@ impl Concur for NativeFrontend {
             match group.any_handle().status().await {
                 Ok(mut status) => {
                     let is_open = store_of(group).is_some_and(|store| store.serving_state().is_member()) && !is_auth_enabled(group);
-                    if is_open && matches!(protection, Protection::Local(_) | Protection::Remote) {
+                    if is_open && !self.shared.access.is_strict() && matches!(protection, Protection::Local(_) | Protection::Remote) {
                         status.add_warnings([open_namespace_warning(&group.name)]);
                     }
                     if is_auth_enabled(group) && matches!(protection, Protection::Open | Protection::Unconfirmed) {

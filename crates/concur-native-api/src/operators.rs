@@ -4,13 +4,13 @@ use crate::access::credentials_of;
 use crate::directory::split_rejection;
 use crate::{NativeFrontend, check_namespace_header};
 use bytes::Bytes;
-use concur_directory::{AdminRequest, Command, Credential, DirectoryError, OperatorChange, OperatorRole, PRIMARY_ALIAS};
+use concur_directory::{AdminRequest, Command, Credential, DirectoryError, OperatorChange, OperatorRole, PRIMARY_ALIAS, checked_grace_s};
 use concur_kv_grpc::{AdminScope, Caller, Grant, Login, auth_status, directory_error_status, new_credential};
 use concur_kv_service::auth::AuthError;
 use concur_node::RestoredOperators;
 use concur_proto::concur::admin::v1 as pb;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
 
 type Reply<T> = Result<Response<T>, Status>;
@@ -47,12 +47,27 @@ impl NativeFrontend {
                 operators.insert(index, pb::Operator { name, role: role_to_proto(OperatorRole::Admin), certificate_only, mirrored: true });
             }
         }
-        Ok(Response::new(pb::ListOperatorsResponse {
-            operators,
-            protected,
-            primary_auth_revision: directory.operators.primary.revision,
-            ..Default::default()
-        }))
+        let primary_auth_revision = directory.operators.primary.revision;
+        let strict_access_grace_seconds = directory.strict_access_grace_s.unwrap_or(self.shared.directory.strict_access_grace_s());
+        Ok(Response::new(pb::ListOperatorsResponse { operators, protected, primary_auth_revision, strict_access_grace_seconds }))
+    }
+
+    pub(crate) async fn handle_set_strict_access(
+        &self,
+        request: Request<pb::SetStrictAccessRequest>,
+    ) -> Reply<pb::SetStrictAccessResponse> {
+        let caller = self.authorize_directory(&credentials_of(&request), AdminScope::Cluster).await?;
+        let grace_s = match request.into_inner().grace_seconds {
+            None => return Err(invalid("`grace_seconds` is required; 0 turns strict access off")),
+            Some(0) => 0,
+            Some(_) if caller == Caller::Anonymous => return Err(invalid("the cluster is open; run `concur auth enable` first")),
+            Some(grace_s) => checked_grace_s(Duration::from_secs(grace_s.into())).map_err(directory_error_status)?,
+        };
+
+        let change = OperatorChange::SetStrictAccess { grace_s, is_adoption: false };
+        self.change_operators(change, &caller).await?.map_err(directory_error_status)?;
+        self.shared.directory.wait_for_grace(grace_s).await;
+        Ok(Response::new(pb::SetStrictAccessResponse {}))
     }
 
     pub(crate) async fn handle_add_operator(&self, request: Request<pb::AddOperatorRequest>) -> Reply<pb::AddOperatorResponse> {
@@ -134,7 +149,9 @@ impl NativeFrontend {
         let execute = async {
             // An invalid request must neither found the directory nor reach its log.
             directory.catch_up().await;
-            Arc::unwrap_or_clone(directory.local_copy().unwrap_or_default()).execute(Command::ChangeOperators(change.clone()))?;
+            if !matches!(change, OperatorChange::SetStrictAccess { .. }) {
+                Arc::unwrap_or_clone(directory.local_copy().unwrap_or_default()).execute(Command::ChangeOperators(change.clone()))?;
+            }
             directory.prepare_operators(&AdminRequest::Bootstrap).await?;
             self.shared.access.mirror_operators().await;
             directory.change_operators(change, caller.audit_name()).await

@@ -105,7 +105,7 @@ impl NativeService {
             path if path.starts_with(DIRECTORY_PATH_PREFIX) => self.directory_server.clone().call(request),
             path if path.starts_with(MEASUREMENTS_PATH_PREFIX) => self.measurements_server.clone().call(request),
             path if matches!(path.strip_prefix(PATH_PREFIX), Some("Watch" | "Snapshot")) => {
-                Revocation::guard_call(&self.frontend.shared.access, request, |request| self.server.clone().call(request))
+                Revocation::guard_call(&self.frontend.shared.access, None, request, |request| self.server.clone().call(request))
             }
             _ => self.server.clone().call(request),
         };

@@ -8,14 +8,16 @@ use crate::NativeFrontend;
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_http::scheduling::{ClientOrigin, client_origin};
-use concur_kv_grpc::ConfiguredSuperusers;
+use concur_kv_grpc::{AccessControl, ConfiguredSuperusers};
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
 use concur_proto::cause::ErrorCause;
-use concur_tree::native::{decode_request, parse_digest_token};
+use concur_tree::native::{decode_request, digest_token, parse_digest_token};
 use concur_tree::{Command, Identity, Operation, Query};
-use concur_tree_service::{ServerConfig, TreeHandle, TreeKind, certificate_identities};
-use tonic::Status;
+use concur_tree_service::{LoginOutcome, LoginVerifier, ServerConfig, TreeCredentials, TreeHandle, TreeKind, certificate_identities};
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use tonic::{Code, Status};
 
 /// The longest credential. Its user name is copied into every command.
 const CREDENTIAL_BYTES_MAX: usize = 1024;
@@ -40,6 +42,55 @@ impl ConfiguredSuperusers for ConfiguredTrees {
         }
         is_superuser_under(&self.0.trees.get(namespace).unwrap_or(&self.0.other_trees).server, credentials)
     }
+}
+
+/// Verifies the clients of ZooKeeper's ports, once the node's frontends have started.
+#[derive(Debug, Default)]
+pub struct TreeLogins(pub OnceLock<Arc<AccessControl>>);
+
+impl LoginVerifier for TreeLogins {
+    fn verify(self: Arc<Self>, group: Arc<GroupEntry>, presented: TreeCredentials) -> Pin<Box<dyn Future<Output = LoginOutcome> + Send>> {
+        Box::pin(async move {
+            let Some((access, tree)) = self.0.get().zip(tree_of(&group)) else { return LoginOutcome::Unavailable };
+            let certificate = Credentials { token: None, common_name: presented.common_name };
+
+            let mut outcome = LoginOutcome::Denied;
+            for login in presented.logins.iter().map(|login| Some(login.as_str())).chain([None]).collect::<Vec<_>>() {
+                let admission = async {
+                    let interruption = access.follow_access(&group, &certificate, login).await?;
+                    let digest = Credentials { token: login.map(digest_token), common_name: None };
+                    let identities = verify_identities(&tree.options().server, 0, ClientOrigin::default(), &digest);
+                    admit_strictly(access, &group, &identities, &certificate, login).await.map(|()| interruption)
+                };
+                match admission.await {
+                    Ok(interruption) => return LoginOutcome::Admitted(Box::pin(async { drop(interruption.await) })),
+                    Err(status) if is_transient(&status) => outcome = LoginOutcome::Unavailable,
+                    Err(_) => {}
+                }
+            }
+            outcome
+        })
+    }
+}
+
+fn is_transient(status: &Status) -> bool {
+    matches!(status.code(), Code::Unavailable | Code::ResourceExhausted | Code::FailedPrecondition)
+        || ErrorCause::attached_to(status) == Some(ErrorCause::InvalidToken)
+}
+
+/// Under strict access, a tree admits the users in the node's options, and those of the primary namespace. Anybody can invent a digest.
+async fn admit_strictly(
+    access: &AccessControl,
+    group: &GroupEntry,
+    identities: &[Identity],
+    credentials: &Credentials,
+    login: Option<&str>,
+) -> Result<(), Status> {
+    access.check_access_lease().await?;
+    if identities.iter().any(|identity| identity.scheme == "sasl" || *identity == Identity::superuser()) {
+        return Ok(());
+    }
+    access.admit_primary_user(group, credentials, login).await
 }
 
 fn is_superuser_under(config: &ServerConfig, credentials: &Credentials) -> Option<bool> {
@@ -85,12 +136,15 @@ impl NativeFrontend {
     ) -> Result<Vec<Identity>, Status> {
         let config = &tree.options().server;
         let mut identities = verify_identities(config, tree.feature_level(), client_origin(), credentials);
-        let may_be_operator =
-            credentials.token.as_deref().map_or(credentials.common_name.is_some(), |token| parse_digest_token(token).is_none());
+        let login = credentials.token.as_deref().and_then(parse_digest_token);
+        let may_be_operator = login.is_none() && *credentials != Credentials::default();
         if may_be_operator && self.shared.access.admit_as_superuser(group, credentials).await? {
             identities.push(Identity::superuser());
         }
         concur_node::requests::annotate(|record| record.set_user(concur_tree_service::records::user_name(&identities)));
+        if self.shared.access.is_strict() {
+            admit_strictly(&self.shared.access, group, &identities, credentials, login.as_deref()).await?;
+        }
         let schemes = &config.required_auth_schemes;
         if !schemes.is_empty() && !identities.iter().any(|it| schemes.contains(&it.scheme) || *it == Identity::superuser()) {
             let message = format!("this tree requires authentication by {}", schemes.join(" or "));

@@ -12,6 +12,7 @@ use crate::tree_access::tree_of;
 use crate::tree_watch::TreeWatch;
 use concur_core::{Freshness, GroupId, ReadToken};
 use concur_http::scheduling::{bulk_task, mark_bulk, request_task};
+use concur_kv_grpc::Interruption;
 use concur_kv_grpc::kv_error_status;
 use concur_kv_service::auth::Credentials;
 use concur_kv_service::watch::{KeyChange, Subscription, WatchSpec, WatchUpdate};
@@ -120,10 +121,12 @@ impl WatchSession {
             let problem = if create.subtree { "is not a tree; use `concur watch`" } else { "is a tree; use `concur tree watch`" };
             return Err(EndReason::Final(format!("the namespace `{}` {problem}", group.name)));
         }
+        let login = self.credentials.token.as_deref().and_then(concur_tree::native::parse_digest_token);
+        let interruption = self.frontend.shared.access.follow_access(&group, &self.credentials, login.as_deref()).await?;
         if let Some(tree) = tree_of(&group) {
             let identities = self.frontend.identify_in_tree(&group, tree, &self.credentials).await?;
             let watch = TreeWatch::new(&create, &group, tree.clone(), identities, self.frontend.shared.request_timeout)?;
-            self.spawn_watch(create.id, group, watch.run(self.replies.clone()));
+            self.spawn_watch(create.id, group, interruption, watch.run(self.replies.clone()));
             return Ok(());
         }
         let Some(store) = store_of(&group) else {
@@ -140,19 +143,29 @@ impl WatchSession {
         let request = WatchSpec { key, range_end, start_revision, prev_kv: previous, account, meter, ..WatchSpec::default() };
         let subscription =
             Subscription::open(store, request, true).await.map_err(|rejection| EndReason::RetryElsewhere(rejection.to_string()))?;
-        self.spawn_watch(id, group.clone(), forward_events(id, group.id, subscription, self.replies.clone()));
+        self.spawn_watch(id, group.clone(), interruption, forward_events(id, group.id, subscription, self.replies.clone()));
         Ok(())
     }
 
-    fn spawn_watch(&mut self, id: u64, group: Arc<GroupEntry>, send_events: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_watch(
+        &mut self,
+        id: u64,
+        group: Arc<GroupEntry>,
+        interruption: Interruption,
+        send_events: impl Future<Output = ()> + Send + 'static,
+    ) {
         let replies = self.replies.clone();
         let task = async move {
-            tokio::select! {
+            let status = tokio::select! {
+                // No event may follow a revocation.
+                biased;
+                status = interruption => status,
+                () = wait_until_stale(&group) => {
+                    ErrorCause::NoQuorum.attach(Status::unavailable("this member has no quorum, or has left the namespace"))
+                }
                 () = send_events => return,
-                () = wait_until_stale(&group) => {}
-            }
-            let reason = ErrorCause::NoQuorum.attach(Status::unavailable("this member has no quorum, or has left the namespace")).into();
-            let _ = replies.send(Ok(end_reply(id, reason))).await;
+            };
+            let _ = replies.send(Ok(end_reply(id, status.into()))).await;
         };
         self.watches.insert(id, self.tasks.spawn(bulk_task(task)));
     }

@@ -7,6 +7,7 @@
 //! A cluster has no directory until an operator needs one. A change of the primary group then names its first voters. The other nodes
 //! learn of it when its members contact them. Until then the agent sleeps.
 
+mod access_lease;
 mod admin;
 mod adoption;
 mod agent;
@@ -25,6 +26,8 @@ mod upload;
 
 pub use crate::ids::directory_id;
 pub(crate) use crate::ids::{DIRECTORY_KIND, is_created_by_directory};
+pub(crate) use access_lease::AccessLease;
+pub use access_lease::{AccessMode, store_strict_access};
 pub use admin::DirectoryHandle;
 pub use adoption::PendingPlacements;
 pub(crate) use agent::Agent;
@@ -77,6 +80,7 @@ pub(crate) struct DirectoryContext {
     /// The kind of the namespaces that name none, unless they are stores.
     pub(crate) custom_default_kind: Option<&'static str>,
     pub(crate) backup_times: BackupTimes,
+    pub(crate) access_lease: watch::Sender<AccessLease>,
     /// Held while the node receives a snapshot for a restore.
     pub(crate) upload_lock: Arc<tokio::sync::Mutex<()>>,
     /// The successor to which the agent must switch, and whether this node joins it.

@@ -86,8 +86,8 @@ pub use concur_directory::{
 pub use config::{GroupOptions, NodeConfig, NodeListing, NodeMember};
 pub use control::{GroupError, NodeControl};
 pub use directory::{
-    AdminError, DirectoryHandle, HostedGroups, HostedRecord, PendingPlacements, RestorePlanner, RestoredOperators, SavedPlacement, Upload,
-    add_pending_gaps, directory_id,
+    AccessMode, AdminError, DirectoryHandle, HostedGroups, HostedRecord, PendingPlacements, RestorePlanner, RestoredOperators,
+    SavedPlacement, Upload, add_pending_gaps, directory_id, store_strict_access,
 };
 pub use driver::{GroupTasks, LocalReplica, Urgency};
 #[cfg(feature = "serve")]

@@ -84,6 +84,7 @@ impl Node {
             open_storage(config, kinds.with(DIRECTORY_KIND, DirectoryKind(directory_sender.clone())), &transport)?;
         directory_sender.send_replace(crate::directory::load_previous_copy(&hosted, &launcher.stored_states).map(Arc::new));
         let launcher = Arc::new(launcher);
+        let access_lease = crate::directory::AccessLease::load(data_dir.root())?;
         let (mut write_behind, engine_events) = WriteBehindQueue::start(engine).map_err(io("cannot start the state engine's thread"))?;
         launches.iter().for_each(|launch| write_behind.add_group(launch.id, &launch.stored_state));
         let (write_behind, context) = (SharedWriteBehind::new(write_behind), &launcher.context);
@@ -111,6 +112,7 @@ impl Node {
             },
             seeder: crate::seeding::Seeder { launcher: launcher.clone(), control: control.0.clone() },
             upload_lock: Default::default(),
+            access_lease,
             backup_times: crate::directory::BackupTimes::load(&context.config.data_dir),
         };
         Ok(Self {
@@ -291,6 +293,7 @@ impl Node {
         agent_task.spawn(self.directory.clone().watch_for_recoveries());
         agent_task.spawn(self.directory.clone().adopt_placements());
         agent_task.spawn(self.directory.clone().adopt_gaps());
+        agent_task.spawn(self.directory.clone().maintain_access_lease());
         #[cfg(feature = "serve")]
         agent_task.spawn(self.directory.clone().follow_resumed_successors());
         #[cfg(feature = "serve")]

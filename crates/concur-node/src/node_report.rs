@@ -75,6 +75,9 @@ impl NodeReport<'_> {
             let remedy = Remedy::destructive(condition, &["namespace", "recover", "@directory", "--yes"]);
             findings.push(Finding::new(Cause::NodeSuperseded, crate::serving_gate::SUPERSEDED_MESSAGE).with_remedy(remedy));
         }
+        if let Some(reason) = self.directory.access_mode().refusal() {
+            findings.push(Finding::new(Cause::NodeCutOff, reason).with_advice("start or reconnect the directory's voters"));
+        }
         for path in crate::metadata_files::set_aside_directories(&self.directory.0.node.config.data_dir) {
             let message =
                 format!("{} has its data from before its removal, which may include writes that the cluster lacks", path.display());
@@ -123,6 +126,12 @@ impl NodeReport<'_> {
         let has_users = status.can_have_users && status.state != MemberState::Joining;
         let directory = self.directory.local_copy();
 
+        let is_strict = self.directory.strict_access_grace_s() > 0 && status.namespace != concur_directory::DIRECTORY_NAME;
+        let lockout = (is_strict && has_users && !status.is_auth_enabled).then(|| {
+            let finding = Finding::new(Cause::Open, "its authentication is off, so strict access refuses its users");
+            finding.in_namespace(&status.namespace).with_advice("add its `root` user, and run `concur auth enable` with --namespace")
+        });
+
         ReplicaStatus {
             namespace: status.namespace.clone(),
             namespace_id: status.group.0,
@@ -145,10 +154,10 @@ impl NodeReport<'_> {
             used_bytes: status.storage_used_bytes,
             quota_bytes: status.quota_bytes,
             alarms: status.alarms.iter().map(|&alarm| alarm.into()).collect(),
-            auth_enabled: has_users.then_some(status.is_auth_enabled),
+            auth_enabled: has_users.then_some(status.is_auth_enabled).or(is_strict.then_some(true)),
             has_copied_root_hash: directory.is_some_and(|directory| directory.has_copied_root_hash(status.group, status.root_hash)),
             warnings: status.warnings.clone(),
-            findings: findings.chain(self.overload_finding(status)).map(Into::into).collect(),
+            findings: findings.chain(self.overload_finding(status)).chain(lockout).map(Into::into).collect(),
         }
     }
 }

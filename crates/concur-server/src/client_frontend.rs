@@ -14,7 +14,7 @@ use concur_http::{
 };
 use concur_kv_grpc::{AccessControl, ConfiguredSuperusers, Namespaces, maintain_transactions};
 use concur_kv_service::auth::Authenticator;
-use concur_native_api::{ConfiguredTrees, NativeContext, NativeService, RegionCatalog};
+use concur_native_api::{ConfiguredTrees, NativeContext, NativeService, RegionCatalog, TreeLogins};
 use concur_node::{AuthSetupError, DirectoryHandle, Frontend, FrontendContext, NodeConfig, NodeError, io};
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -47,6 +47,8 @@ pub struct ClientFrontend {
     pub strategies: &'static [concur_core::Strategy],
     /// The known cloud regions.
     pub region_catalog: RegionCatalog,
+    /// Shares the access rules with the frontend for ZooKeeper's clients.
+    pub tree_logins: Arc<TreeLogins>,
     authenticator: Arc<Authenticator>,
     rules: HttpRules,
     limits: ServeLimits,
@@ -68,6 +70,7 @@ impl ClientFrontend {
             default_read_levels: BTreeMap::new(),
             unrestricted_namespaces: BTreeSet::new(),
             trees: None,
+            tree_logins: Arc::default(),
             private_metrics: false,
             strategies: &[],
             region_catalog: RegionCatalog::default(),
@@ -105,6 +108,7 @@ impl Frontend for ClientFrontend {
             configured_superusers,
             access_log: Default::default(),
         });
+        self.tree_logins.0.get_or_init(|| access.clone());
         let cleanup = directory.clone().remove_abandoned_uploads();
         let data_dir = config.data_dir.clone();
         let (mirror_access, mut mirror_close_signal) = (access.clone(), close_signal.clone());

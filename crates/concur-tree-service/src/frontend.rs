@@ -7,13 +7,15 @@ mod framing;
 mod socket;
 
 use crate::handle::{Hosting, TreeHandle};
+use crate::login::{LoginGate, LoginVerifier};
 use crate::options::TreeOptions;
 use concur_http::{DescriptorCharge, ListenError, ListenHosts, Listeners, descriptor_budget};
-use concur_node::{DirectoryHandle, Frontend, FrontendContext, GroupEntry, Groups, NodeError};
+use concur_node::{AccessMode, DirectoryHandle, Frontend, FrontendContext, GroupEntry, Groups, NodeError};
 use concur_tls::{ServerTls, Stream};
+use concur_tree::Identity;
 use concur_zookeeper::{Peer, certificate_identities};
 use ring::rand::{SecureRandom, SystemRandom};
-use socket::{LARGE_FRAME_MEMORY_BYTES, Socket};
+use socket::{Admission, LARGE_FRAME_MEMORY_BYTES, Socket};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -37,6 +39,7 @@ const DRAIN_TIME: Duration = Duration::from_millis(500);
 pub struct ZooKeeperFrontend {
     hosts: ListenHosts,
     tls: Option<Arc<ServerTls>>,
+    verifier: Arc<dyn LoginVerifier>,
     slots: Arc<Semaphore>,
     large_frame_memory: Arc<Semaphore>,
 }
@@ -56,13 +59,18 @@ impl ZooKeeperFrontend {
     /// # Errors
     ///
     /// Fails if a listen address of `trees` cannot be bound.
-    pub fn new(hosts: ListenHosts, tls: Option<Arc<ServerTls>>, trees: &BTreeMap<String, TreeOptions>) -> Result<Self, NodeError> {
+    pub fn new(
+        hosts: ListenHosts,
+        tls: Option<Arc<ServerTls>>,
+        trees: &BTreeMap<String, TreeOptions>,
+        verifier: Arc<dyn LoginVerifier>,
+    ) -> Result<Self, NodeError> {
         // The ports open later, but a wrong address should fail the start.
         drop(Listeners::bind(trees.values().flat_map(|tree| &tree.listen).map(String::as_str), tls.as_ref())?);
         // A quarter stays for the other frontends.
         let slot_count = descriptor_budget() / 4 * 3;
         let slots = Arc::new(Semaphore::new(slot_count.min(Semaphore::MAX_PERMITS)));
-        Ok(Self { hosts, tls, slots, large_frame_memory: Arc::new(Semaphore::new(LARGE_FRAME_MEMORY_BYTES)) })
+        Ok(Self { hosts, tls, verifier, slots, large_frame_memory: Arc::new(Semaphore::new(LARGE_FRAME_MEMORY_BYTES)) })
     }
 
     /// Follows the groups and their settings until `close_signal`.
@@ -231,17 +239,32 @@ impl ZooKeeperFrontend {
         if stream.set_nodelay(true).is_err() || SystemRandom::new().fill(&mut random).is_err() {
             return;
         }
-        let stream = match tls {
-            None => Stream::Plain(stream),
+        let (stream, common_name) = match tls {
+            None => (Stream::Plain(stream), None),
             // Boxed, so that the handshake's state does not enlarge every connection's task.
             Some(tls) => match Box::pin(tls.accept(stream, address)).await {
-                Some((stream, _)) => stream,
+                Some(accepted) => accepted,
                 None => return,
             },
         };
         let certificate_identities = certificate_identities(&stream.peer_subject_names(), tree.feature_level(), &tree.options().server);
+
+        let Some(hosting) = tree.port_state().hosting.upgrade() else { return };
+        let mode = hosting.directory.access_mode();
+        // The server itself verifies these clients.
+        let is_verified =
+            tree.options().server.required_auth_schemes == ["sasl"] || certificate_identities.contains(&Identity::superuser());
+        let admission = match mode {
+            AccessMode::CutOff => Admission::WordsOnly,
+            AccessMode::Strict if !is_verified => {
+                Admission::Gated(LoginGate::new(self.verifier.clone(), hosting.group.clone(), common_name))
+            }
+            _ => Admission::Granted,
+        };
+        let mode_change = Box::pin(hosting.directory.clone().wait_for_other_mode(mode));
+
         let peer = Peer { address, certificate_identities, random };
-        Socket::open(&tree, stream, peer, slot, self.large_frame_memory.clone()).run().await;
+        Socket::open(&tree, stream, peer, slot, self.large_frame_memory.clone(), admission).run(mode_change).await;
     }
 }
 

@@ -22,6 +22,7 @@ mod frontend;
 mod handle;
 mod kind;
 mod link;
+mod login;
 #[cfg(feature = "serve")]
 mod measurements;
 mod member;
@@ -37,4 +38,5 @@ pub use concur_zookeeper::{ServerConfig, certificate_identities};
 pub use frontend::ZooKeeperFrontend;
 pub use handle::TreeHandle;
 pub use kind::{TreeKind, with_trees};
+pub use login::{AccessEnd, LoginOutcome, LoginVerifier, TreeCredentials};
 pub use options::{EnsembleServer, TreeOptions};

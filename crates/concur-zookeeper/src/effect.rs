@@ -101,4 +101,6 @@ pub enum CloseReason {
     Overloaded,
     #[error("a command was not committed in time; this member may be cut off from the quorum")]
     CommitTimeout,
+    #[error("strict access was switched, the user's rights have changed, or this node cannot verify users; see `concur status`")]
+    AccessEnded,
 }

@@ -135,8 +135,9 @@ impl System {
             if let Some(endpoint) = &owner.endpoint {
                 clients.add_in_process(endpoint);
             }
-            let zookeeper = ZooKeeperFrontend::new(clients.hosts(), client_tls, &trees.trees).map_err(node_error)?;
             let mut frontend = self.client_frontend(options, clients).map_err(node_error)?;
+            let hosts = frontend.client_listeners.hosts();
+            let zookeeper = ZooKeeperFrontend::new(hosts, client_tls, &trees.trees, frontend.tree_logins.clone()).map_err(node_error)?;
             frontend.admin_listeners = metrics;
             frontend.private_metrics = serve_options.private_metrics;
             frontend.trees = Some(ConfiguredTrees(trees.clone()));

@@ -10,6 +10,7 @@ use initial_backup::InitialBackup;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The hosts of a cluster whose nodes bootstrap, join, rebuild a lost disk and retire by themselves; see [`ServeOptions::node_list`].
 #[derive(Debug, Clone, Default)]
@@ -18,6 +19,8 @@ pub struct NodeList {
     pub nodes: BTreeMap<String, String>,
     /// A new cluster starts with authentication on, and with this file's first line as the password of `root`. Read only at a bootstrap.
     pub root_password_file: Option<PathBuf>,
+    /// A new cluster starts with strict access, and this grace period. It needs a password or a protected backup. Read only at a bootstrap.
+    pub strict_access: Option<Duration>,
     /// The backups from which a new cluster starts. Read only at a bootstrap.
     pub backups: Vec<PathBuf>,
     /// Whether the snapshots of a transaction scope in those backups may be from different cuts.
@@ -53,6 +56,9 @@ impl NodeList {
     ///
     /// Fails if the list is invalid, if the system fixes its voters, or if anybody on the network could join.
     pub fn check(&self, system: &System, options: &ServeOptions) -> Result<(), NodeError> {
+        let grace_s = self.strict_access.map(concur_directory::checked_grace_s).transpose();
+        grace_s.map_err(|error| refusal("cannot use --strict-access", error.to_string()))?;
+
         let is_fixed = |namespace: &crate::Namespace| {
             !namespace.members.is_empty()
                 || !namespace.jurisdiction.is_empty()

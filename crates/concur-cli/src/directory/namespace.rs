@@ -293,7 +293,7 @@ impl CreateArgs {
             }
             result => result?,
         };
-        if kind == concur_tree::KIND && admin.is_protected().await.unwrap_or(false) {
+        if kind == concur_tree::KIND && admin.is_protected().await.unwrap_or(false) && !matches!(admin.strict_access().await, Ok(Some(_))) {
             print_message(
                 MessageKind::Warning,
                 "authentication does not cover a tree: it is guarded only by its ACLs, which are open by default",

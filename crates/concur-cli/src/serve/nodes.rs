@@ -19,6 +19,9 @@ pub(super) struct NodeListArgs {
     /// If the nodes bootstrap a cluster, enable authentication first, with this file's first line as the password of root
     #[arg(long, env = "CONCUR_ROOT_PASSWORD_FILE", requires = "nodes", value_name = "FILE")]
     root_password_file: Option<PathBuf>,
+    /// If the nodes bootstrap a cluster, start it as after `concur auth strict on`, with this grace period, such as 5min
+    #[arg(long, env = "CONCUR_STRICT_ACCESS", requires = "nodes", value_parser = crate::auth::parse_grace, value_name = "DURATION")]
+    strict_access: Option<std::time::Duration>,
     /// If the nodes bootstrap a cluster, start it from these backups
     #[arg(long, env = "CONCUR_RESTORE", requires = "nodes", value_name = "BACKUP,…", value_delimiter = ',')]
     restore: Vec<PathBuf>,
@@ -50,7 +53,7 @@ impl ServeArgs {
 
     fn apply_node_list(&self, system: &mut System, options: &mut ServeOptions) -> CliResult<String> {
         self.apply_flags(system)?;
-        let NodeListArgs { nodes, root_password_file, restore, allow_mixed_cuts } = &self.node_list;
+        let NodeListArgs { nodes, root_password_file, strict_access, restore, allow_mixed_cuts } = &self.node_list;
         let nodes = parse_nodes(nodes, scheme_of(&system.security.peer))?;
         let (name, peer) = self.find_own_entry(system, &nodes)?;
         let client = self.client_address(&peer, scheme_of(&system.security.client))?;
@@ -65,6 +68,7 @@ impl ServeArgs {
         let list = NodeList {
             nodes,
             root_password_file: root_password_file.clone(),
+            strict_access: *strict_access,
             backups: restore.clone(),
             allow_mixed_cuts: *allow_mixed_cuts,
         };

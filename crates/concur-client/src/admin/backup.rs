@@ -407,6 +407,7 @@ impl BackupWriter<'_> {
         let list = list.inspect_err(|error| self.connector.warn(&format!("the backup does not name the operators: {error}")));
         let Ok(Some(list)) = list else { return };
         manifest.protected = list.protected;
+        manifest.strict_access_grace_s = Some(list.strict_access_grace_seconds).filter(|grace_s| *grace_s > 0);
         let added = list.operators.into_iter().filter(|operator| !operator.mirrored);
         manifest.operators = added.map(|operator| (operator.name.clone(), operator.role().as_str_name().to_lowercase())).collect();
         let export = session.directory.call(false, |mut admin| async move { admin.export_operators(ListOperatorsRequest {}).await }).await;

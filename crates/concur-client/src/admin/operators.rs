@@ -14,6 +14,7 @@ use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::etcdserverpb::auth_client::AuthClient;
 use concur_proto::etcdserverpb::{AuthStatusRequest, AuthUserChangePasswordRequest};
 use std::collections::BTreeMap;
+use std::time::Duration;
 use tonic::{Response, Status};
 
 pub use pb::{ListOperatorsResponse as OperatorList, Operator, OperatorRole};
@@ -122,6 +123,29 @@ impl Admin {
         }
         let connection = self.connect(Target::Primary).await?;
         Ok(connection.call(RequestKind::Read, client!(AuthClient, connection).auth_status(AuthStatusRequest {})).await?.enabled)
+    }
+
+    /// The grace period of strict access; `None` if that is off. It needs no quorum.
+    ///
+    /// # Errors
+    ///
+    /// As for [`operators`](Self::operators).
+    pub async fn strict_access(&self) -> Result<Option<Duration>> {
+        let grace_s = self.operators_known_to_node().await?.strict_access_grace_seconds;
+        Ok((grace_s > 0).then(|| Duration::from_secs(grace_s.into())))
+    }
+
+    /// Turns strict access on, or with `None` off. Every namespace then needs a login, watches end with their users' rights, and a node
+    /// serves data only for `grace` after it has last reached a quorum of the directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `grace` is not from 5 seconds to 24 hours, the cluster is open or not upgraded, the user is not an `admin`, or the directory
+    /// has no quorum.
+    pub async fn set_strict_access(&self, grace: Option<Duration>) -> Result {
+        let grace_s = grace.map_or(Ok(0), concur_directory::checked_grace_s).map_err(|error| Error::invalid(error.to_string()))?;
+        let request = pb::SetStrictAccessRequest { grace_seconds: Some(grace_s) };
+        self.call(true, request, |mut admin, request| async move { admin.set_strict_access(request).await }).await.map(drop)
     }
 
     /// Gives a store's `root` a password of its own, which reaches only the store's members. Operators keep their access.

@@ -319,16 +319,22 @@ impl Assessment<'_> {
     fn check_protection(&mut self, newest: &ReplicaStatus, is_cluster_protected: Option<bool>) {
         let name = self.namespace.name.clone();
         match newest.auth_enabled.zip(is_cluster_protected) {
-            Some((false, true)) => self.add(open_namespace_warning(&name)),
+            // Under strict access, the member reports its own finding.
+            Some((false, true)) if !has_cause(&newest.findings, Cause::Open) => self.add(open_namespace_warning(&name)),
             Some((true, false)) => self.add(open_cluster_warning(&name)),
             _ => {}
         }
 
         // Without a directory the kind is unknown, but a voter's own report of a store says whether auth is enabled.
         let lacks_users = newest.is_voter && newest.namespace_id != 0 && newest.auth_enabled.is_none() && name != DIRECTORY_NAME;
-        if is_cluster_protected == Some(true) && self.listed.map_or(lacks_users, |listed| listed.kind == "tree") {
+        if is_cluster_protected == Some(true)
+            && self.listed.map_or(lacks_users, |listed| listed.kind == "tree" && newest.auth_enabled.is_none())
+        {
             let message = format!("authentication does not cover `{name}`: a tree is guarded only by its ACLs, which are open by default");
-            self.add(Finding::new(Cause::Open, message).with_advice("restrict the ACLs of its nodes"));
+            self.add(
+                Finding::new(Cause::Open, message)
+                    .with_advice("restrict the ACLs of its nodes, or require logins with `concur auth strict on`"),
+            );
         }
 
         if newest.has_copied_root_hash {

@@ -3,7 +3,7 @@
 use super::{AdminError, DirectoryHandle};
 use crate::handle::{GroupStatus, Level};
 use concur_core::{Footprint, GroupId};
-use concur_directory::{AdminRequest, Command, Directory, DirectoryError, OPERATOR_LEVEL, OperatorChange};
+use concur_directory::{AdminRequest, Command, Directory, DirectoryError, OPERATOR_LEVEL, OperatorChange, STRICT_ACCESS_LEVEL};
 use std::time::Duration;
 
 /// How long a node tries to update its copy before it rejects a caller.
@@ -102,6 +102,13 @@ impl DirectoryHandle {
     ///
     /// As for [`request`](Self::request).
     pub async fn change_operators(&self, change: OperatorChange, author: &str) -> Result<(), AdminError> {
+        if matches!(change, OperatorChange::SetStrictAccess { .. })
+            && self.replica_status().await.is_none_or(|status| status.configuration.level < STRICT_ACCESS_LEVEL)
+        {
+            let reason = format!("strict access needs feature level {STRICT_ACCESS_LEVEL}; upgrade and start every node first");
+            return Err(DirectoryError::NotReady(reason).into());
+        }
+
         let result = self.execute_at_operator_level(Command::ChangeOperators(change), author).await;
         self.catch_up().await;
         result

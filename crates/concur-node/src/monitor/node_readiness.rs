@@ -43,7 +43,7 @@ impl Monitor {
             check_listed_hosts(handle).await?;
             self.has_settled.store(true, Relaxed);
         }
-        Ok(())
+        handle.access_mode().refusal().map_or(Ok(()), fail)
     }
 
     async fn check_settled(&self, handle: &DirectoryHandle) -> Result<(), FailedCheck> {

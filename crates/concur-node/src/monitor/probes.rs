@@ -101,7 +101,7 @@ impl Monitor {
             checks.extend(self.check_missing_copies(groups, query));
         }
         if matches!(probe, Probe::Health | Probe::Readiness | Probe::Serving) {
-            let refusal = self.directory.as_ref().and_then(|handle| handle.0.node.gate.refusal());
+            let refusal = self.directory.as_ref().and_then(|handle| handle.0.node.gate.refusal().or(handle.access_mode().refusal()));
             checks.extend(refusal.map(|reason| ("membership".into(), Err(reason.into()))));
         }
         checks

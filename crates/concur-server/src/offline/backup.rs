@@ -17,6 +17,8 @@ pub struct Backup {
     pub rule_overrides: RuleOverrides,
     /// Whether the cluster required credentials. Without its primary namespace, a restore then needs a [password](RuleOverrides::root_password).
     pub is_protected: bool,
+    /// The grace period of strict access; 0 if that is off.
+    pub strict_access_grace_s: u32,
     /// A hash of the backups that it combines; 0 for a single one. Members form one cluster only if theirs are equal.
     pub sources_hash: u64,
     /// The added operators, each with its role and its password's hash.

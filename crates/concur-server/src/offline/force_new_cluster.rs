@@ -277,6 +277,11 @@ fn recover_groups(
         )?;
     }
 
+    if !has_operator && !is_interrupted && node.stored_directory().is_some_and(|directory| directory.strict_access_grace_s > Some(0)) {
+        concur_node::store_strict_access(data_dir, 0)?;
+        warnings.push("strict access is now off, because this node has no copy of the primary namespace, and so no operator".into());
+    }
+
     begin_recovery(&dir)?;
     record_forced_recovery(&dir, kept_groups.keys().chain(&dropped_groups).copied())?;
     // Operators need a directory. Only the primary namespace lists its founders, and only until it is rewritten.

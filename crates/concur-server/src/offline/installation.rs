@@ -5,7 +5,7 @@
 
 use super::inspection::{CUSTOM_KIND, SnapshotInfo, Summary};
 use super::ownership::OwnerGuard;
-use super::root_password::{RootPassword, RootState, check_no_references, open_cluster_error, protected_store, replace_reference};
+use super::root_password::{RootPassword, RootState, check_no_references, open_cluster_error, protected_store, refusal, replace_reference};
 use super::staging::Staging;
 use super::state_writer::StateWriter;
 use super::{CACHE_BYTES, FileOptions, OfflineError, begin_history, etcd};
@@ -77,6 +77,7 @@ pub(super) struct RestorePlan<'a> {
     pub(super) gaps: Vec<RestoreGap>,
     /// Whether the new cluster must require credentials.
     pub(super) is_protected: bool,
+    pub(super) strict_access_grace_s: u32,
     pub(super) root_password: Option<&'a RootPassword>,
     pub(super) operators: Option<RestoredOperators>,
     /// A hash of the choices on which the members must agree, or 0.
@@ -99,6 +100,10 @@ impl RestorePlan<'_> {
         if root_hash.is_none() {
             self.check_operator(config)?;
         }
+        let has_operator = self.file_of(config.primary_group).map_or(root_hash.is_some(), |file| file.info.is_protected());
+        if self.strict_access_grace_s > 0 && !(has_operator && config.dynamic_membership) {
+            return Err(refusal("strict access needs a protected primary namespace and a dynamic membership".into()));
+        }
 
         // A node that restores its own directory keeps its files.
         let _owner = config.listing.is_none().then(|| OwnerGuard::new(&config.data_dir));
@@ -115,6 +120,7 @@ impl RestorePlan<'_> {
         }
         self.placements.write(staging.path())?;
         self.operators.map_or(Ok(()), |operators| operators.write(staging.path()))?;
+        concur_node::store_strict_access(staging.path(), self.strict_access_grace_s)?;
         add_pending_gaps(staging.path(), &self.gaps)?;
         staging.finish()?;
         Ok(restored_namespaces)

@@ -135,6 +135,7 @@ pub fn restore_backup_as(mut config: NodeConfig, backup: &Backup, file_options: 
         choices_hash: backup.sources_hash,
         operators: backup.restored_operators()?,
         gaps: backup.gaps.clone(),
+        strict_access_grace_s: backup.strict_access_grace_s,
         ..RestorePlan::default()
     };
 

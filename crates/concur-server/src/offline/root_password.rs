@@ -136,6 +136,6 @@ fn auth_entry(key: &Bytes, value: &Bytes) -> Option<PortableAuth> {
     }
 }
 
-fn refusal(reason: String) -> OfflineError {
+pub(super) fn refusal(reason: String) -> OfflineError {
     concur_node::io("nothing was changed")(std::io::Error::new(std::io::ErrorKind::InvalidInput, reason)).into()
 }

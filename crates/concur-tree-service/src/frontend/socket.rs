@@ -5,8 +5,10 @@
 use super::framing::{FrameReader, Remainder, SMALL_FRAME_BYTES_MAX};
 use crate::handle::TreeHandle;
 use crate::link::{Batch, Input, InputSender, Link, LinkOwner, Phase};
+use crate::login::{AccessEnd, LoginGate, LoginOutcome};
 use bytes::{Buf, Bytes};
 use concur_tls::Stream;
+use concur_zookeeper::codec::{ReplyHeader, Response, code};
 use concur_zookeeper::{CloseReason, ConnectionId, Peer};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -33,7 +35,18 @@ thread_local! {
 
 type PendingReservation = Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>;
 
+/// Which of a connection's requests reach its tree.
+pub(super) enum Admission {
+    Granted,
+    Gated(LoginGate),
+    /// The node is cut off, and answers only four-letter words.
+    WordsOnly,
+}
+
 pub(super) struct Socket {
+    admission: Admission,
+    /// The frames that await the login, with the id of the request that needs it.
+    held_batch: Option<(i32, Batch)>,
     id: ConnectionId,
     address: SocketAddr,
     stream: Stream,
@@ -60,9 +73,12 @@ impl Socket {
         peer: Peer,
         slot: OwnedSemaphorePermit,
         large_frame_memory: Arc<Semaphore>,
+        admission: Admission,
     ) -> Self {
         let (id, link) = tree.new_link(slot);
         let socket = Self {
+            admission,
+            held_batch: None,
             id,
             address: peer.address,
             stream,
@@ -81,19 +97,48 @@ impl Socket {
         socket
     }
 
-    /// Runs until either side closes the connection.
-    pub(super) async fn run(&mut self) {
-        match poll_fn(|cx| self.poll_open(cx)).await {
+    /// Runs until either side closes the connection, or its access ends.
+    pub(super) async fn run(&mut self, access_end: AccessEnd) {
+        match self.serve(access_end).await {
             Ok(Phase::Closing) => drop(Box::pin(tokio::time::timeout(LINGER_TIME, self.linger())).await),
             Ok(_) => {}
             Err(error) => tracing::debug!(client = %self.address, %error, "a ZooKeeper connection ended"),
         }
     }
 
+    async fn serve(&mut self, mut access_end: AccessEnd) -> io::Result<Phase> {
+        loop {
+            let phase = tokio::select! {
+                // No event may follow a revocation.
+                biased;
+                () = &mut access_end => break,
+                phase = poll_fn(|cx| self.poll_open(cx)) => phase?,
+            };
+            let Some((xid, batch)) = self.held_batch.take() else { return Ok(phase) };
+            let Admission::Gated(gate) = std::mem::replace(&mut self.admission, Admission::Granted) else { break };
+
+            match gate.verify().await {
+                LoginOutcome::Admitted(end) => access_end = end,
+                LoginOutcome::Unavailable => break,
+                LoginOutcome::Denied => {
+                    self.close_reason = CloseReason::AuthRequired;
+                    let reply = Response::Empty.encode(ReplyHeader { xid, zxid: 0, error: code::AUTHENTICATION_REQUIRED });
+                    // Dropping this owner closes the link after the reply.
+                    LinkOwner(self.link.clone()).send(reply);
+                    continue;
+                }
+            }
+            self.send(Input::Frames(batch));
+        }
+        self.close_reason = CloseReason::AccessEnded;
+        Ok(Phase::Aborted)
+    }
+
+    /// Also returns when a batch is held.
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Phase>> {
         loop {
             let (phase, has_room) = self.link.take_output(cx.waker(), &mut self.output);
-            if phase != Phase::Open {
+            if phase != Phase::Open || self.held_batch.is_some() {
                 return Poll::Ready(Ok(phase));
             }
             // Reading continues while a write is blocked.
@@ -120,7 +165,15 @@ impl Socket {
         if !frames.is_empty() {
             self.link.reserve_input(frames.len());
             let batch = Batch { frames, _reservation: self.reservation.take() };
-            self.send(Input::Frames(batch));
+            let guarded_request = match &mut self.admission {
+                Admission::Granted => None,
+                Admission::Gated(gate) => gate.find_guarded_request(batch.frames.clone()),
+                Admission::WordsOnly => Some(0),
+            };
+            match guarded_request {
+                Some(xid) => self.held_batch = Some((xid, batch)),
+                None => self.send(Input::Frames(batch)),
+            }
         }
         match remainder {
             Remainder::Large(length) if self.reservation.is_none() => {

@@ -44,6 +44,9 @@ pub struct Manifest {
     /// Whether the cluster's operators needed credentials.
     #[serde(default)]
     pub protected: bool,
+    /// The grace period of strict access in seconds, if that was on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub strict_access_grace_s: Option<u32>,
     /// The operators that were added to the directory, each with its role.
     #[serde(default)]
     pub operators: BTreeMap<String, String>,
@@ -147,6 +150,7 @@ impl Manifest {
             audit_entries,
             unreachable_nodes: Vec::new(),
             protected: false,
+            strict_access_grace_s: None,
             audit_start_ms: 0,
             password_hashes: BTreeMap::new(),
             identity: None,
@@ -221,6 +225,7 @@ impl Manifest {
         }
         let (mut backup, mut names) = (Backup::default(), BTreeSet::new());
         backup.is_protected = value["protected"] == true;
+        backup.strict_access_grace_s = u32::deserialize(&value["strict_access_grace_s"]).unwrap_or(0);
         for entry in value["namespaces"].as_array().filter(|entries| !entries.is_empty()).ok_or_else(|| invalid("it lists no namespace"))? {
             let namespace = ManifestEntry::deserialize(entry).ok().and_then(|entry| entry.into_backup(directory));
             let namespace = namespace.filter(|namespace| names.insert(namespace.namespace.clone()));

@@ -91,6 +91,7 @@ impl<'a> MergedBackup<'a> {
     pub fn to_backup(&self) -> Backup {
         let mut merged = Backup::default();
         merged.is_protected = self.backups.iter().any(|backup| backup.manifest.protected);
+        merged.strict_access_grace_s = self.backups.last().and_then(|newest| newest.manifest.strict_access_grace_s).unwrap_or(0);
         merged.operators = self.backups.last().map(|newest| newest.manifest.restorable_operators()).unwrap_or_default();
         // Only an exported audit log can cause an error.
         merged.gaps = self.gaps(None).unwrap_or_default();

@@ -28,7 +28,14 @@ impl InitialData for InitialBackup<'_> {
         self.open_backups().map_err(io("cannot use --restore"))?;
         let manifests = BTreeSet::from_iter(self.files.iter().map(|backup| backup.manifest.to_string()));
         let regions = format!("{:?}", self.system.regions);
-        let hash = manifests.iter().chain([&regions]).fold(seed, |hash, text| hash_field(hash, text.as_bytes()));
+        let mut hash = manifests.iter().chain([&regions]).fold(seed, |hash, text| hash_field(hash, text.as_bytes()));
+        if let Some(grace) = self.list.strict_access {
+            if self.list.root_password_file.is_none() && !self.backup.is_protected {
+                return Err(refusal("cannot use --strict-access", "it needs --root-password-file, or a protected backup".into()).into());
+            }
+            self.backup.strict_access_grace_s = grace.as_secs() as u32;
+            hash = hash_field(hash, &grace.as_secs().to_le_bytes());
+        }
         let Some(path) = &self.list.root_password_file else { return Ok(hash) };
         let what = format!("cannot use the root password in {}", path.display());
         if let Some(primary) = self.backup.namespaces.iter().find(|saved| group_id(&saved.namespace) == config.primary_group)
