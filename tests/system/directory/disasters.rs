@@ -11,7 +11,7 @@ fn start(cluster: Cluster, lines: &[&str]) -> Cluster {
 }
 
 fn protected(label: &str, size: usize) -> Cluster {
-    cluster(label, size).with_start_mode(StartMode::NodeList).with_tls().with_root_password()
+    cluster(label, size).with_start_mode(StartMode::NodeList).with_tls().with_root_password().with_args(&["--strict-access", "5min"])
 }
 
 /// Waits until `concur recover` has this exit code, and returns its plan.

@@ -33,6 +33,7 @@ mod returning_nodes;
 mod root_reference;
 mod settings;
 mod shards;
+mod strict_access;
 mod tenants;
 mod transaction_functions;
 mod transactions;

@@ -67,7 +67,8 @@ fn start_workload(cluster: &Cluster, namespace: &str, login: Option<Login>) -> W
 /// Follows "Start a protected cluster" in the manual. Only `--name` and `--data-dir` are added, because the nodes share a machine.
 #[test]
 fn recommended_cluster_is_protected_and_survives_a_crash_and_lost_disks() {
-    let mut cluster = cluster("list-recommended", 3).with_start_mode(StartMode::NodeList).with_tls().with_root_password().start_all();
+    let mut cluster = cluster("list-recommended", 3).with_start_mode(StartMode::NodeList).with_tls().with_root_password();
+    (0..3).for_each(|i| cluster.start_with(i, &["--strict-access", "5min"]));
     assert_admits_only_root(&cluster);
     for line in ["put hello world", "namespace create orders", "put order 1 -n orders"] {
         cluster.cli().run(line);
@@ -98,6 +99,7 @@ fn recommended_cluster_is_protected_and_survives_a_crash_and_lost_disks() {
     assert_eq!(cluster.cli().run("get hello --value-only").trim(), "world");
     assert_eq!(cluster.cli().run("get order --value-only -n orders").trim(), "3");
     cluster.cli().anonymous().command("get order -n orders").assert_fails_with(3, &["user name is empty"]);
+    assert_eq!(cluster.cli().json("auth strict")["grace_seconds"], 300);
 
     // The restored tenant still follows the operator's password.
     cluster.cli().retry(&format!("auth reset-root --root-password changed --data-dir {}", cluster.data_dir(0).display()));

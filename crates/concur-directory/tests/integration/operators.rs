@@ -80,3 +80,17 @@ fn hash_from_an_earlier_releases_export_anchors_the_complete_log() {
     let verified = VerifiedLog::verify(&text, Some(short_chain.last_hash())).unwrap();
     assert_eq!((verified.anchor, verified.history), (Some(chain.count()), History::replay(page.entries)));
 }
+
+#[test]
+fn strict_access_needs_protection_and_is_adopted_only_once() {
+    let set = |is_adoption| Command::ChangeOperators(OperatorChange::SetStrictAccess { grace_s: 300, is_adoption });
+    let (mut directory, mut loaded) = (Directory::default(), Directory::default());
+    assert!(directory.execute(set(false)).is_err());
+    mirror(&mut directory, 5, &[("root", "hash")]).unwrap();
+    directory.execute(set(true)).unwrap();
+    loaded.load(&mut directory.image()).unwrap();
+    assert_eq!(loaded.strict_access_grace_s, Some(300));
+
+    mirror(&mut directory, 6, &[]).unwrap();
+    assert_eq!((directory.execute(set(true)), directory.strict_access_grace_s), (Err(DirectoryError::Conflict), Some(0)));
+}

@@ -62,16 +62,24 @@ pub fn store_strict_access(data_dir: &Path, grace_s: u32) -> Result<(), NodeErro
     write_checksummed(&path, &(VERSION, grace_s).to_bytes()).map_err(io(format!("cannot write {}", path.display())))
 }
 
+/// Reads what [`store_strict_access`] has stored.
+///
+/// # Errors
+///
+/// Fails if the file is damaged.
+pub fn load_strict_access(data_dir: &Path) -> Result<u32, NodeError> {
+    let path = data_dir.join(FILE_NAME);
+    let grace_s = read_checksummed(&path).and_then(|contents| match contents.map(|bytes| Wire::from_bytes(&bytes.into())) {
+        None => Ok(0),
+        Some(Ok((VERSION, grace_s))) => Ok(grace_s),
+        Some(_) => Err(ErrorKind::InvalidData.into()),
+    });
+    grace_s.map_err(io(format!("cannot read {}", path.display())))
+}
+
 impl AccessLease {
     pub(crate) fn load(data_dir: &Path) -> Result<watch::Sender<Self>, NodeError> {
-        let path = data_dir.join(FILE_NAME);
-        let grace_s = read_checksummed(&path).and_then(|contents| match contents.map(|bytes| Wire::from_bytes(&bytes.into())) {
-            None => Ok(0),
-            Some(Ok((VERSION, grace_s))) => Ok(grace_s),
-            Some(_) => Err(ErrorKind::InvalidData.into()),
-        });
-        let grace_s = grace_s.map_err(io(format!("cannot read {}", path.display())))?;
-        Ok(watch::Sender::new(Self { grace_s, renewed_at: None, loaded_at: Instant::now() }))
+        Ok(watch::Sender::new(Self { grace_s: load_strict_access(data_dir)?, renewed_at: None, loaded_at: Instant::now() }))
     }
 
     fn time_left(&self) -> Duration {

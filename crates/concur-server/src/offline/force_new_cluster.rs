@@ -277,7 +277,7 @@ fn recover_groups(
         )?;
     }
 
-    if !has_operator && !is_interrupted && node.stored_directory().is_some_and(|directory| directory.strict_access_grace_s > Some(0)) {
+    if directory.is_some() && !has_operator && !is_interrupted && concur_node::load_strict_access(data_dir)? > 0 {
         concur_node::store_strict_access(data_dir, 0)?;
         warnings.push("strict access is now off, because this node has no copy of the primary namespace, and so no operator".into());
     }

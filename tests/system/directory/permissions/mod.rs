@@ -53,6 +53,8 @@ async fn every_route_grants_the_rights_in_the_manual() {
     let mut fixture = Fixture::start().await;
     fixture.check_members().await;
     fixture.check_outsiders().await;
+    fixture.check_other_ports().await;
+    fixture.check_strict_access().await;
     fixture.stop_directory();
     fixture.check_members().await;
 }
@@ -61,6 +63,7 @@ async fn every_route_grants_the_rights_in_the_manual() {
 struct Fixture {
     fleet: Fleet,
     nodes: Vec<Connection>,
+    metrics_address: String,
     /// The credentials of each caller.
     credentials: [Credentials; 7],
     has_directory_quorum: bool,
@@ -99,6 +102,40 @@ impl Fixture {
         let is_outsider = |case: &Case, caller| matches!(caller, Caller::Nobody | Caller::OtherTenant) && lacks_right(case, caller);
         self.check_all(&self.cases("default"), &[0], is_outsider).await;
         self.check_all(&self.cases(STORE), &[2], lacks_right).await;
+    }
+
+    /// The ports for peers and for metrics serve no call, and a namespace's own port grants no further right.
+    async fn check_other_ports(&self) {
+        let (cases, admin) = (self.cases(STORE), &self.credentials[Caller::Admin as usize]);
+        let own_address = free_address();
+        let port = own_address.rsplit_once(':').unwrap().1;
+        self.administer("Admin.UpdateNamespace", "", json!({"name": STORE, "settings": {"etcd_port": port}})).await;
+        self.fleet.cluster.wait_for("the namespace's port", || std::net::TcpStream::connect(&own_address).ok());
+
+        let nobody = &Credentials::default();
+        for (address, credentials) in [(self.fleet.cluster.peer_address(0), admin), (&self.metrics_address, admin), (&own_address, nobody)]
+        {
+            let port = Connection::open(address).await;
+            for case in cases.iter().filter(|case| lacks_right(case, Caller::Nobody)) {
+                assert!(case.route.call(&port, case.namespace, credentials).await.is_err(), "{} at {address}", case.route.path);
+            }
+        }
+    }
+
+    /// Under strict access, a store whose authentication is off shows its data to no outsider.
+    async fn check_strict_access(&mut self) {
+        self.administer("Auth.AuthDisable", STORE, json!({})).await;
+        self.administer("Admin.SetStrictAccess", "", json!({"grace_seconds": 3600})).await;
+        let is_outsider = |case: &Case, caller| {
+            matches!(caller, Caller::Nobody | Caller::OtherTenant | Caller::Viewer) && lacks_right(case, Caller::Viewer)
+        };
+        self.check_all(&self.cases(STORE), &[0], is_outsider).await;
+
+        self.administer("Auth.AuthEnable", STORE, json!({})).await;
+        for node in 0..2 {
+            self.send(node, "Admin.SetStrictAccess", "", json!({"grace_seconds": 0})).await;
+        }
+        self.log_in_to_store().await;
     }
 
     async fn check_all(&self, cases: &[Case], nodes: &[usize], is_selected: impl Fn(&Case, Caller) -> bool) {
@@ -180,10 +217,13 @@ fn hidden_texts(case: &Case, caller: Caller) -> Vec<&'static str> {
 impl Fixture {
     async fn start() -> Self {
         let cluster = cluster("permissions", 5).with_config("[timeouts]\nrequest = \"2 s\"\n").with_args(&SHORT_TIMEOUTS);
-        let cluster = cluster.with_args(&["--bcrypt-cost", "4", "--auth-token-ttl", "3600", "--private-metrics"]);
+        let mut cluster = cluster.with_args(&["--bcrypt-cost", "4", "--auth-token-ttl", "3600", "--private-metrics"]);
+        let metrics_address = free_address();
+        cluster.set_args(0, &["--listen-metrics-urls", &format!("http://{metrics_address}")]);
         let fleet = Fleet::of(cluster.with_args(&["--zookeeper-super-digest", &Identity::digest("super:tenant").id]).start_all());
         fleet.retry("namespace set default --members n0 --move-interval 0");
-        let mut fixture = Self { fleet, nodes: Vec::new(), credentials: Default::default(), has_directory_quorum: true, zxid: 0 };
+        let mut fixture =
+            Self { fleet, nodes: Vec::new(), metrics_address, credentials: Default::default(), has_directory_quorum: true, zxid: 0 };
         for i in 0..3 {
             fixture.nodes.push(Connection::open(fixture.fleet.cluster.client_address(i)).await);
         }

@@ -39,6 +39,14 @@ impl TestCluster {
         assert!(response.created && !response.canceled, "{response:?}");
         watch
     }
+
+    async fn watch_natively(&self, caller: Caller<'_>) -> Streaming<native::WatchReply> {
+        let create = native::WatchCreate { id: 1, namespace: "tenant".into(), key: "k".into(), ..Default::default() };
+        let requests = tokio_stream::iter([native::WatchRequest { request: Some(native::watch_request::Request::Create(create)) }]);
+        let mut watch = ConcurClient::new(self.channel(0)).watch(caller.request(requests)).await.unwrap().into_inner();
+        assert_eq!(next(&mut watch).await.unwrap().unwrap().ended, "");
+        watch
+    }
 }
 
 async fn next<T>(stream: &mut Streaming<T>) -> Result<Option<T>, Status> {
@@ -66,10 +74,7 @@ async fn removal_ends_every_stream_and_wait_of_an_operator() {
     LockClient::new(channel()).lock(tenant(&root).request(lock_request())).await.unwrap();
 
     let (mut etcd_watch, mut watch_of_root) = (cluster.watch(alice).await, cluster.watch(tenant(&root)).await);
-    let create = native::WatchCreate { id: 1, namespace: "tenant".into(), key: "k".into(), ..Default::default() };
-    let requests = tokio_stream::iter([native::WatchRequest { request: Some(native::watch_request::Request::Create(create)) }]);
-    let mut native_watch = ConcurClient::new(channel()).watch(alice.request(requests)).await.unwrap().into_inner();
-    assert_eq!(next(&mut native_watch).await.unwrap().unwrap().ended, "");
+    let native_watch = cluster.watch_natively(alice).await;
     let native_snapshot =
         ConcurClient::new(channel()).snapshot(alice.request(native::SnapshotRequest { namespace: "tenant".into() })).await;
     let mut request = alice.request(pb::SnapshotRequest {});
@@ -96,6 +101,34 @@ async fn removal_ends_every_stream_and_wait_of_an_operator() {
     assert_refused(lock_wait.await.unwrap(), REVOKED);
     await_lock_entries(1).await;
     assert_eq!(next(&mut watch_of_root).await.unwrap().unwrap().events.len(), 1);
+    cluster.cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn strict_access_ends_the_streams_and_waits_of_a_revoked_user() {
+    let (cluster, root) = TestCluster::with_tenant().await;
+    cluster.admin(0).set_strict_access(bearer(&root).request(admin::SetStrictAccessRequest { grace_seconds: Some(3600) })).await.unwrap();
+    let (root, mut auth) = (tenant(&root), pb::auth_client::AuthClient::new(cluster.channel(0)));
+    let mut tokens = Vec::new();
+    for name in ["ann", "bob"] {
+        auth.user_add(root.request(pb::AuthUserAddRequest { name: name.into(), password: "pw".into(), ..Default::default() }))
+            .await
+            .unwrap();
+        auth.user_grant_role(root.request(pb::AuthUserGrantRoleRequest { user: name.into(), role: "root".into() })).await.unwrap();
+        tokens.push(cluster.log_in(0, "tenant", &format!("{name}:pw")).await.unwrap());
+    }
+
+    let ann = tenant(&tokens[0]);
+    let (mut etcd_watch, mut watch_of_bob) = (cluster.watch(ann).await, cluster.watch(tenant(&tokens[1])).await);
+    let native_watch = cluster.watch_natively(ann).await;
+    let observation = ElectionClient::new(cluster.channel(0)).observe(ann.request(LeaderRequest { name: "election".into() })).await;
+    auth.user_revoke_role(root.request(pb::AuthUserRevokeRoleRequest { name: "ann".into(), role: "root".into() })).await.unwrap();
+    cluster.put(0, root, "k", "secret").await.unwrap();
+
+    assert_refused(next(&mut etcd_watch).await, "permissions have changed");
+    assert_refused(next(&mut observation.unwrap().into_inner()).await, "permissions have changed");
+    drain(native_watch, |reply| reply.events.is_empty()).await.unwrap();
+    assert_eq!(next(&mut watch_of_bob).await.unwrap().unwrap().events.len(), 1);
     cluster.cluster.stop().await.unwrap();
 }
 

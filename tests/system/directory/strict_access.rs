@@ -1,0 +1,135 @@
+//! Strict access: certificates, logins on ZooKeeper's port, and nodes that are cut off from the directory.
+
+use crate::zookeeper_client::{Client, four_letter_word};
+use crate::{SHORT_TIMEOUTS, cluster, repository_path};
+use concur_testkit::{Cluster, CommandExt, StartMode, free_address, http, text};
+use concur_zookeeper::codec::{Request, code};
+
+const CUT_OFF: &str = "serves no data";
+
+fn protected(label: &str, size: usize) -> Cluster {
+    let cluster = cluster(label, size).with_start_mode(StartMode::NodeList).with_root_password();
+    cluster.with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"])
+}
+
+/// Adds a user with the password `pw`, who may use the keys under `tree/`.
+fn add_user(cluster: &Cluster, name: &str, flags: &str) {
+    for line in ["role add $", "role grant-permission $ readwrite tree/ --prefix", "user add $:pw", "user grant-role $ $"] {
+        cluster.cli().retry(&format!("{} {flags}", line.replace('$', name)));
+    }
+}
+
+/// Returns a connection, and the error code of its first read.
+async fn log_in(address: &str, logins: &[&'static str]) -> (Client, i32) {
+    let mut client = Client::connect(address, None).await;
+    for login in logins {
+        client.call(Request::Auth { scheme: "digest".into(), credential: (*login).into() }).await;
+    }
+    let (header, _) = client.call(Request::Exists { path: "/".into(), watch: true }).await;
+    (client, header.error)
+}
+
+#[test]
+fn certificates_grant_the_rights_in_the_manual() {
+    let page = std::fs::read_to_string(repository_path("docs/permissions.md")).unwrap();
+    let lines = page.lines().skip_while(|line| !line.starts_with("| common name")).skip(2).take_while(|line| line.starts_with('|'));
+    let rows = Vec::from_iter(lines.map(|line| Vec::from_iter(line.split('|').skip(1).map(|cell| cell.trim_matches([' ', '`'])))));
+    assert!(!rows.is_empty());
+
+    let (cluster, mut trusted) = (protected("strict-certificates", 1).with_tls(), String::new());
+    for name in rows.iter().map(|row| row[0]) {
+        let (mut parameters, key) = (rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap());
+        parameters.distinguished_name.push(rcgen::DnType::CommonName, name);
+        let certificate = parameters.self_signed(&key).unwrap().pem();
+        std::fs::write(cluster.dir().join(name), key.serialize_pem() + &certificate).unwrap();
+        trusted += &certificate;
+    }
+    let ca_file = cluster.dir().file("trusted");
+    std::fs::write(&ca_file, trusted).unwrap();
+    let cluster = cluster.with_args(&["--trusted-ca-file", &ca_file, "--client-cert-auth"]).start_all();
+
+    let root = "--cert root --key root";
+    for line in ["namespace create orders", "namespace create tree --kind tree", "operator add nightly --role backup --no-password"] {
+        cluster.cli().retry(&format!("{line} {root}"));
+    }
+    for (name, namespace) in [("ann", "default"), ("ann", "orders"), ("bob@orders", "orders")] {
+        add_user(&cluster, name, &format!("-n {namespace} {root}"));
+    }
+    for state in ["off", "on"] {
+        cluster.cli().run(&format!("auth strict {state} {root}"));
+        for row in &rows {
+            for (line, cell) in ["put tree/k v", "put tree/k v -n orders", "tree ls / -n tree", "operator list"].iter().zip(&row[2..]) {
+                let output = cluster.cli().anonymous().command(line).args(["--cert", row[0], "--key", row[0]]).output().unwrap();
+                let has_right = *cell == "yes" || (*cell, state) == ("unless strict", "off");
+                assert_eq!(output.status.success(), has_right, "{row:?}, strict {state}: {line}: {}", text(&output.stderr));
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn tree_admits_users_while_they_may_connect() {
+    let address = free_address();
+    let cluster = protected("strict-tree", 1).with_env("CONCUR_LISTEN_ZOOKEEPER", &format!("tree={address}")).start_all();
+    let (root, anonymous) = (cluster.cli(), cluster.cli().anonymous());
+    root.retry("namespace create tree --kind tree");
+    add_user(&cluster, "ann", "");
+    let (earlier, _) = log_in(&address, &[]).await;
+    assert!(root.retry("status").contains("note: strict access is off"));
+
+    root.run("auth strict on");
+    earlier.assert_closed().await;
+    assert!(!root.retry("status").contains("strict") && root.run("audit list").contains("(strict access)"));
+    root.command("auth disable").assert_fails_with(3, &["auth strict off"]);
+    for logins in [&[][..], &["ann:wrong"], &["invented:pw"]] {
+        assert_eq!(log_in(&address, logins).await.1, code::AUTHENTICATION_REQUIRED);
+    }
+    anonymous.command("tree ls / -n tree --digest ann:wrong").assert_fails_with(3, &["authentication failed"]);
+
+    let (mut ann, _) = log_in(&address, &["for-acls:pw", "ann:pw"]).await;
+    ann.create("/node", "data", 0).await;
+    for flag in ["--user", "--digest"] {
+        anonymous.run(&format!("tree get /node -n tree {flag} ann:pw"));
+    }
+    root.run("user revoke-role ann ann");
+    ann.assert_closed().await;
+    assert_eq!(log_in(&address, &["ann:pw"]).await.1, code::AUTHENTICATION_REQUIRED);
+}
+
+#[tokio::test]
+#[ignore = "run by `cargo xtask full drill`"]
+async fn cut_off_node_serves_no_data_until_it_is_recovered() {
+    let (cluster, address) = (protected("strict-cut-off", 3).with_args(&["--strict-access", "5s"]), free_address());
+    let mut cluster = cluster.with_regions(&["a", "b", "c"]).with_env("CONCUR_LISTEN_ZOOKEEPER", &format!("tree={address}"));
+    (1..3).for_each(|i| cluster.set_env(i, "CONCUR_LISTEN_ZOOKEEPER", format!("tree={}", free_address())));
+    let mut cluster = cluster.start_all();
+    for line in ["namespace create own --regions a", "namespace create tree --kind tree --members n0", "operator add job:pw --role backup"]
+    {
+        cluster.cli().retry(line);
+    }
+    cluster.cli().command("snapshot save file -n own").assert_fails_with(3, &["declares no region"]);
+    let (connection, _) = log_in(&address, &["root:secret"]).await;
+
+    (1..3).for_each(|i| cluster.kill(i));
+    connection.assert_closed().await;
+    assert_eq!(four_letter_word(&address, "ruok").await, "imok");
+    for _ in ["before a restart", "after it"] {
+        for line in ["put k v -n own", "tree ls / -n tree", "snapshot save file -n own --region a --user job:pw", "status"] {
+            let is_refusal = |output: &std::process::Output| text(&[&output.stdout[..], &output.stderr].concat()).contains(CUT_OFF);
+            cluster.cli_at(&[0]).retry_until(&format!("{line} --timeout 3s"), is_refusal);
+        }
+        assert!(http::try_request(cluster.client_address(0), "GET /readyz?namespace=own", "").contains("503"));
+        cluster.kill(0);
+        cluster.start(0);
+    }
+
+    for line in ["backup save last --allow-stale --region a", "recover --lost n1,n2 --yes"] {
+        cluster.cli_at(&[0]).retry(line);
+    }
+    assert_eq!(cluster.cli_at(&[0]).retry("put k v -n own").trim(), "revision 2", "a refused write was applied");
+    cluster.kill(0);
+    cluster.cli().run("recover --force-new-cluster --data-dir n0 --yes");
+    cluster.start(0);
+    cluster.cli_at(&[0]).retry("get k -n own");
+    assert_eq!(cluster.cli_at(&[0]).json("auth strict")["grace_seconds"], 5);
+}
