@@ -204,7 +204,11 @@ fn namespaces_text(status: &ClusterStatus, is_wide: bool) -> String {
 
     let lines = status.health.findings.iter().map(|finding| (finding.namespace.as_str(), finding_line(finding)));
     let mut lines: Vec<String> = if is_wide { lines.map(|(_, line)| line).collect() } else { fold_shard_messages(lines) };
-    lines.extend(status.health.notes.iter().map(|note| format!("note: {note}")));
+    if status.health.strict_access == Some(false) {
+        let note = "note: strict access is off, so watches outlive their users' rights, cut-off nodes accept removed operators, and \
+                    namespaces without users need no login; see `concur auth strict --help`";
+        lines.push(note.into());
+    }
     if lines.is_empty() { text } else { format!("{text}\n{}\n", lines.join("\n")) }
 }
 

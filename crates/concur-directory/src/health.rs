@@ -33,7 +33,7 @@ pub fn assess_health(status: &mut StatusResponse, directory: Option<&ClusterView
     restores.retain(|finding| finding.known_cause() == Some(Cause::RestoreIncomplete));
 
     let known_namespaces = std::mem::take(&mut status.namespaces);
-    let assessed = namespaces::assess(&status.nodes, known_namespaces, directory);
+    let assessed = namespaces::assess(&status.nodes, known_namespaces, directory, status.strict_access());
     (status.namespaces, status.findings) = (assessed.namespaces, assessed.findings);
     status.findings.extend(directory.into_iter().flat_map(keyspaces::assess).map(Into::into));
     status.findings.extend(restores);

@@ -45,11 +45,7 @@ impl Admin for NativeFrontend {
         let pb::StatusRequest {} = request.get_ref();
         let caller = self.shared.access.authorize_cluster(&credentials_of(&request), AdminScope::View).await?;
         let mut status = self.shared.surveyor.status().await.ok_or_else(|| Status::unavailable("the node is stopping"))?;
-        if caller != concur_kv_grpc::Caller::Anonymous && !self.shared.access.is_strict() {
-            let note = "strict access is off, so watches outlive their users' rights, cut-off nodes accept removed operators, and \
-                        namespaces without users need no login; see `concur auth strict --help`";
-            status.notes.push(note.into());
-        }
+        status.strict_access.take_if(|_| caller == concur_kv_grpc::Caller::Anonymous);
         Ok(Response::new(status))
     }
 

@@ -56,6 +56,7 @@ impl NodeReport<'_> {
         let primary = primary.map(|entry| NamespaceStatus { name: entry.name.clone(), is_primary: true, ..Default::default() });
         let nodes = peers.chain([self.to_status()]).collect();
         let mut status = StatusResponse { nodes, namespaces: Vec::from_iter(primary), ..Default::default() };
+        status.strict_access = Some(self.directory.strict_access_grace_s() > 0);
         assess_health(&mut status, None);
         status.findings.retain(|finding| finding.cause != Cause::ReportMissing.as_str());
         status.findings
@@ -126,12 +127,6 @@ impl NodeReport<'_> {
         let has_users = status.can_have_users && status.state != MemberState::Joining;
         let directory = self.directory.local_copy();
 
-        let is_strict = self.directory.strict_access_grace_s() > 0 && status.namespace != concur_directory::DIRECTORY_NAME;
-        let lockout = (is_strict && has_users && !status.is_auth_enabled).then(|| {
-            let finding = Finding::new(Cause::Open, "its authentication is off, so strict access refuses its users");
-            finding.in_namespace(&status.namespace).with_advice("add its `root` user, and run `concur auth enable` with --namespace")
-        });
-
         ReplicaStatus {
             namespace: status.namespace.clone(),
             namespace_id: status.group.0,
@@ -154,10 +149,10 @@ impl NodeReport<'_> {
             used_bytes: status.storage_used_bytes,
             quota_bytes: status.quota_bytes,
             alarms: status.alarms.iter().map(|&alarm| alarm.into()).collect(),
-            auth_enabled: has_users.then_some(status.is_auth_enabled).or(is_strict.then_some(true)),
+            auth_enabled: has_users.then_some(status.is_auth_enabled),
             has_copied_root_hash: directory.is_some_and(|directory| directory.has_copied_root_hash(status.group, status.root_hash)),
             warnings: status.warnings.clone(),
-            findings: findings.chain(self.overload_finding(status)).chain(lockout).map(Into::into).collect(),
+            findings: findings.chain(self.overload_finding(status)).map(Into::into).collect(),
         }
     }
 }

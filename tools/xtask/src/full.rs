@@ -285,7 +285,7 @@ fn run_drill(options: &Options) -> Result<()> {
     ensure!(tools::is_root()?, "this part needs root, to create network namespaces");
     tools::require(&["ip", "nft", "openssl", "setpriv"])?;
     system_tests("directory_recovery:: directory::disasters:: --ignored").run()?;
-    system_tests("returning_nodes:: --ignored").run()?;
+    system_tests("returning_nodes:: strict_access:: --ignored").run()?;
 
     command_line("cargo build --locked -q --workspace --example embedded-member").run()?;
     let first = first_seed(0)?;

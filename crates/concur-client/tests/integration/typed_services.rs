@@ -217,7 +217,8 @@ async fn caller_needs_each_permission_and_cannot_be_forged() {
     system.members[0].region = "paris".into();
     system.regions.insert("paris".into(), Region { jurisdiction: "eu".into() });
     system.namespaces.push(Namespace { jurisdiction: "eu".into(), ..Namespace::new("tenant") });
-    system.namespaces.extend(["for-tenant", "for-absent"].map(|name| Namespace::machine(name, "office")));
+    system.namespaces.push(Namespace::new("open"));
+    system.namespaces.extend(["for-tenant", "for-absent", "for-open"].map(|name| Namespace::machine(name, "office")));
     let cluster = start(&system).await;
 
     enable_auth(&system, "default", "office/publish").await;
@@ -232,7 +233,8 @@ async fn caller_needs_each_permission_and_cannot_be_forged() {
     assert!(client_error(open(anonymous.clone()).execute(&publish).await).is_unauthenticated());
 
     let as_root = Options { login: Some(Login::new("root", "secret")), timeout: TIMEOUT, ..Options::new([&system.members[0].client]) };
-    Admin::open(as_root).unwrap().add_operator("viewer", OperatorRole::Viewer, Credential::Password("secret")).await.unwrap();
+    let admin = Admin::open(as_root).unwrap();
+    admin.add_operator("viewer", OperatorRole::Viewer, Credential::Password("secret")).await.unwrap();
     let denied = [
         log_in("viewer", "office").execute(&publish).await.map(drop),
         alice.execute(&Command::Mail(1)).await.map(drop),
@@ -248,6 +250,14 @@ async fn caller_needs_each_permission_and_cannot_be_forged() {
     for (client, reason) in [(log_in("alice", "for-tenant"), "restrict it to the regions"), (stranger, "the store `absent`")] {
         let error = client_error(client.execute(&publish).await).to_string();
         assert!(error.contains(reason), "{error}");
+    }
+
+    let guest = open(Options { namespace: "for-open".into(), ..anonymous.clone() });
+    guest.execute(&publish).await.unwrap();
+    admin.set_strict_access(Some(TIMEOUT)).await.unwrap();
+    assert!(client_error(guest.execute(&publish).await).is_permission_denied());
+    for client in [alice, log_in("root", "for-open")] {
+        client.execute(&publish).await.unwrap();
     }
 }
 

@@ -44,7 +44,12 @@ pub(super) struct AssessedNamespaces {
     pub(super) cut_off_replicas: BTreeMap<String, Vec<String>>,
 }
 
-pub(super) fn assess(nodes: &[NodeStatus], known: Vec<NamespaceStatus>, directory: Option<&ClusterView>) -> AssessedNamespaces {
+pub(super) fn assess(
+    nodes: &[NodeStatus],
+    known: Vec<NamespaceStatus>,
+    directory: Option<&ClusterView>,
+    is_strict: bool,
+) -> AssessedNamespaces {
     let mut reports = BTreeMap::<&str, Vec<_>>::new();
     for node in nodes {
         node.replicas.iter().for_each(|replica| reports.entry(&replica.namespace).or_default().push((node, replica)));
@@ -72,7 +77,7 @@ pub(super) fn assess(nodes: &[NodeStatus], known: Vec<NamespaceStatus>, director
         }
 
         let namespace = NamespaceStatus { problems: Vec::new(), ..known };
-        let mut assessment = Assessment { namespace, findings: Vec::new(), listed, replicas, nodes, directory };
+        let mut assessment = Assessment { namespace, findings: Vec::new(), listed, replicas, nodes, directory, is_strict };
         assessment.run(is_protected);
         for node in assessment.cut_off_nodes() {
             result.cut_off_replicas.entry(node.clone()).or_default().push(assessment.namespace.name.clone());
@@ -119,6 +124,7 @@ struct Assessment<'a> {
     replicas: Vec<(&'a NodeStatus, &'a ReplicaStatus)>,
     nodes: &'a [NodeStatus],
     directory: Option<&'a ClusterView>,
+    is_strict: bool,
 }
 
 impl Assessment<'_> {
@@ -319,17 +325,18 @@ impl Assessment<'_> {
     fn check_protection(&mut self, newest: &ReplicaStatus, is_cluster_protected: Option<bool>) {
         let name = self.namespace.name.clone();
         match newest.auth_enabled.zip(is_cluster_protected) {
-            // Under strict access, the member reports its own finding.
-            Some((false, true)) if !has_cause(&newest.findings, Cause::Open) => self.add(open_namespace_warning(&name)),
+            Some((false, true)) if self.is_strict => {
+                let message = "its authentication is off, so strict access refuses its users".into();
+                self.add(Finding { message, ..open_namespace_warning(&name) });
+            }
+            Some((false, true)) => self.add(open_namespace_warning(&name)),
             Some((true, false)) => self.add(open_cluster_warning(&name)),
             _ => {}
         }
 
         // Without a directory the kind is unknown, but a voter's own report of a store says whether auth is enabled.
         let lacks_users = newest.is_voter && newest.namespace_id != 0 && newest.auth_enabled.is_none() && name != DIRECTORY_NAME;
-        if is_cluster_protected == Some(true)
-            && self.listed.map_or(lacks_users, |listed| listed.kind == "tree" && newest.auth_enabled.is_none())
-        {
+        if is_cluster_protected == Some(true) && !self.is_strict && self.listed.map_or(lacks_users, |listed| listed.kind == "tree") {
             let message = format!("authentication does not cover `{name}`: a tree is guarded only by its ACLs, which are open by default");
             self.add(
                 Finding::new(Cause::Open, message)
