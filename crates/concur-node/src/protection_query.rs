@@ -9,7 +9,7 @@ use crate::group_table::GroupEntry;
 use crate::handle::{Level, MemberState};
 use crate::peer_queries::respond;
 use concur_core::{GroupId, wire_struct};
-use concur_directory::{Command, Directory, Lifecycle};
+use concur_directory::{Command, Directory, Lifecycle, peer_address};
 use concur_http::ResponseFuture;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -156,13 +156,13 @@ impl DirectoryHandle {
         let (availability, own_name) = (self.0.availability.borrow(), &self.0.node.local_identity.name);
         let holders = survey.unverified.keys().flat_map(|id| directory.namespaces[id].holders.keys());
         let holders = holders.filter(|name| *name != own_name && (level == Level::Strong || !availability.unreachable.contains(*name)));
-        holders.filter_map(|name| Some(directory.nodes.get(name)?.peer.clone())).collect()
+        holders.filter_map(|name| Some(peer_address(name, &directory.nodes.get(name)?.peer))).collect()
     }
 
     /// The peer addresses of the primary namespace's members. Without a directory, those of all nodes that this one knows.
     async fn primary_peer_addresses(&self) -> BTreeSet<String> {
         match self.local_copy().as_deref().and_then(|directory| directory.primary_namespace()) {
-            Some((_, primary)) => self.other_addresses(primary.configuration.members.iter().map(|member| &member.peer)),
+            Some((_, primary)) => self.other_addresses(primary.configuration.members.iter().map(|member| (&member.name, &member.peer))),
             None => self.known_peer_addresses().await,
         }
     }
@@ -171,11 +171,20 @@ impl DirectoryHandle {
     async fn known_peer_addresses(&self) -> BTreeSet<String> {
         let snapshot = self.0.control.snapshot().await;
         let members = snapshot.iter().flat_map(|snapshot| snapshot.groups.values()).flat_map(|group| &group.configuration.members);
-        self.other_addresses(self.0.node.config.members.iter().map(|member| &member.peer).chain(members.map(|member| &member.peer)))
+        self.other_addresses(
+            self.0
+                .node
+                .config
+                .members
+                .iter()
+                .map(|member| (&member.name, &member.peer))
+                .chain(members.map(|member| (&member.name, &member.peer))),
+        )
     }
 
-    fn other_addresses<'a>(&self, addresses: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
-        addresses.filter(|address| !address.is_empty() && **address != self.0.node.local_identity.peer_address).cloned().collect()
+    fn other_addresses<'a>(&self, members: impl Iterator<Item = (&'a String, &'a String)>) -> BTreeSet<String> {
+        let own_address = peer_address(self.node_name(), &self.0.node.local_identity.peer_address);
+        members.map(|(name, peer)| peer_address(name, peer)).filter(|address| *address != own_address).collect()
     }
 
     async fn fetch_protection(&self, address: &str, has_directory: &AtomicBool) -> Option<ReportedProtection> {

@@ -112,6 +112,9 @@ impl Subscriber {
     }
 
     async fn confirm_rights(&self, rights: &mut Rights) -> Result<(), Status> {
+        if !rights.is_redacted {
+            self.frontend.shared.access.check_access_lease().await?;
+        }
         if rights.versions == self.auth_versions() && rights.expires_at.is_none_or(|time| Instant::now() < time) {
             return Ok(());
         }
