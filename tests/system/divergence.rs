@@ -112,6 +112,7 @@ async fn matrix_backup_of_a_disputed_state_names_its_source() {
     cluster.wait_for("the dispute", || stderr_of("alarm list -n default").contains("n0, n1, n2 differ").then_some(()));
     let warnings = stderr_of("backup save disputed");
     assert!(warnings.contains("the members of default differ, and this is the state of"), "{warnings}");
+    assert!(command(&cluster, "backup verify disputed").assert_success().contains("complete (disputed)"));
 }
 
 #[tokio::test]

@@ -1,8 +1,9 @@
 //! The flags and the temporary files of the commands that read or write backups.
 
+use crate::backup_storage::{StorageArgs, abort_upload};
 use crate::exit::{CliResult, ExitStatus, Failure};
 use clap::Args;
-use concur::offline::SavedBackup;
+use concur::offline::{BackupLocation, DownloadOptions, SavedBackup, StoredBackup};
 use concur::saved_files::StagingArea;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -10,29 +11,64 @@ use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Debug, Args)]
 pub(crate) struct SpoolArgs {
-    /// Space that a tar stream or file may take in TMPDIR [default: half of the free space]
+    /// Space that a streamed, remote or encrypted backup may take in TMPDIR [default: half of the free space]
     #[arg(long, env = "CONCUR_SPOOL_LIMIT", value_name = "SIZE")]
     #[arg(value_parser = |text: &str| concur::parse_size(text).ok_or("expected a number of bytes, or a size such as 8GiB"))]
     pub(crate) spool_limit: Option<u64>,
 }
 
-impl SpoolArgs {
-    pub(crate) fn open(&self, paths: &[PathBuf], is_stdin_taken: bool) -> CliResult<Vec<SavedBackup>> {
+#[derive(Debug, Args)]
+pub(crate) struct BackupReaderArgs {
+    /// File with a private key for `age`, which decrypts backups; repeat it for several
+    #[arg(long, env = "CONCUR_BACKUP_IDENTITY", value_name = "FILE")]
+    identity: Vec<PathBuf>,
+    #[command(flatten)]
+    storage: StorageArgs,
+    #[command(flatten)]
+    spool: SpoolArgs,
+}
+
+impl BackupReaderArgs {
+    pub(crate) fn download_options(&self) -> DownloadOptions {
+        let mut options = DownloadOptions::default();
+        (options.identities, options.spool_bytes_max) = (self.identity.clone(), self.spool.spool_limit);
+        options
+    }
+
+    /// Returns `None` for a plain directory or an archive.
+    pub(crate) fn find_stored(&self, location: &BackupLocation) -> CliResult<Option<StoredBackup>> {
+        location.split().map(|(series, name)| self.storage.open_series(&series)?.find(name).map_err(input_failure)).transpose()
+    }
+
+    /// Members are restored one by one, and another backup may arrive meanwhile.
+    pub(crate) fn refuse_latest(&self, location: &BackupLocation) -> CliResult {
+        let Some((series, BackupLocation::LATEST)) = location.split() else { return Ok(()) };
+        let latest = self.storage.open_series(&series)?.find(BackupLocation::LATEST).map_err(input_failure)?.location();
+        Err(Failure::new(ExitStatus::UsageError, format!("all members need the same backup, so name it instead of `latest`: {latest}")))
+    }
+
+    pub(crate) fn open(
+        &self,
+        locations: &[BackupLocation],
+        options: &DownloadOptions,
+        is_stdin_taken: bool,
+    ) -> CliResult<Vec<SavedBackup>> {
         let streams_max = usize::from(!is_stdin_taken && !io::stdin().is_terminal());
-        if paths.iter().filter(|path| is_standard_stream(path)).count() > streams_max {
+        if locations.iter().filter(|location| **location == BackupLocation::Stream).count() > streams_max {
             let message = "`-` needs a file or a pipe on standard input, and cannot share it with another `-` or --root-password-stdin";
             return Err(Failure::new(ExitStatus::UsageError, message));
         }
-        let open = |path: &PathBuf| match is_standard_stream(path) {
-            true => SavedBackup::from_archive("standard input", io::stdin().lock(), self.spool_limit),
-            false if !path.is_dir() && path.exists() => {
+        let open = |location: &BackupLocation, stored: Option<StoredBackup>| match (stored, location) {
+            (Some(stored), _) => stored.download(options),
+            (None, BackupLocation::Path(path)) if !path.is_dir() && path.exists() => {
                 let name = path.display().to_string();
                 let file = std::fs::File::open(path).map_err(|error| io::Error::other(format!("cannot read {name}: {error}")))?;
-                SavedBackup::from_archive(&name, file, self.spool_limit)
+                SavedBackup::from_archive(&name, file, options.spool_bytes_max)
             }
-            false => SavedBackup::open(path),
+            (None, BackupLocation::Path(path)) => SavedBackup::open(path),
+            (None, _) => SavedBackup::from_archive("standard input", io::stdin().lock(), options.spool_bytes_max),
         };
-        paths.iter().map(open).collect::<Result<_, _>>().map_err(input_failure)
+        locations.iter().map(|location| open(location, self.find_stored(location)?).map_err(input_failure)).collect()
     }
 }
 
@@ -62,6 +98,7 @@ pub(crate) fn remove_temporary_files_on_signal() {
                 _ = terminate.recv() => libc::SIGTERM,
             }
         });
+        abort_upload();
         StagingArea::remove_all_and_exit(128 + number);
     });
 }

@@ -12,6 +12,7 @@
 mod advise;
 mod auth;
 mod backup_files;
+mod backup_storage;
 mod bench;
 mod check;
 mod cluster;
@@ -63,6 +64,8 @@ mod undelete;
 mod version;
 mod watch;
 mod zookeeper;
+
+pub use backup_storage::enable_object_storage;
 
 use clap::{FromArgMatches, Parser, Subcommand};
 use exit::{CliResult, ExitStatus};

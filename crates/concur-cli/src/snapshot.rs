@@ -141,10 +141,15 @@ struct RuleOverrideArgs {
 }
 
 impl RuleOverrideArgs {
-    fn to_overrides(&self) -> CliResult<RuleOverrides> {
+    fn residency_overrides(&self) -> RuleOverrides {
         let mut overrides = RuleOverrides::default();
         overrides.renamed_regions.extend(self.rename_region.iter().cloned());
         overrides.lifted_namespaces.extend(self.lift_residency_rule.iter().cloned());
+        overrides
+    }
+
+    fn to_overrides(&self) -> CliResult<RuleOverrides> {
+        let mut overrides = self.residency_overrides();
         overrides.root_password = self.password_args.read()?.map(RootPassword::new);
         Ok(overrides)
     }
@@ -207,7 +212,7 @@ impl RestoreArgs {
         }
         let mut overrides = self.rule_args.to_overrides()?;
         overrides.namespaces.extend(self.files.iter().cloned().zip(self.namespace.iter().cloned()));
-        let member = self.new_member.restore_with(|system, name, data_dir| {
+        let member = self.new_member.restore_with(self.new_member.build_system()?, |system, name, data_dir| {
             let restored = system.restore_snapshots(name, data_dir, &self.files, file_options, &overrides)?;
             restored.warnings.iter().for_each(|warning| print_message(MessageKind::Warning, warning));
             Ok(restored.namespaces)
@@ -252,25 +257,26 @@ impl RestoredMember {
 impl NewMemberArgs {
     /// Creates the member's data directory from snapshot files.
     pub(crate) fn restore(&self, files: &[PathBuf], file_options: FileOptions) -> CliResult<RestoredMember> {
-        self.restore_with(|system, name, data_dir| system.restore(name, data_dir, files, file_options))
+        self.restore_with(self.build_system()?, |system, name, data_dir| system.restore(name, data_dir, files, file_options))
     }
 
     /// Calls `restore` with the system, the member's name and its data directory.
     fn restore_with(
         &self,
+        system: System,
         restore: impl FnOnce(&System, &str, Option<PathBuf>) -> Result<Vec<RestoredNamespace>, RunError>,
     ) -> CliResult<RestoredMember> {
-        let system = self.build_system()?;
-        let name = match (&self.name, &system.members[..]) {
-            (Some(name), _) => name.clone(),
-            (None, [sole_member]) => sole_member.name.clone(),
-            (None, _) => {
-                return Err(Failure::new(ExitStatus::UsageError, "the system has several members: specify the one to create with --name"));
-            }
-        };
+        let name = self.name_in(&system)?;
         let namespaces = restore(&system, &name, self.data_dir.clone()).map_err(offline_failure)?;
         let data_dir = self.data_dir.clone().unwrap_or_else(|| system.data_dir_of(&name));
         Ok(RestoredMember { name, data_dir, member_count: system.members.len(), namespaces })
+    }
+
+    fn name_in(&self, system: &System) -> CliResult<String> {
+        match (&self.name, &system.members[..]) {
+            (Some(name), _) | (None, [Member { name, .. }]) => Ok(name.clone()),
+            (None, _) => Err(Failure::new(ExitStatus::UsageError, "the system has several members: specify the one to create with --name")),
+        }
     }
 
     /// Builds the system of the restored cluster.

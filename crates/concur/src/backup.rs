@@ -1,19 +1,32 @@
 //! The files of a backup: one snapshot per namespace, the audit log and a manifest. Nothing here needs a cluster.
 //!
 //! `saved` opens and verifies one backup, and `archive` is its form as a stream. `merge` combines several for a restore, and `retention`
-//! removes old ones.
+//! removes old ones. A `series` keeps compressed and encrypted backups in a `storage`: `upload` writes one, and `stored` reads it.
 
 mod archive;
 mod consistency;
+mod encryption;
+mod index;
+mod location;
 mod manifest;
 mod merge;
+mod residency;
 mod retention;
 mod saved;
+mod series;
+mod storage;
+mod stored;
+mod upload;
 
+pub use location::BackupLocation;
 pub use manifest::{Manifest, ManifestEntry};
 pub use merge::MergedBackup;
 pub use retention::{PrunedBackups, prune_backups};
 pub use saved::SavedBackup;
+pub use series::{BackupSeries, SeriesListing};
+pub use storage::{BackupStorage, LocalStorage};
+pub use stored::{DownloadOptions, StoredBackup};
+pub use upload::BackupUpload;
 
 use std::fmt::Display;
 use std::io::{Error, ErrorKind};

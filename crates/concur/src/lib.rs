@@ -158,7 +158,10 @@ pub use concur_server::{RootResetError, reset_root_password};
 /// These operations bypass consensus. The operator is responsible for any data loss.
 #[cfg(feature = "serve")]
 pub mod offline {
-    pub use crate::backup::{Manifest, ManifestEntry, MergedBackup, PrunedBackups, SavedBackup, prune_backups};
+    pub use crate::backup::{
+        BackupLocation, BackupSeries, BackupStorage, BackupUpload, DownloadOptions, LocalStorage, Manifest, ManifestEntry, MergedBackup,
+        PrunedBackups, SavedBackup, SeriesListing, StoredBackup, prune_backups,
+    };
     pub use concur_server::offline::*;
     #[doc(hidden)]
     pub use concur_server::offline::{

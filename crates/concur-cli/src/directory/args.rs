@@ -15,7 +15,7 @@ pub(crate) struct ListArgs {
     #[command(flatten)]
     pub(super) connect_args: ConnectArgs,
     #[command(flatten)]
-    pub(super) output: OutputArgs,
+    pub(crate) output: OutputArgs,
 }
 
 /// The flags of a command that changes the directory.

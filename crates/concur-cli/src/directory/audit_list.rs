@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 pub(crate) struct AuditListArgs {
     /// Show only this namespace, and the removed ones of that name [default: all]
     #[arg(long, short = 'n', env = "CONCUR_NAMESPACE", value_name = "NAME")]
-    namespace: Option<String>,
+    pub(crate) namespace: Option<String>,
     /// Show only this many of the latest entries [default: all]
     #[arg(long, env = "CONCUR_AUDIT_LIMIT", value_parser = clap::value_parser!(u32).range(1..), value_name = "COUNT")]
-    limit: Option<u32>,
+    pub(crate) limit: Option<u32>,
     #[command(flatten)]
-    list: ListArgs,
+    pub(crate) list: ListArgs,
 }
 
 impl AuditListArgs {

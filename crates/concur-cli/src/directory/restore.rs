@@ -1,10 +1,12 @@
 //! `concur namespace restore`: brings namespaces back from backups into a running cluster.
 
-use crate::backup_files::{SpoolArgs, parse_renaming, remove_temporary_files_on_signal};
+use crate::backup_files::{BackupReaderArgs, parse_renaming, remove_temporary_files_on_signal};
+use crate::backup_storage::location_parser;
 use crate::connection::{ConnectArgs, block_on, parse_timeout};
 use crate::exit::{CliResult, Failure};
 use crate::output::OutputArgs;
 use clap::Args;
+use concur::offline::BackupLocation;
 use concur::shard_names::fold_shard_messages;
 use concur_client::admin::{RestoreOptions, RestoreReport, SavedBackup};
 use concur_client::directory::DirectoryRequest;
@@ -23,9 +25,9 @@ pub(crate) struct NamespaceRestoreArgs {
     /// Restore this keyspace's shards and routes
     #[arg(long, env = "CONCUR_RESTORE_KEYSPACE", conflicts_with_all = ["name", "new_name", "all"], value_name = "NAME")]
     keyspace: Option<String>,
-    /// Directory or tar file that `concur backup save` wrote, or `-` for standard input; repeat it for several backups
-    #[arg(long, env = "CONCUR_RESTORE_FROM", required_unless_present = "accept_gaps", value_name = "BACKUP")]
-    from: Vec<PathBuf>,
+    /// URL, directory or tar file that `concur backup save` wrote, or `-` for standard input; repeat it for several backups
+    #[arg(long, env = "CONCUR_RESTORE_FROM", required_unless_present = "accept_gaps", value_parser = location_parser(), value_name = "BACKUP")]
+    from: Vec<BackupLocation>,
     /// Restore nothing, but accept what earlier restores have not brought back, so that `concur status` no longer reports it
     #[arg(long, env = "CONCUR_ACCEPT_GAPS", conflicts_with_all = ["from", "new_name"])]
     accept_gaps: bool,
@@ -54,7 +56,7 @@ pub(crate) struct NamespaceRestoreArgs {
     #[arg(long, env = "CONCUR_WAIT_TIME", value_parser = parse_timeout, default_value = "10min", value_name = "DURATION")]
     wait_time: Duration,
     #[command(flatten)]
-    spool: SpoolArgs,
+    reader: BackupReaderArgs,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -67,7 +69,9 @@ impl NamespaceRestoreArgs {
             return block_on(self.accept());
         }
         remove_temporary_files_on_signal();
-        let backups = self.spool.open(&self.from, false)?;
+        let mut options = self.reader.download_options();
+        (options.namespace, options.keyspace) = (self.name.clone().filter(|_| !self.all), self.keyspace.clone());
+        let backups = self.reader.open(&self.from, &options, false)?;
         block_on(self.restore(backups))
     }
 

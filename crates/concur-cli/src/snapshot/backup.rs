@@ -1,16 +1,19 @@
 //! `concur backup`: saves all namespaces, verifies backups, and restores a member from them.
 
 mod cut;
+mod fetch;
+mod list;
 mod save;
 
 use super::{BumpRevisionArgs, NewMemberArgs, RESTORE_NEXT_STEPS, RuleOverrideArgs};
-use crate::backup_files::{SpoolArgs, input_failure, is_standard_stream, remove_temporary_files_on_signal};
+use crate::backup_files::{BackupReaderArgs, input_failure, remove_temporary_files_on_signal};
+use crate::backup_storage::location_parser;
 use crate::connection::block_on;
 use crate::directory::evidence::{date, timestamp};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, escape_bytes};
 use clap::{Args, Subcommand};
-use concur::offline::{Manifest, ManifestEntry, MergedBackup, SavedBackup};
+use concur::offline::{BackupLocation, Manifest, ManifestEntry, MergedBackup, SavedBackup, StoredBackup};
 use save::BackupSaveArgs;
 use serde_json::json;
 use std::path::PathBuf;
@@ -26,11 +29,14 @@ pub(crate) enum BackupCommand {
     Save(BackupSaveArgs),
     /// Make a consistent cut of a transaction scope, of which each region saves its share with `backup save --cut`
     Cut(cut::BackupCutArgs),
-    /// List the snapshots that were saved, alone or in a backup, according to the audit log
-    List(crate::directory::AuditListArgs),
+    /// List the backups at a URL, or the snapshots that were saved according to the audit log
+    List(list::BackupListArgs),
+    /// Download and decrypt a backup into a directory, for `concur serve --restore`
+    Fetch(fetch::BackupFetchArgs),
     /// Check backups without a cluster, and show what a restore would bring back
     ///
     /// Exits with 3 if a file is missing or damaged, and with 1 if a namespace that should have been saved is in none of the backups.
+    /// Without --identity, it checks only the hashes of encrypted backups.
     Verify(BackupVerifyArgs),
     /// Create a new cluster member's data directory from one or more backups
     ///
@@ -42,14 +48,14 @@ pub(crate) enum BackupCommand {
 
 #[derive(Debug, Args)]
 struct BackupInputArgs {
-    /// Directories or tar files that `concur backup save` wrote; `-` reads a tar stream from standard input
-    #[arg(required = true, value_name = "BACKUP")]
-    backups: Vec<PathBuf>,
+    /// URLs, directories or tar files that `concur backup save` wrote; `-` reads a tar stream from standard input
+    #[arg(required = true, value_parser = location_parser(), value_name = "BACKUP")]
+    backups: Vec<BackupLocation>,
     /// A later audit log, in which to look for erasures that a restore undoes
     #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
     audit_log: Option<PathBuf>,
     #[command(flatten)]
-    spool: SpoolArgs,
+    reader: BackupReaderArgs,
 }
 
 #[derive(Debug, Args)]
@@ -86,7 +92,8 @@ impl BackupCommand {
         match self {
             Self::Save(save) => block_on(save.run()),
             Self::Cut(cut) => block_on(cut.run()),
-            Self::List(list) => block_on(list.list_backups()),
+            Self::List(list) => list.run(),
+            Self::Fetch(fetch) => fetch.run(),
             Self::Verify(verify) => verify.run(),
             Self::Restore(restore) => restore.run(),
         }
@@ -105,7 +112,17 @@ impl BackupInputArgs {
 
 impl BackupVerifyArgs {
     fn run(self) -> CliResult {
-        let backups = self.input.spool.open(&self.input.backups, false)?;
+        let BackupInputArgs { backups: locations, reader, audit_log } = &self.input;
+        let mut options = reader.download_options();
+        options.region.clone_from(&self.region);
+        if options.identities.is_empty() && audit_log.is_none() {
+            let stored: Option<Vec<_>> = locations.iter().map(|location| reader.find_stored(location)).collect::<CliResult<_>>()?;
+            if let Some(stored) = stored.filter(|stored| stored.iter().all(StoredBackup::is_encrypted)) {
+                return self.verify_hashes(&stored);
+            }
+        }
+
+        let backups = reader.open(locations, &options, false)?;
         let verify = |backup: &SavedBackup| self.region.as_ref().map_or_else(|| backup.verify(), |region| backup.verify_copy_in(region));
         backups.iter().try_for_each(verify).map_err(input_failure)?;
         let (merged, warnings) = self.input.merge(&backups)?;
@@ -137,11 +154,34 @@ impl BackupVerifyArgs {
         self.output.print(&value, |_| table.render() + &backups.iter().map(state).collect::<String>())?;
         if is_complete { Ok(()) } else { Err(Failure::without_message(ExitStatus::Failure)) }
     }
+
+    fn verify_hashes(&self, backups: &[StoredBackup]) -> CliResult {
+        backups.iter().try_for_each(|backup| backup.verify_hashes(self.region.as_deref())).map_err(input_failure)?;
+        let warning = "only the hashes were checked; pass --identity to check that a restore can decrypt and load the data";
+        print_message(MessageKind::Warning, warning);
+
+        let is_complete = backups.iter().all(|backup| backup.summary().is_complete());
+        let value =
+            json!({ "backups": Vec::from_iter(backups.iter().map(list::stored_json)), "complete": is_complete, "warnings": [warning] });
+        let state =
+            |backup: &StoredBackup| format!("{} matches its hashes, and is {}\n", backup.location(), describe_state(backup.summary()));
+        self.output.print(&value, |_| backups.iter().map(state).collect())?;
+        if is_complete { Ok(()) } else { Err(Failure::without_message(ExitStatus::Failure)) }
+    }
 }
 
 impl BackupRestoreArgs {
     fn run(self) -> CliResult {
-        let backups = self.input.spool.open(&self.input.backups, self.rule_args.password_args.root_password_stdin)?;
+        let BackupInputArgs { backups: locations, reader, .. } = &self.input;
+        locations.iter().try_for_each(|location| reader.refuse_latest(location))?;
+
+        let mut options = reader.download_options();
+        (options.system, options.rule_overrides) = (self.new_member.build_system()?, self.rule_args.residency_overrides());
+        let name = self.new_member.name_in(&options.system)?;
+        let member = options.system.members.iter().find(|member| member.name == name);
+        options.region = Some(member.map(|member| member.region.clone()).unwrap_or_default());
+
+        let backups = reader.open(locations, &options, self.rule_args.password_args.root_password_stdin)?;
         let (merged, mut warnings) = self.input.merge(&backups)?;
         if !self.allow_mixed_cuts && merged.check_cuts().is_err() {
             return Err(Failure::new(ExitStatus::InvalidInput, "nothing was restored: use backups of one cut, or pass --allow-mixed-cuts"));
@@ -156,7 +196,7 @@ impl BackupRestoreArgs {
             print_message(MessageKind::Warning, &warning);
             warnings.push(warning);
         };
-        let member = self.new_member.restore_with(|system, name, data_dir| {
+        let member = self.new_member.restore_with(options.system, |system, name, data_dir| {
             let restored = system.restore_backup(name, data_dir, &backup, file_options)?;
             restored.warnings.into_iter().for_each(&mut warn);
             Ok(restored.namespaces)
@@ -175,8 +215,9 @@ impl BackupRestoreArgs {
     }
 }
 
-fn entry_cells(ManifestEntry { name, strategy, order, revision, bytes, stale, .. }: &ManifestEntry) -> [String; 6] {
+fn entry_cells(ManifestEntry { name, strategy, order, revision, bytes, stale, disputed, .. }: &ManifestEntry) -> [String; 6] {
     let state = stale.map_or("unknown", |is_stale| if is_stale { "stale" } else { "current" });
+    let state = if *disputed { "disputed" } else { state };
     [name.as_str(), strategy, order, &revision.to_string(), &bytes.to_string(), state].map(|cell| escape_bytes(cell.as_bytes()))
 }
 
@@ -188,5 +229,6 @@ fn describe_state(manifest: &Manifest) -> String {
         (false, _) => format!("incomplete: it lacks {names}"),
     };
     let state = manifest.keyspace.iter().fold(state, |state, name| format!("{state} (only the keyspace {name})"));
+    let state = if manifest.namespaces.iter().any(|entry| entry.disputed) { format!("{state} (disputed)") } else { state };
     if manifest.is_stale() { format!("{state} (possibly stale)") } else { state }
 }

@@ -83,7 +83,9 @@ fn every_command_with_a_result_has_json_output() {
 fn every_output_path_is_named_out() {
     let is_output_path = |argument: &Arg| {
         let help = argument.get_help().map(ToString::to_string).unwrap_or_default().to_lowercase();
-        argument.get_value_parser().type_id() == std::any::TypeId::of::<std::path::PathBuf>()
+        let parsed_type = argument.get_value_parser().type_id();
+        (parsed_type == std::any::TypeId::of::<std::path::PathBuf>()
+            || parsed_type == std::any::TypeId::of::<concur::offline::BackupLocation>())
             && help.split(|c: char| !c.is_alphabetic()).any(|word| ["write", "output"].contains(&word))
     };
     assert_eq!(

@@ -14,10 +14,10 @@ fn command(dir: &TempDir, line: &str) -> Command {
 fn remote_location_is_not_taken_for_a_local_path() {
     let dir = TempDir::new("remote-paths");
     for line in [
-        "backup save s3://backups/prod --keep 7",
+        "backup save ftp://backups/prod --keep 7",
         "backup save --out gs:/backups",
         "backup save backup@host:/srv",
-        "backup verify s3://backups/prod",
+        "backup verify ftp://backups/prod",
         "snapshot save file:///saved",
         "snapshot restore saved --data-dir nfs://host/data",
         "export zookeeper saved --out s3://exports",
@@ -25,7 +25,13 @@ fn remote_location_is_not_taken_for_a_local_path() {
     ] {
         command(&dir, line).assert_fails_with(64, &["only local paths"]);
     }
-    command(&dir, "backup save").env("CONCUR_BACKUP_OUT", "s3://backups").assert_fails_with(64, &["only local paths"]);
+    command(&dir, "backup save").env("CONCUR_BACKUP_OUT", "ftp://backups").assert_fails_with(64, &["only local paths"]);
+    let reason = if cfg!(feature = "object-storage") { "no credentials" } else { "--features object-storage" };
+    command(&dir, "backup save s3://backups").env_clear().assert_fails_with(64, &[reason]);
+    command(&dir, "backup save s3://key:secret@backups").assert_fails_with(64, &["credentials come from the environment"]);
+    command(&dir, "backup save - --recipients keys").assert_fails_with(64, &["neither encrypted"]);
+    let any_file = env!("CARGO_MANIFEST_PATH");
+    command(&dir, "backup save saved --recipients").arg(any_file).env("PATH", "").assert_fails_with(1, &["install the package `age`"]);
     command(&dir, "snapshot save -").assert_fails_with(64, &["needs a file"]);
     command(&dir, "snapshot status ./s3:/saved").assert_fails_with(3, &["cannot read ./s3:/saved"]);
     assert_eq!(dir.read_dir().unwrap().count(), 0);

@@ -13,12 +13,12 @@ use super::snapshot::files::{io_failure, write_durably};
 use super::snapshot::source::save_from_any_member;
 use super::snapshot::transfer::{SnapshotFormat, Transfer};
 use crate::directory::{AuditChain, ClusterView, NamespaceView, NodeView, RegionRule};
-use concur::offline::{Manifest, ManifestEntry, SavedBackup, SnapshotInfo};
+use concur::offline::{BackupUpload, Manifest, ManifestEntry, SavedBackup, SnapshotInfo};
 use concur::saved_files::{Access, PendingDirectory, StagingArea};
 use concur_directory::{ClusterIdentity, keyspace_of_shard};
 use concur_proto::concur::admin::v1::ListOperatorsRequest;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -62,7 +62,12 @@ impl Admin {
     /// of the first failure, and the cause [`IncompleteBackup`]. After any other error, the call removes its files.
     pub async fn save_backup(&self, directory: impl AsRef<Path>, options: &BackupOptions) -> Result<Manifest> {
         super::check_local_path(directory.as_ref())?;
-        self.write_backup(directory.as_ref(), options, u64::MAX).await?.confirm().await
+        let (connector, identity) = self.connector.pinned().await?;
+        BackupWriter { connector: &connector, identity, directory: directory.as_ref(), options, bytes_max: u64::MAX }
+            .run()
+            .await?
+            .confirm()
+            .await
     }
 
     /// Like [`save_backup`](Self::save_backup), but writes a `tar` stream. That format needs each file's size first, so the backup passes
@@ -72,15 +77,25 @@ impl Admin {
     ///
     /// As for [`save_backup`](Self::save_backup), and if the stream cannot be written. An [`IncompleteBackup`] is written in full.
     pub async fn save_backup_archive(&self, stream: impl Write + Send + 'static, options: &BackupOptions) -> Result<Manifest> {
-        let temporary =
-            StagingArea::new_in(&std::env::temp_dir()).map_err(|error| io_failure("write to", &std::env::temp_dir(), &error))?;
-        let directory = temporary.path();
-        let bytes_max = options.spool_bytes_max.unwrap_or_else(SavedBackup::default_spool_bytes_max);
-        let backup = self.write_backup(&directory, options, bytes_max).await?;
-        let result = tokio::task::spawn_blocking(move || SavedBackup::open(&directory)?.write_archive(stream)).await;
-        let result = result.unwrap_or_else(|error| Err(error.into()));
-        result.map_err(|error| Error::failed(format!("no backup was made, because the stream cannot be written: {error}")))?;
-        backup.confirm().await
+        let write = |backup: &SavedBackup| {
+            backup.write_archive(stream).map_err(|error| io::Error::other(format!("the stream cannot be written: {error}")))
+        };
+        save_through_spool(self.connector.pinned().await?, options, write).await
+    }
+
+    /// Like [`save_backup_archive`](Self::save_backup_archive), but adds the backup to a [series](concur::offline::BackupSeries).
+    /// The cluster counts it as saved only once all of it is stored.
+    ///
+    /// # Errors
+    ///
+    /// As for [`save_backup`](Self::save_backup), and if the storage fails or is outside a saved namespace's residency rule.
+    pub async fn upload_backup(&self, upload: BackupUpload, options: &BackupOptions) -> Result<Manifest> {
+        let (connector, identity) = self.connector.pinned().await?;
+        let owner = identity.clone();
+        let failure = |error| io::Error::other(format!("the upload failed: {error}"));
+
+        let upload = write_blocking(move || upload.begin(owner).map(|()| upload).map_err(failure)).await?;
+        save_through_spool((connector, identity), options, move |backup| upload.finish(backup).map_err(failure)).await
     }
 
     /// Makes a *cut* of a transaction scope: a state of each of its namespaces, in which every transaction is whole or absent. For `ttl`,
@@ -106,11 +121,26 @@ impl Admin {
         let names = stores.iter().map(|(namespace, _)| namespace.name.clone()).collect();
         Ok((PinnedCut::make(scope, stores, ttl).await.map_err(|error| error.with_context("no cut was made"))?.id, names))
     }
+}
 
-    async fn write_backup(&self, directory: &Path, options: &BackupOptions, bytes_max: u64) -> Result<UnconfirmedBackup> {
-        let (connector, identity) = self.connector.pinned().await?;
-        BackupWriter { connector: &connector, identity, directory, options, bytes_max }.run().await
-    }
+/// Saves into a temporary directory first, so that a slow destination keeps no snapshot open.
+async fn save_through_spool(
+    (connector, identity): (Connector, Option<ClusterIdentity>),
+    options: &BackupOptions,
+    store: impl FnOnce(&SavedBackup) -> io::Result<()> + Send + 'static,
+) -> Result<Manifest> {
+    let temporary = StagingArea::new_in(&std::env::temp_dir()).map_err(|error| io_failure("write to", &std::env::temp_dir(), &error))?;
+    let directory = temporary.path();
+    let bytes_max = options.spool_bytes_max.unwrap_or_else(SavedBackup::default_spool_bytes_max);
+    let backup = BackupWriter { connector: &connector, identity, directory: &directory, options, bytes_max }.run().await?;
+
+    write_blocking(move || store(&SavedBackup::open(&temporary.path())?)).await?;
+    backup.confirm().await
+}
+
+async fn write_blocking<T: Send + 'static>(write: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
+    let result = tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(error.into()));
+    result.map_err(|error| Error::failed(format!("no backup was made, because {error}")))
 }
 
 /// A backup whose files are durable, but that the cluster does not list as saved yet.
@@ -443,6 +473,7 @@ impl BackupWriter<'_> {
             SnapshotInfo::Concur(summary) if summary.group == namespace.id => {
                 let mut entry = ManifestEntry::new(cluster, namespace, file_name, summary, saved.size_bytes);
                 (entry.stale, entry.disks) = (Some(saved.is_stale), saved.origin.disks.clone());
+                entry.disputed = saved.is_disputed;
                 entry.cut = cut.map(CutId::to_string);
                 Ok((entry, Confirmation::new(&transfer, &saved)))
             }

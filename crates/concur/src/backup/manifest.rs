@@ -77,6 +77,9 @@ pub struct ManifestEntry {
     pub(super) hash: String,
     /// Whether its member had no quorum, so that it may lack acknowledged writes; `None` if an earlier release saved it.
     pub stale: Option<bool>,
+    /// Whether its members' states differed and no majority agreed, so that this one may be wrong.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disputed: bool,
     /// The size of its snapshot.
     pub bytes: u64,
     /// The store's revision, or the tree's zxid.
@@ -201,6 +204,26 @@ impl Manifest {
         self.stale_listing || self.namespaces.iter().any(|entry| entry.stale == Some(true))
     }
 
+    /// Whether it is complete and current, has its cuts, and has no disputed state.
+    pub(super) fn is_good(&self) -> bool {
+        self.is_complete() && !self.is_stale() && !self.namespaces.iter().any(|entry| entry.lacks_cut() || entry.disputed)
+    }
+
+    pub(super) fn has_same_coverage(&self, other: &Self) -> bool {
+        (&self.region, &self.keyspace) == (&other.region, &other.keyspace)
+    }
+
+    /// The part that is stored unencrypted, for listings and retention. It must have no key, value, user or password hash.
+    pub(super) fn to_summary(&self) -> Self {
+        let mut summary =
+            Self { operators: BTreeMap::new(), password_hashes: BTreeMap::new(), unreachable_nodes: Vec::new(), ..self.clone() };
+        summary.skipped.values_mut().chain(summary.failed.values_mut()).for_each(String::clear);
+        for entry in &mut summary.namespaces {
+            (entry.hash, entry.route, entry.settings) = Default::default();
+        }
+        summary
+    }
+
     /// Reads the manifest in a backup's directory. Also returns the input of [`System::restore_backup`](crate::System::restore_backup).
     ///
     /// # Errors
@@ -277,6 +300,7 @@ impl ManifestEntry {
             strategy: configuration.strategy,
             order: if summary.is_custom() && namespace.is_per_key { "per-key" } else { summary.order }.into(),
             stale: None,
+            disputed: false,
             id: format!("{:016x}", summary.group.0),
             history: configuration.history.0,
             disks: BTreeSet::new(),
@@ -314,6 +338,10 @@ impl ManifestEntry {
             Some(allowed) => region.is_some_and(|region| allowed.contains(region)),
             None => self.placement.as_ref().is_some_and(|placement| placement.regions.is_none() && placement.jurisdiction.is_none()),
         }
+    }
+
+    pub(super) fn excludes(&self, region: &str) -> bool {
+        self.is_restricted() && !self.allows(Some(&region.to_owned()))
     }
 
     pub(super) fn lacks_cut(&self) -> bool {

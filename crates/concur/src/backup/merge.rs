@@ -159,6 +159,9 @@ impl<'a> MergedBackup<'a> {
             if entry.stale == Some(true) {
                 warnings.push(format!("{name} is possibly stale: it was saved without a quorum, and may lack acknowledged writes"));
             }
+            if entry.disputed {
+                warnings.push(format!("{name} is one member's state, saved while the members differed and no majority agreed"));
+            }
             if newest.failed.contains_key(*name) {
                 warnings.push(format!("{name} comes from the older {}, because {newest_name} failed to save it", backup.name));
             }

@@ -31,15 +31,37 @@ pub struct PrunedBackups {
 ///
 /// Fails if `newest` or its parent cannot be read, or a file cannot be removed.
 pub fn prune_backups(newest: &Path, prefix: &str, keep: NonZeroUsize) -> Result<PrunedBackups> {
-    let (newest, mut result) = (SavedBackup::open(newest)?, PrunedBackups::default());
-    let older = list_older_backups(&newest, prefix, &mut result.spared)?;
-    let (mut retained, mut good_copies) = (vec![&newest], Vec::<&ManifestEntry>::new());
-    let mut is_good = |backup: &SavedBackup| {
-        let checked = backup.verify_checksums().map_err(|error| result.damaged.insert(backup.directory.clone(), error.to_string()));
-        let has_cuts = !backup.manifest.namespaces.iter().any(ManifestEntry::lacks_cut);
-        checked.is_ok() && has_cuts && backup.manifest.is_complete() && !backup.manifest.is_stale()
+    let (newest, mut unreadable) = (SavedBackup::open(newest)?, BTreeMap::new());
+    let mut result = apply_retention(&newest, list_directories(&newest, prefix, &mut unreadable)?, keep)?;
+    result.spared.extend(unreadable);
+    Ok(result)
+}
+
+/// A backup in any kind of location.
+pub(super) trait Prunable {
+    fn path(&self) -> PathBuf;
+    fn manifest(&self) -> &Manifest;
+    fn check_files(&self) -> Result<()>;
+    fn has_intact_snapshot(&self, entry: &ManifestEntry) -> bool;
+    fn has_other_files(&self) -> bool;
+    /// Returns false if an overlapping run has removed it.
+    fn remove(&self) -> Result<bool>;
+}
+
+/// The rules of [`prune_backups`].
+pub(super) fn apply_retention<B: Prunable>(newest: &B, mut others: Vec<B>, keep: NonZeroUsize) -> Result<PrunedBackups> {
+    let (manifest, mut result) = (newest.manifest(), PrunedBackups::default());
+    others.retain(|other| other.manifest().has_same_coverage(manifest) && other.manifest().time_ms < manifest.time_ms);
+    others.sort_by_key(|other| std::cmp::Reverse(other.manifest().time_ms));
+    let (older, foreign): (Vec<_>, Vec<_>) = others.into_iter().partition(|other| other.manifest().is_same_cluster(manifest));
+    result.spared.extend(foreign.iter().map(|backup| (backup.path(), "nothing shows that it is this cluster's".into())));
+
+    let (mut retained, mut good_copies) = (vec![newest], Vec::<&ManifestEntry>::new());
+    let mut is_good = |backup: &B| {
+        let checked = backup.check_files().map_err(|error| result.damaged.insert(backup.path(), error.to_string()));
+        checked.is_ok() && backup.manifest().is_good()
     };
-    let mut good_count = usize::from(is_good(&newest));
+    let mut good_count = usize::from(is_good(newest));
     let mut flawed_count = 1 - good_count;
     for backup in &older {
         if good_count < keep.get() {
@@ -50,34 +72,56 @@ pub fn prune_backups(newest: &Path, prefix: &str, keep: NonZeroUsize) -> Result<
                 continue;
             }
         }
-        let last_copy = backup.manifest.namespaces.iter().find(|entry| {
+        let last_copy = backup.manifest().namespaces.iter().find(|entry| {
             !good_copies.iter().any(|copy| replaces(copy, entry))
                 && find_good_copy(&retained, entry).inspect(|copy| good_copies.push(copy)).is_none()
         });
-        let (directory, file_names) = (&backup.directory, BTreeSet::from_iter(backup.file_names()));
-        let is_own_file = |file: Result<fs::DirEntry>| file.is_ok_and(|file| file_names.contains(&*file.file_name().to_string_lossy()));
         let reason = match last_copy {
-            Some(entry) if newest.manifest.namespaces.iter().any(|later| later.name == entry.name && later.id != entry.id) => {
+            Some(entry) if manifest.namespaces.iter().any(|later| later.name == entry.name && later.id != entry.id) => {
                 format!("it has the last good copy of {} from before its restore, recovery or removal", entry.name)
             }
             Some(entry) => format!("it has the last good copy of {}", entry.name),
-            None if !fs::read_dir(directory).is_ok_and(|mut files| files.all(is_own_file)) && directory.exists() => {
-                "it also has other files".into()
-            }
+            None if backup.has_other_files() => "it also has other files".into(),
             None => {
-                match remove_backup(directory) {
-                    Ok(()) => result.removed.push(directory.clone()),
-                    // An overlapping run has removed it.
-                    Err(_) if !directory.exists() => {}
-                    Err(error) => return Err(with_context(format!("cannot remove {}", directory.display()))(error)),
-                }
+                result.removed.extend(backup.remove()?.then(|| backup.path()));
                 continue;
             }
         };
-        result.spared.insert(directory.clone(), reason);
+        result.spared.insert(backup.path(), reason);
         retained.push(backup);
     }
     Ok(result)
+}
+
+impl Prunable for SavedBackup {
+    fn path(&self) -> PathBuf {
+        self.directory.clone()
+    }
+
+    fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    fn check_files(&self) -> Result<()> {
+        self.verify_checksums()
+    }
+
+    fn has_intact_snapshot(&self, entry: &ManifestEntry) -> bool {
+        self.verify_snapshot(entry).is_ok()
+    }
+
+    fn has_other_files(&self) -> bool {
+        let file_names = BTreeSet::from_iter(self.file_names());
+        let is_own_file = |file: Result<fs::DirEntry>| file.is_ok_and(|file| file_names.contains(&*file.file_name().to_string_lossy()));
+        !fs::read_dir(&self.directory).is_ok_and(|mut files| files.all(is_own_file)) && self.directory.exists()
+    }
+
+    fn remove(&self) -> Result<bool> {
+        match remove_backup(&self.directory) {
+            Err(_) if !self.directory.exists() => Ok(false),
+            result => result.map(|()| true).map_err(with_context(format!("cannot remove {}", self.directory.display()))),
+        }
+    }
 }
 
 /// Moves a backup aside first, if the file system can, so that a later run finishes an interrupted removal.
@@ -88,10 +132,9 @@ fn remove_backup(directory: &Path) -> Result<()> {
     fs::remove_dir_all(remains)
 }
 
-/// The same cluster's older backups, newest first.
-fn list_older_backups(newest: &SavedBackup, prefix: &str, spared: &mut BTreeMap<PathBuf, String>) -> Result<Vec<SavedBackup>> {
+fn list_directories(newest: &SavedBackup, prefix: &str, spared: &mut BTreeMap<PathBuf, String>) -> Result<Vec<SavedBackup>> {
     let parent = newest.directory.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut older = Vec::new();
+    let mut backups = Vec::new();
     for child in fs::read_dir(parent).map_err(with_context(format!("cannot read {}", parent.display())))? {
         let child = child?;
         if !child.file_type()?.is_dir()
@@ -101,27 +144,22 @@ fn list_older_backups(newest: &SavedBackup, prefix: &str, spared: &mut BTreeMap<
             continue;
         }
         match SavedBackup::open(&child.path()) {
-            Ok(SavedBackup { manifest, .. })
-                if (&manifest.region, &manifest.keyspace) != (&newest.manifest.region, &newest.manifest.keyspace)
-                    || manifest.time_ms >= newest.manifest.time_ms => {}
-            Ok(backup) if backup.manifest.is_same_cluster(&newest.manifest) => older.push(backup),
-            Ok(_) => drop(spared.insert(child.path(), "nothing shows that it is this cluster's".into())),
+            Ok(backup) => backups.push(backup),
             Err(_) => drop(spared.insert(child.path(), "it has no readable manifest".into())),
         }
     }
-    older.sort_by_key(|backup| std::cmp::Reverse(backup.manifest.time_ms));
-    Ok(older)
+    Ok(backups)
 }
 
-fn find_good_copy<'a>(backups: &[&'a SavedBackup], entry: &ManifestEntry) -> Option<&'a ManifestEntry> {
+fn find_good_copy<'a>(backups: &[&'a impl Prunable], entry: &ManifestEntry) -> Option<&'a ManifestEntry> {
     backups.iter().find_map(|backup| {
-        let copy = backup.manifest.namespaces.iter().find(|copy| replaces(copy, entry));
-        copy.filter(|copy| backup.verify_snapshot(copy).is_ok())
+        let copy = backup.manifest().namespaces.iter().find(|copy| replaces(copy, entry));
+        copy.filter(|copy| backup.has_intact_snapshot(copy))
     })
 }
 
 /// Whether a later snapshot is at least as useful as an earlier one.
 fn replaces(later: &ManifestEntry, earlier: &ManifestEntry) -> bool {
     let is_as_recent = later.stale == Some(false) || earlier.stale == Some(true) && later.revision >= earlier.revision;
-    later.is_same_namespace(earlier) && is_as_recent && (!later.lacks_cut() || earlier.lacks_cut())
+    later.is_same_namespace(earlier) && is_as_recent && (!later.lacks_cut() || earlier.lacks_cut()) && (!later.disputed || earlier.disputed)
 }

@@ -1,5 +1,6 @@
 //! [`SavedBackup`] opens one backup, and verifies its files.
 
+use super::index::INDEX_NAME;
 use super::manifest::{Manifest, ManifestEntry};
 use super::{archive, invalid, with_context};
 use crate::saved_files::StagingArea;
@@ -19,7 +20,7 @@ pub struct SavedBackup {
     /// Its manifest.
     pub manifest: Manifest,
     pub(super) directory: PathBuf,
-    _temporary_directory: Option<StagingArea>,
+    pub(super) _temporary_directory: Option<StagingArea>,
 }
 
 impl SavedBackup {
@@ -30,6 +31,9 @@ impl SavedBackup {
     /// As for [`Manifest::read`] and [`from_archive`](Self::from_archive).
     pub fn open(path: &Path) -> Result<Self> {
         let name = path.display().to_string();
+        if !path.join(Manifest::FILE_NAME).exists() && (name.contains("://") && !path.exists() || path.join(INDEX_NAME).exists()) {
+            return Err(invalid(format!("{name} is remote or encrypted; make a plain copy with `concur backup fetch`")));
+        }
         if !path.is_dir() {
             return Self::from_archive(&name, File::open(path).map_err(with_context(format!("cannot read {name}")))?, None);
         }
@@ -94,9 +98,7 @@ impl SavedBackup {
     ///
     /// As for [`verify`](Self::verify).
     pub fn verify_copy_in(&self, region: &str) -> Result<()> {
-        let is_left_out = |entry: &ManifestEntry| {
-            entry.is_restricted() && !entry.allows(Some(&region.to_owned())) && !self.directory.join(&entry.file).exists()
-        };
+        let is_left_out = |entry: &ManifestEntry| entry.excludes(region) && !self.directory.join(&entry.file).exists();
         self.verify_with(|entry| if is_left_out(entry) { Ok(()) } else { self.load_snapshot(entry) })
     }
 

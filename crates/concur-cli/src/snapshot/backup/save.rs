@@ -1,13 +1,15 @@
-//! `concur backup save`: saves every namespace into a directory, a series of directories or a stream.
+//! `concur backup save`: saves every namespace into a directory, a series, a bucket or a stream.
 
-use super::{ENTRY_HEADERS, SpoolArgs, describe_state, entry_cells, is_standard_stream};
+use super::{ENTRY_HEADERS, describe_state, entry_cells};
+use crate::backup_files::{SpoolArgs, is_standard_stream};
+use crate::backup_storage::{StorageArgs, location_parser};
 use crate::connection::ConnectArgs;
 use crate::directory::evidence::timestamp;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, write_stdout};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use concur::offline::{Manifest, PrunedBackups, prune_backups};
+use concur::offline::{BackupLocation, BackupSeries, BackupUpload, Manifest, PrunedBackups, prune_backups};
 use concur::shard_names::{fold_shard_messages, join_namespaces};
 use concur_client::admin::{BackupOptions, CutId, IncompleteBackup};
 use serde_json::json;
@@ -18,17 +20,17 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-/// The start of the names of the directories that `--keep` creates and removes.
-const SERIES_PREFIX: &str = "concur-backup-";
+const PIPE_NOTE: &str = "the cluster now counts this backup as saved, even if the program that reads the pipe fails. Check that program's \
+    exit code, or save to an s3://, gs:// or az:// URL, which counts only once it is stored";
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupSaveArgs {
-    /// Output directory, which must be empty or absent without --keep; `-` writes a tar stream to standard output
-    #[arg(value_name = "DIR", required_unless_present = "out")]
-    directory: Option<PathBuf>,
+    /// Output directory, which must be empty or absent without --keep or --recipients; an s3://, gs:// or az:// URL; or `-` for a tar stream
+    #[arg(value_name = "DIR", required_unless_present = "out", value_parser = location_parser())]
+    directory: Option<BackupLocation>,
     /// The same as DIR
-    #[arg(long, env = "CONCUR_BACKUP_OUT", conflicts_with = "directory", value_name = "DIR")]
-    out: Option<PathBuf>,
+    #[arg(long, env = "CONCUR_BACKUP_OUT", conflicts_with = "directory", value_parser = location_parser(), value_name = "DIR")]
+    out: Option<BackupLocation>,
     /// Save into a new dated directory inside DIR, and then remove all but this many of the cluster's backups there
     #[arg(long, env = "CONCUR_BACKUP_KEEP", value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
@@ -47,6 +49,17 @@ pub(crate) struct BackupSaveArgs {
     /// Exit with 1, and remove no older backup, if --region makes it skip a namespace
     #[arg(long, env = "CONCUR_FAIL_ON_SKIP")]
     fail_on_skip: bool,
+    /// Encrypt with `age` for the public keys in this file, into a new dated backup inside DIR
+    #[arg(long, env = "CONCUR_BACKUP_RECIPIENTS", value_name = "FILE")]
+    recipients: Vec<PathBuf>,
+    /// The public keys of other jurisdictions, which open everything but the snapshots with a residency rule
+    #[arg(long, env = "CONCUR_BACKUP_SHARED_RECIPIENTS", requires = "recipients", value_name = "FILE")]
+    shared_recipients: Vec<PathBuf>,
+    /// Save to a URL without encryption
+    #[arg(long, env = "CONCUR_BACKUP_UNENCRYPTED", conflicts_with = "recipients")]
+    unencrypted: bool,
+    #[command(flatten)]
+    storage: StorageArgs,
     #[command(flatten)]
     spool: SpoolArgs,
     #[command(flatten)]
@@ -55,9 +68,15 @@ pub(crate) struct BackupSaveArgs {
     output: OutputArgs,
 }
 
+enum Destination {
+    Stream,
+    Directory,
+    Series(BackupSeries, BackupUpload),
+}
+
 impl BackupSaveArgs {
     pub(super) async fn run(self) -> CliResult {
-        let (path, admin) = (self.output_path()?, self.connect_args.admin()?);
+        let ((path, destination), admin) = (self.destination()?, self.connect_args.admin()?);
         let options = BackupOptions {
             region: self.region.clone(),
             allow_stale: self.allow_stale,
@@ -65,9 +84,21 @@ impl BackupSaveArgs {
             keyspace: self.keyspace.clone(),
             cuts: self.cut.clone(),
         };
-        let result = match is_standard_stream(&path) {
-            true => admin.save_backup_archive(SyncedStdout::open()?, &options).await,
-            false => admin.save_backup(&path, &options).await,
+        let (result, series) = match destination {
+            Destination::Stream => {
+                let stdout = SyncedStdout::open()?;
+                let is_pipe = !stdout.0.metadata().is_ok_and(|metadata| metadata.is_file());
+                let result = admin.save_backup_archive(stdout, &options).await;
+                if is_pipe && result.is_ok() {
+                    print_message(MessageKind::Note, PIPE_NOTE);
+                }
+                (result, None)
+            }
+            Destination::Directory => (admin.save_backup(&path, &options).await, None),
+            Destination::Series(series, upload) => {
+                let name = upload.name().to_owned();
+                (admin.upload_backup(upload, &options).await, Some((series, name)))
+            }
         };
         let manifest = match result.as_ref().err().and_then(|error| error.downcast_ref()) {
             Some(IncompleteBackup { manifest, .. }) => manifest.clone(),
@@ -79,10 +110,18 @@ impl BackupSaveArgs {
         if keep != self.keep {
             print_message(MessageKind::Warning, "no older backup is removed, because this one is incomplete or possibly stale");
         }
-        let pruned = keep.map_or_else(|| Ok(PrunedBackups::default()), |keep| prune_backups(&path, SERIES_PREFIX, keep));
+        let is_directory = series.is_none();
+        let pruned = match (keep, series) {
+            (None, _) => Ok(PrunedBackups::default()),
+            (Some(keep), None) => prune_backups(&path, BackupSeries::NAME_PREFIX, keep),
+            (Some(keep), Some((series, name))) => {
+                tokio::task::spawn_blocking(move || series.prune(&name, keep)).await.unwrap_or_else(|error| Err(error.into()))
+            }
+        };
         self.print(&path, &manifest, pruned.as_ref().unwrap_or(&PrunedBackups::default()))?;
         result?;
-        let state = if path.exists() { "the backup is saved, but older ones remain" } else { "an overlapping run has pruned this backup" };
+        let exists = !is_directory || path.exists();
+        let state = if exists { "the backup is saved, but older ones remain" } else { "an overlapping run has pruned this backup" };
         pruned.map_err(|error| Failure::new(ExitStatus::Failure, format!("{state}: {error}")))?;
         if lacks_cut && !self.allow_stale {
             return Err(Failure::new(
@@ -98,20 +137,33 @@ impl BackupSaveArgs {
         Ok(())
     }
 
-    fn output_path(&self) -> CliResult<PathBuf> {
-        let path = self.directory.clone().or(self.out.clone()).unwrap_or_default();
-        if self.keep.is_none() {
-            return Ok(path);
-        }
-        if is_standard_stream(&path) || path.as_os_str().is_empty() || path.join(Manifest::FILE_NAME).exists() {
-            return Err(Failure::new(
-                ExitStatus::UsageError,
-                "--keep needs a directory for a series of backups, not a stream or one backup",
-            ));
-        }
+    /// Also returns the backup's path or URL.
+    fn destination(&self) -> CliResult<(PathBuf, Destination)> {
+        let refusal = |message: &str| Err(Failure::new(ExitStatus::UsageError, message));
         let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-        let time = timestamp(now_ms).unwrap_or_default().replace(['-', ':', 'Z'], "");
-        Ok(path.join(format!("{SERIES_PREFIX}{time}.{:03}Z", now_ms % 1000)))
+        let time = format!("{}.{:03}Z", timestamp(now_ms).unwrap_or_default().replace(['-', ':', 'Z'], ""), now_ms % 1000);
+
+        let Some(location) = self.directory.as_ref().or(self.out.as_ref()) else { return refusal("name a directory or a URL") };
+        let is_one_backup = matches!(location, BackupLocation::Path(path) if path.join(Manifest::FILE_NAME).exists());
+        if self.keep.is_some() && (is_one_backup || *location == BackupLocation::Stream) {
+            return refusal("--keep needs a directory for a series of backups, not a stream or one backup");
+        }
+        match location {
+            BackupLocation::Stream if self.recipients.is_empty() => return Ok(("-".into(), Destination::Stream)),
+            BackupLocation::Path(path) if self.recipients.is_empty() => {
+                let path = if self.keep.is_some() { path.join(format!("{}{time}", BackupSeries::NAME_PREFIX)) } else { path.clone() };
+                return Ok((path, Destination::Directory));
+            }
+            _ => {}
+        }
+
+        let series = self.storage.open_series(location)?;
+        if self.recipients.is_empty() && !self.unencrypted {
+            return refusal("a backup has all data and the password hashes: pass --recipients FILE to encrypt it, or --unencrypted");
+        }
+        let upload = BackupUpload::new(&series, &time, &self.recipients, &self.shared_recipients)
+            .map_err(|error| Failure::new(ExitStatus::Failure, format!("no backup was made: {error}")))?;
+        Ok((series.location_of(upload.name()).into(), Destination::Series(series, upload)))
     }
 
     fn print(&self, path: &Path, manifest: &Manifest, pruned: &PrunedBackups) -> CliResult {

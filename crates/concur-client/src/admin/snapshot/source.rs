@@ -71,7 +71,7 @@ async fn save_current(transfer: &Transfer<'_>, connector: &Connector) -> Result<
                     let (name, endpoint) = (transfer.namespace, &connection.endpoint);
                     connector.warn(&format!("the members of {name} differ, and this is the state of {endpoint}; see `concur status`"));
                 }
-                return Ok(Source::Current(Box::new(saved)));
+                return Ok(Source::Current(Box::new(SavedSnapshot { is_disputed: node.is_disputed, ..saved })));
             }
             Err(SaveError::Stale) => {
                 let position = applied_position(&connection).await;

@@ -48,6 +48,7 @@ pub struct SavedSnapshot {
     pub endpoint: String,
     /// Whether no member had a quorum, so that it may lack acknowledged writes.
     pub is_stale: bool,
+    pub(crate) is_disputed: bool,
     pub(crate) origin: SnapshotOrigin,
 }
 
@@ -92,7 +93,14 @@ impl Transfer<'_> {
         };
 
         pending.commit().map_err(|error| io_failure("write", self.file, &error))?;
-        Ok(SavedSnapshot { info, size_bytes, endpoint: connection.endpoint.clone(), is_stale: staleness == Staleness::Allowed, origin })
+        Ok(SavedSnapshot {
+            info,
+            size_bytes,
+            endpoint: connection.endpoint.clone(),
+            is_stale: staleness == Staleness::Allowed,
+            is_disputed: false,
+            origin,
+        })
     }
 
     async fn open_concur(&self, connection: &Connection) -> Result<(Streaming<SnapshotPart>, SnapshotOrigin), SaveError> {

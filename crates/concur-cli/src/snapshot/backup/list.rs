@@ -1,0 +1,51 @@
+//! `concur backup list`: shows the backups of a series, or those in the audit log.
+
+use super::describe_state;
+use crate::backup_files::input_failure;
+use crate::backup_storage::{StorageArgs, location_parser};
+use crate::connection::block_on;
+use crate::directory::AuditListArgs;
+use crate::directory::evidence::timestamp;
+use crate::exit::{CliResult, MessageKind, print_message};
+use crate::output::records_table;
+use clap::Args;
+use concur::offline::{BackupLocation, StoredBackup};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+#[derive(Debug, Args)]
+pub(crate) struct BackupListArgs {
+    /// URL, or directory of encrypted backups, to list without a cluster
+    #[arg(value_parser = location_parser())]
+    series: Option<BackupLocation>,
+    #[command(flatten)]
+    storage: StorageArgs,
+    #[command(flatten)]
+    selection: AuditListArgs,
+}
+
+impl BackupListArgs {
+    pub(super) fn run(self) -> CliResult {
+        let Some(location) = &self.series else { return block_on(self.selection.list_backups()) };
+        let mut listing = self.storage.open_series(location)?.list().map_err(input_failure)?;
+        listing.unreadable.values().for_each(|reason| print_message(MessageKind::Warning, reason));
+        listing.unfinished.iter().for_each(|name| print_message(MessageKind::Note, &format!("{} is unfinished", name.escape_debug())));
+
+        let AuditListArgs { namespace, limit, list } = self.selection;
+        if let Some(name) = namespace {
+            listing.backups.retain(|backup| backup.summary().namespaces.iter().any(|entry| entry.name == name));
+        }
+        let skipped_count = limit.map_or(0, |limit| listing.backups.len().saturating_sub(limit as usize));
+        let rows = Vec::from_iter(listing.backups.iter().skip(skipped_count).map(stored_json));
+        list.output.print(&json!(rows), |_| records_table(&rows, &["name", "region", "bytes", "encrypted", "cuts", "state"]))
+    }
+}
+
+pub(super) fn stored_json(backup: &StoredBackup) -> Value {
+    let summary = backup.summary();
+    json!({
+        "name": backup.location(), "time": timestamp(summary.time_ms), "region": summary.region, "bytes": backup.size_bytes(),
+        "encrypted": backup.is_encrypted(), "state": describe_state(summary), "complete": summary.is_complete(), "stale": summary.is_stale(),
+        "cuts": BTreeSet::from_iter(summary.namespaces.iter().flat_map(|entry| &entry.cut)),
+    })
+}

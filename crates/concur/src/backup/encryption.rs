@@ -1,0 +1,58 @@
+//! Encryption by the program `age`. Its library would add 71 crates to the build.
+
+use super::invalid;
+use std::io::{self, Error, ErrorKind, Read, Result};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+/// A transformation of a stream, with its files of keys. Without any, it copies the stream.
+#[derive(Clone, Copy)]
+pub(super) enum Cipher<'a> {
+    Encrypt(&'a [PathBuf]),
+    Decrypt(&'a [PathBuf]),
+}
+
+impl Cipher<'_> {
+    /// Passes the transformed input to `consume`. After an error its work is void, because `age` prints most of a truncated file.
+    pub(super) fn apply<T>(self, mut input: impl Read + Send, consume: impl FnOnce(&mut dyn Read) -> Result<T>) -> Result<T> {
+        let (verb, key_flag, key_files) = match self {
+            Self::Encrypt([]) | Self::Decrypt([]) => return consume(&mut input),
+            Self::Encrypt(files) => ("encrypt", "--recipients-file", files),
+            Self::Decrypt(files) => ("decrypt", "--identity", files),
+        };
+        // Each object reads the keys again, which a pipe would not allow.
+        if let Some(file) = key_files.iter().find(|file| !file.is_file()) {
+            return Err(Error::other(format!("the key file {} is missing or not a regular file", file.display())));
+        }
+
+        let ((child_input, mut input_pipe), (mut output_pipe, child_output)) = (io::pipe()?, io::pipe()?);
+        let child = Command::new("age")
+            .arg(format!("--{verb}"))
+            .args(key_files.iter().flat_map(|file| [key_flag.as_ref(), file.as_os_str()]))
+            .stdin(child_input)
+            .stdout(child_output)
+            .stderr(Stdio::piped())
+            .spawn()
+            .map_err(|error| Error::other(format!("cannot run `age` to {verb} the backup: {error}; install the package `age`")))?;
+
+        std::thread::scope(|scope| {
+            let feeder = scope.spawn(move || io::copy(&mut input, &mut input_pipe));
+            let waiter = scope.spawn(|| child.wait_with_output());
+            let result = consume(&mut output_pipe);
+            drop(output_pipe);
+
+            let fed = feeder.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            let exit = waiter.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            let messages = String::from_utf8_lossy(&exit.stderr);
+            let reason = messages.lines().find_map(|line| line.strip_prefix("age: error: "));
+
+            // One stage's failure also fails the others, so report the original cause.
+            match (fed, result) {
+                (Err(error), _) if error.kind() != ErrorKind::BrokenPipe => Err(error),
+                (_, Err(error)) if error.kind() != ErrorKind::UnexpectedEof => Err(error),
+                (fed, result) if exit.status.success() => fed.and(result),
+                _ => Err(invalid(format!("`age` cannot {verb} it: {}", reason.unwrap_or(&exit.status.to_string())))),
+            }
+        })
+    }
+}

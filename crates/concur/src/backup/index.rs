@@ -1,0 +1,68 @@
+//! The unencrypted objects of a stored backup: the [`Marker`] is written first, and the [`Index`] last.
+
+use super::manifest::Manifest;
+use concur_directory::ClusterIdentity;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::io::{Read, Result};
+
+pub(super) const MARKER_NAME: &str = "started.json";
+pub(super) const INDEX_NAME: &str = "index.json";
+pub(super) const INDEX_VERSION: u64 = 1;
+
+/// The owner and the age of a backup that may never get its index.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Marker {
+    pub(super) time_ms: u64,
+    pub(super) identity: Option<ClusterIdentity>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Index {
+    pub(super) version: u64,
+    pub(super) encrypted: bool,
+    /// See [`Manifest::to_summary`].
+    pub(super) summary: Manifest,
+    pub(super) objects: BTreeMap<String, IndexEntry>,
+}
+
+/// An object as it is stored: compressed and encrypted.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct IndexEntry {
+    pub(super) bytes: u64,
+    pub(super) sha256: String,
+    pub(super) etag: Option<String>,
+}
+
+impl Index {
+    pub(super) fn object_name(&self, file_name: &str) -> String {
+        format!("{file_name}.gz{}", if self.encrypted { ".age" } else { "" })
+    }
+}
+
+/// Computes the [`IndexEntry`] of the bytes that pass through it.
+pub(super) struct HashingReader<R> {
+    source: R,
+    hasher: Sha256,
+    bytes: u64,
+}
+
+impl<R> HashingReader<R> {
+    pub(super) fn new(source: R) -> Self {
+        Self { source, hasher: Sha256::new(), bytes: 0 }
+    }
+
+    pub(super) fn finish(self, etag: Option<String>) -> IndexEntry {
+        IndexEntry { bytes: self.bytes, sha256: self.hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect(), etag }
+    }
+}
+
+impl<R: Read> Read for HashingReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> Result<usize> {
+        let count = self.source.read(buffer)?;
+        self.hasher.update(&buffer[..count]);
+        self.bytes += count as u64;
+        Ok(count)
+    }
+}

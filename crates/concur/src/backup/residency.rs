@@ -1,0 +1,42 @@
+//! The residency checks of uploads and downloads.
+
+use super::invalid;
+use crate::regions::{self, CloudRegion};
+use crate::{Member, System};
+use concur_directory::RegionRule;
+use concur_server::offline::{Backup, NamespaceBackup};
+
+/// Several providers' regions within this distance count as one place.
+const SAME_PLACE_KM: f64 = 100.0;
+
+/// Whether a restore of `system` may place a namespace in `region`.
+pub(super) fn region_may_hold(system: &System, region: &str, backup: &Backup, saved: &NamespaceBackup) -> bool {
+    let member = Member { region: region.into(), ..Member::new("", "", "") };
+    let configured = System { members: vec![member], ..system.clone() }.jurisdictions_by_region().remove(region);
+    let recorded = backup.renamed_regions().remove(region);
+    backup.rule_of(saved).allows(region, configured.iter().chain(&recorded).flatten())
+}
+
+/// Refuses a bucket that the catalog places outside a saved namespace's rule.
+pub(super) fn check_bucket_region(bucket: &CloudRegion, backup: &Backup) -> std::io::Result<()> {
+    for saved in &backup.namespaces {
+        let rule = backup.rule_of(saved);
+        if !may_include(&rule, bucket, backup) {
+            return Err(invalid(format!("{} must stay in {rule}, but the bucket is in {}", saved.namespace, bucket.id)));
+        }
+    }
+    Ok(())
+}
+
+fn may_include(rule: &RegionRule, bucket: &CloudRegion, backup: &Backup) -> bool {
+    let may_be_there = |name: &String| {
+        let region = regions::find(name).or_else(|| regions::find_by_zone(name));
+        region.is_none_or(|region| region.country == bucket.country && region.distance_km(bucket) < SAME_PLACE_KM)
+    };
+    match rule {
+        RegionRule::Anywhere => true,
+        RegionRule::Regions(names) => names.iter().any(may_be_there),
+        RegionRule::Jurisdiction(name) if regions::all().iter().any(|region| region.is_in(name)) => bucket.is_in(name),
+        _ => backup.regions.iter().any(|(name, jurisdictions)| rule.allows(name, jurisdictions) && may_be_there(name)),
+    }
+}

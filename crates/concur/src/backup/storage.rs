@@ -1,0 +1,74 @@
+//! [`BackupStorage`] is the interface of a bucket, and [`LocalStorage`] gives it to a directory.
+
+use crate::saved_files::{Access, PendingFile};
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind, Read, Result};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+
+/// Objects with keys of the form `BACKUP/FILE`. Every call blocks, and one that fails may still have taken effect.
+pub trait BackupStorage: Send + Sync {
+    /// Stores an object atomically and durably, and returns its ETag, if the storage has them.
+    fn put(&self, key: &str, contents: &mut dyn Read) -> Result<Option<String>>;
+
+    /// Reads an object. A missing one is [`ErrorKind::NotFound`].
+    fn get(&self, key: &str) -> Result<Box<dyn Read + Send>>;
+
+    /// The names directly below `prefix`, each with its ETag. The empty prefix lists the backups.
+    fn list(&self, prefix: &str) -> Result<BTreeMap<String, Option<String>>>;
+
+    /// Deletes an object. A missing one may be [`ErrorKind::NotFound`].
+    fn delete(&self, key: &str) -> Result<()>;
+
+    /// The cloud region that holds the objects, if that is certain.
+    fn region(&self) -> Option<&str> {
+        None
+    }
+
+    /// Discards the parts of another thread's [`put`](Self::put), before the process exits on a signal.
+    fn abort_upload(&self) {}
+}
+
+/// A local directory, with a file for each object.
+#[derive(Debug)]
+pub struct LocalStorage(PathBuf);
+
+impl LocalStorage {
+    /// Uses a directory, which the first object creates.
+    pub fn new(directory: impl Into<PathBuf>) -> Self {
+        Self(directory.into())
+    }
+}
+
+impl BackupStorage for LocalStorage {
+    fn put(&self, key: &str, contents: &mut dyn Read) -> Result<Option<String>> {
+        let path = self.0.join(key);
+        DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name(""))?;
+
+        let pending = PendingFile::create(&path, Access::Private)?;
+        io::copy(contents, &mut pending.file())?;
+        pending.commit()?;
+        File::open(&self.0)?.sync_all().map(|()| None)
+    }
+
+    fn get(&self, key: &str) -> Result<Box<dyn Read + Send>> {
+        Ok(Box::new(File::open(self.0.join(key))?))
+    }
+
+    fn list(&self, prefix: &str) -> Result<BTreeMap<String, Option<String>>> {
+        let directory = self.0.join(prefix);
+        if !prefix.is_empty() && !directory.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
+            return Ok(BTreeMap::new());
+        }
+        fs::read_dir(directory)?.map(|entry| Ok((entry?.file_name().to_string_lossy().into(), None))).collect()
+    }
+
+    fn delete(&self, key: &str) -> Result<()> {
+        let path = self.0.join(key);
+        // A killed run leaves its staging area.
+        if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }?;
+        fs::remove_dir(path.with_file_name(""))
+            .or_else(|error| if error.kind() == ErrorKind::DirectoryNotEmpty { Ok(()) } else { Err(error) })
+    }
+}

@@ -1,0 +1,86 @@
+//! [`BackupUpload`] adds a backup to a series.
+
+use super::encryption::Cipher;
+use super::index::{HashingReader, INDEX_NAME, INDEX_VERSION, Index, MARKER_NAME, Marker};
+use super::manifest::Manifest;
+use super::residency::check_bucket_region;
+use super::saved::SavedBackup;
+use super::series::BackupSeries;
+use concur_directory::ClusterIdentity;
+use flate2::Compression;
+use flate2::read::GzEncoder;
+use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Result};
+use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
+
+/// The place and the keys of one new backup. Its random name makes every write safe to repeat.
+#[derive(Debug)]
+pub struct BackupUpload {
+    series: BackupSeries,
+    name: String,
+    recipients: Vec<PathBuf>,
+    /// The keys of the files without a residency rule.
+    all_recipients: Vec<PathBuf>,
+}
+
+impl BackupUpload {
+    /// Names a backup after `timestamp`. It is encrypted for the public keys in the files `recipients`, if there are any.
+    /// The keys in `shared_recipients` then open it too, except for the snapshots that have a residency rule.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the program `age` is missing, or rejects the keys.
+    pub fn new(series: &BackupSeries, timestamp: &str, recipients: &[PathBuf], shared_recipients: &[PathBuf]) -> Result<Self> {
+        if recipients.is_empty() && !shared_recipients.is_empty() {
+            return Err(super::invalid("--shared-recipients needs --recipients"));
+        }
+        let all_recipients = [recipients, shared_recipients].concat();
+        Cipher::Encrypt(&all_recipients).apply(io::empty(), |output| io::copy(output, &mut io::sink()))?;
+
+        let name = format!("{}{timestamp}-{:08x}", BackupSeries::NAME_PREFIX, RandomState::new().hash_one(timestamp) as u32);
+        Ok(Self { series: series.clone(), name, recipients: recipients.into(), all_recipients })
+    }
+
+    /// The backup's name in its series.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Writes the marker, so that wrong credentials fail before the cluster does any work.
+    #[doc(hidden)]
+    pub fn begin(&self, identity: Option<ClusterIdentity>) -> Result<()> {
+        self.put_json(MARKER_NAME, &Marker { time_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64, identity })
+    }
+
+    /// Stores the files, and then the index.
+    #[doc(hidden)]
+    pub fn finish(&self, backup: &SavedBackup) -> Result<()> {
+        if let Some(region) = self.series.storage.region().and_then(crate::regions::find) {
+            check_bucket_region(region, &Manifest::read(&backup.directory)?.1)?;
+        }
+
+        let summary = backup.manifest.to_summary();
+        let mut index = Index { version: INDEX_VERSION, encrypted: !self.recipients.is_empty(), summary, objects: Default::default() };
+        for file_name in backup.file_names() {
+            let is_restricted = backup.manifest.namespaces.iter().any(|entry| entry.file == file_name && entry.is_restricted());
+            let cipher = Cipher::Encrypt(if is_restricted { &self.recipients } else { &self.all_recipients });
+            let compressed = GzEncoder::new(File::open(backup.directory.join(file_name))?, Compression::fast());
+
+            let object = index.object_name(file_name);
+            let key = format!("{}/{object}", self.name);
+            let entry = cipher.apply(compressed, |encrypted| {
+                let mut reader = HashingReader::new(encrypted);
+                self.series.storage.put(&key, &mut reader).map(|etag| reader.finish(etag))
+            });
+            index.objects.insert(object, entry.map_err(self.series.failure("write", &key))?);
+        }
+        self.put_json(INDEX_NAME, &index)
+    }
+
+    fn put_json(&self, object: &str, value: &impl serde::Serialize) -> Result<()> {
+        let (key, contents) = (format!("{}/{object}", self.name), serde_json::to_vec(value)?);
+        self.series.storage.put(&key, &mut &contents[..]).map(drop).map_err(self.series.failure("write", &key))
+    }
+}
