@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 type BucketOpener = fn(&str, bool) -> io::Result<Arc<dyn BackupStorage>>;
 
 static BUCKET_OPENER: OnceLock<BucketOpener> = OnceLock::new();
-/// A command that uploads opens only one bucket.
+/// `backup save` opens its destination first.
 static FIRST_BUCKET: OnceLock<Arc<dyn BackupStorage>> = OnceLock::new();
 
 /// Lets the backup commands take URLs. Pass `concur_object_storage::open` before you run the command line.

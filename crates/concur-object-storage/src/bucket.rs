@@ -6,7 +6,7 @@ use futures_util::TryStreamExt;
 use futures_util::stream::BoxStream;
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
-use object_store::{MultipartId, ObjectStore, ObjectStoreExt, PutResult};
+use object_store::{MultipartId, ObjectStore, ObjectStoreExt, PutMode, PutResult};
 use std::collections::BTreeMap;
 use std::io::{Error, ErrorKind, Read, Result};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -85,6 +85,11 @@ impl<S: ObjectStore + MultipartStore> BackupStorage for Bucket<S> {
             size_bytes => self.runtime.block_on(with_timeout(size_bytes, self.store.put(&path, first_part.into()))),
         };
         Ok(result?.e_tag.map(unquote))
+    }
+
+    fn create(&self, key: &str, contents: &[u8]) -> Result<()> {
+        let path = self.path(key)?;
+        self.runtime.block_on(with_timeout(0, self.store.put_opts(&path, contents.to_vec().into(), PutMode::Create.into()))).map(drop)
     }
 
     fn get(&self, key: &str) -> Result<Box<dyn Read + Send>> {

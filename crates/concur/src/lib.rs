@@ -158,6 +158,8 @@ pub use concur_server::{RootResetError, reset_root_password};
 /// These operations bypass consensus. The operator is responsible for any data loss.
 #[cfg(feature = "serve")]
 pub mod offline {
+    #[doc(hidden)]
+    pub use crate::backup::SharedCuts;
     pub use crate::backup::{
         BackupLocation, BackupSeries, BackupStorage, BackupUpload, DownloadOptions, LocalStorage, Manifest, ManifestEntry, MergedBackup,
         PrunedBackups, SavedBackup, SeriesListing, StoredBackup, prune_backups,

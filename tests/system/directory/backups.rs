@@ -35,7 +35,9 @@ fn only_a_stored_backup_counts_and_every_kind_returns() {
     let log = old.run("audit export");
     assert!(log.contains("backup_started") && !log.contains("backup_saved"), "{log}");
 
-    let (archive, stream) = (old.cluster.dir().file("backup.tar"), old.assert_success(&mut old.command("backup save -")).stdout);
+    let output = old.assert_success(&mut old.command("backup save -"));
+    assert!(text(&output.stderr).contains("even if the program that reads the pipe fails"));
+    let (archive, stream) = (old.cluster.dir().file("backup.tar"), output.stdout);
     let backups = &old.json("where -n orders")[0]["backups"];
     assert_eq!([0, 1, 2].map(|i| backups[i]["state"].as_str()), [Some("unconfirmed"), Some("saved"), None]);
     let files = ["orders", "sessions", "forest"].map(|name| {

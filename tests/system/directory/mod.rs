@@ -33,6 +33,7 @@ mod returning_nodes;
 mod root_reference;
 mod settings;
 mod shards;
+mod stored_backups;
 mod strict_access;
 mod tenants;
 mod transaction_functions;

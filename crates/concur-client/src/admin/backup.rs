@@ -13,14 +13,14 @@ use super::snapshot::files::{io_failure, write_durably};
 use super::snapshot::source::save_from_any_member;
 use super::snapshot::transfer::{SnapshotFormat, Transfer};
 use crate::directory::{AuditChain, ClusterView, NamespaceView, NodeView, RegionRule};
-use concur::offline::{BackupUpload, Manifest, ManifestEntry, SavedBackup, SnapshotInfo};
+use concur::offline::{BackupSeries, BackupUpload, Manifest, ManifestEntry, SavedBackup, SharedCuts, SnapshotInfo};
 use concur::saved_files::{Access, PendingDirectory, StagingArea};
 use concur_directory::{ClusterIdentity, keyspace_of_shard};
 use concur_proto::concur::admin::v1::ListOperatorsRequest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// How long the members keep a backup's own cut after its last renewal.
 const OWN_CUT_TTL: Duration = Duration::from_secs(120);
@@ -77,10 +77,8 @@ impl Admin {
     ///
     /// As for [`save_backup`](Self::save_backup), and if the stream cannot be written. An [`IncompleteBackup`] is written in full.
     pub async fn save_backup_archive(&self, stream: impl Write + Send + 'static, options: &BackupOptions) -> Result<Manifest> {
-        let write = |backup: &SavedBackup| {
-            backup.write_archive(stream).map_err(|error| io::Error::other(format!("the stream cannot be written: {error}")))
-        };
-        save_through_spool(self.connector.pinned().await?, options, write).await
+        let context = "no backup was made, because the stream cannot be written";
+        save_through_spool(self.connector.pinned().await?, options, context, |backup| backup.write_archive(stream)).await
     }
 
     /// Like [`save_backup_archive`](Self::save_backup_archive), but adds the backup to a [series](concur::offline::BackupSeries).
@@ -91,11 +89,9 @@ impl Admin {
     /// As for [`save_backup`](Self::save_backup), and if the storage fails or is outside a saved namespace's residency rule.
     pub async fn upload_backup(&self, upload: BackupUpload, options: &BackupOptions) -> Result<Manifest> {
         let (connector, identity) = self.connector.pinned().await?;
-        let owner = identity.clone();
-        let failure = |error| io::Error::other(format!("the upload failed: {error}"));
-
-        let upload = write_blocking(move || upload.begin(owner).map(|()| upload).map_err(failure)).await?;
-        save_through_spool((connector, identity), options, move |backup| upload.finish(backup).map_err(failure)).await
+        let (owner, context) = (identity.clone(), "no backup was made");
+        let upload = run_blocking(context, move || upload.begin(owner).map(|()| upload)).await?;
+        save_through_spool((connector, identity), options, context, move |backup| upload.finish(backup)).await
     }
 
     /// Makes a *cut* of a transaction scope: a state of each of its namespaces, in which every transaction is whole or absent. For `ttl`,
@@ -121,12 +117,48 @@ impl Admin {
         let names = stores.iter().map(|(namespace, _)| namespace.name.clone()).collect();
         Ok((PinnedCut::make(scope, stores, ttl).await.map_err(|error| error.with_context("no cut was made"))?.id, names))
     }
+
+    /// Returns [cuts](Self::cut_backup) of all scopes. Callers that name the same `place` within half of `ttl` get the same ones.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a cut or the storage does.
+    pub async fn share_cuts(&self, place: &BackupSeries, ttl: Duration) -> Result<Vec<CutId>> {
+        let ((connector, identity), mut sources) = (self.connector.pinned().await?, BTreeMap::new());
+        let (reader, writer) = (place.clone(), place.clone());
+        let last = run_blocking("cannot find the shared cuts", move || SharedCuts::read_last(&reader)).await?;
+
+        let time_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        if let Some(last) = &last
+            && Duration::from_millis(time_ms.abs_diff(last.time_ms)) < ttl / 2
+            && last.identity.as_ref().zip(identity.as_ref()).is_some_and(|(other, own)| own.is_same_cluster(other))
+        {
+            return last.cuts.iter().map(|id| id.parse()).collect();
+        }
+
+        add_sources(&mut sources, &list(&connector).await?.0, &connector);
+        let mut own_cuts = Vec::new();
+        for (scope, stores) in group_by_scope(sources.values()) {
+            own_cuts.push(PinnedCut::make(scope, stores, ttl).await?);
+        }
+
+        let round = last.map_or(0, |last| last.round.saturating_add(1));
+        let proposal = SharedCuts { round, time_ms, identity, cuts: own_cuts.iter().map(|cut| cut.id.to_string()).collect() };
+        let winner = run_blocking("cannot share the cuts", move || proposal.propose(&writer)).await?;
+        for cut in &mut own_cuts {
+            if !winner.cuts.contains(&cut.id.to_string()) {
+                cut.renew(Duration::ZERO).await;
+            }
+        }
+        winner.cuts.iter().map(|id| id.parse()).collect()
+    }
 }
 
 /// Saves into a temporary directory first, so that a slow destination keeps no snapshot open.
 async fn save_through_spool(
     (connector, identity): (Connector, Option<ClusterIdentity>),
     options: &BackupOptions,
+    error_context: &str,
     store: impl FnOnce(&SavedBackup) -> io::Result<()> + Send + 'static,
 ) -> Result<Manifest> {
     let temporary = StagingArea::new_in(&std::env::temp_dir()).map_err(|error| io_failure("write to", &std::env::temp_dir(), &error))?;
@@ -134,13 +166,13 @@ async fn save_through_spool(
     let bytes_max = options.spool_bytes_max.unwrap_or_else(SavedBackup::default_spool_bytes_max);
     let backup = BackupWriter { connector: &connector, identity, directory: &directory, options, bytes_max }.run().await?;
 
-    write_blocking(move || store(&SavedBackup::open(&temporary.path())?)).await?;
+    run_blocking(error_context, move || store(&SavedBackup::open(&temporary.path())?)).await?;
     backup.confirm().await
 }
 
-async fn write_blocking<T: Send + 'static>(write: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
-    let result = tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(error.into()));
-    result.map_err(|error| Error::failed(format!("no backup was made, because {error}")))
+async fn run_blocking<T: Send + 'static>(error_context: &str, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
+    let result = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into()));
+    result.map_err(|error| Error::failed(format!("{error_context}: {error}")))
 }
 
 /// A backup whose files are durable, but that the cluster does not list as saved yet.

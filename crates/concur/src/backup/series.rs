@@ -157,11 +157,11 @@ impl BackupSeries {
         Ok(StoredBackup { series: self.clone(), name: name.into(), index, etags: BTreeMap::new() })
     }
 
-    fn list_objects(&self, prefix: &str) -> Result<BTreeMap<String, Option<String>>> {
+    pub(super) fn list_objects(&self, prefix: &str) -> Result<BTreeMap<String, Option<String>>> {
         self.storage.list(prefix).map_err(self.failure("list", prefix))
     }
 
-    fn read_json<T: DeserializeOwned>(&self, name: &str, object: &str) -> Result<T> {
+    pub(super) fn read_json<T: DeserializeOwned>(&self, name: &str, object: &str) -> Result<T> {
         let key = format!("{name}/{object}");
         let text = self.storage.get(&key).and_then(|reader| std::io::read_to_string(reader.take(JSON_BYTES_MAX)));
         let value = text.and_then(|text| serde_json::from_str(&text).map_err(|error| invalid(format!("it is damaged: {error}"))));

@@ -12,6 +12,9 @@ pub trait BackupStorage: Send + Sync {
     /// Stores an object atomically and durably, and returns its ETag, if the storage has them.
     fn put(&self, key: &str, contents: &mut dyn Read) -> Result<Option<String>>;
 
+    /// Stores a small object, unless its key is taken.
+    fn create(&self, key: &str, contents: &[u8]) -> Result<()>;
+
     /// Reads an object. A missing one is [`ErrorKind::NotFound`].
     fn get(&self, key: &str) -> Result<Box<dyn Read + Send>>;
 
@@ -39,17 +42,24 @@ impl LocalStorage {
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         Self(directory.into())
     }
-}
 
-impl BackupStorage for LocalStorage {
-    fn put(&self, key: &str, contents: &mut dyn Read) -> Result<Option<String>> {
+    fn stage(&self, key: &str, contents: &mut dyn Read) -> Result<PendingFile> {
         let path = self.0.join(key);
         DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name(""))?;
 
         let pending = PendingFile::create(&path, Access::Private)?;
         io::copy(contents, &mut pending.file())?;
-        pending.commit()?;
-        File::open(&self.0)?.sync_all().map(|()| None)
+        File::open(&self.0)?.sync_all().map(|()| pending)
+    }
+}
+
+impl BackupStorage for LocalStorage {
+    fn put(&self, key: &str, contents: &mut dyn Read) -> Result<Option<String>> {
+        self.stage(key, contents)?.commit().map(|()| None)
+    }
+
+    fn create(&self, key: &str, mut contents: &[u8]) -> Result<()> {
+        self.stage(key, &mut contents)?.commit_new()
     }
 
     fn get(&self, key: &str) -> Result<Box<dyn Read + Send>> {

@@ -93,12 +93,19 @@ impl StoredBackup {
         Ok(SavedBackup { name: self.location(), manifest: Manifest::read(&directory)?.0, directory, _temporary_directory: Some(temporary) })
     }
 
-    /// Downloads it into an empty or absent directory, and returns the names of the files.
+    /// Downloads it into an empty or absent directory, and returns the names of the files. Repeating the call changes nothing.
     ///
     /// # Errors
     ///
     /// As for [`download`](Self::download). The directory is then unchanged.
     pub fn download_to(&self, directory: &Path, options: &DownloadOptions) -> Result<Vec<String>> {
+        if Manifest::read(directory).is_ok_and(|(manifest, _)| manifest.to_summary() == *self.summary()) {
+            let names = self.select_files(directory, options)?;
+            if names.iter().all(|name| directory.join(name).exists()) {
+                return Ok(names);
+            }
+        }
+
         let creation_failure = with_context(format!("cannot create {}", directory.display()));
         let pending = PendingDirectory::create(directory, Access::Private).map_err(&creation_failure)?;
         let names = self.download_files(&pending.temporary_path(), options, options.spool_bytes_max.unwrap_or(u64::MAX))?;
@@ -112,7 +119,6 @@ impl StoredBackup {
         if saved_etag.is_some() && saved_etag == self.etags.get(object) { Ok(()) } else { self.read_object(object, |_| Ok(())) }
     }
 
-    /// Returns the names of the files, with the manifest last.
     fn download_files(&self, directory: &Path, options: &DownloadOptions, bytes_max: u64) -> Result<Vec<String>> {
         if self.is_encrypted() && options.identities.is_empty() {
             return Err(invalid(format!("{} is encrypted: pass --identity with a private key", self.location())));
@@ -132,14 +138,23 @@ impl StoredBackup {
         };
 
         download(Manifest::FILE_NAME)?;
-        let mut names = options.select_snapshots(directory)?;
-        if self.index.objects.contains_key(&self.index.object_name(Manifest::AUDIT_FILE_NAME)) {
-            names.push(Manifest::AUDIT_FILE_NAME.into());
-        }
-        names.iter().try_for_each(|name| download(name))?;
-
-        names.push(Manifest::FILE_NAME.into());
+        let names = self.select_files(directory, options)?;
+        names.iter().filter(|name| *name != Manifest::FILE_NAME).try_for_each(|name| download(name))?;
         Ok(names)
+    }
+
+    /// Chooses files by the manifest in `directory`, which comes last.
+    fn select_files(&self, directory: &Path, options: &DownloadOptions) -> Result<Vec<String>> {
+        let (manifest, mut backup) = Manifest::read(directory)?;
+        backup.rule_overrides = options.rule_overrides.clone();
+
+        let selected = manifest.namespaces.iter().zip(&backup.namespaces).filter(|(entry, saved)| {
+            options.namespace.as_ref().is_none_or(|name| *name == entry.name)
+                && options.keyspace.as_deref().is_none_or(|name| keyspace_of_shard(&entry.name) == Some(name))
+                && options.region.as_ref().is_none_or(|region| region_may_hold(&options.system, region, &backup, saved))
+        });
+        let audit_log = (manifest.audit_entries > 0).then_some(Manifest::AUDIT_FILE_NAME);
+        Ok(selected.map(|(entry, _)| entry.file.as_str()).chain(audit_log).chain([Manifest::FILE_NAME]).map(String::from).collect())
     }
 
     /// Passes an object to `decode`, and checks its hash. That also tells a damaged object from a wrong key.
@@ -164,20 +179,5 @@ impl StoredBackup {
             }
         };
         read().map_err(self.series.failure("read", &key))
-    }
-}
-
-impl DownloadOptions {
-    /// Chooses files from the manifest in a directory.
-    fn select_snapshots(&self, directory: &Path) -> Result<Vec<String>> {
-        let (manifest, mut backup) = Manifest::read(directory)?;
-        backup.rule_overrides = self.rule_overrides.clone();
-
-        let selected = manifest.namespaces.into_iter().zip(&backup.namespaces).filter(|(entry, saved)| {
-            self.namespace.as_ref().is_none_or(|name| *name == entry.name)
-                && self.keyspace.as_deref().is_none_or(|name| keyspace_of_shard(&entry.name) == Some(name))
-                && self.region.as_ref().is_none_or(|region| region_may_hold(&self.system, region, &backup, saved))
-        });
-        Ok(selected.map(|(entry, _)| entry.file).collect())
     }
 }

@@ -26,6 +26,9 @@ pub(crate) struct BackupFetchArgs {
     /// The node's configuration file (TOML), if it gives that region its jurisdiction
     #[arg(long, env = "CONCUR_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Do nothing if this data directory has a node's data, so that a restart does not depend on the bucket
+    #[arg(long, env = "CONCUR_UNLESS_STARTED", value_name = "DIRECTORY")]
+    unless_started: Option<PathBuf>,
     #[command(flatten)]
     reader: BackupReaderArgs,
     #[command(flatten)]
@@ -34,6 +37,11 @@ pub(crate) struct BackupFetchArgs {
 
 impl BackupFetchArgs {
     pub(super) fn run(self) -> CliResult {
+        // The node itself reports an unreadable directory.
+        if self.unless_started.is_some_and(|data_dir| !matches!(concur::offline::member_name(&data_dir), Ok(None))) {
+            return self.output.print(&json!({ "files": [] }), |_| "fetched nothing, because the node has data\n".into());
+        }
+
         let mut options = self.reader.download_options();
         options.region = Some(self.region.unwrap_or_default());
         if let Some(file) = &self.config {

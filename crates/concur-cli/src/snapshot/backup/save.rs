@@ -3,7 +3,7 @@
 use super::{ENTRY_HEADERS, describe_state, entry_cells};
 use crate::backup_files::{SpoolArgs, is_standard_stream};
 use crate::backup_storage::{StorageArgs, location_parser};
-use crate::connection::ConnectArgs;
+use crate::connection::{ConnectArgs, parse_timeout};
 use crate::directory::evidence::timestamp;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, write_stdout};
@@ -18,7 +18,7 @@ use std::io::{self, IsTerminal, Write};
 use std::num::NonZeroUsize;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 const PIPE_NOTE: &str = "the cluster now counts this backup as saved, even if the program that reads the pipe fails. Check that program's \
     exit code, or save to an s3://, gs:// or az:// URL, which counts only once it is stored";
@@ -43,6 +43,12 @@ pub(crate) struct BackupSaveArgs {
     /// Save these cuts from `concur backup cut` [default: a new cut of each transaction scope]
     #[arg(long, env = "CONCUR_BACKUP_CUT", value_delimiter = ',', value_name = "ID,…")]
     cut: Vec<CutId>,
+    /// Agree on the cuts with the other jurisdictions' jobs, which name the same URL or directory
+    #[arg(long, env = "CONCUR_SHARE_CUTS", conflicts_with_all = ["cut", "keyspace"], value_parser = location_parser(), value_name = "URL")]
+    share_cuts: Option<BackupLocation>,
+    /// How long the members keep shared cuts, up to one hour; the jobs that start within half of it save the same ones
+    #[arg(long, env = "CONCUR_SHARED_CUT_TTL", value_parser = parse_timeout, default_value = "10min", value_name = "DURATION")]
+    cut_ttl: Duration,
     /// Also save namespaces without a quorum, and mark them as possibly stale
     #[arg(long, env = "CONCUR_ALLOW_STALE")]
     allow_stale: bool,
@@ -77,12 +83,18 @@ enum Destination {
 impl BackupSaveArgs {
     pub(super) async fn run(self) -> CliResult {
         let ((path, destination), admin) = (self.destination()?, self.connect_args.admin()?);
+        // Another jurisdiction's outage must not prevent this backup.
+        let cuts = match &self.share_cuts {
+            Some(place) => admin.share_cuts(&self.storage.open_series(place)?, self.cut_ttl).await,
+            None => Ok(self.cut.clone()),
+        };
+
         let options = BackupOptions {
             region: self.region.clone(),
             allow_stale: self.allow_stale,
             spool_bytes_max: self.spool.spool_limit,
             keyspace: self.keyspace.clone(),
-            cuts: self.cut.clone(),
+            cuts: cuts.clone().unwrap_or_default(),
         };
         let (result, series) = match destination {
             Destination::Stream => {
@@ -110,6 +122,8 @@ impl BackupSaveArgs {
         if keep != self.keep {
             print_message(MessageKind::Warning, "no older backup is removed, because this one is incomplete or possibly stale");
         }
+        let keep = keep.filter(|_| cuts.is_ok());
+
         let is_directory = series.is_none();
         let pruned = match (keep, series) {
             (None, _) => Ok(PrunedBackups::default()),
@@ -123,6 +137,10 @@ impl BackupSaveArgs {
         let exists = !is_directory || path.exists();
         let state = if exists { "the backup is saved, but older ones remain" } else { "an overlapping run has pruned this backup" };
         pruned.map_err(|error| Failure::new(ExitStatus::Failure, format!("{state}: {error}")))?;
+        if let Err(error) = cuts {
+            let state = "the backup is saved with its own cuts, which other jurisdictions lack, and no older backup is removed";
+            return Err(Failure::new(ExitStatus::Failure, format!("{state}: {error}")));
+        }
         if lacks_cut && !self.allow_stale {
             return Err(Failure::new(
                 ExitStatus::Failure,

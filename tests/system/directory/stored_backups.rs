@@ -1,0 +1,191 @@
+//! Backups in a series, on storage that fails on demand. `tests/deployment/buckets.py` has the real S3 server and `age`.
+
+use super::Fleet;
+use super::backup_residency::{MARK, has_mark};
+use concur::offline::{BackupSeries, BackupStorage, BackupUpload, DownloadOptions, LocalStorage};
+use concur_client::Options;
+use concur_client::admin::{Admin, BackupOptions};
+use concur_testkit::CommandExt;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{Error, Read, Result};
+use std::num::NonZeroUsize;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicIsize, Ordering::SeqCst};
+use std::time::Duration;
+
+const KEEP_ONE: NonZeroUsize = NonZeroUsize::MIN;
+
+/// A bucket in Virginia, in which one request fails.
+struct FaultyStorage {
+    files: LocalStorage,
+    requests_before_fault: AtomicIsize,
+    loses_response: bool,
+}
+
+impl FaultyStorage {
+    fn call<T>(&self, request: impl FnOnce() -> Result<T>) -> Result<T> {
+        if self.requests_before_fault.fetch_sub(1, SeqCst) != 0 {
+            return request();
+        }
+        drop(self.loses_response.then(request));
+        Err(Error::other("injected fault"))
+    }
+}
+
+impl BackupStorage for FaultyStorage {
+    fn put(&self, key: &str, contents: &mut dyn Read) -> Result<Option<String>> {
+        self.call(|| self.files.put(key, contents))
+    }
+
+    fn create(&self, key: &str, contents: &[u8]) -> Result<()> {
+        self.call(|| self.files.create(key, contents))
+    }
+
+    fn get(&self, key: &str) -> Result<Box<dyn Read + Send>> {
+        self.call(|| self.files.get(key))
+    }
+
+    fn list(&self, prefix: &str) -> Result<BTreeMap<String, Option<String>>> {
+        self.call(|| self.files.list(prefix))
+    }
+
+    fn delete(&self, key: &str) -> Result<()> {
+        self.call(|| self.files.delete(key))
+    }
+
+    fn region(&self) -> Option<&str> {
+        Some("us-east-1")
+    }
+}
+
+/// A node in Frankfurt, and a series in its directory `series`.
+fn start() -> (Fleet, Admin, BackupSeries) {
+    let mut fleet = Fleet::in_regions("stored-backups", &["frankfurt"], "");
+    fleet.cluster.start(0);
+    fleet.retry("region add virginia");
+
+    let admin = Admin::open(Options { timeout: Duration::from_secs(60), ..Options::new(fleet.endpoints()) }).unwrap();
+    let directory = fleet.cluster.dir().file("series");
+    (fleet, admin, BackupSeries::new(&directory, Arc::new(LocalStorage::new(&directory))))
+}
+
+fn with_fault(series: &BackupSeries, request: isize, loses_response: bool) -> (BackupSeries, Arc<FaultyStorage>) {
+    let files = LocalStorage::new(series.location_of(""));
+    let storage = Arc::new(FaultyStorage { files, requests_before_fault: request.into(), loses_response });
+    (BackupSeries::new("faulty", storage.clone()), storage)
+}
+
+async fn save(admin: &Admin, series: &BackupSeries) -> concur_client::admin::Result<String> {
+    let upload = BackupUpload::new(series, "today", &[], &[]).unwrap();
+    let name = upload.name().to_owned();
+    admin.upload_backup(upload, &BackupOptions { region: Some("frankfurt".into()), ..BackupOptions::default() }).await.map(|_| name)
+}
+
+fn edit_json(file: String, edit: impl FnOnce(&mut Value)) {
+    let mut value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    edit(&mut value);
+    fs::write(file, value.to_string()).unwrap();
+}
+
+#[tokio::test]
+async fn no_failed_request_confirms_an_incomplete_backup_or_removes_the_last_one() {
+    let (fleet, admin, series) = start();
+    let mut saved_count = 0;
+    for loses_response in [false, true] {
+        for request in 0.. {
+            save(&admin, &series).await.unwrap();
+            let (faulty, storage) = with_fault(&series, request, loses_response);
+            let saved = save(&admin, &faulty).await;
+            let pruned = saved.as_ref().map(|name| faulty.prune(name, KEEP_ONE));
+            saved_count += 1 + usize::from(saved.is_ok());
+
+            let backups = series.list().unwrap().backups;
+            assert!(!backups.is_empty() && saved.iter().all(|name| series.find(name).is_ok()), "request {request}");
+            backups.iter().for_each(|backup| backup.download(&DownloadOptions::default()).unwrap().verify().unwrap());
+            fs::remove_dir_all(series.location_of("")).unwrap();
+
+            if storage.requests_before_fault.load(SeqCst) >= 0 {
+                assert!(pruned.unwrap().is_ok() && backups.len() == 1 && request > 15, "request {request}");
+                break;
+            }
+        }
+    }
+    assert_eq!(fleet.run("audit export").matches("backup_saved").count(), saved_count);
+}
+
+#[tokio::test]
+async fn flawed_and_foreign_backups_displace_no_good_one() {
+    let (_fleet, admin, series) = start();
+    let good = save(&admin, &series).await.unwrap();
+    let disputed = save(&admin, &series).await.unwrap();
+    edit_json(series.location_of(&disputed) + "/index.json", |index| index["summary"]["namespaces"][0]["disputed"] = json!(true));
+    assert!(series.prune(&disputed, KEEP_ONE).unwrap().removed.is_empty());
+    assert_eq!(series.find("latest").unwrap().location(), series.location_of(&good));
+
+    let damaged = save(&admin, &series).await.unwrap();
+    fs::write(series.location_of(&damaged) + "/0000-default.snapshot.gz", "").unwrap();
+    assert!(series.prune(&damaged, KEEP_ONE).unwrap().damaged.len() == 1 && series.find(&good).is_ok());
+
+    // An unfinished backup is removed only when it is old, and only by its own cluster.
+    for name in [&disputed, &damaged] {
+        fs::remove_file(series.location_of(name) + "/index.json").unwrap();
+    }
+    edit_json(series.location_of(&disputed) + "/started.json", |marker| marker["time_ms"] = json!(1));
+    let (_other_fleet, other_admin, _) = start();
+    assert!(series.prune(&save(&other_admin, &series).await.unwrap(), KEEP_ONE).unwrap().removed.is_empty());
+    assert!(series.find("latest").unwrap_err().to_string().contains("different clusters"));
+    assert_eq!(series.prune(&save(&admin, &series).await.unwrap(), KEEP_ONE).unwrap().removed.len(), 2);
+    assert_eq!(series.list().unwrap().unfinished, [damaged]);
+}
+
+#[tokio::test]
+async fn commands_obey_residency_and_refuse_damaged_objects() {
+    let (fleet, admin, series) = start();
+    fleet.run("namespace create orders --replicas 1 --jurisdiction eu");
+    fleet.run(&format!("put key {MARK} -n orders"));
+    fleet.run("operator add nightly:secret --role backup");
+    let error = save(&admin, &with_fault(&series, -1, false).0).await.unwrap_err();
+    assert!(error.to_string().contains("the bucket is in us-east-1"), "{error}");
+
+    let (backup, latest) = (series.location_of(&save(&admin, &series).await.unwrap()), series.location_of("latest"));
+    assert!(!fs::read_to_string(format!("{backup}/index.json")).unwrap().contains("nightly"));
+    assert_eq!(fleet.json(&format!("backup list {}", series.location_of("")))[0]["name"], backup);
+    for (region, may_hold) in [("", false), ("virginia", false), ("paris", true), ("paris", true)] {
+        let copy = fleet.cluster.dir().file(&format!("copy-{region}"));
+        fleet.run(&format!("backup fetch {backup} {copy} --region={region}"));
+        assert_eq!(has_mark(copy), may_hold, "{region}");
+    }
+
+    let new = Fleet::in_regions("stored-backups", &["paris"], "");
+    new.cluster.restore_command(0, &format!("backup restore {latest}")).assert_fails_with(64, &[&backup]);
+    new.cluster.restore_command(0, &format!("backup restore {backup} --spool-limit 1KiB")).assert_fails_with(3, &["TMPDIR"]);
+    assert!(new.cluster.restore_command(0, &format!("backup restore {backup}")).assert_success().contains("orders: revision 2"));
+
+    let swapped = fs::read(Path::new(&backup).join("0000-default.snapshot.gz")).unwrap();
+    for contents in [&swapped[..], &swapped[..20]] {
+        fs::write(Path::new(&backup).join("0001-orders.snapshot.gz"), contents).unwrap();
+        fleet.command(&format!("namespace restore --all --yes --from {latest}")).assert_fails_with(3, &["orders.snapshot.gz", "damaged"]);
+    }
+    fleet.run(&format!("namespace restore default --as copy --from {latest}"));
+}
+
+#[tokio::test]
+async fn overlapping_jobs_share_their_cuts() {
+    let (fleet, admin, series) = start();
+    fleet.run("namespace create orders --replicas 1 --txn-scope shop");
+    let (ttl, (faulty, _)) = (Duration::from_secs(600), with_fault(&series, 1, true));
+    let (first, second) = tokio::try_join!(admin.share_cuts(&faulty, ttl), admin.share_cuts(&series, ttl)).unwrap();
+    assert_eq!(first, second);
+
+    let save = format!("backup save {} --keep 1 --share-cuts {}", fleet.cluster.dir().file("plain"), series.location_of(""));
+    let saved_cut = || fleet.json(&save)["namespaces"][1]["cut"].clone();
+    assert_eq!(saved_cut(), first[0].to_string());
+    edit_json(series.location_of("rounds/0"), |round| round["time_ms"] = json!(1));
+    assert_ne!(saved_cut(), first[0].to_string());
+
+    fs::write(series.location_of("rounds/1"), "").unwrap();
+    fleet.command(&save).assert_fails_with(1, &["its own cuts", "no older backup is removed"]);
+}
