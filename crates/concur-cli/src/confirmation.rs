@@ -19,10 +19,11 @@ pub(crate) fn confirm_at_terminal(consequence: &str) -> CliResult {
 
 /// Warns of a probable mistake. A script continues, because it may rely on the released behaviour, but a person must confirm.
 pub(crate) fn warn_and_confirm(warning: &str) -> CliResult {
-    if !is_interactive() {
+    if !is_interactive() || std::env::var_os("CONCUR_YES").is_some_and(|value| value == "true") {
         print_message(MessageKind::Warning, warning);
+        return Ok(());
     }
-    confirm_at_terminal(warning).map_err(|failure| failure.with_message("nothing was changed".into()))
+    confirm_at_terminal(warning).map_err(|failure| failure.with_message("nothing was changed; CONCUR_YES=true skips the question".into()))
 }
 
 /// Asks a question at the terminal. The answer is empty if that fails.
