@@ -4,7 +4,8 @@
     check_console.py CONCUR --shots DIRECTORY
 
 Checks the layout of every view, that a refresh keeps the reader's state, that a page of another origin reads nothing, and that the page
-notices a full quota, a killed node, a lost cluster and a lost server.
+notices a full quota, a killed node, a lost cluster and a lost server. Keys must stay text, and the history must mark a move and
+an election.
 """
 
 import argparse
@@ -13,6 +14,7 @@ import base64
 import http.server
 import json
 import pathlib
+import re
 import subprocess
 import sys
 import tempfile
@@ -25,7 +27,8 @@ from check_page import LAYOUT_SCRIPT, Browser, browser_problems
 from cluster import Cluster, StartMode
 from testkit import Checks, free_port, wait_for
 
-VIEWS = ["cluster", "namespaces", "latency", "load", "residency", "advice"]
+VIEWS = ["cluster", "namespaces", "latency", "history", "load", "requests", "usage", "residency", "advice"]
+MARKUP_KEY = "/<img/src=x>/\u202e\x1b[31m"
 REGIONS = {"n1": "virginia", "n2": "ireland", "n3": "frankfurt"}
 
 
@@ -49,8 +52,11 @@ class Tab:
         wait_for(f"the page to show {text!r}", lambda: text in self.evaluate("document.body.innerText"))
 
     def show(self, view):
-        self.evaluate(f"document.querySelector('nav [data-view={view}]').click()")
+        self.click(f"nav [data-view={view}]")
         wait_for(f"the view {view}", lambda: self.evaluate(f"!!document.querySelector('[data-shown={view}] td')"))
+
+    def click(self, selector):
+        self.evaluate(f"document.querySelector('{selector}').click()")
 
     def resize(self, width, scheme="light", height=900):
         self.browser.call("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600)
@@ -89,11 +95,31 @@ def check_layouts(tab, checks, shots, write):
     for view in VIEWS:
         write()
         tab.show(view)
-        for width, scheme in [(width, scheme) for width in (400, 1200) for scheme in ("light", "dark")]:
+        if view in ("requests", "usage"):
+            tab.click("[data-filter=default]")
+            wait_for("the key", lambda: write() and "/<img/" in tab.evaluate("document.body.innerText"))
+        if view == "usage":
+            tab.click('[data-depth="3"]')
+            tab.wait_for_text("/<img/src=x>/\\u{202e}")
+        checks.expect(f"keys stay text in {view}", tab.evaluate("!/<img|[\\u202e\\x1b]/.test(document.body.innerHTML)"))
+        for width, scheme in [(width, scheme) for width in (400, 800, 1200) for scheme in ("light", "dark")]:
             tab.resize(width, scheme)
             problems = tab.evaluate(LAYOUT_SCRIPT.replace("WIDTH", str(width)))["problems"]
             checks.expect(f"layout of {view} at {width} px, {scheme}", not any(problems.values()), str(problems))
             tab.save(shots / f"small-{view}-{width}-{scheme}.png", width)
+
+
+def make_history(tab, cluster):
+    cluster.retry("member move-leader n2")
+    tab.click("nav [data-view=namespaces]")
+    wait_for("the leader", lambda: tab.evaluate("document.querySelector('[data-label=Leader]')?.innerText") == "n2")
+    tab.click("nav [data-view=history]")
+    cluster.retry("member move-leader n3")
+    tab.wait_for_text("move\tn3 leads default instead of n2")
+    cluster.freeze("n3")
+    wait_for("the election", lambda: re.search("election\t.*default instead of n3", tab.evaluate("document.body.innerText")))
+    cluster.thaw("n3")
+    wait_for("a line", lambda: cluster.retry("put a b") is not None and tab.evaluate("!!document.querySelector('path.line')"))
 
 
 def check_hung_node(tab, cluster):
@@ -126,12 +152,14 @@ def check_killed_node(tab, checks, cluster):
 def run(cluster, shots, tab, checks):
     cluster.start()
     cluster.retry("namespace create orders --jurisdiction eu --replicas 2")
-    console = subprocess.Popen([cluster.program, "console", "--endpoints", ",".join(cluster.endpoints)], stdout=subprocess.PIPE, text=True)
+    console = subprocess.Popen([cluster.program, "console", "--show-keys", "--endpoints", ",".join(cluster.endpoints)], stdout=subprocess.PIPE, text=True)
     atexit.register(console.kill)
     url = console.stdout.readline().strip()
     check_other_origin(tab, checks, url)
     tab.open(url)
-    check_layouts(tab, checks, shots, lambda: [cluster.retry(line) for line in ("put a b", "get a", "put a b --namespace orders")])
+    tab.resize(1200)
+    make_history(tab, cluster)
+    check_layouts(tab, checks, shots, lambda: [cluster.retry(line) for line in (f"put {MARKUP_KEY} b", "get a", "put a b --namespace orders")])
     cluster.retry("namespace set orders --quota 1KiB")
     tab.show("cluster")
     wait_for("the quota to fill", lambda: "space exceeded" in cluster.attempt(f"put large {'x' * 10_000} --namespace orders").stderr)

@@ -105,3 +105,34 @@ fn console_logs_in_again_and_recovers_from_a_lost_cluster() {
     cluster.cli().run("namespace create later --replicas 1");
     cluster.wait_for("the recovery", || console.shows("namespaces", "1 replica, in any region"));
 }
+
+#[test]
+fn keys_need_the_flag_and_the_role_and_a_removed_operator_gets_nothing() {
+    let cluster = cluster("console-keys", 1).with_args(&SHORT_TIMEOUTS).with_args(&["--bcrypt-cost", "4"]).start_all().with_auth_enabled();
+    cluster.cli().run("operator add ann:password --role admin");
+    cluster.cli().run("operator add vic:password --role viewer");
+    let start = |flags: &[&str]| Console::start(&[&["--endpoints", cluster.client_address(0)], flags].concat());
+    let hiding = start(&["--user", "ann:password"]);
+    let [showing, viewer] = ["ann:password", "vic:password"].map(|user| start(&["--show-keys", "--user", user]));
+
+    let (usage, requests) = ("usage?filter=default", "requests?filter=default");
+    let expected = [
+        (&hiding, usage, "(prefix 1)"),
+        (&hiding, requests, ">put<"),
+        (&showing, usage, "&lt;secret&gt;/"),
+        (&showing, requests, "&lt;secret&gt;/"),
+        (&showing, requests, ">root<"),
+        (&viewer, usage, "class=\"problems\""),
+        (&viewer, requests, ">put<"),
+    ];
+    cluster.wait_for("all views", || {
+        cluster.cli().run("put <secret>/key value");
+        (expected.iter().filter_map(|(console, view, text)| console.shows(view, text)).count() == expected.len()).then_some(())
+    });
+    for json in [&hiding, &viewer].map(|console| format!("{}{}", console.view(usage), console.view(requests))) {
+        assert!(!json.contains("secret") && !json.contains(">root<"), "{json}");
+    }
+
+    cluster.cli().run("operator remove ann");
+    cluster.wait_for("empty views", || [usage, requests, "cluster"].iter().all(|view| showing.view(view)["html"] == "").then_some(()));
+}

@@ -1,11 +1,13 @@
 //! `concur console`: serves a live, read-only page about a cluster, on loopback.
 //!
 //! `sources` polls the cluster while somebody looks, `overview` joins the results, `views` renders them as HTML, and `server` guards them.
+//! `history` remembers the last hour, and `insight` shows one namespace's usage and requests.
 //! The page's script only fetches a view every second, and merges it into the document.
 
 mod advice;
 mod history;
 mod html;
+mod insight;
 mod overview;
 mod residency;
 mod server;
@@ -29,6 +31,9 @@ pub(crate) struct ConsoleArgs {
     /// Loopback address to serve the page on; port 0 chooses a free one
     #[arg(long, env = "CONCUR_CONSOLE_LISTEN", value_parser = parse_loopback, default_value = "127.0.0.1:0", value_name = "IP:PORT")]
     listen: SocketAddr,
+    /// Show keys and users' names in the views of usage and requests
+    #[arg(long, env = "CONCUR_CONSOLE_SHOW_KEYS")]
+    show_keys: bool,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -41,7 +46,7 @@ impl ConsoleArgs {
             let admin = self.connect_args.admin()?;
             // Wrong endpoints or credentials are reported in the terminal.
             admin.measure(Duration::from_secs(1), None).await?;
-            let url = start(self.listen, &admin).await?;
+            let url = start(self.listen, &admin, self.show_keys).await?;
             self.output.print_progress_item(&serde_json::json!({ "url": url }), |_| format!("{url}\n"))?;
             print_message(
                 MessageKind::Note,
@@ -53,8 +58,8 @@ impl ConsoleArgs {
 }
 
 /// Starts a console on the current `LocalSet`, and returns its URL.
-pub(crate) async fn start(address: SocketAddr, admin: &Admin) -> CliResult<String> {
-    server::start(address, sources::Sources::start(admin)).await
+pub(crate) async fn start(address: SocketAddr, admin: &Admin, show_keys: bool) -> CliResult<String> {
+    server::start(address, sources::Sources::start(admin), insight::Insight::new(admin, show_keys)).await
 }
 
 fn parse_loopback(text: &str) -> Result<SocketAddr, String> {

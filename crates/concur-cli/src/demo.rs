@@ -93,7 +93,7 @@ impl DemoArgs {
         let all_checks_passed = if self.global {
             crate::version::note_if_unoptimised();
             let admin = Admin::open(Options::new(nodes.borrow().endpoints().split(',')))?.with_listener(print_notice);
-            tour::global::run(nodes, strategy, &crate::console::start(([127, 0, 0, 1], 0).into(), &admin).await?).await?
+            tour::global::run(nodes, strategy, &crate::console::start(([127, 0, 0, 1], 0).into(), &admin, false).await?).await?
         } else if self.bank {
             tour::bank::run(nodes).await?
         } else if self.zookeeper {

@@ -4,6 +4,8 @@ use concur_viz::console::escape;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use std::fmt;
 
+const DEPTH_MAX: u32 = 4;
+
 /// Markup that is safe to send.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Html(String);
@@ -57,12 +59,13 @@ pub(super) fn bar(share: f64, label: &str) -> Html {
 }
 
 /// A table whose rows begin with their names. On a narrow screen, each row becomes a card.
-pub(super) fn table(headers: &[&'static str], rows: impl IntoIterator<Item = Vec<Html>>) -> Html {
-    let cell = |(index, (cell, header)): (usize, (Html, &&str))| match index {
+pub(super) fn table(headers: &[impl AsRef<str>], rows: impl IntoIterator<Item = Vec<Html>>) -> Html {
+    let headers = Vec::from_iter(headers.iter().map(text));
+    let cell = |(index, (cell, header)): (usize, (Html, &Html))| match index {
         0 => format!("<th scope=\"row\">{cell}</th>"),
         _ => format!("<td data-label=\"{header}\">{cell}</td>"),
     };
-    let row = |cells: Vec<Html>| format!("<tr>{}</tr>", cells.into_iter().zip(headers).enumerate().map(cell).collect::<String>());
+    let row = |cells: Vec<Html>| format!("<tr>{}</tr>", cells.into_iter().zip(&headers).enumerate().map(cell).collect::<String>());
     let head: String = headers.iter().map(|header| format!("<th scope=\"col\">{header}</th>")).collect();
     let body: String = rows.into_iter().map(row).collect();
     Html(if body.is_empty() { body } else { format!("<table><thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>") })
@@ -74,13 +77,16 @@ pub(super) struct Selection {
     /// In lower case.
     filter: String,
     page: usize,
+    /// The number of segments by which the view of usage groups keys.
+    pub(super) depth: u32,
 }
 
 impl Selection {
     pub(super) fn parse(query: &str) -> Self {
         let value = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)).unwrap_or_default();
         let filter = percent_decode_str(value("filter=")).decode_utf8_lossy().trim().to_lowercase();
-        Self { filter, page: value("page=").parse().unwrap_or(0) }
+        let depth = value("depth=").parse().unwrap_or(1).clamp(1, DEPTH_MAX);
+        Self { filter, depth, page: value("page=").parse().unwrap_or(0) }
     }
 
     pub(super) fn matches<'a>(&self, words: impl IntoIterator<Item = &'a str>) -> bool {
@@ -110,6 +116,12 @@ impl Selection {
         };
         (&items[start..end], Html(pager))
     }
+}
+
+/// The reader chooses a depth instead of a prefix, so that no key reaches the address and the browser's history.
+pub(super) fn depth_buttons(chosen: u32) -> Html {
+    let button = |depth| format!("<button data-depth=\"{depth}\" aria-current=\"{}\">{depth}</button>", depth == chosen);
+    Html(format!("<p class=\"pager\">Depth{}</p>", (1..=DEPTH_MAX).map(button).collect::<String>()))
 }
 
 /// A button that opens a view, filtered by a name.

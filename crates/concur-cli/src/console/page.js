@@ -7,7 +7,7 @@ const tabs = [...document.querySelectorAll('nav button')];
 let timer, latestRequest = 0, measuredAt = null;
 
 // The fragment holds the token and the chosen view. Browsers never send it.
-const readState = () => ({ token: '', view: 'cluster', filter: '', page: '0', ...Object.fromEntries(new URLSearchParams(location.hash.slice(1))) });
+const readState = () => ({ token: '', view: 'cluster', filter: '', page: '0', depth: '1', ...Object.fromEntries(new URLSearchParams(location.hash.slice(1))) });
 
 function navigate(changes, method) {
   history[method](null, '', `#${new URLSearchParams({ ...readState(), ...changes })}`);
@@ -49,7 +49,7 @@ async function refresh() {
   if (filter.value !== state.filter) filter.value = state.filter;
   let status = 0, reply = null;
   try {
-    const url = `/views/${tab.dataset.view}?filter=${encodeURIComponent(state.filter)}&page=${encodeURIComponent(state.page)}`;
+    const url = `/views/${tab.dataset.view}?filter=${encodeURIComponent(state.filter)}&page=${encodeURIComponent(state.page)}&depth=${Number(state.depth)}`;
     const response = await fetch(url, { headers: { 'concur-console-token': encodeURIComponent(state.token) }, signal: AbortSignal.timeout(TIMEOUT_MS) });
     status = response.status;
     if (response.ok) reply = await response.json();
@@ -79,9 +79,9 @@ document.addEventListener('click', event => {
   if (data.view) {
     getSelection().removeAllRanges();
     navigate({ view: data.view, filter: decodeURIComponent(data.filter ?? ''), page: 0 }, 'pushState');
-  } else if (data.page) {
+  } else if (data.page || data.depth) {
     getSelection().removeAllRanges();
-    navigate({ page: data.page }, 'replaceState');
+    navigate(data, 'replaceState');
   }
 });
 filter.addEventListener('input', () => navigate({ filter: filter.value, page: 0 }, 'replaceState'));

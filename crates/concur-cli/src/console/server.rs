@@ -1,6 +1,7 @@
 //! The console's HTTP server. Its three static files contain nothing about the cluster; every view needs the token.
 
 use super::html::Selection;
+use super::insight::{Insight, View};
 use super::overview::Overview;
 use super::sources::Sources;
 use super::{advice, residency, views};
@@ -46,10 +47,11 @@ struct Server {
     hosts: Vec<String>,
     token: String,
     sources: Sources,
+    insight: Insight,
 }
 
 /// Starts serving, and returns the page's URL.
-pub(super) async fn start(address: SocketAddr, sources: Sources) -> CliResult<String> {
+pub(super) async fn start(address: SocketAddr, sources: Sources, insight: Insight) -> CliResult<String> {
     let failure = |error: std::io::Error| Failure::new(ExitStatus::Failure, format!("cannot listen on {address}: {error}; set --listen"));
     let listener = TcpListener::bind(address).await.map_err(failure)?;
     let (address, mut secret) = (listener.local_addr().map_err(failure)?, [0; 16]);
@@ -58,7 +60,7 @@ pub(super) async fn start(address: SocketAddr, sources: Sources) -> CliResult<St
     let url = format!("http://{address}/#token={token}");
     // Browsers omit the default port.
     let hosts = [address.to_string(), format!("localhost:{}", address.port())].map(|host| host.trim_end_matches(":80").to_owned()).into();
-    tokio::task::spawn_local(accept(listener, Rc::new(Server { hosts, token, sources })));
+    tokio::task::spawn_local(accept(listener, Rc::new(Server { hosts, token, sources, insight })));
     Ok(url)
 }
 
@@ -138,6 +140,9 @@ impl Server {
             advice::render(&self.sources.advice.read(), selection)
         } else if name == "history" {
             self.sources.history.borrow().render(SystemTime::now())
+        } else if name == "usage" || name == "requests" {
+            let view = if name == "usage" { View::Usage { depth: selection.depth } } else { View::Requests };
+            measurements.value.map(|measured| self.insight.render(view, &measured, selection)).unwrap_or_default()
         } else {
             let loading_note = listing.value.is_none().then_some("they are still loading");
             let (view, listed) = (views::find(name)?, listing.value.unwrap_or_default());

@@ -9,11 +9,13 @@ use concur_client::admin::{Admin, ClusterMeasurements};
 use concur_client::directory::DirectoryRequest;
 use concur_lab::advice::{Advice, Scope, advise};
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Notify;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A visible page asks every second.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A survey waits three seconds for a node that does not respond.
 const SURVEY_TIME_MAX: Duration = Duration::from_millis(3200);
 const AUDIT_INTERVAL: Duration = Duration::from_secs(30);
@@ -35,6 +37,7 @@ pub(super) struct Source<T> {
     value: RefCell<Option<(Rc<T>, Instant)>>,
     error: RefCell<Option<String>>,
     demand: Notify,
+    keep_alive: Notify,
 }
 
 /// What a source has at one moment.
@@ -110,25 +113,42 @@ async fn compute_advice(admin: &Admin) -> CliResult<Advice> {
 
 impl<T: 'static> Source<T> {
     /// `interval` gives the shortest pause after a result.
-    pub(super) fn start(mut fetch: impl AsyncFnMut() -> CliResult<T> + 'static, interval: fn(&T) -> Duration) -> Rc<Self> {
-        let source = Rc::new(Self { value: RefCell::default(), error: RefCell::default(), demand: Notify::new() });
-        let shared = source.clone();
-        tokio::task::spawn_local(async move {
-            loop {
-                shared.demand.notified().await;
-                let result = fetch().await;
-                let pause = result.as_ref().map_or(RETRY_INTERVAL, interval);
-                let result = result.map(|value| shared.value.replace(Some((Rc::new(value), Instant::now()))));
-                shared.error.replace(result.err().map(Failure::into_message));
-                tokio::time::sleep(pause).await;
-            }
-        });
+    pub(super) fn start(fetch: impl AsyncFnMut() -> CliResult<T> + 'static, interval: fn(&T) -> Duration) -> Rc<Self> {
+        let source = Self::new();
+        tokio::task::spawn_local(source.clone().poll(fetch, interval));
         source
+    }
+
+    /// Starts a source that ends soon after its last reader has left. That drops its value, `fetch` and a request in progress.
+    pub(super) fn start_temporary(fetch: impl AsyncFnMut() -> CliResult<T> + 'static, interval: fn(&T) -> Duration) -> Weak<Self> {
+        let source = Self::new();
+        let (handle, polling) = (Rc::downgrade(&source), tokio::task::spawn_local(source.clone().poll(fetch, interval)));
+        tokio::task::spawn_local(async move {
+            while tokio::time::timeout(IDLE_TIMEOUT, source.keep_alive.notified()).await.is_ok() {}
+            polling.abort();
+        });
+        handle
+    }
+
+    fn new() -> Rc<Self> {
+        Rc::new(Self { value: RefCell::default(), error: RefCell::default(), demand: Notify::new(), keep_alive: Notify::new() })
+    }
+
+    async fn poll(self: Rc<Self>, mut fetch: impl AsyncFnMut() -> CliResult<T>, interval: fn(&T) -> Duration) {
+        loop {
+            self.demand.notified().await;
+            let result = fetch().await;
+            let pause = result.as_ref().map_or(RETRY_INTERVAL, interval);
+            let result = result.map(|value| self.value.replace(Some((Rc::new(value), Instant::now()))));
+            self.error.replace(result.err().map(Failure::into_message));
+            tokio::time::sleep(pause).await;
+        }
     }
 
     /// Returns the latest result at once, and asks for the next.
     pub(super) fn read(&self) -> Reading<T> {
         self.demand.notify_one();
+        self.keep_alive.notify_one();
         let (value, age) = self.value.borrow().as_ref().map(|(value, at)| (value.clone(), at.elapsed())).unzip();
         Reading { value, age, error: self.error.borrow().clone() }
     }

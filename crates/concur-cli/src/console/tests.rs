@@ -228,3 +228,21 @@ async fn readers_share_one_poll_which_stops_without_them() {
     };
     tokio::task::LocalSet::new().run_until(test).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn temporary_source_drops_its_request_without_readers() {
+    let test = async {
+        let (mut subscription, member) = tokio::sync::oneshot::channel::<()>();
+        let fetch = async move || {
+            subscription.closed().await;
+            Ok(())
+        };
+        let source = Source::start_temporary(fetch, |_| Duration::ZERO);
+        for _ in 0..60 {
+            source.upgrade().unwrap().read();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        assert!(tokio::time::timeout(Duration::from_secs(5), member).await.is_ok() && source.upgrade().is_none());
+    };
+    tokio::task::LocalSet::new().run_until(test).await;
+}
