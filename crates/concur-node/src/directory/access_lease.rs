@@ -46,7 +46,7 @@ pub(crate) struct AccessLease {
     grace_s: u32,
     /// By both clocks: the monotonic one stops while the machine is suspended, and the wall clock can be set back.
     renewed_at: Option<(Instant, SystemTime)>,
-    loaded_at: Instant,
+    started_at: Instant,
 }
 
 /// Stores the grace period of strict access in a data directory; 0 turns it off.
@@ -79,7 +79,7 @@ pub fn load_strict_access(data_dir: &Path) -> Result<u32, NodeError> {
 
 impl AccessLease {
     pub(crate) fn load(data_dir: &Path) -> Result<watch::Sender<Self>, NodeError> {
-        Ok(watch::Sender::new(Self { grace_s: load_strict_access(data_dir)?, renewed_at: None, loaded_at: Instant::now() }))
+        Ok(watch::Sender::new(Self { grace_s: load_strict_access(data_dir)?, renewed_at: None, started_at: Instant::now() }))
     }
 
     fn time_left(&self) -> Duration {
@@ -107,9 +107,9 @@ impl DirectoryHandle {
         self.0.access_lease.borrow().mode()
     }
 
-    /// Like [`access_mode`](Self::access_mode), but a node that has just started waits for its first lease.
+    /// Like [`access_mode`](Self::access_mode), but a node that has just started, or become strict, waits for its first lease.
     pub async fn settled_access_mode(&self) -> AccessMode {
-        let deadline = self.0.access_lease.borrow().loaded_at + self.0.timeout();
+        let deadline = self.0.access_lease.borrow().started_at + self.0.timeout();
         let _ = timeout_at(deadline.into(), self.clone().wait_for_other_mode(AccessMode::CutOff)).await;
         self.access_mode()
     }
@@ -129,6 +129,7 @@ impl DirectoryHandle {
     /// Briefly waits until this node follows a new setting.
     pub async fn wait_for_grace(&self, grace_s: u32) {
         let _ = timeout(RENEWAL_TIMEOUT, self.0.access_lease.subscribe().wait_for(|lease| lease.grace_s == grace_s)).await;
+        self.settled_access_mode().await;
     }
 
     /// Follows the setting and renews the lease. It is idle while strict access is off.
@@ -136,12 +137,12 @@ impl DirectoryHandle {
         let (mut copies, mut stored_grace_s) = (self.subscribe(), self.strict_access_grace_s());
         loop {
             let listed_grace_s = copies.borrow_and_update().as_ref().and_then(|copy| copy.strict_access_grace_s).unwrap_or(0);
-            let is_strict = listed_grace_s > 0 || self.strict_access_grace_s() > 0;
-            let has_failed = is_strict && self.renew_access_lease().await.is_none();
-            if has_failed && self.strict_access_grace_s() == 0 {
+            if listed_grace_s > 0 && self.strict_access_grace_s() == 0 {
                 // A copy may be old, so it can only turn the setting on.
-                self.0.access_lease.send_modify(|lease| lease.grace_s = listed_grace_s);
+                self.0.access_lease.send_replace(AccessLease { grace_s: listed_grace_s, renewed_at: None, started_at: Instant::now() });
             }
+            let is_strict = self.strict_access_grace_s() > 0;
+            let has_failed = is_strict && self.renew_access_lease().await.is_none();
 
             let (data_dir, grace_s) = (self.0.node.config.data_dir.clone(), self.strict_access_grace_s());
             if grace_s != stored_grace_s
