@@ -17,7 +17,9 @@ fn start(label: &str) -> Cluster {
 }
 
 fn subscribe(cluster: &Cluster, arguments: &str) -> Process {
-    let mut process = Process::start_with_output(&mut cluster.cli_at(&[0]).command(arguments), &cluster.dir().join("requests.log"));
+    let log = cluster.dir().join("requests.log");
+    std::fs::write(&log, "").unwrap();
+    let mut process = Process::start_with_output(&mut cluster.cli_at(&[0]).command(arguments), &log);
     process.wait_for_log("subscribed at");
     process
 }
@@ -55,8 +57,9 @@ fn usage_adds_up_to_the_used_bytes_when_full_and_without_a_quorum() {
     cluster.kill(2);
     for name in ["default", "per-key", "tree"] {
         let total_bytes = &cluster.cli().json(&format!("usage -n {name} --limit 1"))["total_bytes"];
-        let metric = format!("concur_used_bytes{{namespace=\"{name}\"}} {total_bytes}\n");
-        cluster.wait_for(&metric, || http::get(cluster.client_address(0), "/metrics").contains(&metric).then_some(()));
+        let (start, end) = (format!("concur_used_bytes{{namespace=\"{name}\""), format!(" {total_bytes}"));
+        let is_equal = |line: &str| line.starts_with(&start) && line.ends_with(&end);
+        cluster.wait_for(&format!("{start}{end}"), || http::get(cluster.client_address(0), "/metrics").lines().any(is_equal).then_some(()));
     }
 }
 
@@ -72,13 +75,15 @@ fn requests_follow_new_shards_and_report_outages() {
     requests.wait_for_log(r"a/\u{1b}[2J\u{202e}");
     assert_eq!(key_counts(&cluster, "usage --keyspace app"), json!([["a/", 4]]));
 
-    // The command's only endpoint fails before it has heard of the route.
+    // The command outlives its only endpoint.
     cluster.cli().run("keyspace add-route app b/ --shards 1");
     cluster.kill(0);
     requests.wait_for_log("gap at n0");
     cluster.cli().retry_until("put b/1 value --keyspace app", |_| requests.log().contains("b/1"));
     cluster.start(0);
     cluster.wait_for("the gap's end", || requests.log().lines().find(|it| it.contains("at n0") && it.contains("subscribed now")).map(drop));
+    cluster.cli().run("keyspace remove-route app b/ --yes");
+    requests.wait_for_log("no longer a member");
 
     let mut without_reader = cluster.cli().command("requests").stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     drop(without_reader.stdout.take());
@@ -111,7 +116,7 @@ async fn top_names_the_client_that_lists_everything_and_the_one_that_lags() {
         let mut top = subscribe(&cluster, "requests --top client --limit 1 --for 2s");
         while top.exit_status().is_none() {
             for (number, channel) in channels.iter().enumerate() {
-                let put = pb::PutRequest { key: format!("/app/{number}").into(), value: vec![0; 64 << 10].into(), ..Default::default() };
+                let put = pb::PutRequest { key: format!("/app/{number}").into(), value: vec![0; 128 << 10].into(), ..Default::default() };
                 KvClient::new(channel.clone()).put(put).await.map_err(|status| status.to_string())?;
             }
             KvClient::new(channels[7].clone()).range(everything.clone()).await.map_err(|status| status.to_string())?;

@@ -140,8 +140,16 @@ impl RequestStream {
 
     fn follow(&mut self, members: BTreeSet<Member>) {
         let known = BTreeSet::from_iter(self.subscriptions.keys().cloned());
+        // The node that responded may not have learned an address that is known here.
+        let members = BTreeSet::from_iter(members.into_iter().map(|listed| {
+            let is_same = |member: &&Member| (&member.namespace, &member.name) == (&listed.namespace, &listed.name);
+            if listed.address.is_empty() { known.iter().find(is_same).cloned().unwrap_or(listed) } else { listed }
+        }));
+
         for member in known.difference(&members) {
-            self.subscriptions.remove(member);
+            // Its last records may be unread.
+            let gap = member.gap(GapKind::Began("it is no longer a member, or has a new address".into()));
+            self.subscriptions.insert(member.clone(), Box::pin(stream::iter([Ok(gap)])));
         }
 
         for member in members.difference(&known) {

@@ -35,6 +35,8 @@ impl Admin {
             let failure = match connection.attempt(client!(AdminClient, connection).usage(request.clone())).await {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) if lacks_admin_service(&status) => {
+                    // Without a directory, the search knows only the endpoints.
+                    search.extend(connection.list_members().await.into_iter().flatten().flat_map(|member| member.client_ur_ls));
                     Error::unreachable(format!("{} runs a release that does not report usage; upgrade it", connection.endpoint))
                 }
                 Err(status) => connection.diagnose(RequestKind::Read, &status).await,

@@ -82,6 +82,12 @@ pub(super) struct Member {
     pub(super) shares_url: bool,
 }
 
+impl Member {
+    pub(super) fn gap(&self, kind: GapKind) -> RequestEvent {
+        RequestEvent::Gap(RequestGap { namespace: self.namespace.clone(), member: self.name.clone(), time: SystemTime::now(), kind })
+    }
+}
+
 pub(super) struct Subscription {
     pub(super) member: Member,
     pub(super) is_redacted: bool,
@@ -132,7 +138,7 @@ impl Subscription {
             Ok(response) => self.handle_response(response),
             Err(error) if !error.is_transient() => return Err(error),
             Err(error) if self.failure.is_none() => {
-                self.report_gap(GapKind::Began(error.to_string()));
+                self.events.push_back(self.member.gap(GapKind::Began(error.to_string())));
                 self.gap_start.get_or_insert(started_at);
                 self.failure = Some(error);
             }
@@ -190,7 +196,7 @@ impl Subscription {
     fn handle_response(&mut self, RequestsResponse { records, next_number, redacted, .. }: RequestsResponse) {
         (self.failure, self.is_redacted) = (None, redacted);
         if let Some(gap_start) = self.gap_start.take() {
-            self.report_gap(GapKind::Ended(gap_start.elapsed()));
+            self.events.push_back(self.member.gap(GapKind::Ended(gap_start.elapsed())));
         }
 
         let dropped_count = next_number.saturating_sub(self.next_number).saturating_sub(records.len() as u64);
@@ -199,12 +205,7 @@ impl Subscription {
             self.events.push_back(RequestEvent::Records { namespace: self.member.namespace.clone(), records });
         }
         if dropped_count > 0 {
-            self.report_gap(GapKind::Dropped(dropped_count));
+            self.events.push_back(self.member.gap(GapKind::Dropped(dropped_count)));
         }
-    }
-
-    fn report_gap(&mut self, kind: GapKind) {
-        let Member { namespace, name, .. } = self.member.clone();
-        self.events.push_back(RequestEvent::Gap(RequestGap { namespace, member: name, time: SystemTime::now(), kind }));
     }
 }
