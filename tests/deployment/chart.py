@@ -113,6 +113,7 @@ class Workload:
 def validate_objects():
     values = "image=x,tls.mode=certManager,tls.issuerRef.name=own,tls.clientCertAuth=true,backup.claim=b,backup.certificateSecret=c,region=dublin,"
     values += "monitoring.serviceMonitor=true,monitoring.prometheusRule=true,monitoring.labels.team=a,nodeSelector.disk=ssd,storage.className=fast"
+    values += ",backup.recipients={age1},backup.credentialsSecret=s,restore.url=s3://b/old,restore.credentialsSecret=s,restore.identitySecret=i"
     manifest = run(f"helm template other packaging/helm/concur --set {values}")
     run("kubectl create --dry-run=server --validate=strict --warnings-as-errors -f -", manifest)
 

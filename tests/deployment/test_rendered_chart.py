@@ -14,14 +14,17 @@ import pytest
 import yaml
 
 from sandbox import REPOSITORY
-from testkit import free_port, wait_for
+
+# isort: split
+from object_storage import ObjectStorage
+from testkit import free_port, isolate_network, wait_for
 
 CHART, CERTIFICATES, CONCUR = "packaging/helm/concur", REPOSITORY / "tests/system/certificates", os.environ["CONCUR_BINARY"]
 RELEASED_TREES = [Path(tree) for tree in os.environ["RELEASED_TREES"].split(os.pathsep)]
 # Together, these change every value.
 VARIANTS = {
     "plain": "tls.mode=none,backup.claim=backups",
-    "protected": """tls.mode=secrets,tls.peerSecret=peer,tls.serverSecret=server,tls.clientCertAuth=true,rootPasswordSecret=root,
+    "protected": """tls.mode=secrets,tls.peerSecret=peer,tls.serverSecret=server,tls.clientCertAuth=true,rootPasswordSecret=root,strictAccess=5m,
         backup.claim=backups,backup.userSecret=root,backup.certificateSecret=client,region=dublin,backup.region=dublin,
         monitoring.serviceMonitor=true,monitoring.prometheusRule=true,monitoring.labels.team=a,extraPorts.kafka=2181,
         size=5,retiring=1,bootstrap=false,restore.claim=backups,restore.path=old,restore.allowMixedCuts=true,serviceAccount.name=own,assignedUser=true""",
@@ -34,6 +37,12 @@ VARIANTS = {
         affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=rack,clusterDomain=corp.test,
         service.type=LoadBalancer,service.annotations.internal=yes,service.loadBalancerSourceRanges={10.0.0.0/8},
         backup.claim=backups,backup.schedule=@daily,backup.keep=2,backup.deadlineSeconds=60,backup.resources.limits.memory=1Gi""",
+    "bucket": """tls.mode=none,backup.url=s3://b,backup.recipients={age1a},backup.sharedRecipients={age1b},backup.credentialsSecret=bucket,
+        restore.url=s3://b/old,restore.credentialsSecret=bucket,restore.identitySecret=identity,backup.nodeSelector.area=eu""",
+    "buckets": """tls.mode=none,backup.unencrypted=true,backup.instanceCredentials=true,backup.serviceAccountName=backup,nodeSelector.disk=ssd,
+        backup.destinations[0].name=eu,backup.destinations[0].url=s3://eu,backup.destinations[0].region=a,backup.destinations[0].nodeSelector.area=eu,
+        backup.destinations[1].name=us,backup.destinations[1].url=s3://us,backup.destinations[1].region=b,backup.destinations[1].nodeSelector.area=us,
+        backup.cutsUrl=s3://cuts,backup.cutTtl=1h,restore.sources[0].url=s3://eu/old,restore.sources[0].credentialsSecret=bucket""",
 }
 VARIANTS = {name: ["image=x", "enabled=true", "global.team=a", "force=true", *re.split(r",\s*", text)] for name, text in VARIANTS.items()}
 
@@ -50,6 +59,10 @@ def render(settings, *flags, chart=CHART):
     for document in filter(None, yaml.safe_load_all(result.stdout)):
         objects.setdefault(document["kind"], []).append(document)
     return objects
+
+
+def backup_pods(objects):
+    return [it["spec"]["jobTemplate"]["spec"]["template"]["spec"] for it in objects["CronJob"]]
 
 
 def value_paths(schema, prefix=""):
@@ -82,11 +95,36 @@ def test_lint_passes(variant):
         ("extraVolumes[0].name=data", "its own volume"),
         ("extraEnv[0].name=POD_NAME", "identifies the node"),
         ("serviceAccount.annotations.role=db", "serviceAccount.create"),
+        ("strictAccess=5m", "rootPasswordSecret"),
+        ("backup.url=s3://b", "only one of"),
+        ("backup.claim=,backup.url=s3://b", "either recipients or"),
+        ("backup.recipients={AGE-SECRET-KEY-1}", "private key"),
+        ("backup.sharedRecipients={age1}", "needs recipients"),
+        ("backup.keep=0", "at least 1"),
+        ("restore.url=s3://b/old", "credentialsSecret"),
+        ("restore.url=s3://b/latest", "same backup"),
+        ("restore.url=s3://b/old,restore.claim=backups", "only one of"),
     ],
 )
 def test_unusable_values_are_refused(settings, reason):
     result = helm("template db", [*VARIANTS["plain"], settings])
     assert result.returncode != 0 and reason in result.stderr, result.stderr
+
+
+def test_destinations_override_the_common_settings():
+    settings = [*VARIANTS["buckets"], "backup.destinations[1].instanceCredentials=false", "backup.destinations[1].keep=0"]
+    eu, us = backup_pods(render(settings))
+    assert [eu["nodeSelector"], us["nodeSelector"]] == [{"area": "eu"}, {"area": "us"}]
+    assert set(eu["containers"][0]["args"]) - set(us["containers"][0]["args"]) == {"s3://eu", "--region=a", "--keep=7", "--instance-credentials"}
+
+    assert "unique name" in helm("template db", [*settings, "backup.destinations[1].name=eu"]).stderr
+    assert "need backup.cutsUrl" in helm("template db", [*settings, "backup.cutsUrl="]).stderr
+
+
+@pytest.mark.parametrize("variant", ["bucket", "buckets"])
+def test_serving_container_gets_no_secret_of_a_backup(variant):
+    pod = render(VARIANTS[variant])["StatefulSet"][0]["spec"]["template"]["spec"]
+    assert "serviceAccountName" not in pod and not re.search("secret|identity", json.dumps(pod["containers"]))
 
 
 def test_released_and_current_values_are_accepted_and_read():
@@ -214,18 +252,20 @@ def test_custom_settings_add_to_those_of_the_chart():
     assert {"store", "store.apps", "store.apps.svc", "store.apps.svc.corp.test", "*.store-nodes.apps.svc.corp.test", "db.test"} <= set(names)
 
 
-def test_upgrade_with_reused_values_needs_no_new_defaults():
+def test_upgrade_with_reused_values_needs_no_new_defaults(tmp_path):
     settings = ["image=x", "tls.mode=certManager", "backup.claim=backups"]
-    for tree in RELEASED_TREES:
-        current, released = (yaml.safe_load((root / CHART / "values.yaml").read_text()) for root in (REPOSITORY, tree))
-        assert render(settings + [f"{name}=null" for name in current.keys() - released.keys()]) == render(settings)
+    copy = shutil.copytree(REPOSITORY / CHART, tmp_path / "concur")
+    for tree, variant in itertools.product(RELEASED_TREES, [settings, VARIANTS["bucket"], VARIANTS["buckets"]]):
+        shutil.copy(tree / CHART / "values.yaml", copy)
+        assert render(variant, chart=copy) == render(variant)
 
 
 class Release:
     """A release of one node. Directories stand in for its volumes, and free loopback ports for its addresses."""
 
-    def __init__(self, settings, directory):
-        self.objects, self.directory = render([*settings, "size=1", "retiring=0"]), directory
+    def __init__(self, settings, directory, *flags, secrets=()):
+        self.objects, self.directory = render([*settings, "size=1", "retiring=0"], *flags), directory
+        self.secrets = dict(secrets)
         [nodes] = self.objects["StatefulSet"]
         self.pod, self.pod_name = nodes["spec"]["template"]["spec"], f"{nodes['metadata']['name']}-0"
         self.host = f"{self.pod_name}.{nodes['spec']['serviceName']}.apps.svc"
@@ -240,7 +280,7 @@ class Release:
 
         issued = [it["spec"]["secretName"] for it in self.objects.get("Certificate", [])]
         secrets = {name: certificate("server") for name in ["peer", "server", *issued]}
-        return (secrets | {"client": certificate("client"), "root": {"password": "secret", "user": "root:secret"}})[name]
+        return (secrets | self.secrets | {"client": certificate("client"), "root": {"password": "secret", "user": "root:secret"}})[name]
 
     def volume(self, pod, name):
         [source] = [volume for volume in pod["volumes"] if volume["name"] == name] or [{}]
@@ -269,9 +309,9 @@ class Release:
                 return self.pod_name if path == "metadata.name" else "zone-a"
         return variable["value"]
 
-    def command(self, pod, arguments=None):
+    def command(self, pod, arguments=None, container=None):
         """The arguments of `Popen` for the Pod's own command, or for another one in its container."""
-        [container] = pod["containers"]
+        container = container or pod["containers"][0]
         mounts = {mount["mountPath"]: self.volume(pod, mount["name"]) for mount in container["volumeMounts"]}
         variables = {variable["name"]: self.variable(variable) for variable in container.get("env", [])}
 
@@ -284,9 +324,11 @@ class Release:
             word = word.replace(f"--nodes={self.host}", f"--nodes={self.pod_name}={self.host}:2380")
             word = re.sub(rf"(?:{self.host}|0\.0\.0\.0):(\d+)", lambda match: f"127.0.0.1:{self.ports[int(match[1])]}", word)
             assert ".svc" not in word
-            return re.sub(r"(?<![^=])/.*", mounted, word)
+            return re.sub(r"(?<![^=,])/[^,]*", mounted, word)
 
-        environment = {name: localise(value) for name, value in variables.items()}
+        environment = {name: localise(value) for name, value in variables.items()} | {"PATH": os.environ["PATH"]}
+        for source in container.get("envFrom", []):
+            environment |= self.secret(source["secretRef"]["name"])
         return {"args": [CONCUR, *(arguments or map(localise, container["args"]))], "env": environment, "cwd": self.directory, "text": True}
 
     def run(self, pod, *arguments):
@@ -304,6 +346,8 @@ class Release:
 
     @contextlib.contextmanager
     def running(self):
+        for container in self.pod.get("initContainers", []):
+            subprocess.check_call(**self.command(self.pod, container=container))
         process = subprocess.Popen(**self.command(self.pod))
         try:
             wait_for("a ready Pod", lambda: process.poll() is not None or self.passes("readinessProbe"))
@@ -314,7 +358,7 @@ class Release:
             process.wait()
 
 
-@pytest.mark.parametrize("variant", VARIANTS)
+@pytest.mark.parametrize("variant", ["plain", "protected", "tuned"])
 def test_pods_serve_back_up_and_restore(variant, tmp_path):
     settings = [*VARIANTS[variant], "bootstrap=true", "restore.claim=", "restore.path="]
     login = ["--user=root:secret", f"--cert={CERTIFICATES}/client.crt", f"--key={CERTIFICATES}/client.key"] if variant == "protected" else []
@@ -324,9 +368,52 @@ def test_pods_serve_back_up_and_restore(variant, tmp_path):
 
     with first.running():
         first.run(first.pod, "put", "order", "book", *login)
-        first.run(first.objects["CronJob"][0]["spec"]["jobTemplate"]["spec"]["template"]["spec"])
+        first.run(*backup_pods(first.objects))
 
     backup = max((tmp_path / "backups").iterdir())
     second = Release([*settings, "restore.claim=backups", f"restore.path={backup.name}"], tmp_path / "second")
     with second.running():
         assert "book" in second.run(second.pod, "get", "order", *login)
+
+
+@pytest.fixture(scope="module")
+def storage():
+    if "WEED" not in os.environ:
+        pytest.skip("`cargo xtask full buckets` runs this")
+    isolate_network()
+    with ObjectStorage() as storage:
+        yield storage
+
+
+@pytest.mark.parametrize("layout", ["bucket", "buckets", "claim"])
+def test_pods_return_from_encrypted_backups(layout, storage, tmp_path):
+    manual = re.findall(r"```yaml\n(.*?)```", (REPOSITORY / "docs/kubernetes.md").read_text(), re.DOTALL)
+    claim = ["backup: {claim: backups, recipients: [EU_PUBLIC_KEY]}", "restore: {claim: backups, path: EU_BACKUP, identitySecret: identity-eu}"]
+    backup_values, restore_values = {"bucket": manual[:2], "buckets": manual[2:], "claim": claim}[layout]
+    secrets, placeholders = {}, {}
+    for area in ("eu", "us"):
+        secrets |= {f"bucket-{area}": storage.variables(area), f"identity-{area}": {"identity": (storage.directory / f"{area}.key").read_text()}}
+        placeholders[f"{area.upper()}_PUBLIC_KEY"] = (storage.directory / f"{area}.pub").read_text().strip()
+
+    def install(name, values):
+        (tmp_path / "values.yaml").write_text(re.sub(r"(EU|US)_\w+", lambda match: placeholders[match[0]], values))
+        return Release(["image=x,tls.mode=none,region=frankfurt"], tmp_path / name, f"--values={tmp_path}/values.yaml", secrets=secrets)
+
+    # With two buckets, each supplies one shard, so the restore fails unless they have one cut.
+    first, rule = install("first", backup_values), "--jurisdiction eu" if layout == "buckets" else ""
+    routes = [f"keyspace add-route shop {route} --shards 1 --replicas 1" for route in (f"eu/ {rule}", "any/")]
+    with first.running():
+        for command in ["region add frankfurt", "region add virginia", "keyspace create shop", *routes, "put eu/order book --keyspace shop"]:
+            first.run(first.pod, *command.split())
+        for area, pod in zip(("EU", "US"), backup_pods(first.objects), strict=False):
+            placeholders[f"{area}_BACKUP"] = re.findall(r"(\S+) is complete", first.run(pod))[0].removeprefix(str(tmp_path))
+
+    second = install("second", restore_values)
+    with second.running():
+        read = second.command(second.pod, ["get", "eu/order", "--keyspace=shop"])
+        wait_for("the restored route", lambda: "book" in subprocess.run(**read, capture_output=True).stdout)
+
+    # A new Pod with data needs no backup.
+    shutil.rmtree(second.volume(second.pod, "concur-restore"))
+    with second.running():
+        assert not any(second.volume(second.pod, "concur-restore").iterdir())

@@ -58,7 +58,7 @@ class ObjectStorage(contextlib.ExitStack):
 
         self.ports = {service: free_port() for service in ("master", "volume", "filer", "s3")}
         flags = "-ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -s3 -s3.config=s3.json -s3.port.iceberg=0 -dir=."
-        flags += " -master.electionTimeout=1s -master.volumeSizeLimitMB=1024 -volume.max=64"
+        flags += " -master.volumeSizeLimitMB=1024 -volume.max=64"
         flags += "".join(f" -{service}.port={port} -{service}.port.grpc={free_port()}" for service, port in self.ports.items())
 
         # It names sockets in /tmp after its ports, which servers in other network namespaces may also have. The mount may hide the program.

@@ -5,6 +5,7 @@ Run as a program, it prints COUNT reserved ports and holds them until its standa
 
 import atexit
 import base64
+import ctypes
 import os
 import select
 import signal
@@ -20,6 +21,7 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
+CLONE_NEWNET = 0x40000000
 TIMEOUT_SECONDS = 180
 # The same range and blocks as src/ports.rs, which describes the protocol.
 PORTS, BLOCK_LEN = range(23_000, 32_000), 20
@@ -61,6 +63,12 @@ def free_port() -> int:
     """Returns a loopback port that stays reserved until this process exits."""
     with _ports_lock:
         return next(_ports)
+
+
+def isolate_network() -> None:
+    """Moves this thread, and its later threads and children, to a network that has only a loopback interface."""
+    assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0, "this test needs root, to create a network namespace"
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 
 
 def wait_for(description: str, attempt: Callable[[], T | None], interval_seconds: float = 0.02) -> T:

@@ -32,6 +32,8 @@ tls:
 
 # A Secret whose key `password` becomes root's password in a new cluster. Without it, authentication is off.
 rootPasswordSecret: ""
+# Founds the cluster with strict access (docs/auth.md), and this grace period, such as 5m.
+strictAccess: ""
 
 # A node's region is `region` if that is set, and otherwise this label of its Pod.
 regionLabel: topology.kubernetes.io/zone
@@ -99,12 +101,32 @@ podSecurityContext:
 networkPolicy: true
 
 backup:
-  # The claim that receives the backups. Setting it enables the CronJob.
+  # One of the next three enables backups: a claim, or a bucket and prefix such as s3://backups/prod, or a list of buckets.
   claim: ""
+  url: ""
+  # A CronJob for each jurisdiction, with a name, url, region and nodeSelector. Each may override the values from `keep` to `unencrypted`.
+  destinations: []
+  # With several destinations: a prefix that all of them may list, read, write and delete, where they agree on one cut.
+  cutsUrl: ""
+  # How long the nodes keep that cut, up to 1h. The Jobs must start within half of it. Default: 10min.
+  cutTtl: ""
   schedule: "0 2 * * *"
+  # With 0, nothing is removed from a bucket, so permission to write is enough.
   keep: 7
-  # The region of that volume, from `concur region list`. The Job fails if a namespace may not be stored there.
+  # The region of the storage, from `concur region list`. A single Job fails if a namespace may not be stored there.
   region: ""
+  # These two replace the nodes' settings. The account must exist, and may have a workload identity.
+  nodeSelector: {}
+  serviceAccountName: ""
+  # A Secret whose keys are the provider's variables, such as AWS_ACCESS_KEY_ID.
+  credentialsSecret: ""
+  # Allows credentials from the metadata service.
+  instanceCredentials: false
+  # The public keys of age. A bucket needs them, or `unencrypted`.
+  recipients: []
+  # Further keys, which open everything except the namespaces with a residency rule.
+  sharedRecipients: []
+  unencrypted: false
   # A Secret whose key `user` is an operator's NAME:PASSWORD.
   userSecret: ""
   # A Secret with a client certificate: tls.crt and tls.key.
@@ -121,6 +143,13 @@ restore:
   claim: ""
   # The backup's directory in that volume, or its path in the backup Job's log.
   path: ""
+  # In place of a claim: the URL in the backup Job's log.
+  url: ""
+  # In place of both: a backup from each jurisdiction. Each has a url, and may override the next two values.
+  sources: []
+  # Only init containers get these Secrets: the provider's variables, and age's private keys under the key `identity`.
+  credentialsSecret: ""
+  identitySecret: ""
   # Accepts a backup whose transactions across namespaces may be torn, because its snapshots are not from one cut.
   allowMixedCuts: false
 

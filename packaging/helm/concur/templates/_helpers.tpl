@@ -66,22 +66,58 @@ metadata:
 {{- toJson $affinity }}
 {{- end }}
 
-{{/* The settings that the Pods of nodes and backups share. */}}
+{{/* From (list SECTION ENTRIES): each entry with the section's other values, as JSON. A merge would mix maps, and ignore `false`. */}}
+{{- define "concur.withDefaults" -}}
+{{- $entries := list }}
+{{- range last . }}
+{{- $entry := deepCopy (first $) }}
+{{- range $key, $value := . }}{{ $_ := set $entry $key $value }}{{ end }}
+{{- $entries = append $entries $entry }}
+{{- end }}
+{{- toJson $entries }}
+{{- end }}
+
+{{/* The settings of each CronJob, as JSON. */}}
+{{- define "concur.backups" -}}
+{{- $backup := .Values.backup }}
+{{- $entries := or $backup.claim $backup.url | empty | ternary $backup.destinations (list dict) }}
+{{- include "concur.withDefaults" (list $backup $entries) }}
+{{- end }}
+
+{{/* The backups that init containers fetch, as JSON. Nodes read an unencrypted one from its claim by themselves. */}}
+{{- define "concur.fetchedBackups" -}}
+{{- $restore := .Values.restore }}
+{{- $entries := or $restore.url (and $restore.path $restore.identitySecret) | empty | ternary $restore.sources (list dict) }}
+{{- include "concur.withDefaults" (list $restore $entries) }}
+{{- end }}
+
+{{- define "concur.regionVariable" -}}
+- name: POD_REGION
+  {{- if or .Values.region (not .Values.regionLabel) }}
+  value: {{ quote .Values.region }}
+  {{- else }}
+  valueFrom: {fieldRef: {fieldPath: {{ printf "metadata.labels['%s']" .Values.regionLabel | quote }}}}
+  {{- end }}
+{{- end }}
+
+{{/* The settings that the Pods of nodes and backups share, from (list $ OVERRIDES). */}}
 {{- define "concur.podSettings" -}}
+{{- $root := first . }}
+{{- $overrides := last . -}}
 automountServiceAccountToken: false
-{{- with include "concur.serviceAccount" . }}
+{{- with $overrides.serviceAccountName | default (include "concur.serviceAccount" $root) }}
 serviceAccountName: {{ quote . }}
 {{- end }}
 {{- /* A Service named concur would define CONCUR_ variables, which set flags. */}}
 enableServiceLinks: false
-{{- $context := .Values.podSecurityContext }}
-{{- if and $context .Values.assignedUser }}
+{{- $context := $root.Values.podSecurityContext }}
+{{- if and $context $root.Values.assignedUser }}
 {{- $context = omit $context "runAsUser" "runAsGroup" "fsGroup" }}
 {{- end }}
 securityContext: {{ toJson $context }}
-{{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
-{{- if $value }}
-{{ $key }}: {{ toJson $value }}
+{{- range $key := list "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
+{{- with get $overrides $key | default (get $root.Values $key) }}
+{{ $key }}: {{ toJson . }}
 {{- end }}
 {{- end }}
 {{- end }}

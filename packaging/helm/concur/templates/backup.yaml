@@ -1,9 +1,20 @@
-{{- $backup := .Values.backup }}
 {{- $hasTls := ne .Values.tls.mode "none" }}
-{{- if $backup.claim -}}
+{{- $backups := include "concur.backups" . | fromJsonArray }}
+{{- range $backup := $backups }}
+{{- $suffix := list "-backup" $backup.name | compact | join "-" }}
+{{- if $backup.recipients }}
+---
+apiVersion: v1
+kind: ConfigMap
+{{ include "concur.metadata" (list $ $suffix) }}
+data:
+  own: {{ join "\n" $backup.recipients | quote }}
+  shared: {{ join "\n" $backup.sharedRecipients | quote }}
+{{- end }}
+---
 apiVersion: batch/v1
 kind: CronJob
-{{ include "concur.metadata" (list . "-backup") }}
+{{ include "concur.metadata" (list $ $suffix) }}
 spec:
   schedule: {{ quote $backup.schedule }}
   concurrencyPolicy: Forbid
@@ -15,22 +26,40 @@ spec:
       template:
         metadata:
           labels:
-            {{- include "concur.labels" . | nindent 12 }}
+            {{- include "concur.labels" $ | nindent 12 }}
             app.kubernetes.io/component: backup
-            {{- with .Values.podLabels }}{{ toYaml . | nindent 12 }}{{ end }}
+            {{- with $.Values.podLabels }}{{ toYaml . | nindent 12 }}{{ end }}
         spec:
-          {{- include "concur.podSettings" . | nindent 10 }}
+          {{- include "concur.podSettings" (list $ $backup) | nindent 10 }}
           restartPolicy: Never
           containers:
             - name: backup
-              {{- include "concur.containerSettings" . | nindent 14 }}
+              {{- include "concur.containerSettings" $ | nindent 14 }}
               args:
                 - backup
                 - save
-                - /backups
-                - --keep={{ int $backup.keep }}
+                - {{ $backup.url | default "/backups" | quote }}
+                {{- with $backup.keep }}
+                - --keep={{ int . }}
+                {{- end }}
+                {{- if eq (len $backups) 1 }}
                 - --fail-on-skip
-                - --endpoints={{ include "concur.endpoints" . }}
+                {{- else }}
+                - {{ print "--share-cuts=" $backup.cutsUrl | quote }}
+                - {{ $backup.cutTtl | default "10min" | print "--cut-ttl=" | quote }}
+                {{- end }}
+                {{- if $backup.recipients }}
+                - --recipients=/etc/concur/recipients/own
+                {{- else if $backup.url }}
+                - --unencrypted
+                {{- end }}
+                {{- if $backup.sharedRecipients }}
+                - --shared-recipients=/etc/concur/recipients/shared
+                {{- end }}
+                {{- if $backup.instanceCredentials }}
+                - --instance-credentials
+                {{- end }}
+                - --endpoints={{ include "concur.endpoints" $ }}
                 {{- with $backup.region }}
                 - {{ print "--region=" . | quote }}
                 {{- end }}
@@ -46,9 +75,17 @@ spec:
                 - name: CONCUR_USER
                   valueFrom: {secretKeyRef: {name: {{ quote . }}, key: user}}
               {{- end }}
+              {{- with $backup.credentialsSecret }}
+              envFrom: [{secretRef: {name: {{ quote . }}}}]
+              {{- end }}
               resources: {{ toJson $backup.resources }}
               volumeMounts:
+                {{- if $backup.claim }}
                 - {name: backups, mountPath: /backups}
+                {{- end }}
+                {{- if $backup.recipients }}
+                - {name: recipients, mountPath: /etc/concur/recipients, readOnly: true}
+                {{- end }}
                 - {name: tmp, mountPath: /tmp}
                 {{- if $hasTls }}
                 - {name: server, mountPath: /etc/concur/server, readOnly: true}
@@ -57,12 +94,17 @@ spec:
                 - {name: client, mountPath: /etc/concur/client, readOnly: true}
                 {{- end }}
           volumes:
-            - {name: backups, persistentVolumeClaim: {claimName: {{ quote $backup.claim }}}}
+            {{- with $backup.claim }}
+            - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}}}
+            {{- end }}
+            {{- if $backup.recipients }}
+            - {name: recipients, configMap: {name: {{ include "concur.name" $ }}{{ $suffix }}}}
+            {{- end }}
             - {name: tmp, emptyDir: {}}
             {{- if $hasTls }}
             - name: server
               secret:
-                secretName: {{ include "concur.tlsSecret" (list . "server") }}
+                secretName: {{ include "concur.tlsSecret" (list $ "server") }}
                 items: [{key: ca.crt, path: ca.crt}]
             {{- end }}
             {{- with $backup.certificateSecret }}

@@ -2,6 +2,8 @@
 {{- $name := include "concur.name" . }}
 {{- $size := int .Values.size }}
 {{- $pods := add $size .Values.retiring }}
+{{- $backups := include "concur.backups" . | fromJsonArray }}
+{{- $restoreForms := pick .Values.restore "claim" "url" "sources" | values | compact }}
 {{- $_ := required "set image: none is published, and docs/kubernetes.md shows how to build one" .Values.image }}
 {{- $_ = required "set tls.mode to certManager, secrets or none" .Values.tls.mode }}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,43}[a-z0-9])?$" $name) }}
@@ -18,11 +20,44 @@
 {{- if and (eq .Values.tls.mode "none") (or .Values.tls.clientCertAuth .Values.backup.certificateSecret) }}
 {{- fail "client certificates need TLS; change tls.mode" }}
 {{- end }}
-{{- if and .Values.backup.claim .Values.tls.clientCertAuth (not .Values.backup.certificateSecret) }}
+{{- if and $backups .Values.tls.clientCertAuth (not .Values.backup.certificateSecret) }}
 {{- fail "with tls.clientCertAuth, backups need backup.certificateSecret" }}
 {{- end }}
-{{- if and .Values.backup.claim .Values.rootPasswordSecret (not (or .Values.backup.userSecret .Values.tls.clientCertAuth)) }}
+{{- if and $backups .Values.rootPasswordSecret (not (or .Values.backup.userSecret .Values.tls.clientCertAuth)) }}
 {{- fail "with authentication, backups need backup.userSecret" }}
+{{- end }}
+{{- $cronJobs := list }}
+{{- range $backups }}
+{{- $cronJob := list $name "backup" .name | compact | join "-" }}
+{{- if gt (list .claim $.Values.backup.url .destinations | compact | len) 1 }}
+{{- fail "set only one of backup.claim, backup.url and backup.destinations" }}
+{{- else if or (has $cronJob $cronJobs) (gt (len $cronJob) 52) }}
+{{- fail (printf "the CronJob %s needs a unique name of at most 52 characters; rename its destination" $cronJob) }}
+{{- else if and (or .url .recipients) (eq (empty .recipients) (empty .unencrypted)) }}
+{{- fail (printf "%s needs either recipients or unencrypted=true" $cronJob) }}
+{{- else if and .sharedRecipients (not .recipients) }}
+{{- fail (printf "%s has sharedRecipients, so it needs recipients" $cronJob) }}
+{{- else if regexMatch "SECRET-KEY|PRIVATE KEY" (print .recipients .sharedRecipients) }}
+{{- fail (printf "a recipient of %s is a private key; `age-keygen -y` prints its public key" $cronJob) }}
+{{- else if and .claim (not .keep) }}
+{{- fail "with backup.claim, backup.keep must be at least 1" }}
+{{- else if and $cronJobs (not .cutsUrl) }}
+{{- fail "several backup.destinations need backup.cutsUrl, to save one cut" }}
+{{- end }}
+{{- $cronJobs = append $cronJobs $cronJob }}
+{{- end }}
+{{- if gt (len $restoreForms) 1 }}
+{{- fail "set only one of restore.claim, restore.url and restore.sources" }}
+{{- end }}
+{{- range include "concur.fetchedBackups" . | fromJsonArray }}
+{{- if regexMatch "(^|/)latest/?([?]|$)" (.url | default .path) }}
+{{- fail "all Pods must restore the same backup; replace `latest` with a name from `concur backup list`" }}
+{{- else if not (or .claim .credentialsSecret) }}
+{{- fail "a restore from a bucket needs restore.credentialsSecret, which only the init containers get" }}
+{{- end }}
+{{- end }}
+{{- if and .Values.strictAccess .Values.bootstrap (not (or .Values.rootPasswordSecret $restoreForms)) }}
+{{- fail "strictAccess needs rootPasswordSecret, or the restore of a protected cluster" }}
 {{- end }}
 {{- if ne (empty .Values.restore.claim) (empty .Values.restore.path) }}
 {{- fail "set both restore.claim and restore.path" }}

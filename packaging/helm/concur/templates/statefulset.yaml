@@ -1,4 +1,7 @@
 {{- $name := include "concur.name" . }}
+{{- $fetched := include "concur.fetchedBackups" . | fromJsonArray }}
+{{- $claimPath := .Values.restore.path | default "" | trimPrefix "/backups/" | print "/backups/" }}
+{{- $fetchedPaths := list }}
 {{- $hasTls := ne .Values.tls.mode "none" -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -23,7 +26,7 @@ spec:
         {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations: {{ merge (dict "concur/config-checksum" (sha256sum .Values.config)) .Values.podAnnotations | toJson }}
     spec:
-      {{- include "concur.podSettings" . | nindent 6 }}
+      {{- include "concur.podSettings" (list . dict) | nindent 6 }}
       terminationGracePeriodSeconds: 60
       {{- if or .Values.affinity .Values.spread.machines }}
       affinity: {{ include "concur.affinity" . }}
@@ -36,6 +39,42 @@ spec:
           labelSelector:
             matchLabels:
               {{- include "concur.nodeLabels" . | nindent 14 }}
+      {{- end }}
+      {{- if $fetched }}
+      initContainers:
+        {{- range $i, $source := $fetched }}
+        {{- $fetchedPaths = append $fetchedPaths (printf "/restore/%d" $i) }}
+        - name: fetch-{{ $i }}
+          {{- include "concur.containerSettings" $ | nindent 10 }}
+          args:
+            - backup
+            - fetch
+            - {{ $source.url | default $claimPath | quote }}
+            - --out=/restore/{{ $i }}
+            - --region=$(POD_REGION)
+            - --config=/etc/concur/config/concur.toml
+            - --unless-started=/var/lib/concur/data
+            {{- if $source.identitySecret }}
+            - --identity=/etc/concur/age/identity
+            {{- end }}
+          env:
+            {{- include "concur.regionVariable" $ | nindent 12 }}
+          {{- with $source.credentialsSecret }}
+          envFrom: [{secretRef: {name: {{ quote . }}}}]
+          {{- end }}
+          resources: {{ toJson $.Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/concur, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+            - {name: config, mountPath: /etc/concur/config, readOnly: true}
+            - {name: concur-restore, mountPath: /restore}
+            {{- if $source.claim }}
+            - {name: backups, mountPath: /backups, readOnly: true}
+            {{- end }}
+            {{- if $source.identitySecret }}
+            - {name: concur-identity-{{ $i }}, mountPath: /etc/concur/age, readOnly: true}
+            {{- end }}
+        {{- end }}
       {{- end }}
       containers:
         - name: concur
@@ -70,8 +109,11 @@ spec:
             {{- if .Values.rootPasswordSecret }}
             - --root-password-file=/etc/concur/root/password
             {{- end }}
-            {{- with .Values.restore.path }}
-            - {{ trimPrefix "/backups/" . | print "--restore=/backups/" | quote }}
+            {{- with .Values.strictAccess }}
+            - {{ print "--strict-access=" . | quote }}
+            {{- end }}
+            {{- if or $fetched .Values.restore.path }}
+            - {{ join "," $fetchedPaths | default $claimPath | print "--restore=" | quote }}
             {{- if $.Values.restore.allowMixedCuts }}
             - --allow-mixed-cuts
             {{- end }}
@@ -82,12 +124,7 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: POD_REGION
-              {{- if or .Values.region (not .Values.regionLabel) }}
-              value: {{ quote .Values.region }}
-              {{- else }}
-              valueFrom: {fieldRef: {fieldPath: {{ printf "metadata.labels['%s']" .Values.regionLabel | quote }}}}
-              {{- end }}
+            {{- include "concur.regionVariable" . | nindent 12 }}
             # For `kubectl exec`.
             - {name: CONCUR_ENDPOINTS, value: {{ include "concur.endpoints" . | quote }}}
             {{- if $hasTls }}
@@ -122,7 +159,9 @@ spec:
             {{- if .Values.rootPasswordSecret }}
             - {name: root, mountPath: /etc/concur/root, readOnly: true}
             {{- end }}
-            {{- if .Values.restore.claim }}
+            {{- if $fetched }}
+            - {name: concur-restore, mountPath: /restore, readOnly: true}
+            {{- else if .Values.restore.claim }}
             - {name: backups, mountPath: /backups, readOnly: true}
             {{- end }}
             {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
@@ -138,6 +177,14 @@ spec:
         {{- end }}
         {{- with .Values.restore.claim }}
         - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}, readOnly: true}}
+        {{- end }}
+        {{- if $fetched }}
+        - {name: concur-restore, emptyDir: {}}
+        {{- end }}
+        {{- range $i, $source := $fetched }}
+        {{- with $source.identitySecret }}
+        - {name: concur-identity-{{ $i }}, secret: {secretName: {{ quote . }}}}
+        {{- end }}
         {{- end }}
         {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
