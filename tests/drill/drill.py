@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Takes real processes through disasters, with an operator who knows no runbook. It needs root, `nft` and the package `concurdb`.
+"""Takes real processes through disasters, with an operator who knows no runbook. It needs root, `nft`, `age`, `WEED` and the package `concurdb`.
 
 A seed chooses the way of starting, the strategy and the disasters, but not their timing. After each disaster the cluster must become
 healthy, and pass the checks of `workload.py`. A failed drill keeps its files.
@@ -104,6 +104,7 @@ class Drill:
         self._lose(victims if region else self._choose_majority(), self.choices.choice(["replaced", "returning"]))
 
     def lose_everything(self) -> None:
+        self.operator.use_buckets()
         self._lose(list(self.cluster.nodes), "replaced")
 
     def _lose(self, victims: list[str], fate: str) -> None:

@@ -1,14 +1,13 @@
 """`DrillCluster` is a cluster on a private network, whose machines can be destroyed, replaced and cut off."""
 
-import ctypes
 import os
 import subprocess
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
 from cluster import Cluster, StartMode
+from testkit import isolate_network
 
-CLONE_NEWNET = 0x40000000
 JURISDICTIONS = {"frankfurt": "eu", "paris": "eu", "ireland": "eu", "virginia": "us", "oregon": "us"}
 
 
@@ -16,8 +15,7 @@ class DrillCluster(Cluster):
     """With regions, it has TLS and authentication. Create it before any thread or socket, because the process changes its network."""
 
     def __init__(self, program: Path, nodes: int | Mapping[str, str], mode: StartMode, strategy: str) -> None:
-        assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0, "the drill needs root, to create a network namespace"
-        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        isolate_network()
         os.environ.update(CONCUR_BCRYPT_COST="4", CONCUR_LOG_SEGMENT_BYTES="1MiB")
 
         self.has_regions = not isinstance(nodes, int)

@@ -6,6 +6,7 @@ import subprocess
 
 from cluster import Json, StartMode
 from drill_cluster import DrillCluster
+from object_storage import ObjectStorage
 from testkit import wait_for
 from workload import MachineLedger, Workload
 
@@ -24,8 +25,14 @@ class Operator:
         self.outages: dict[str, int | None] = {}
         # Whether a new cluster gets the backups from `serve --restore`, instead of the advised command.
         self.restores_at_start = False
+        self._storage: ObjectStorage | None = None
         self._backups: list[Json] = []
         self._messages: set[str] = set()
+
+    def use_buckets(self) -> None:
+        """From now on, backups are encrypted and go to object storage."""
+        self._storage = self._storage or self.cluster.enter_context(ObjectStorage())
+        self.cluster.environment.update(self._storage.variables())
 
     def back_up(self) -> None:
         """Saves one backup in each jurisdiction."""
@@ -33,11 +40,15 @@ class Operator:
             if isinstance(ledger, MachineLedger):
                 ledger.begin_backup()
 
-        cluster, flags = self.cluster, [""]
+        cluster, flags = self.cluster, {"eu": ""}
         if cluster.has_regions:
             cut = cluster.query("backup cut --keyspace bank")["cut"]
-            flags = [f"--cut {cut} --region {region}" for region in ("paris", "virginia")]
-        self._backups = [json.loads(cluster.run(f"backup save backups --keep 9 {own_flags} -o json")) for own_flags in flags]
+            flags = {"eu": f"--cut {cut} --region paris", "us": f"--cut {cut} --region virginia"}
+
+        self._backups = []
+        for area, own_flags in flags.items():
+            location = f"s3://backups-{area}/drill --recipients {self._storage.directory}/{area}.pub" if self._storage else "backups"
+            self._backups.append(json.loads(cluster.run(f"backup save {location} --keep 9 {own_flags} -o json")))
 
     def heal(self) -> list[Json]:
         """Follows the remedies until the cluster is healthy and none is left. Returns that status."""
@@ -138,7 +149,7 @@ class Operator:
         for name in names:
             assert self.outages.get(name, 0) is None, f"the plan restores {name}, which has a surviving copy"
 
-        sources = [str(self.cluster.directory / backup["directory"]) for backup in self._backups]
+        sources = [backup["directory"] for backup in self._backups]
         with self.workload.paused():
             self._install_backups(command, sources)
             for name in names:
@@ -146,15 +157,20 @@ class Operator:
 
     def _install_backups(self, command: list[str], sources: list[str]) -> None:
         is_cluster_lost = not self.cluster.running_nodes()
+        identities = [f"--identity={key}" for key in self._storage.directory.glob("*.key")] if self._storage else []
         if is_cluster_lost and self.restores_at_start:
-            # The flag stays, and must have no effect in later disasters.
-            self.cluster.flags = ["--restore", ",".join(sources)]
+            for node in self.cluster.nodes.values():
+                copies = {source: f"{self.cluster.directory}/{node.name}-{source.rpartition('/')[2]}" for source in sources}
+                for source, copy in copies.items():
+                    self._run(["concur", "backup", "fetch", source, copy, *identities, f"--region={node.region}"]).check_returncode()
+                # The flag stays, and must have no effect in later disasters.
+                node.flags = ["--restore", ",".join(copies.values())]
             self.cluster.bootstrap()
             return
 
         if is_cluster_lost:
             self.cluster.bootstrap()
-        self._run(shlex.split(shlex.join(command).replace("BACKUP", " --from ".join(sources)))).check_returncode()
+        self._run(shlex.split(shlex.join(command).replace("BACKUP", " --from ".join(sources))) + identities).check_returncode()
 
     def _resolve(self, command: list[str]) -> None:
         """The remedy's condition asks whether the transaction's other parts were applied."""

@@ -4,7 +4,7 @@ use crate::gate::{fuzzer_command, system_tests};
 use crate::pass_log::PassLog;
 use crate::shell::{CommandExt, command, command_line, files_below, run_parallel, script, target_path};
 use crate::summary::Summary;
-use crate::{UsageError, api, defects, overload, parser_fuzz, released, sdk, targets, tools};
+use crate::{UsageError, api, defects, interfaces, overload, parser_fuzz, released, sdk, targets, tools};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 
@@ -39,6 +39,7 @@ const PARTS: &[Part] = &[
     Part { name: "keyspaces", minutes: Some((15, 5)), count: Some(("MiB in each of 64 shards", 64, 1)), run: run_keyspace_tests },
     Part { name: "scrub", minutes: Some((3, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
     Part { name: "backups", minutes: Some((4, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_backups },
+    Part { name: "buckets", minutes: Some((15, 3)), count: Some(("MiB in the large store", 1024, 32)), run: run_bucket_tests },
     Part { name: "locks", minutes: Some((4, 1)), count: Some(("real rounds, and ten times as many simulated", 100, 12)), run: run_lock_tests },
     Part { name: "recipes", minutes: Some((4, 1)), count: Some(("rounds of faults, cycling through the strategies", 14, 2)), run: run_recipe_tests },
     Part { name: "partition", minutes: Some((3, 1)), count: Some(("faults per strategy", 20, 3)), run: run_partition_tests },
@@ -248,6 +249,15 @@ fn measure_backups(options: &Options) -> Result<()> {
     script("tests/compat/backup_cost.py").arg(binary).arg(options.count.to_string()).arg(tools::current_etcd()?).run()
 }
 
+fn run_bucket_tests(options: &Options) -> Result<()> {
+    ensure!(tools::is_root()?, "this part needs root, to create network namespaces");
+    tools::require(&["openssl", "python3"])?;
+    let (weed, concur) = (tools::seaweedfs()?, tools::build_concur_with_buckets()?);
+
+    script("tests/deployment/buckets.py").arg(&concur).arg(options.count.to_string()).env("WEED", &weed).run()?;
+    interfaces::chart_tests()?.args(["-k", "encrypted_backups"]).env("CONCUR_BINARY", concur).env("WEED", weed).run()
+}
+
 fn run_lock_tests(options: &Options) -> Result<()> {
     tools::require(&["etcdctl", "mvn", "python3"])?;
     let python_dir = sdk::install_from_source()?.with_file_name("");
@@ -290,7 +300,8 @@ fn run_drill(options: &Options) -> Result<()> {
     command_line("cargo build --locked -q --workspace --example embedded-member").run()?;
     let first = first_seed(0)?;
     let seeds = (first..first + options.count).map(|seed| seed.to_string());
-    command(sdk::install_from_source()?).arg("tests/drill/drill.py").arg(tools::build_concur()?).args(seeds).run()
+    let mut drill = command(sdk::install_from_source()?);
+    drill.arg("tests/drill/drill.py").arg(tools::build_concur_with_buckets()?).args(seeds).env("WEED", tools::seaweedfs()?).run()
 }
 
 fn run_proxy_tests(_: &Options) -> Result<()> {

@@ -4,6 +4,7 @@ use crate::shell::{CommandExt, command, command_line, files_below, repository_ro
 use crate::{released, sdk, tools};
 use anyhow::{Result, ensure};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 const APIDIFF_VERSION: &str = "v0.0.0-20261211212107-2c960c75c82f";
 
@@ -18,10 +19,15 @@ pub(crate) fn check_libraries() -> Result<()> {
 
 /// Runs all tests of the chart that need no Kubernetes.
 pub(crate) fn check_chart() -> Result<()> {
+    chart_tests()?.run()
+}
+
+pub(crate) fn chart_tests() -> Result<Command> {
     tools::build_concur()?;
     let mut tests = sdk::pytest_command(&sdk::install_from_source()?, "tests/deployment/test_rendered_chart.py")?;
     tests.env("HELM", tools::helm()?).env("PROMTOOL", tools::promtool()?);
-    tests.env("RELEASED_TREES", std::env::join_paths(released_trees()?)?).run()
+    tests.env("RELEASED_TREES", std::env::join_paths(released_trees()?)?);
+    Ok(tests)
 }
 
 /// The sources of the releases that promise these interfaces: those with a listing of their metrics.

@@ -9,9 +9,11 @@ const RUFF_VERSION: &str = "0.17.8";
 const MYPY_VERSION: &str = "2.5.0";
 const BIOME_VERSION: &str = "2.4.10";
 const HELM_VERSION: &str = "4.2";
+const SEAWEEDFS_VERSION: &str = "4.18";
 
 /// The Debian package of each program.
-const PACKAGES: [(&str, &str); 24] = [
+const PACKAGES: [(&str, &str); 25] = [
+    ("age", "age"),
     ("c++", "g++"),
     ("chromium", "chromium"),
     ("curl", "curl"),
@@ -163,6 +165,12 @@ pub(crate) fn helm() -> Result<PathBuf> {
     conda_program(&format!("helm-{HELM_VERSION}"), &format!("kubernetes-helm={HELM_VERSION}"), "helm")
 }
 
+/// The S3 server of the tests, which also need `age`.
+pub(crate) fn seaweedfs() -> Result<PathBuf> {
+    require(&["age", "ip", "unshare"])?;
+    conda_program(&format!("seaweedfs-{SEAWEEDFS_VERSION}"), &format!("seaweedfs={SEAWEEDFS_VERSION}"), "weed")
+}
+
 /// The JavaScript linter.
 pub(crate) fn biome() -> Result<PathBuf> {
     conda_program(&format!("biome-{BIOME_VERSION}"), &format!("biome={BIOME_VERSION}"), "biome")
@@ -183,6 +191,11 @@ pub(crate) fn conda_program(environment: &str, packages: &str, name: &str) -> Re
 pub(crate) fn build_concur() -> Result<PathBuf> {
     command_line("cargo build --locked -q --workspace --exclude xtask").run()?;
     Ok(target_path("debug/concur"))
+}
+
+/// The tests' copy of the program, which always supports object storage.
+pub(crate) fn build_concur_with_buckets() -> Result<PathBuf> {
+    Ok(build_concur()?.with_file_name("concur-under-test"))
 }
 
 /// Builds the program for measurements, with the profile in `CONCUR_PROFILE` or else `release`.
