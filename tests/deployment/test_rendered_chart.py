@@ -37,7 +37,7 @@ VARIANTS = {
         affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=rack,clusterDomain=corp.test,
         service.type=LoadBalancer,service.annotations.internal=yes,service.loadBalancerSourceRanges={10.0.0.0/8},
         backup.claim=backups,backup.schedule=@daily,backup.keep=2,backup.deadlineSeconds=60,backup.resources.limits.memory=1Gi""",
-    "bucket": """tls.mode=none,backup.url=s3://b,backup.recipients={age1a},backup.sharedRecipients={age1b},backup.credentialsSecret=bucket,
+    "bucket": """tls.mode=none,backup.url=s3://b,backup.recipients={age1a},backup.credentialsSecret=bucket,
         restore.url=s3://b/old,restore.credentialsSecret=bucket,restore.identitySecret=identity,backup.nodeSelector.area=eu""",
     "buckets": """tls.mode=none,backup.unencrypted=true,backup.instanceCredentials=true,backup.serviceAccountName=backup,nodeSelector.disk=ssd,
         backup.destinations[0].name=eu,backup.destinations[0].url=s3://eu,backup.destinations[0].region=a,backup.destinations[0].nodeSelector.area=eu,
@@ -99,7 +99,6 @@ def test_lint_passes(variant):
         ("backup.url=s3://b", "only one of"),
         ("backup.claim=,backup.url=s3://b", "either recipients or"),
         ("backup.recipients={AGE-SECRET-KEY-1}", "private key"),
-        ("backup.sharedRecipients={age1}", "needs recipients"),
         ("backup.keep=0", "at least 1"),
         ("restore.url=s3://b/old", "credentialsSecret"),
         ("restore.url=s3://b/latest", "same backup"),
@@ -273,14 +272,15 @@ class Release:
         client, peer = next(pair for pair in itertools.pairwise(iter(free_port, None)) if pair[0] + 1 == pair[1])
         self.ports = {2379: client, 2380: peer, 2381: free_port()}
 
-    def secret(self, name):
+    def secret(self, name, optional=False):
         def certificate(subject):
             sources = {"tls.crt": f"{subject}.crt", "tls.key": f"{subject}.key", "ca.crt": "ca.pem"}
             return {key: (CERTIFICATES / source).read_text() for key, source in sources.items()}
 
         issued = [it["spec"]["secretName"] for it in self.objects.get("Certificate", [])]
         secrets = {name: certificate("server") for name in ["peer", "server", *issued]}
-        return (secrets | self.secrets | {"client": certificate("client"), "root": {"password": "secret", "user": "root:secret"}})[name]
+        secrets |= self.secrets | {"client": certificate("client"), "root": {"password": "secret", "user": "root:secret"}}
+        return secrets.get(name, {}) if optional else secrets[name]
 
     def volume(self, pod, name):
         [source] = [volume for volume in pod["volumes"] if volume["name"] == name] or [{}]
@@ -289,7 +289,7 @@ class Release:
             case {"persistentVolumeClaim": {"claimName": claim}}:
                 directory = self.directory.parent / claim
             case {"secret": {"secretName": secret}}:
-                files = self.secret(secret)
+                files = self.secret(secret, source["secret"].get("optional"))
             case {"configMap": {"name": config}}:
                 [files] = (it["data"] for it in self.objects["ConfigMap"] if it["metadata"]["name"] == config)
             case {"emptyDir": _}:
@@ -328,7 +328,7 @@ class Release:
 
         environment = {name: localise(value) for name, value in variables.items()} | {"PATH": os.environ["PATH"]}
         for source in container.get("envFrom", []):
-            environment |= self.secret(source["secretRef"]["name"])
+            environment |= self.secret(**source["secretRef"])
         return {"args": [CONCUR, *(arguments or map(localise, container["args"]))], "env": environment, "cwd": self.directory, "text": True}
 
     def run(self, pod, *arguments):
@@ -413,7 +413,8 @@ def test_pods_return_from_encrypted_backups(layout, storage, tmp_path):
         read = second.command(second.pod, ["get", "eu/order", "--keyspace=shop"])
         wait_for("the restored route", lambda: "book" in subprocess.run(**read, capture_output=True).stdout)
 
-    # A new Pod with data needs no backup.
+    # A new Pod with data needs neither the backup nor its Secrets.
+    second.secrets.clear()
     shutil.rmtree(second.volume(second.pod, "concur-restore"))
     with second.running():
         assert not any(second.volume(second.pod, "concur-restore").iterdir())

@@ -124,8 +124,6 @@ backup:
   instanceCredentials: false
   # The public keys of age. A bucket needs them, or `unencrypted`.
   recipients: []
-  # Further keys, which open everything except the namespaces with a residency rule.
-  sharedRecipients: []
   unencrypted: false
   # A Secret whose key `user` is an operator's NAME:PASSWORD.
   userSecret: ""

@@ -39,7 +39,7 @@ const PARTS: &[Part] = &[
     Part { name: "keyspaces", minutes: Some((15, 5)), count: Some(("MiB in each of 64 shards", 64, 1)), run: run_keyspace_tests },
     Part { name: "scrub", minutes: Some((3, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_scrub },
     Part { name: "backups", minutes: Some((4, 1)), count: Some(("keys", 1_000_000, 20_000)), run: measure_backups },
-    Part { name: "buckets", minutes: Some((15, 3)), count: Some(("MiB in the large store", 1024, 32)), run: run_bucket_tests },
+    Part { name: "buckets", minutes: Some((6, 3)), count: Some(("MiB in the large store", 1024, 32)), run: run_bucket_tests },
     Part { name: "locks", minutes: Some((4, 1)), count: Some(("real rounds, and ten times as many simulated", 100, 12)), run: run_lock_tests },
     Part { name: "recipes", minutes: Some((4, 1)), count: Some(("rounds of faults, cycling through the strategies", 14, 2)), run: run_recipe_tests },
     Part { name: "partition", minutes: Some((3, 1)), count: Some(("faults per strategy", 20, 3)), run: run_partition_tests },
@@ -252,7 +252,7 @@ fn measure_backups(options: &Options) -> Result<()> {
 fn run_bucket_tests(options: &Options) -> Result<()> {
     ensure!(tools::is_root()?, "this part needs root, to create network namespaces");
     tools::require(&["openssl", "python3"])?;
-    let (weed, concur) = (tools::seaweedfs()?, tools::build_concur_with_buckets()?);
+    let (weed, concur) = (tools::seaweedfs()?, tools::build_optimised_concur()?);
 
     script("tests/deployment/buckets.py").arg(&concur).arg(options.count.to_string()).env("WEED", &weed).run()?;
     interfaces::chart_tests()?.args(["-k", "encrypted_backups"]).env("CONCUR_BINARY", concur).env("WEED", weed).run()
@@ -300,8 +300,10 @@ fn run_drill(options: &Options) -> Result<()> {
     command_line("cargo build --locked -q --workspace --example embedded-member").run()?;
     let first = first_seed(0)?;
     let seeds = (first..first + options.count).map(|seed| seed.to_string());
+    // The tests' copy of the program always supports object storage.
+    let concur = tools::build_concur()?.with_file_name("concur-under-test");
     let mut drill = command(sdk::install_from_source()?);
-    drill.arg("tests/drill/drill.py").arg(tools::build_concur_with_buckets()?).args(seeds).env("WEED", tools::seaweedfs()?).run()
+    drill.arg("tests/drill/drill.py").arg(concur).args(seeds).env("WEED", tools::seaweedfs()?).run()
 }
 
 fn run_proxy_tests(_: &Options) -> Result<()> {
@@ -469,7 +471,7 @@ fn run_seeded_defects(options: &Options) -> Result<()> {
 fn count_instructions(_: &Options) -> Result<()> {
     tools::require(&["python3", "valgrind"])?;
     // The baseline holds the counts of the shipped build.
-    command_line("cargo build --locked -q --profile dist --bin concur").run()?;
+    command_line("cargo build --locked -q --profile dist --bin concur --features concur-cli/object-storage").run()?;
     script("tools/instructions/count.py").arg(target_path("dist/concur")).arg("--profiles").arg(target_path("instructions")).run()
 }
 

@@ -193,16 +193,11 @@ pub(crate) fn build_concur() -> Result<PathBuf> {
     Ok(target_path("debug/concur"))
 }
 
-/// The tests' copy of the program, which always supports object storage.
-pub(crate) fn build_concur_with_buckets() -> Result<PathBuf> {
-    Ok(build_concur()?.with_file_name("concur-under-test"))
-}
-
 /// Builds the program for measurements, with the profile in `CONCUR_PROFILE` or else `release`.
 pub(crate) fn build_optimised_concur() -> Result<PathBuf> {
     let profile = std::env::var("CONCUR_PROFILE").unwrap_or_else(|_| "release".into());
     ensure!(["release", "dist"].contains(&&*profile), "CONCUR_PROFILE={profile} must be `release` or `dist`");
-    command_line("cargo build --locked -q --bin concur --profile").arg(&profile).run()?;
+    command_line("cargo build --locked -q --bin concur --features concur-cli/object-storage --profile").arg(&profile).run()?;
     Ok(target_path(&profile).join("concur"))
 }
 

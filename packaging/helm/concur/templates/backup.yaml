@@ -8,8 +8,7 @@ apiVersion: v1
 kind: ConfigMap
 {{ include "concur.metadata" (list $ $suffix) }}
 data:
-  own: {{ join "\n" $backup.recipients | quote }}
-  shared: {{ join "\n" $backup.sharedRecipients | quote }}
+  recipients: {{ join "\n" $backup.recipients | quote }}
 {{- end }}
 ---
 apiVersion: batch/v1
@@ -49,12 +48,9 @@ spec:
                 - {{ $backup.cutTtl | default "10min" | print "--cut-ttl=" | quote }}
                 {{- end }}
                 {{- if $backup.recipients }}
-                - --recipients=/etc/concur/recipients/own
+                - --recipients=/etc/concur/age/recipients
                 {{- else if $backup.url }}
                 - --unencrypted
-                {{- end }}
-                {{- if $backup.sharedRecipients }}
-                - --shared-recipients=/etc/concur/recipients/shared
                 {{- end }}
                 {{- if $backup.instanceCredentials }}
                 - --instance-credentials
@@ -84,7 +80,7 @@ spec:
                 - {name: backups, mountPath: /backups}
                 {{- end }}
                 {{- if $backup.recipients }}
-                - {name: recipients, mountPath: /etc/concur/recipients, readOnly: true}
+                - {name: recipients, mountPath: /etc/concur/age, readOnly: true}
                 {{- end }}
                 - {name: tmp, mountPath: /tmp}
                 {{- if $hasTls }}

@@ -35,9 +35,7 @@
 {{- fail (printf "the CronJob %s needs a unique name of at most 52 characters; rename its destination" $cronJob) }}
 {{- else if and (or .url .recipients) (eq (empty .recipients) (empty .unencrypted)) }}
 {{- fail (printf "%s needs either recipients or unencrypted=true" $cronJob) }}
-{{- else if and .sharedRecipients (not .recipients) }}
-{{- fail (printf "%s has sharedRecipients, so it needs recipients" $cronJob) }}
-{{- else if regexMatch "SECRET-KEY|PRIVATE KEY" (print .recipients .sharedRecipients) }}
+{{- else if regexMatch "SECRET-KEY|PRIVATE KEY" (print .recipients) }}
 {{- fail (printf "a recipient of %s is a private key; `age-keygen -y` prints its public key" $cronJob) }}
 {{- else if and .claim (not .keep) }}
 {{- fail "with backup.claim, backup.keep must be at least 1" }}

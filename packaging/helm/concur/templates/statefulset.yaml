@@ -60,7 +60,7 @@ spec:
           env:
             {{- include "concur.regionVariable" $ | nindent 12 }}
           {{- with $source.credentialsSecret }}
-          envFrom: [{secretRef: {name: {{ quote . }}}}]
+          envFrom: [{secretRef: {name: {{ quote . }}, optional: true}}]
           {{- end }}
           resources: {{ toJson $.Values.resources }}
           volumeMounts:
@@ -183,7 +183,7 @@ spec:
         {{- end }}
         {{- range $i, $source := $fetched }}
         {{- with $source.identitySecret }}
-        - {name: concur-identity-{{ $i }}, secret: {secretName: {{ quote . }}}}
+        - {name: concur-identity-{{ $i }}, secret: {secretName: {{ quote . }}, optional: true}}
         {{- end }}
         {{- end }}
         {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
