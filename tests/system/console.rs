@@ -118,7 +118,7 @@ fn keys_need_the_flag_and_the_role_and_a_removed_operator_gets_nothing() {
     let (usage, requests) = ("usage?filter=default", "requests?filter=default");
     let expected = [
         (&hiding, usage, "(prefix 1)"),
-        (&hiding, requests, ">put<"),
+        (&hiding, requests, "\"Outcome\">ok<"),
         (&showing, usage, "&lt;secret&gt;/"),
         (&showing, requests, "&lt;secret&gt;/"),
         (&showing, requests, ">root<"),

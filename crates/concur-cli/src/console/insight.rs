@@ -17,11 +17,12 @@ use tokio::time::Instant;
 
 const PAGE_ROWS: usize = 25;
 const RECORD_ROWS: usize = 10;
+const OPERATIONS_MAX: usize = 4;
 const GAPS_MAX: usize = 16;
 /// A node accepts few subscriptions, and `concur requests` needs one too.
 const OPEN_VIEWS_MAX: usize = 4;
 const SCAN_INTERVAL: Duration = Duration::from_secs(30);
-const RATE_PERIOD: Duration = Duration::from_secs(2);
+const RECEIVE_PERIOD: Duration = Duration::from_secs(1);
 
 /// It is gone once no tab shows its view.
 type ViewSource = Weak<Source<Html>>;
@@ -48,6 +49,7 @@ struct Target {
 struct RequestFeed {
     stream: RequestStream,
     show_keys: bool,
+    top: TopRequests,
     latest: Vec<RequestRecord>,
     slowest: Vec<RequestRecord>,
     /// The last of each member.
@@ -107,8 +109,8 @@ impl Insight {
                 Some(feed) => feed,
                 None => RequestFeed::open(&admin, &target, show_keys).await?,
             };
-            let top = feed.receive_period().await?;
-            Ok(working_feed.insert(feed).render(&top))
+            feed.receive_period().await?;
+            Ok(working_feed.insert(feed).render())
         };
         Source::start_temporary(fetch, |_| Duration::ZERO)
     }
@@ -146,40 +148,43 @@ impl RequestFeed {
         } else {
             admin.requests(filter).await?
         };
-        Ok(Self { stream, show_keys, latest: Vec::new(), slowest: Vec::new(), gaps: BTreeMap::new() })
+        Ok(Self { stream, show_keys, top: TopRequests::new(TopBy::Client), latest: Vec::new(), slowest: Vec::new(), gaps: BTreeMap::new() })
     }
 
-    async fn receive_period(&mut self) -> CliResult<TopRequests> {
-        let (mut top, deadline) = (TopRequests::new(TopBy::Client), Instant::now() + RATE_PERIOD);
+    async fn receive_period(&mut self) -> CliResult {
+        let deadline = Instant::now() + RECEIVE_PERIOD;
         while let Some(event) = crate::insight::next_before(&mut self.stream, Some(deadline)).await? {
             match event {
-                RequestEvent::Records { records, .. } => records.into_iter().for_each(|record| self.add(record, &mut top)),
+                RequestEvent::Records { records, .. } => records.into_iter().for_each(|record| self.add(record)),
                 RequestEvent::Gap(gap) if self.gaps.len() < GAPS_MAX || self.gaps.contains_key(&gap.member) => {
                     self.gaps.insert(gap.member.clone(), element("small", "warn", gap.to_string()));
                 }
                 _ => {}
             }
         }
-        Ok(top)
+        Ok(())
     }
 
-    fn add(&mut self, mut record: RequestRecord, top: &mut TopRequests) {
+    fn add(&mut self, mut record: RequestRecord) {
         if !self.show_keys {
             record = RequestRecord { user: String::new(), operations: Vec::new(), omitted_operations: 0, lease: 0, ..record };
         }
-        top.add(&record);
+        record.omitted_operations += record.operations.len().saturating_sub(OPERATIONS_MAX) as u64;
+        record.operations.truncate(OPERATIONS_MAX);
+
+        self.top.add(&record);
         keep_highest(&mut self.slowest, record.clone(), |record| record.duration_us);
         keep_highest(&mut self.latest, record, |record| record.time_us);
     }
 
-    fn render(&self, top: &TopRequests) -> Html {
+    fn render(&self) -> Html {
         // A stalled watch transfers nothing, so its rank may be low.
-        let rows = top.rows().into_iter().enumerate().filter(|(rank, row)| *rank < RECORD_ROWS || row.lag > 0).take(PAGE_ROWS);
+        let rows = self.top.rows().into_iter().enumerate().filter(|(rank, row)| *rank < RECORD_ROWS || row.lag > 0).take(PAGE_ROWS);
         Html::from_iter([
             self.gaps.values().cloned().collect(),
-            element("h2", "", format!("Top clients of the last {} seconds", RATE_PERIOD.as_secs())),
-            text_table(&top_header(TopBy::Client), rows.map(|(_, row)| top_cells(&row, RATE_PERIOD)).collect()),
-            element("h2", "", "Slowest calls since this view opened"),
+            element("h2", "", "Top clients since this view opened"),
+            text_table(&top_header(TopBy::Client), rows.map(|(_, row)| top_cells(&row, self.stream.elapsed())).collect()),
+            element("h2", "", "Slowest calls"),
             text_table(&RECORD_HEADER, self.slowest.iter().map(record_cells).collect()),
             element("h2", "", "Latest calls"),
             text_table(&RECORD_HEADER, self.latest.iter().map(record_cells).collect()),
@@ -198,7 +203,7 @@ fn text_table(header: &[impl AsRef<str>], rows: Vec<Vec<String>>) -> Html {
     if rows.is_empty() {
         return element("p", "muted", "None.");
     }
-    let sentence_case = |name: &str| name[..1].to_owned() + &name[1..].to_lowercase().replace("utc", "UTC");
+    let sentence_case = |name: &str| name[..1].to_owned() + &name[1..].to_lowercase().replace("(utc)", "(UTC)");
     let header = Vec::from_iter(header.iter().map(|name| sentence_case(name.as_ref())));
     table(&header, rows.iter().map(|cells| cells.iter().map(text).collect()))
 }

@@ -46,6 +46,7 @@ async function refresh() {
   const state = readState(), request = ++latestRequest;
   const tab = tabs.find(tab => tab.dataset.view === state.view) ?? tabs[0];
   tabs.forEach(other => other.setAttribute('aria-current', other === tab));
+  filter.disabled = tab.dataset.view === 'history';
   if (filter.value !== state.filter) filter.value = state.filter;
   let status = 0, reply = null;
   try {
