@@ -112,6 +112,9 @@ impl AccessControl {
             },
         };
         self.check_lease_for(&caller, scope).await?;
+        if let Caller::Operator(operator) = &caller {
+            concur_node::requests::annotate(|record| record.set_user(&operator.name));
+        }
         if let (Caller::Operator(operator), AdminScope::Data) = (&caller, scope) {
             self.access_log.record(&self.namespaces, group, &operator.name).await;
         }

@@ -10,7 +10,7 @@ mod queue;
 mod record;
 mod watch_meter;
 
-pub use log::{RequestLog, SUBSCRIPTIONS_MAX, Subscription};
+pub use log::{RequestLog, Subscription};
 #[cfg(feature = "serve")]
 pub use meter::{RequestMeter, SharedRecord, annotate};
 pub use queue::{QueuedRecord, RecordBatch, RequestFilter};

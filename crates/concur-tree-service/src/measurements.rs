@@ -15,6 +15,7 @@ use concur_zookeeper::{RequestDetails, RequestRoute, ServedRequest, Server};
 use rustix::process::{Resource, getrlimit};
 use std::time::{Duration, Instant};
 
+/// The requests count as ended at `now`, so this must follow every step that can answer one.
 pub(crate) fn record_served_requests(log: &RequestLog, server: &mut Server, now: Time) {
     let mut time = None;
     for request in server.drain_served_requests().filter(|request| request.opcode != opcode::PING) {

@@ -297,6 +297,8 @@ impl GroupTasks<Tree> for TreeTasks {
         self.server.after_apply(machine, now, &mut self.effects);
         self.perform_effects(now, local);
         self.answer_held_words(has_quorum, now, local);
+        #[cfg(feature = "serve")]
+        measurements::record_served_requests(&local.request_log, &mut self.server, now);
     }
 
     fn after_step(&mut self, local: &mut LocalReplica<Tree>) {
@@ -322,6 +324,8 @@ impl GroupTasks<Tree> for TreeTasks {
         let now = self.now();
         self.server.tick(local.replica().machine(), now, &mut self.effects);
         self.perform_effects(now, local);
+        #[cfg(feature = "serve")]
+        measurements::record_served_requests(&local.request_log, &mut self.server, now);
     }
 
     fn needs_ticks(&self, _local: &LocalReplica<Tree>) -> bool {

@@ -8,7 +8,7 @@ use concur_directory::OperatorRole;
 use concur_kv_grpc::{AdminScope, Caller, namespace_response};
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
-use concur_node::requests::{KeyOperation, Outcome, QueuedRecord, RecordBatch, RequestFilter, SUBSCRIPTIONS_MAX, Subscription, snake_case};
+use concur_node::requests::{KeyOperation, Outcome, QueuedRecord, RecordBatch, RequestFilter, Subscription, snake_case};
 use concur_proto::cause::ErrorCause;
 use pb::request_record::Outcome as PbOutcome;
 use std::sync::Arc;
@@ -18,6 +18,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Status};
 
+/// The most subscriptions to a namespace at one member. An admin's limit is higher, so that others cannot lock it out.
+const SUBSCRIPTIONS_MAX: usize = 8;
+const ADMIN_SUBSCRIPTIONS_MAX: usize = 12;
 /// How long records gather in an empty queue.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// An idle stream sends an empty response this often, so that its client can tell it from a lost member.
@@ -39,6 +42,7 @@ struct Subscriber {
 /// A subscriber's rights, and the state in which it had them.
 struct Rights {
     is_redacted: bool,
+    subscriptions_max: usize,
     versions: AuthVersions,
     expires_at: Option<Instant>,
 }
@@ -62,8 +66,9 @@ impl NativeFrontend {
             writes_only,
             sample_above_per_second,
         };
-        let subscription = group.request_log().subscribe(filter).ok_or_else(|| {
-            Status::resource_exhausted(format!("the namespace has {SUBSCRIPTIONS_MAX} subscribers at this member; end one, and retry"))
+        let limit = rights.subscriptions_max;
+        let subscription = group.request_log().subscribe(filter, limit).ok_or_else(|| {
+            Status::resource_exhausted(format!("the namespace has reached {limit} subscribers at this member; end one, and retry"))
         })?;
 
         let (sender, receiver) = mpsc::channel(1);
@@ -138,7 +143,9 @@ impl Subscriber {
             Err(refusal) => (authorize(AdminScope::View).await.map_err(|_| refusal)?, true),
         };
         let expires_at = (caller == Caller::Anonymous).then(|| Instant::now() + ANONYMOUS_CHECK_INTERVAL);
-        Ok(Rights { is_redacted, versions, expires_at })
+        let is_admin = matches!(&caller, Caller::Operator(operator) if operator.role == OperatorRole::Admin);
+        let subscriptions_max = if is_admin { ADMIN_SUBSCRIPTIONS_MAX } else { SUBSCRIPTIONS_MAX };
+        Ok(Rights { is_redacted, subscriptions_max, versions, expires_at })
     }
 
     fn auth_versions(&self) -> AuthVersions {

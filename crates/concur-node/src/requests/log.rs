@@ -9,8 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-/// The most subscriptions to one group at one node.
-pub const SUBSCRIPTIONS_MAX: usize = 8;
 const SLOW_LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The destinations of one group's requests.
@@ -69,11 +67,11 @@ impl RequestLog {
         lock(&self.queues).iter_mut().for_each(|(_, queue)| queue.offer(&record, time));
     }
 
-    /// Subscribes to the calls that start from now on; `None` if there are [`SUBSCRIPTIONS_MAX`] subscribers.
-    pub fn subscribe(self: &Arc<Self>, filter: RequestFilter) -> Option<Subscription> {
+    /// Subscribes to the calls that start from now on; `None` if there are `count_max` subscribers.
+    pub fn subscribe(self: &Arc<Self>, filter: RequestFilter, count_max: usize) -> Option<Subscription> {
         let mut queues = lock(&self.queues);
         self.has_subscribers.store(true, Relaxed);
-        (queues.len() < SUBSCRIPTIONS_MAX).then(|| Subscription { log: self.clone(), key: queues.insert(RecordQueue::new(filter)) })
+        (queues.len() < count_max).then(|| Subscription { log: self.clone(), key: queues.insert(RecordQueue::new(filter)) })
     }
 
     /// Whether the group has stopped serving clients.

@@ -106,7 +106,8 @@ async fn each_deletion_of_a_key_has_one_record_with_its_cause() {
         .await
         .unwrap();
     post(&cluster, "kv/deleterange", r#"{"key": "Yg=="}"#);
-    cluster.cli().run("del c");
+    let native = concur_client::Store::open(concur_client::Options::new(cluster.client_addresses())).unwrap();
+    native.delete("c").await.unwrap();
     let branches = r#"{"success": [{"request_delete_range": {"key": "ZA=="}}], "failure": [{"request_delete_range": {"key": "eA=="}}]}"#;
     post(&cluster, "kv/txn", branches);
     post(&cluster, "lease/grant", r#"{"ID": 7, "TTL": 2}"#);
@@ -118,7 +119,9 @@ async fn each_deletion_of_a_key_has_one_record_with_its_cause() {
 
 #[tokio::test]
 async fn each_deletion_of_a_node_has_one_record_with_its_cause() {
-    let cluster = cluster("request-records", 1).with_start_mode(StartMode::ZooCfg).with_config("minSessionTimeout=2000\n").start_all();
+    let mut cluster = cluster("request-records", 1).with_start_mode(StartMode::ZooCfg);
+    cluster.set_config("concur.electionTimeout=500\nminSessionTimeout=2000\n");
+    cluster.start(0);
     let mut client = Client::connect(cluster.zookeeper_address(0), None).await;
     let mut subscriber = Subscriber::of_writes(&cluster, "zookeeper").await;
     client.call(Request::Auth { scheme: "digest".into(), credential: "ann:secret".into() }).await;
@@ -221,14 +224,19 @@ async fn stream_shows_only_what_its_caller_may_see_and_ends_with_its_rights() {
     for (prefix, user) in [("marked", ""), ("", "marked-user")] {
         assert_eq!(open("viewer", prefix, user).await.err().unwrap().code(), Code::PermissionDenied);
     }
-    let (mut viewer, mut admin) = (open("viewer", "", "").await.unwrap(), open("marked-user", "marked", "").await.unwrap());
+    // Viewers cannot take an admin's place.
+    anonymous.read_until("put").await.unwrap_err();
+    let mut viewers = futures_util::future::try_join_all((0..8).map(|_| open("viewer", "", ""))).await.unwrap();
+    assert_eq!(open("viewer", "", "").await.err().unwrap().code(), Code::ResourceExhausted);
+    let (mut viewer, mut admin) = (viewers.remove(0), open("marked-user", "marked", "").await.unwrap());
+
     cluster.cli().run("put marked-key marked-value --user marked-user:pw");
     assert!(!format!("{:?}", viewer.read_until("put").await.unwrap()).contains("marked"));
     let records = format!("{:?}", admin.read_until("put").await.unwrap());
     assert_eq!(["marked-key", "marked-user", "marked-value"].map(|mark| records.contains(mark)), [true, true, false], "{records}");
 
     let _ = ["user revoke-role marked-user root", "operator remove viewer", "put marked-key later"].map(run);
-    for subscriber in [&mut anonymous, &mut viewer, &mut admin] {
+    for subscriber in [&mut viewer, &mut admin] {
         subscriber.read_until("put").await.unwrap_err();
     }
     assert!(open("marked-user", "", "").await.is_err());
