@@ -2,7 +2,7 @@
 
 use crate::transactions::cross_error_status;
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Decision};
-use concur_kv::{Account, Answer, Command, Op, OpReply, Put, Query, Reply, Txn, TxnReply};
+use concur_kv::{Account, Answer, Command, DeleteRange, Op, OpReply, Put, Query, Reply, Txn, TxnReply};
 use concur_node::requests::{Outcome, RequestRecord, SharedRecord};
 use tonic::Code;
 
@@ -75,7 +75,9 @@ fn describe_command(record: &mut RequestRecord, command: &Command, reply: Option
     record.has_unnamed_keys |= matches!(command, Command::LeaseRevoke { .. } | Command::Erase { .. });
     match command {
         Command::Put(put) => describe_put(record, put),
-        Command::DeleteRange(delete) => record.add_operation("delete", &delete.key, &delete.range_end),
+        Command::DeleteRange(delete) => {
+            describe_delete(record, delete, matches!(reply, Some(Reply::DeleteRange(reply)) if reply.deleted == 0))
+        }
         Command::Read(Query::Range(range)) => record.add_operation("range", &range.key, &range.range_end),
         Command::Txn(txn) | Command::Read(Query::Txn(txn)) => describe_txn(record, txn, txn_reply),
         Command::LeaseGrant { id, .. } | Command::LeaseRevoke { id } => record.lease = id.0.cast_unsigned(),
@@ -98,19 +100,28 @@ fn describe_command(record: &mut RequestRecord, command: &Command, reply: Option
     (record.revision, record.outcome) = (revision.0.unsigned_abs(), Outcome::Ok);
 }
 
-/// Lists the executed branch, or both if there is no reply.
+/// Lists the executed branch, or both if there is no reply. In place of an empty branch, it lists the compared keys.
 fn describe_txn(record: &mut RequestRecord, txn: &Txn, reply: Option<&TxnReply>) {
     let may_have_run = |is_success: bool| reply.is_none_or(|reply| reply.succeeded == is_success);
     let ops = txn.success.iter().filter(|_| may_have_run(true)).chain(txn.failure.iter().filter(|_| may_have_run(false)));
+    if ops.clone().next().is_none() {
+        txn.compare.iter().for_each(|compare| record.add_operation("compare", &compare.key, &compare.range_end));
+    }
+
     for (index, op) in ops.enumerate() {
         match (op, reply.and_then(|reply| reply.replies.get(index))) {
             (Op::Put(put), _) => describe_put(record, put),
-            (Op::DeleteRange(delete), _) => record.add_operation("delete", &delete.key, &delete.range_end),
+            (Op::DeleteRange(delete), Some(OpReply::DeleteRange(reply))) => describe_delete(record, delete, reply.deleted == 0),
+            (Op::DeleteRange(delete), _) => describe_delete(record, delete, false),
             (Op::Range(range), _) => record.add_operation("range", &range.key, &range.range_end),
             (Op::Txn(nested), Some(OpReply::Txn(reply))) => describe_txn(record, nested, Some(reply)),
             (Op::Txn(nested), _) => describe_txn(record, nested, None),
         }
     }
+}
+
+fn describe_delete(record: &mut RequestRecord, delete: &DeleteRange, found_no_key: bool) {
+    record.add_operation(if found_no_key { "delete_none" } else { "delete" }, &delete.key, &delete.range_end);
 }
 
 fn describe_put(record: &mut RequestRecord, put: &Put) {

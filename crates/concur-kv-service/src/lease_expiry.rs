@@ -56,7 +56,9 @@ impl ExpiryReporter {
 
         for DueLease { id, .. } in leases {
             let mut record = RequestRecord::expiry("lease_expiry", id.0.cast_unsigned());
-            local.replica().machine().lease_keys(id).for_each(|key| record.add_operation("delete", key, b""));
+            let mut keys = local.replica().machine().lease_keys(id);
+            keys.by_ref().take(RequestRecord::OPERATIONS_MAX).for_each(|key| record.add_operation("delete", key, b""));
+            record.omitted_operation_count = keys.size_hint().0;
             self.records.insert(id, record);
         }
         self.unanswered_count += 1;

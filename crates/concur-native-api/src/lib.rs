@@ -301,7 +301,8 @@ impl NativeFrontend {
         let group = self.find_group(&request.namespace)?;
         check_namespace_header(metadata, &group)?;
 
-        let may_wait = matches!(CrossCommand::decode(&request.command), Some((_, _, CrossCommand::AwaitTurn { .. })));
+        let may_wait = request.command.len() <= self.shared.request_bytes_max
+            && matches!(CrossCommand::decode(&request.command), Some((_, _, CrossCommand::AwaitTurn { .. })));
         let call = CallInfo { api: summaries::API, name: "execute", client: None, received_bytes: request.command.len(), may_wait };
         let mut meter = start_meter(group.request_log(), call, metadata.as_ref());
         let result = meter.scope(pin!(self.execute_in_group(&group, &meter, context, request))).await;
@@ -316,7 +317,6 @@ impl NativeFrontend {
         context: &CallContext,
         request: pb::ExecuteRequest,
     ) -> Result<pb::CallResult, Status> {
-        let mut trace = summaries::trace_request(group, &request.command, true);
         let CallContext { metadata, credentials, .. } = context;
         let (name, handle) = (group.name.as_str(), group.any_handle());
         // A copy between keyspaces must be able to wrap the largest put.
@@ -327,6 +327,7 @@ impl NativeFrontend {
                 self.shared.request_bytes_max
             )));
         }
+        let mut trace = summaries::trace_request(group, &request.command, true);
         let (number, received_below) = (request.number, request.received_below);
         if number > SessionPosition::NUMBER_MAX {
             return Err(Status::invalid_argument(format!("a command's sequence number must be at most {}", SessionPosition::NUMBER_MAX)));

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 /// Keys and user names are cut at this size.
 const KEY_BYTES_MAX: usize = 256;
-const OPERATIONS_MAX: usize = 128;
 
 /// The facts about a call that are known at its start, and may be logged.
 #[derive(Debug, Clone, Copy, Default)]
@@ -74,6 +73,9 @@ impl Outcome {
 }
 
 impl RequestRecord {
+    /// The most operations that a record lists.
+    pub const OPERATIONS_MAX: usize = 128;
+
     /// Starts the record of an expiry, which no client has requested.
     pub fn expiry(name: &'static str, lease: u64) -> Self {
         Self { call: CallInfo { api: "node", name, ..CallInfo::default() }, is_write: true, lease, ..Self::default() }
@@ -81,7 +83,7 @@ impl RequestRecord {
 
     /// Lists an operation, or counts it if the list is full.
     pub fn add_operation(&mut self, kind: &'static str, key: &[u8], range_end: &[u8]) {
-        if self.operations.len() < OPERATIONS_MAX {
+        if self.operations.len() < Self::OPERATIONS_MAX {
             self.operations.push(KeyOperation { kind, key: cut_key(key).into(), range_end: cut_key(range_end).into() });
         } else {
             self.omitted_operation_count += 1;

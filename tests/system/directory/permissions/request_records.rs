@@ -100,6 +100,9 @@ async fn every_route_has_one_record_or_an_exemption() {
 #[tokio::test]
 async fn each_deletion_of_a_key_has_one_record_with_its_cause() {
     let cluster = start_node();
+    for key in ["a", "b", "c", "d"] {
+        cluster.put(0, key, "v").await;
+    }
     let mut subscriber = Subscriber::of_writes(&cluster, "").await;
     grpc::kv_client(cluster.client_address(0))
         .delete_range(pb::DeleteRangeRequest { key: "a".into(), ..Default::default() })
@@ -110,11 +113,16 @@ async fn each_deletion_of_a_key_has_one_record_with_its_cause() {
     native.delete("c").await.unwrap();
     let branches = r#"{"success": [{"request_delete_range": {"key": "ZA=="}}], "failure": [{"request_delete_range": {"key": "eA=="}}]}"#;
     post(&cluster, "kv/txn", branches);
+    // Neither of these deletes a key.
+    post(&cluster, "kv/txn", branches);
+    post(&cluster, "kv/txn", r#"{"compare": [{"key": "ZA==", "version": 1}], "success": [{"request_delete_range": {"key": "ZA=="}}]}"#);
     post(&cluster, "lease/grant", r#"{"ID": 7, "TTL": 2}"#);
     post(&cluster, "kv/put", r#"{"key": "ZQ==", "lease": 7}"#);
 
     let expected = ["etcd delete_range a", "etcd delete_range b", "native delete_range c", "etcd txn d", "node lease_expiry e"];
-    assert_eq!(deletions(&subscriber.read_until("lease_expiry").await.unwrap()), expected);
+    let records = subscriber.read_until("lease_expiry").await.unwrap();
+    assert_eq!(deletions(&records), expected);
+    assert_eq!([4, 5].map(|index| &records[index].operations[0].action), ["delete_none", "compare"]);
 }
 
 #[tokio::test]
