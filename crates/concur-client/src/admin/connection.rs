@@ -155,6 +155,7 @@ impl Connection {
         let endpoint = &self.endpoint;
         let outcome_note = match kind {
             RequestKind::Read => "",
+            RequestKind::Write if crate::error::proves_not_applied(status, true) => "",
             RequestKind::Write => "; it is not known whether the write was or will be applied",
         };
         if self.is_leaderless().await {
