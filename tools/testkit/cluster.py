@@ -283,7 +283,7 @@ class Cluster(contextlib.ExitStack):
         if self.mode == StartMode.ZOO_CFG:
             return ["zookeeper", self._write_zoo_cfg(node), "--native-address", node.client, *strategy]
         if self.mode == StartMode.NODES:
-            password = ["--root-password-file", f"{self.directory}/root-password"] if self.root_password else []
+            password = ["--root-password-file", f"{self.directory}/root-password", "--strict-access=5min"] if self.root_password else []
             node_list = ["--nodes", initial_cluster(self._select([])), "--config", self._write_config()]
             return ["serve", *node_list, *password, *storage, *region, *node.listener_flags()]
         if self.mode == StartMode.FILE and node.is_founder:

@@ -59,6 +59,9 @@ impl NativeFrontend {
         let caller = self.authorize_directory(&credentials_of(&request), AdminScope::Cluster).await?;
         let grace_s = match request.into_inner().grace_seconds {
             None => return Err(invalid("`grace_seconds` is required; 0 turns strict access off")),
+            Some(0) if !self.shared.access.is_strict() && !self.shared.directory.exists().await => {
+                return Ok(Response::new(Default::default()));
+            }
             Some(0) => 0,
             Some(_) if caller == Caller::Anonymous => return Err(invalid("the cluster is open; run `concur auth enable` first")),
             Some(grace_s) => checked_grace_s(Duration::from_secs(grace_s.into())).map_err(directory_error_status)?,

@@ -77,7 +77,11 @@ impl NodeReport<'_> {
             findings.push(Finding::new(Cause::NodeSuperseded, crate::serving_gate::SUPERSEDED_MESSAGE).with_remedy(remedy));
         }
         if let Some(reason) = self.directory.access_mode().refusal() {
-            findings.push(Finding::new(Cause::NodeCutOff, reason).with_advice("start or reconnect the directory's voters"));
+            let advice = match self.directory.local_copy() {
+                Some(_) => "start or reconnect the directory's voters",
+                None => "the directory is created once every member runs: start them all, or run `concur member remove` for the lost ones",
+            };
+            findings.push(Finding::new(Cause::NodeCutOff, reason).with_advice(advice));
         }
         for path in crate::metadata_files::set_aside_directories(&self.directory.0.node.config.data_dir) {
             let message =

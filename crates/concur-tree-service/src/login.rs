@@ -1,7 +1,7 @@
 //! Under strict access, a `LoginGate` holds a connection's requests back until the node has verified its user.
 //!
 //! ZooKeeper accepts any `digest` credential, and a client may add several for its ACLs. The gate therefore collects them, and has them
-//! verified at the first request that concerns the tree.
+//! verified at the first other request. That includes a ping, which would keep a revoked user's locks.
 
 use bytes::{Buf, Bytes};
 use concur_node::GroupEntry;
@@ -13,6 +13,8 @@ use std::sync::Arc;
 /// How many of a connection's credentials are tried, and how long each may be.
 const LOGINS_MAX: usize = 4;
 const LOGIN_BYTES_MAX: usize = 1024;
+/// Every frame renews the session.
+const UNVERIFIED_FRAMES_MAX: usize = 8;
 
 /// Completes when a connection has lost its access.
 pub type AccessEnd = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -47,12 +49,12 @@ pub(crate) struct LoginGate {
     verifier: Arc<dyn LoginVerifier>,
     tree: Arc<GroupEntry>,
     credentials: TreeCredentials,
-    has_handshake: bool,
+    frame_count: usize,
 }
 
 impl LoginGate {
     pub(crate) fn new(verifier: Arc<dyn LoginVerifier>, tree: Arc<GroupEntry>, common_name: Option<ClientName>) -> Self {
-        Self { verifier, tree, credentials: TreeCredentials { common_name, logins: Vec::new() }, has_handshake: false }
+        Self { verifier, tree, credentials: TreeCredentials { common_name, logins: Vec::new() }, frame_count: 0 }
     }
 
     /// Collects the credentials in complete frames, up to the first request that needs a login. Returns that request's id.
@@ -60,12 +62,13 @@ impl LoginGate {
         while !frames.is_empty() {
             let length = frames.get_u32() as usize;
             let frame = frames.split_to(length);
-            if !std::mem::replace(&mut self.has_handshake, true) {
-                continue;
-            }
+            self.frame_count += 1;
             match Request::decode_header(&frame).unwrap_or_default() {
+                // The first frame is the handshake.
+                _ if self.frame_count == 1 => {}
+                (xid, _) if self.frame_count > UNVERIFIED_FRAMES_MAX => return Some(xid),
                 (_, opcode::AUTH) => self.add_login(&frame),
-                (_, opcode::PING | opcode::SASL | opcode::CLOSE_SESSION) => {}
+                (_, opcode::SASL | opcode::CLOSE_SESSION) => {}
                 (xid, _) => return Some(xid),
             }
         }

@@ -3,7 +3,7 @@
 use crate::zookeeper_client::{Client, four_letter_word};
 use crate::{SHORT_TIMEOUTS, cluster, repository_path};
 use concur_testkit::{Cluster, CommandExt, StartMode, free_address, http, text};
-use concur_zookeeper::codec::{Request, code};
+use concur_zookeeper::codec::{Request, code, create_mode};
 
 const CUT_OFF: &str = "serves no data";
 
@@ -49,7 +49,11 @@ fn certificates_grant_the_rights_in_the_manual() {
     let cluster = cluster.with_args(&["--trusted-ca-file", &ca_file, "--client-cert-auth"]).start_all();
 
     let root = "--cert root --key root";
-    for line in ["namespace create orders", "namespace create tree --kind tree", "operator add nightly --role backup --no-password"] {
+    for line in [
+        "namespace create orders --replicas 1",
+        "namespace create tree --kind tree --replicas 1",
+        "operator add nightly --role backup --no-password",
+    ] {
         cluster.cli().retry(&format!("{line} {root}"));
     }
     for (name, namespace) in [("ann", "default"), ("ann", "orders"), ("bob@orders", "orders")] {
@@ -72,27 +76,32 @@ async fn tree_admits_users_while_they_may_connect() {
     let address = free_address();
     let cluster = protected("strict-tree", 1).with_env("CONCUR_LISTEN_ZOOKEEPER", &format!("tree={address}")).start_all();
     let (root, anonymous) = (cluster.cli(), cluster.cli().anonymous());
-    root.retry("namespace create tree --kind tree");
+    root.retry("namespace create tree --kind tree --replicas 1");
     add_user(&cluster, "ann", "");
     let (earlier, _) = log_in(&address, &[]).await;
     assert!(root.retry("status").contains("note: strict access is off"));
 
-    root.run("auth strict on");
+    assert!(text(&cluster.assert_success(&mut root.command("auth strict on --grace 1h")).stderr).contains("clients of tree"));
+    assert_eq!(root.json("auth strict on")["grace_seconds"], 3600);
     earlier.assert_closed().await;
     assert!(!root.retry("status").contains("strict") && root.run("audit list").contains("(strict access)"));
-    root.command("auth disable").assert_fails_with(3, &["auth strict off"]);
+    root.command("auth disable").assert_fails_with(1, &["auth strict off"]);
     for logins in [&[][..], &["ann:wrong"], &["invented:pw"]] {
         assert_eq!(log_in(&address, logins).await.1, code::AUTHENTICATION_REQUIRED);
     }
     anonymous.command("tree ls / -n tree --digest ann:wrong").assert_fails_with(3, &["authentication failed"]);
 
     let (mut ann, _) = log_in(&address, &["for-acls:pw", "ann:pw"]).await;
-    ann.create("/node", "data", 0).await;
+    ann.create("/node", "data", create_mode::EPHEMERAL).await;
     for flag in ["--user", "--digest"] {
         anonymous.run(&format!("tree get /node -n tree {flag} ann:pw"));
     }
     root.run("user revoke-role ann ann");
+    let session = ann.connection.session.clone();
     ann.assert_closed().await;
+    let (header, _) = Client::connect(&address, Some(&session)).await.call(Request::Ping).await;
+    assert_eq!(header.error, code::AUTHENTICATION_REQUIRED);
+    root.retry_until("tree ls / -n tree", |output| output.status.success() && !text(&output.stdout).contains("node"));
     assert_eq!(log_in(&address, &["ann:pw"]).await.1, code::AUTHENTICATION_REQUIRED);
 }
 
@@ -103,11 +112,14 @@ async fn cut_off_node_serves_no_data_until_it_is_recovered() {
     let mut cluster = cluster.with_regions(&["a", "b", "c"]).with_env("CONCUR_LISTEN_ZOOKEEPER", &format!("tree={address}"));
     (1..3).for_each(|i| cluster.set_env(i, "CONCUR_LISTEN_ZOOKEEPER", format!("tree={}", free_address())));
     let mut cluster = cluster.start_all();
-    for line in ["namespace create own --regions a", "namespace create tree --kind tree --members n0", "operator add job:pw --role backup"]
-    {
+    for line in [
+        "namespace create own --regions a --replicas 1",
+        "namespace create tree --kind tree --members n0",
+        "operator add job:pw --role backup",
+    ] {
         cluster.cli().retry(line);
     }
-    cluster.cli().command("snapshot save file -n own").assert_fails_with(3, &["declares no region"]);
+    cluster.cli().command("snapshot save file -n own").assert_fails_with(1, &["declares no region"]);
     let (connection, _) = log_in(&address, &["root:secret"]).await;
 
     (1..3).for_each(|i| cluster.kill(i));

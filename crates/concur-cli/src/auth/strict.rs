@@ -1,19 +1,24 @@
 //! `concur auth strict`.
 
+use crate::confirmation::warn_and_confirm;
 use crate::connection::{ConnectArgs, block_on, parse_seconds};
 use crate::exit::CliResult;
 use crate::output::OutputArgs;
 use clap::{Args, ValueEnum};
+use concur::shard_names::join_namespaces;
+use concur_client::admin::{Admin, Cause};
 use serde_json::json;
 use std::time::Duration;
+
+const DEFAULT_GRACE: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Args)]
 pub(crate) struct StrictArgs {
     /// New state; omit it to show the current one
     state: Option<State>,
-    /// How long a node serves data without a quorum of the directory
-    #[arg(long, env = "CONCUR_STRICT_GRACE", default_value = "5min", value_parser = parse_grace, value_name = "DURATION")]
-    grace: Duration,
+    /// How long a node serves data without a quorum of the directory [default: as before, or 5min]
+    #[arg(long, env = "CONCUR_STRICT_GRACE", requires = "state", value_parser = parse_grace, value_name = "DURATION")]
+    grace: Option<Duration>,
     #[command(flatten)]
     connect_args: ConnectArgs,
     #[command(flatten)]
@@ -30,10 +35,14 @@ impl StrictArgs {
     pub(super) fn run(self) -> CliResult {
         block_on(async {
             let admin = self.connect_args.admin()?;
-            let grace = match self.state.map(|state| (state == State::On).then_some(self.grace)) {
-                Some(grace) => admin.set_strict_access(grace).await.map(|()| grace)?,
-                None => admin.strict_access().await?,
-            };
+            let mut grace = admin.strict_access().await?;
+            if let Some(state) = self.state {
+                if state == State::On && grace.is_none() {
+                    confirm_lockouts(&admin).await?;
+                }
+                grace = (state == State::On).then_some(self.grace.or(grace).unwrap_or(DEFAULT_GRACE));
+                admin.set_strict_access(grace).await?;
+            }
 
             let grace_s = grace.map(|grace| grace.as_secs());
             self.output.print(&json!({ "strict": grace.is_some(), "grace_seconds": grace_s }), |_| match grace_s {
@@ -41,6 +50,16 @@ impl StrictArgs {
                 None => "strict access is off\n".into(),
             })
         })
+    }
+}
+
+/// Names the namespaces whose clients have needed no login so far.
+async fn confirm_lockouts(admin: &Admin) -> CliResult {
+    let findings = admin.health().await?.findings;
+    let open = findings.iter().filter(|finding| finding.cause == Cause::Open.as_str());
+    match join_namespaces(open.map(|finding| finding.namespace.as_str())).as_str() {
+        "" => Ok(()),
+        names => warn_and_confirm(&format!("the clients of {names} are refused from now on, unless they log in")),
     }
 }
 

@@ -344,6 +344,14 @@ impl Assessment<'_> {
             );
         }
 
+        if let Some(tree) = self.listed.filter(|listed| self.is_strict && listed.kind == "tree")
+            && let Some(primary) = self.directory.and_then(|directory| directory.namespaces.iter().find(|listed| listed.is_primary))
+            && let Some(node) = tree.voters.iter().find(|node| !primary.voters.contains(node) && !primary.learners.contains(node))
+        {
+            let message = format!("strict access refuses its users at {node}, which has no copy of `{}` to verify them", primary.name);
+            self.add(Finding::new(Cause::Open, message).with_advice("add that node to the primary namespace, or move the tree"));
+        }
+
         if newest.has_copied_root_hash {
             let message = "its `root` has a copy of an operator's password, which a change of that password does not reach";
             self.add(Finding::new(Cause::CopiedRootHash, message).with_remedy(Remedy::command(&["operator", "convert", &name])));

@@ -74,7 +74,7 @@ pub fn load_strict_access(data_dir: &Path) -> Result<u32, NodeError> {
         Some(Ok((VERSION, grace_s))) => Ok(grace_s),
         Some(_) => Err(ErrorKind::InvalidData.into()),
     });
-    grace_s.map_err(io(format!("cannot read {}", path.display())))
+    grace_s.map_err(io(format!("cannot read {}, which is the same on every node; copy it from another", path.display())))
 }
 
 impl AccessLease {

@@ -8,7 +8,7 @@ use crate::link::{Batch, Input, InputSender, Link, LinkOwner, Phase};
 use crate::login::{AccessEnd, LoginGate, LoginOutcome};
 use bytes::{Buf, Bytes};
 use concur_tls::Stream;
-use concur_zookeeper::codec::{ReplyHeader, Response, code};
+use concur_zookeeper::codec::{ReplyHeader, Request, Response, code};
 use concur_zookeeper::{CloseReason, ConnectionId, Peer};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -125,6 +125,11 @@ impl Socket {
                     let reply = Response::Empty.encode(ReplyHeader { xid, zxid: 0, error: code::AUTHENTICATION_REQUIRED });
                     // Dropping this owner closes the link after the reply.
                     LinkOwner(self.link.clone()).send(reply);
+
+                    // Otherwise the client's reconnections would renew the session, and keep its ephemeral nodes.
+                    let frames = Request::CloseSession.encode(xid);
+                    self.link.reserve_input(frames.len());
+                    self.send(Input::Frames(Batch { frames, _reservation: None }));
                     continue;
                 }
             }
