@@ -153,7 +153,7 @@ impl<'a> MergedBackup<'a> {
             warnings.push(format!("{newest_name} may lack namespaces that it does not name, because the cluster could not list them all"));
         }
         if self.check_cuts().is_err() {
-            warnings.push("restoring snapshots of different cuts needs --allow-mixed-cuts".into());
+            warnings.push("the snapshots are from different cuts, which a restore accepts only with --allow-mixed-cuts".into());
         }
         for (name, Candidate { backup, entry }) in &self.chosen {
             if entry.stale == Some(true) {
