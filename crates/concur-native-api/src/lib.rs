@@ -409,8 +409,10 @@ impl NativeFrontend {
 
         let call = CallInfo { api: summaries::API, name: "read", client: None, received_bytes: request.query.len(), may_wait: false };
         let mut meter = start_meter(group.request_log(), call, metadata.as_ref());
+        // Clients probe a node with an invalid level.
+        let is_probe = request.level < 0;
         let result = meter.scope(pin!(self.read_in_group(&group, &meter, context, request))).await;
-        match result.as_ref().map(Option::as_ref).transpose() {
+        match result.as_ref().map(Option::as_ref).transpose().filter(|_| !is_probe) {
             Some(result) => _ = meter.finish(|record| describe_status(record, result.map(ReadResult::size_bytes))),
             None => meter.discard(),
         }

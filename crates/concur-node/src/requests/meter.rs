@@ -122,7 +122,7 @@ impl<'a> RequestMeter<'a> {
         duration
     }
 
-    /// Ends a call without a report, because its client must repeat it on another route.
+    /// Ends a call without a report, because it is a probe, or its client must repeat it on another route.
     pub fn discard(mut self) {
         self.is_finished = true;
     }

@@ -7,6 +7,7 @@ use crate::{SHORT_TIMEOUTS, cluster};
 use concur_bench::ZooKeeperConnection;
 use concur_proto::concur::admin::v1::request_record::Outcome;
 use concur_proto::concur::admin::v1::{LoginRequest, RequestRecord, RequestsRequest, RequestsResponse, admin_client::AdminClient};
+use concur_proto::concur::v1::{ReadRequest, concur_client::ConcurClient};
 use concur_proto::etcdserverpb as pb;
 use concur_testkit::{Cluster, StartMode, TIMEOUT, grpc, http, text};
 use concur_zookeeper::codec::{ConnectRequest, Request, create_mode};
@@ -81,6 +82,8 @@ async fn every_route_has_one_record_or_an_exemption() {
     }
 
     cluster.put(0, "k/leader", "").await;
+    let probe = ReadRequest { level: -1, ..Default::default() };
+    ConcurClient::new(grpc::channel(cluster.client_address(0))).read(probe).await.expect_err("a probe is refused, without a record");
     let connection = Connection::open(cluster.client_address(0)).await;
     for route in &routes {
         let _ = tokio::time::timeout(TIMEOUT, route.call(&connection, "default", &Credentials::default())).await.expect(&route.path);
