@@ -303,7 +303,8 @@ impl NativeFrontend {
 
         let may_wait = request.command.len() <= self.shared.request_bytes_max
             && matches!(CrossCommand::decode(&request.command), Some((_, _, CrossCommand::AwaitTurn { .. })));
-        let call = CallInfo { api: summaries::API, name: "execute", client: None, received_bytes: request.command.len(), may_wait };
+        let name = summaries::call_name(&group, &request.command, true);
+        let call = CallInfo { api: summaries::API, name, client: None, received_bytes: request.command.len(), may_wait };
         let mut meter = start_meter(group.request_log(), call, metadata.as_ref());
         let result = meter.scope(pin!(self.execute_in_group(&group, &meter, context, request))).await;
         meter.finish(|record| describe_status(record, result.as_ref().map(|result| result.payload.len())));
@@ -407,7 +408,8 @@ impl NativeFrontend {
             Box::pin(self.await_news(&group, credentials, &mut request)).await?;
         }
 
-        let call = CallInfo { api: summaries::API, name: "read", client: None, received_bytes: request.query.len(), may_wait: false };
+        let name = summaries::call_name(&group, &request.query, false);
+        let call = CallInfo { api: summaries::API, name, client: None, received_bytes: request.query.len(), may_wait: false };
         let mut meter = start_meter(group.request_log(), call, metadata.as_ref());
         // Clients probe a node with an invalid level.
         let is_probe = request.level < 0;

@@ -40,6 +40,16 @@ pub(crate) fn answer_fingerprint(answer: &Bytes) -> u64 {
     }
 }
 
+/// Names a call without decoding it, for the log of slow calls. A store's request begins with its format and its tag.
+pub(crate) fn call_name(group: &GroupEntry, body: &[u8], is_command: bool) -> &'static str {
+    match (is_command, group.service::<StoreHandle>().and(body.get(1))) {
+        (true, Some(&tag @ 0..=2)) if Command::is_encoded_key_write(body) => ["put", "delete_range", "txn"][usize::from(tag)],
+        (true, _) => "execute",
+        (false, Some(0)) => "range",
+        (false, _) => "read",
+    }
+}
+
 /// Describes a command or a query in the current call's record. The request of an application's machine is opaque.
 pub(crate) fn trace_request(group: &GroupEntry, body: &Bytes, is_command: bool) -> CommandTrace {
     CommandTrace::start(|| {
@@ -85,13 +95,11 @@ fn describe_tree_operation(record: &mut RequestRecord, operation: &Operation) {
     record.call.name = if let [only] = &record.operations[..] { only.kind } else { "multi" };
 }
 
-/// A store's call has one name in both APIs.
+/// A store's call has one name in both APIs. These are the ones that [`call_name`] cannot tell.
 fn etcd_call_name(command: &Command) -> Option<&'static str> {
     Some(match command {
-        Command::Put(_) => "put",
-        Command::DeleteRange(_) => "delete_range",
         Command::Read(Query::Range(_)) => "range",
-        Command::Txn(_) | Command::Read(Query::Txn(_)) => "txn",
+        Command::Read(Query::Txn(_)) => "txn",
         Command::Compact { .. } => "compact",
         Command::LeaseGrant { .. } => "lease_grant",
         Command::LeaseRevoke { .. } => "lease_revoke",

@@ -4,6 +4,7 @@ use super::cut::erasure_detector;
 use super::{CallResult, pb};
 use crate::NativeFrontend;
 use crate::access::{credentials_of, store_of};
+use crate::tree_access::tree_of;
 use concur_directory::OperatorRole;
 use concur_kv_grpc::{AdminScope, Caller, namespace_response};
 use concur_kv_service::auth::Credentials;
@@ -57,6 +58,9 @@ impl NativeFrontend {
         if rights.is_redacted && !(prefix.is_empty() && user.is_empty()) {
             let reason = "this stream has no keys and no users, so it cannot filter by them; use an admin or the namespace's root";
             return Err(ErrorCause::PermissionDenied.attach(Status::permission_denied(reason)));
+        }
+        if tree_of(&group).is_some() && !prefix.is_empty() && !prefix.starts_with(b"/") {
+            return Err(Status::invalid_argument("the namespace is a tree, so the prefix must begin with a slash, as in /app"));
         }
 
         let filter = RequestFilter {

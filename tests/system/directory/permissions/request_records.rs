@@ -135,6 +135,9 @@ async fn each_deletion_of_a_node_has_one_record_with_its_cause() {
     cluster.start(0);
     let mut client = Client::connect(cluster.zookeeper_address(0), None).await;
     let mut subscriber = Subscriber::of_writes(&cluster, "zookeeper").await;
+    let relative_path = RequestsRequest { namespace: "zookeeper".into(), prefix: "a".into(), ..Default::default() };
+    assert_eq!(Subscriber::open(&cluster, "", relative_path).await.err().unwrap().code(), Code::InvalidArgument);
+
     client.call(Request::Auth { scheme: "digest".into(), credential: "ann:secret".into() }).await;
     client.create("/a", "secret", create_mode::PERSISTENT).await;
     client.create("/b", "secret", create_mode::PERSISTENT).await;
