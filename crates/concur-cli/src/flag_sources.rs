@@ -21,7 +21,8 @@ pub(crate) fn refuse_ignored_dry_run(matches: &ArgMatches) -> CliResult {
 
     let has_flag = |name: &str| flags.ids().any(|id| id == name);
     let prunes_backups = verb == "save" && has_flag("keep");
-    if !is_set || has_flag("dry_run") || !(prunes_backups || DESTRUCTIVE_VERBS.contains(&verb)) {
+    let switches_access = verb == "strict" && has_flag("state");
+    if !is_set || has_flag("dry_run") || !(prunes_backups || switches_access || DESTRUCTIVE_VERBS.contains(&verb)) {
         return Ok(());
     }
     Err(Failure::new(ExitStatus::UsageError, "nothing was changed: CONCUR_DRY_RUN is set, but this command has no dry run; unset it"))

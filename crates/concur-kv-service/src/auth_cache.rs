@@ -91,7 +91,7 @@ impl AuthCache {
         self.administrators.subscribe()
     }
 
-    /// Returns a receiver that closes once a user loses its password, a role or a permission.
+    /// Returns a receiver that closes once a user loses its password or a permission.
     pub fn follow_user(&self, auth: &Auth, name: String) -> watch::Receiver<()> {
         let mut users = self.followed_users.lock().unwrap_or_else(PoisonError::into_inner);
         if !users.contains_key(&name) {
@@ -144,12 +144,18 @@ impl AuthCache {
         }
     }
 
-    /// One hash for a user's password, and for each of its roles and permissions.
+    /// One hash for a user's password, for its `root` role, and for each of its permissions.
     fn hash_rights(&self, auth: &Auth, name: &str) -> BTreeSet<u64> {
         let (Some(user), hasher) = (auth.user(name), &self.rights_hasher) else { return BTreeSet::new() };
         let permissions = user.roles.iter().flat_map(|role| auth.permissions_of(role).unwrap_or_default());
         let permissions = permissions.map(|permission| hasher.hash_one(permission.to_bytes()));
-        user.roles.iter().map(|role| hasher.hash_one(role)).chain(permissions).chain([hasher.hash_one(&user.password)]).collect()
+        user.roles
+            .get(ROOT)
+            .into_iter()
+            .map(|role| hasher.hash_one(role))
+            .chain(permissions)
+            .chain([hasher.hash_one(&user.password)])
+            .collect()
     }
 
     /// Returns the user of a known, unexpired token, and renews the token.

@@ -86,6 +86,8 @@ pub struct NodeListing {
     pub incarnation: u64,
     /// Whether it was given a password for `root`.
     pub has_root_password: bool,
+    /// Whether it was told to bootstrap with strict access.
+    pub has_strict_access: bool,
     /// The record of its cluster, if the disk is a founder.
     pub(crate) bootstrap: Option<BootstrapRecord>,
     /// The members' reply, if the node joins at this start.

@@ -115,6 +115,7 @@ impl NodeList {
         let result = stop.block_on(enrolment.run(&room, &mut initial_data)).map_err(node_error)?;
         if let Some(listing) = &mut config.listing {
             listing.has_root_password = self.root_password_file.is_some();
+            listing.has_strict_access = self.strict_access.is_some();
         }
         Ok(result.transpose()?.map_or(Clearance::Denied, |()| Clearance::Granted(Some(room))))
     }

@@ -85,6 +85,7 @@ async fn tree_admits_users_while_they_may_connect() {
     assert_eq!(root.json("auth strict on")["grace_seconds"], 3600);
     earlier.assert_closed().await;
     assert!(!root.retry("status").contains("strict") && root.run("audit list").contains("(strict access)"));
+    root.command("auth strict off").env("CONCUR_DRY_RUN", "true").assert_fails_with(64, &["no dry run"]);
     root.command("auth disable").assert_fails_with(1, &["auth strict off"]);
     for logins in [&[][..], &["ann:wrong"], &["invented:pw"]] {
         assert_eq!(log_in(&address, logins).await.1, code::AUTHENTICATION_REQUIRED);
@@ -125,6 +126,9 @@ async fn cut_off_node_serves_no_data_until_it_is_recovered() {
     (1..3).for_each(|i| cluster.kill(i));
     connection.assert_closed().await;
     assert_eq!(four_letter_word(&address, "ruok").await, "imok");
+    cluster.process(0).wait_for_log(CUT_OFF);
+    let refusal = text(&cluster.cli_at(&[0]).command("role add r -n own --timeout 10s").output().unwrap().stderr);
+    assert!(!refusal.is_empty() && !refusal.contains("not known whether"), "{refusal}");
     for _ in ["before a restart", "after it"] {
         for line in ["put k v -n own", "tree ls / -n tree", "snapshot save file -n own --region a --user job:pw", "status"] {
             let is_refusal = |output: &std::process::Output| text(&[&output.stdout[..], &output.stderr].concat()).contains(CUT_OFF);

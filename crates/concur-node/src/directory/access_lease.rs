@@ -135,6 +135,7 @@ impl DirectoryHandle {
     /// Follows the setting and renews the lease. It is idle while strict access is off.
     pub(crate) async fn maintain_access_lease(self) {
         let (mut copies, mut stored_grace_s) = (self.subscribe(), self.strict_access_grace_s());
+        let mut logged_refusal = None;
         loop {
             let listed_grace_s = copies.borrow_and_update().as_ref().and_then(|copy| copy.strict_access_grace_s).unwrap_or(0);
             if listed_grace_s > 0 && self.strict_access_grace_s() == 0 {
@@ -143,6 +144,12 @@ impl DirectoryHandle {
             }
             let is_strict = self.strict_access_grace_s() > 0;
             let has_failed = is_strict && self.renew_access_lease().await.is_none();
+            let refusal = self.access_mode().refusal().filter(|_| self.0.access_lease.borrow().started_at.elapsed() > self.0.timeout());
+            match (std::mem::replace(&mut logged_refusal, refusal), refusal) {
+                (None, Some(reason)) => tracing::warn!("{reason}"),
+                (Some(_), None) => tracing::info!("this node has reached the directory, and serves data"),
+                _ => {}
+            }
 
             let (data_dir, grace_s) = (self.0.node.config.data_dir.clone(), self.strict_access_grace_s());
             if grace_s != stored_grace_s

@@ -102,11 +102,13 @@ impl DirectoryHandle {
     ///
     /// As for [`request`](Self::request).
     pub async fn change_operators(&self, change: OperatorChange, author: &str) -> Result<(), AdminError> {
-        if matches!(change, OperatorChange::SetStrictAccess { .. })
-            && self.replica_status().await.is_none_or(|status| status.configuration.level < STRICT_ACCESS_LEVEL)
-        {
-            let reason = format!("strict access needs feature level {STRICT_ACCESS_LEVEL}; upgrade and start every node first");
-            return Err(DirectoryError::NotReady(reason).into());
+        if matches!(change, OperatorChange::SetStrictAccess { .. }) {
+            // A proposal without a quorum would take effect long after its command has failed.
+            self.0.read().await?;
+            if self.replica_status().await.is_none_or(|status| status.configuration.level < STRICT_ACCESS_LEVEL) {
+                let reason = format!("strict access needs feature level {STRICT_ACCESS_LEVEL}; upgrade and start every node first");
+                return Err(DirectoryError::NotReady(reason).into());
+            }
         }
 
         let result = self.execute_at_operator_level(Command::ChangeOperators(change), author).await;

@@ -304,6 +304,7 @@ impl<'a> Enrolment<'a> {
             may_found,
             incarnation: applicant.incarnation,
             has_root_password: false,
+            has_strict_access: false,
             bootstrap: promise,
             joined,
         });
@@ -331,11 +332,9 @@ fn hash_settings(config: &NodeConfig) -> u64 {
 }
 
 impl DirectoryHandle {
-    /// Warns if this node was given a password for `root`, but its cluster is open.
+    /// Warns if this node was given a password for `root`, or strict access, but its cluster lacks that protection.
     pub(crate) async fn check_root_password(self) {
-        if self.0.node.config.listing.as_ref().is_none_or(|listing| !listing.has_root_password) {
-            return;
-        }
+        let Some(listing) = self.0.node.config.listing.as_ref().filter(|it| it.has_root_password || it.has_strict_access) else { return };
         let status = loop {
             if let Some(primary) = self.primary_entry()
                 && primary.any_handle().probe_quorum(POLL_INTERVAL_MAX).await.is_ok()
@@ -345,11 +344,18 @@ impl DirectoryHandle {
             }
             sleep(POLL_INTERVAL_MAX).await;
         };
-        if !status.is_auth_enabled {
+        if listing.has_root_password && !status.is_auth_enabled {
             tracing::warn!(
                 "the cluster is open to all clients: --root-password-file takes effect only at a bootstrap. Add the user root with the \
                  role root, and run `concur auth enable`"
             );
+        }
+
+        let _ = self.subscribe().wait_for(Option::is_some).await;
+        self.catch_up().await;
+        let listed_grace_s = self.local_copy().and_then(|copy| copy.strict_access_grace_s);
+        if listing.has_strict_access && listed_grace_s.unwrap_or(self.strict_access_grace_s()) == 0 {
+            tracing::warn!("strict access is off: --strict-access takes effect only at a bootstrap. Run `concur auth strict on`");
         }
     }
 
