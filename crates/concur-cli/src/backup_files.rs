@@ -1,7 +1,7 @@
 //! The flags and the temporary files of the commands that read or write backups.
 
 use crate::backup_storage::{StorageArgs, abort_upload};
-use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use clap::Args;
 use concur::offline::{BackupLocation, DownloadOptions, SavedBackup, StoredBackup};
 use concur::saved_files::StagingArea;
@@ -37,13 +37,20 @@ impl BackupReaderArgs {
 
     /// Returns `None` for a plain directory or an archive.
     pub(crate) fn find_stored(&self, location: &BackupLocation) -> CliResult<Option<StoredBackup>> {
-        location.split().map(|(series, name)| self.storage.open_series(&series)?.find(name).map_err(input_failure)).transpose()
+        let Some((series, name)) = location.split() else { return Ok(None) };
+        let backup = self.storage.open_series(&series)?.find(name).map_err(input_failure)?;
+        if let count @ 1.. = backup.newer_flawed_count {
+            let warning =
+                format!("{location} passes over {count} newer, but incomplete, stale or disputed backups; see `concur backup list`");
+            print_message(MessageKind::Warning, &warning);
+        }
+        Ok(Some(backup))
     }
 
     /// Members are restored one by one, and another backup may arrive meanwhile.
     pub(crate) fn refuse_latest(&self, location: &BackupLocation) -> CliResult {
-        let Some((series, BackupLocation::LATEST)) = location.split() else { return Ok(()) };
-        let latest = self.storage.open_series(&series)?.find(BackupLocation::LATEST).map_err(input_failure)?.location();
+        let Some((_, BackupLocation::LATEST)) = location.split() else { return Ok(()) };
+        let latest = self.find_stored(location)?.map(|backup| backup.location()).unwrap_or_default();
         Err(Failure::new(ExitStatus::UsageError, format!("all members need the same backup, so name it instead of `latest`: {latest}")))
     }
 

@@ -1,10 +1,11 @@
 //! Opens the storage of backups. Only `main` knows whether the program has object storage, so this library is the same in every build.
 
 use crate::exit::{CliResult, ExitStatus, Failure};
-use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::{Arg, Args, Command};
 use concur::offline::{BackupLocation, BackupSeries, BackupStorage, LocalStorage};
 use concur_client::admin::check_local_path;
+use std::ffi::OsStr;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
@@ -46,14 +47,22 @@ impl StorageArgs {
     }
 }
 
-pub(crate) fn location_parser() -> impl TypedValueParser<Value = BackupLocation> {
-    PathBufValueParser::new().try_map(|argument| {
-        let location = BackupLocation::parse(argument).map_err(|error| error.to_string())?;
+/// Its errors do not quote the argument, in which a user may have put a secret.
+#[derive(Clone)]
+pub(crate) struct LocationParser;
+
+impl TypedValueParser for LocationParser {
+    type Value = BackupLocation;
+
+    fn parse_ref(&self, command: &Command, argument: Option<&Arg>, value: &OsStr) -> Result<BackupLocation, clap::Error> {
+        let invalid = |reason: String| clap::Error::raw(clap::error::ErrorKind::ValueValidation, reason + "\n").with_cmd(command);
+        let path = PathBufValueParser::new().parse_ref(command, argument, value)?;
+        let location = BackupLocation::parse(path).map_err(|error| invalid(error.to_string()))?;
         if let BackupLocation::Path(path) = &location {
-            check_local_path(path).map_err(|error| format!("{error}. A backup may also be at an s3://, gs:// or az:// URL"))?;
+            check_local_path(path).map_err(|error| invalid(format!("{error}. A backup may also be at an s3://, gs:// or az:// URL")))?;
         }
-        Ok::<_, String>(location)
-    })
+        Ok(location)
+    }
 }
 
 pub(crate) fn abort_upload() {

@@ -164,9 +164,11 @@ fn describe(error: object_store::Error) -> Error {
         (None, _) => format!("{text:.400}"),
     };
 
+    // A listing reports every status as a generic error.
+    let is_denied = matches!(element("Code"), Some("AccessDenied" | "InvalidAccessKeyId" | "SignatureDoesNotMatch"));
     match error {
         object_store::Error::NotFound { .. } => Error::new(ErrorKind::NotFound, details),
-        object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. } => {
+        _ if is_denied || matches!(error, object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. }) => {
             Error::new(ErrorKind::PermissionDenied, format!("the credentials are wrong or lack permission: {details}"))
         }
         _ => Error::other(details),

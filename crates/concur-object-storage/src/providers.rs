@@ -9,6 +9,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
+use std::collections::BTreeMap;
 use std::io::{Error, Result};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -30,6 +31,12 @@ pub fn open(url: &str, allow_instance_credentials: bool) -> Result<Arc<dyn Backu
 fn open_with(url: &str, allow_instance_credentials: bool, variables: &[(String, String)]) -> Result<Arc<dyn BackupStorage>> {
     let (scheme, address) = url.split_once("://").unwrap_or_default();
     let (bucket, prefix) = address.split_once('/').unwrap_or((address, ""));
+
+    // One command may use buckets in several regions or accounts.
+    let suffix = format!("_FOR_{}", bucket.to_uppercase().replace(['-', '.'], "_"));
+    let overrides = variables.iter().filter_map(|(name, value)| Some((name.strip_suffix(&suffix)?.to_owned(), value.clone())));
+    let variables = &BTreeMap::from_iter(variables.iter().cloned().chain(overrides));
+
     let require = |has_credentials: bool, names: &str| {
         let message = format!("there are no credentials: set {names}, or pass --instance-credentials to use this machine's");
         if has_credentials || allow_instance_credentials { Ok(()) } else { Err(Error::other(message)) }
@@ -70,7 +77,7 @@ fn open_with(url: &str, allow_instance_credentials: bool, variables: &[(String, 
 }
 
 /// Applies a provider's variables. `object_store` panics if one does not fit into a header or a URL, so they are checked here.
-fn configure<B, K: FromStr>(mut builder: B, prefix: &str, variables: &[(String, String)], set: fn(B, K, String) -> B) -> Result<B> {
+fn configure<B, K: FromStr>(mut builder: B, prefix: &str, variables: &BTreeMap<String, String>, set: fn(B, K, String) -> B) -> Result<B> {
     for (name, value) in variables.iter().filter(|(name, _)| name.starts_with(prefix)) {
         // A secret that comes from a file often ends in a newline.
         let (Ok(key), value) = (name.to_lowercase().parse(), value.trim()) else { continue };
@@ -78,7 +85,7 @@ fn configure<B, K: FromStr>(mut builder: B, prefix: &str, variables: &[(String, 
 
         let is_valid_url = value.parse::<http::Uri>().is_ok() && reqwest::Url::parse(value).is_ok_and(|url| url.has_host());
         let is_document = name.ends_with("_CERTIFICATE") || name == "GOOGLE_SERVICE_ACCOUNT_KEY";
-        let allows_http = || variables.iter().any(|(name, _)| name.strip_prefix(prefix) == Some("ALLOW_HTTP"));
+        let allows_http = || variables.contains_key("AWS_ALLOW_HTTP");
         let problem = match value {
             // An empty endpoint must not select the provider's own.
             _ if is_url && !is_valid_url => "is not a URL such as https://HOST:PORT".into(),
@@ -146,7 +153,8 @@ mod tests {
             ("s3", "AWS_ENDPOINT_URL=localhost:1", "not a URL"),
             ("s3", "AWS_ENDPOINT_URL=", "not a URL"),
             ("s3", "AWS_ENDPOINT_URL=http://127.0.0.1:1", "AWS_ALLOW_HTTP"),
-            ("s3", "AWS_REGION=a/b", "not a region"),
+            ("s3", "AWS_REGION_FOR_BUCKET=a/b AWS_REGION=a", "not a region"),
+            ("s3", "AWS_REGION_FOR_OTHER=a/b", guard),
             ("s3", "AWS_SESSION_TOKEN=a\nb", "control character"),
         ] {
             let pairs = variables.split(' ').filter_map(|pair| pair.split_once('=')).map(|(name, value)| (name.into(), value.into()));

@@ -1,12 +1,14 @@
 //! The files of a backup: one snapshot per namespace, the audit log and a manifest. Nothing here needs a cluster.
 //!
 //! `saved` opens and verifies one backup, and `archive` is its form as a stream. `merge` combines several for a restore, and `retention`
-//! removes old ones. A `series` keeps compressed and encrypted backups in a `storage`: `upload` writes one, and `stored` reads it.
+//! removes old ones. A `series` keeps compressed and encrypted backups in a `storage`:
+//! `upload` writes one, `listing` finds it, and `stored` reads it.
 
 mod archive;
 mod consistency;
 mod encryption;
 mod index;
+mod listing;
 mod location;
 mod manifest;
 mod merge;
@@ -19,12 +21,13 @@ mod storage;
 mod stored;
 mod upload;
 
+pub use listing::SeriesListing;
 pub use location::BackupLocation;
 pub use manifest::{Manifest, ManifestEntry};
 pub use merge::MergedBackup;
-pub use retention::{PrunedBackups, prune_backups};
+pub use retention::{PrunedBackups, prune_backups, prune_backups_sparing};
 pub use saved::SavedBackup;
-pub use series::{BackupSeries, SeriesListing};
+pub use series::BackupSeries;
 pub use shared_cuts::SharedCuts;
 pub use storage::{BackupStorage, LocalStorage};
 pub use stored::{DownloadOptions, StoredBackup};

@@ -158,12 +158,12 @@ pub use concur_server::{RootResetError, reset_root_password};
 /// These operations bypass consensus. The operator is responsible for any data loss.
 #[cfg(feature = "serve")]
 pub mod offline {
-    #[doc(hidden)]
-    pub use crate::backup::SharedCuts;
     pub use crate::backup::{
         BackupLocation, BackupSeries, BackupStorage, BackupUpload, DownloadOptions, LocalStorage, Manifest, ManifestEntry, MergedBackup,
         PrunedBackups, SavedBackup, SeriesListing, StoredBackup, prune_backups,
     };
+    #[doc(hidden)]
+    pub use crate::backup::{SharedCuts, prune_backups_sparing};
     pub use concur_server::offline::*;
     #[doc(hidden)]
     pub use concur_server::offline::{

@@ -7,7 +7,7 @@ use concur_client::Options;
 use concur_client::admin::{Admin, BackupOptions};
 use concur_testkit::CommandExt;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{Error, Read, Result};
 use std::num::NonZeroUsize;
@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicIsize, Ordering::SeqCst};
 use std::time::Duration;
 
 const KEEP_ONE: NonZeroUsize = NonZeroUsize::MIN;
+const NO_CUTS: &BTreeSet<String> = &BTreeSet::new();
 
 /// A bucket in Virginia, in which one request fails.
 struct FaultyStorage {
@@ -99,7 +100,7 @@ async fn no_failed_request_confirms_an_incomplete_backup_or_removes_the_last_one
             save(&admin, &series).await.unwrap();
             let (faulty, storage) = with_fault(&series, request, loses_response);
             let saved = save(&admin, &faulty).await;
-            let pruned = saved.as_ref().map(|name| faulty.prune(name, KEEP_ONE));
+            let pruned = saved.as_ref().map(|name| faulty.prune(name, KEEP_ONE, NO_CUTS));
             saved_count += 1 + usize::from(saved.is_ok());
 
             let backups = series.list().unwrap().backups;
@@ -122,12 +123,13 @@ async fn flawed_and_foreign_backups_displace_no_good_one() {
     let good = save(&admin, &series).await.unwrap();
     let disputed = save(&admin, &series).await.unwrap();
     edit_json(series.location_of(&disputed) + "/index.json", |index| index["summary"]["namespaces"][0]["disputed"] = json!(true));
-    assert!(series.prune(&disputed, KEEP_ONE).unwrap().removed.is_empty());
-    assert_eq!(series.find("latest").unwrap().location(), series.location_of(&good));
+    assert!(series.prune(&disputed, KEEP_ONE, NO_CUTS).unwrap().removed.is_empty());
+    let latest = series.find("latest").unwrap();
+    assert_eq!((latest.location(), latest.newer_flawed_count), (series.location_of(&good), 1));
 
     let damaged = save(&admin, &series).await.unwrap();
     fs::write(series.location_of(&damaged) + "/0000-default.snapshot.gz", "").unwrap();
-    assert!(series.prune(&damaged, KEEP_ONE).unwrap().damaged.len() == 1 && series.find(&good).is_ok());
+    assert!(series.prune(&damaged, KEEP_ONE, NO_CUTS).unwrap().damaged.len() == 1 && series.find(&good).is_ok());
 
     // An unfinished backup is removed only when it is old, and only by its own cluster.
     for name in [&disputed, &damaged] {
@@ -135,9 +137,9 @@ async fn flawed_and_foreign_backups_displace_no_good_one() {
     }
     edit_json(series.location_of(&disputed) + "/started.json", |marker| marker["time_ms"] = json!(1));
     let (_other_fleet, other_admin, _) = start();
-    assert!(series.prune(&save(&other_admin, &series).await.unwrap(), KEEP_ONE).unwrap().removed.is_empty());
+    assert!(series.prune(&save(&other_admin, &series).await.unwrap(), KEEP_ONE, NO_CUTS).unwrap().removed.is_empty());
     assert!(series.find("latest").unwrap_err().to_string().contains("different clusters"));
-    assert_eq!(series.prune(&save(&admin, &series).await.unwrap(), KEEP_ONE).unwrap().removed.len(), 2);
+    assert_eq!(series.prune(&save(&admin, &series).await.unwrap(), KEEP_ONE, NO_CUTS).unwrap().removed.len(), 2);
     assert_eq!(series.list().unwrap().unfinished, [damaged]);
 }
 
@@ -169,12 +171,15 @@ async fn commands_obey_residency_and_refuse_damaged_objects() {
         fs::write(Path::new(&backup).join("0001-orders.snapshot.gz"), contents).unwrap();
         fleet.command(&format!("namespace restore --all --yes --from {latest}")).assert_fails_with(3, &["orders.snapshot.gz", "damaged"]);
     }
+    fleet.command(&format!("namespace restore default --from {latest}")).assert_fails_with(64, &[&backup, "--yes"]);
+    let output = fleet.assert_success(&mut fleet.command(&format!("backup verify {latest} --region virginia")));
+    assert!(concur_testkit::text(&output.stderr).contains("not checked, because of --region: orders"));
     fleet.run(&format!("namespace restore default --as copy --from {latest}"));
 }
 
 #[tokio::test]
-async fn overlapping_jobs_share_their_cuts() {
-    let (fleet, admin, series) = start();
+async fn overlapping_jobs_share_their_cuts_and_keep_the_last_common_one() {
+    let (mut fleet, admin, series) = start();
     fleet.run("namespace create orders --replicas 1 --txn-scope shop");
     let (ttl, (faulty, _)) = (Duration::from_secs(600), with_fault(&series, 1, true));
     let (first, second) = tokio::try_join!(admin.share_cuts(&faulty, ttl), admin.share_cuts(&series, ttl)).unwrap();
@@ -183,9 +188,21 @@ async fn overlapping_jobs_share_their_cuts() {
     let save = format!("backup save {} --keep 1 --share-cuts {}", fleet.cluster.dir().file("plain"), series.location_of(""));
     let saved_cut = || fleet.json(&save)["namespaces"][1]["cut"].clone();
     assert_eq!(saved_cut(), first[0].to_string());
+    fleet.run(&format!("{save} --region virginia"));
     edit_json(series.location_of("rounds/0"), |round| round["time_ms"] = json!(1));
     assert_ne!(saved_cut(), first[0].to_string());
 
+    // The first round stays until Virginia has saved the second.
+    let backup_count = || fs::read_dir(fleet.cluster.dir().file("plain")).unwrap().count();
+    assert_eq!(backup_count(), 3);
+    assert_eq!(fleet.json(&format!("{save} --region virginia"))["removed"].as_array().unwrap().len(), 1);
+    fleet.command(&format!("backup verify {}/latest", fleet.cluster.dir().file("plain"))).assert_fails_with(3, &["plain backup"]);
+
+    fleet.cluster.kill(0);
+    fleet.cluster.start(0);
+    fleet.retry("put key value -n orders");
+    fleet.retry("status");
+    fleet.command(&save).assert_fails_with(1, &["its own cuts", "--cut-ttl"]);
     fs::write(series.location_of("rounds/1"), "").unwrap();
     fleet.command(&save).assert_fails_with(1, &["its own cuts", "no older backup is removed"]);
 }

@@ -1,9 +1,9 @@
 //! `concur namespace restore`: brings namespaces back from backups into a running cluster.
 
 use crate::backup_files::{BackupReaderArgs, parse_renaming, remove_temporary_files_on_signal};
-use crate::backup_storage::location_parser;
+use crate::backup_storage::LocationParser;
 use crate::connection::{ConnectArgs, block_on, parse_timeout};
-use crate::exit::{CliResult, Failure};
+use crate::exit::{CliResult, Failure, MessageKind, print_message};
 use crate::output::OutputArgs;
 use clap::Args;
 use concur::offline::BackupLocation;
@@ -26,7 +26,7 @@ pub(crate) struct NamespaceRestoreArgs {
     #[arg(long, env = "CONCUR_RESTORE_KEYSPACE", conflicts_with_all = ["name", "new_name", "all"], value_name = "NAME")]
     keyspace: Option<String>,
     /// URL, directory or tar file that `concur backup save` wrote, or `-` for standard input; repeat it for several backups
-    #[arg(long, env = "CONCUR_RESTORE_FROM", required_unless_present = "accept_gaps", value_parser = location_parser(), value_name = "BACKUP")]
+    #[arg(long, env = "CONCUR_RESTORE_FROM", required_unless_present = "accept_gaps", value_parser = LocationParser, value_name = "BACKUP")]
     from: Vec<BackupLocation>,
     /// Restore nothing, but accept what earlier restores have not brought back, so that `concur status` no longer reports it
     #[arg(long, env = "CONCUR_ACCEPT_GAPS", conflicts_with_all = ["from", "new_name"])]
@@ -72,6 +72,11 @@ impl NamespaceRestoreArgs {
         let mut options = self.reader.download_options();
         (options.namespace, options.keyspace) = (self.name.clone().filter(|_| !self.all), self.keyspace.clone());
         let backups = self.reader.open(&self.from, &options, false)?;
+        for (location, backup) in self.from.iter().zip(&backups) {
+            if let Some((_, BackupLocation::LATEST)) = location.split() {
+                print_message(MessageKind::Note, &format!("the latest good backup is {}", backup.name));
+            }
+        }
         block_on(self.restore(backups))
     }
 

@@ -7,7 +7,7 @@ mod save;
 
 use super::{BumpRevisionArgs, NewMemberArgs, RESTORE_NEXT_STEPS, RuleOverrideArgs};
 use crate::backup_files::{BackupReaderArgs, input_failure, remove_temporary_files_on_signal};
-use crate::backup_storage::location_parser;
+use crate::backup_storage::LocationParser;
 use crate::connection::block_on;
 use crate::directory::evidence::{date, timestamp};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
@@ -49,7 +49,7 @@ pub(crate) enum BackupCommand {
 #[derive(Debug, Args)]
 struct BackupInputArgs {
     /// URLs, directories or tar files that `concur backup save` wrote; `-` reads a tar stream from standard input
-    #[arg(required = true, value_parser = location_parser(), value_name = "BACKUP")]
+    #[arg(required = true, value_parser = LocationParser, value_name = "BACKUP")]
     backups: Vec<BackupLocation>,
     /// A later audit log, in which to look for erasures that a restore undoes
     #[arg(long, env = "CONCUR_AUDIT_LOG", value_name = "FILE")]
@@ -125,6 +125,7 @@ impl BackupVerifyArgs {
         let backups = reader.open(locations, &options, false)?;
         let verify = |backup: &SavedBackup| self.region.as_ref().map_or_else(|| backup.verify(), |region| backup.verify_copy_in(region));
         backups.iter().try_for_each(verify).map_err(input_failure)?;
+        backups.iter().for_each(|backup| warn_of_unchecked(&backup.name, backup.absent_namespaces()));
         let (merged, warnings) = self.input.merge(&backups)?;
         let missing = merged.missing();
         let is_complete = backups.iter().flat_map(|backup| backup.manifest.unsaved()).all(|name| !missing.contains_key(name.as_str()));
@@ -156,8 +157,10 @@ impl BackupVerifyArgs {
     }
 
     fn verify_hashes(&self, backups: &[StoredBackup]) -> CliResult {
-        backups.iter().try_for_each(|backup| backup.verify_hashes(self.region.as_deref())).map_err(input_failure)?;
-        let warning = "only the hashes were checked; pass --identity to check that a restore can decrypt and load the data";
+        for backup in backups {
+            warn_of_unchecked(&backup.location(), backup.verify_hashes(self.region.as_deref()).map_err(input_failure)?);
+        }
+        let warning = "only the hashes were checked; pass --identity to check that a restore can load the data, and that the cuts match";
         print_message(MessageKind::Warning, warning);
 
         let is_complete = backups.iter().all(|backup| backup.summary().is_complete());
@@ -212,6 +215,13 @@ impl BackupRestoreArgs {
         let mut value = member.to_json();
         (value["missing"], value["warnings"]) = (json!(merged.missing()), json!(warnings));
         self.output.print(&value, |_| member.to_text() + RESTORE_NEXT_STEPS)
+    }
+}
+
+fn warn_of_unchecked(backup: &str, namespaces: Vec<&str>) {
+    if !namespaces.is_empty() {
+        let names = concur::shard_names::join_namespaces(namespaces);
+        print_message(MessageKind::Warning, &format!("{backup}: not checked, because of --region: {names}"));
     }
 }
 

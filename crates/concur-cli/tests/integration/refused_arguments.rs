@@ -28,7 +28,7 @@ fn remote_location_is_not_taken_for_a_local_path() {
     command(&dir, "backup save").env("CONCUR_BACKUP_OUT", "ftp://backups").assert_fails_with(64, &["only local paths"]);
     let reason = if cfg!(feature = "object-storage") { "no credentials" } else { "--features object-storage" };
     command(&dir, "backup save s3://backups").env_clear().assert_fails_with(64, &[reason]);
-    command(&dir, "backup save s3://key:secret@backups").assert_fails_with(64, &["credentials come from the environment"]);
+    command(&dir, "backup save s3://key:secret@backups").assert_fails_with(64, &["error: expected SCHEME://BUCKET/PATH"]);
     command(&dir, "backup save - --recipients keys").assert_fails_with(64, &["neither encrypted"]);
     let any_file = env!("CARGO_MANIFEST_PATH");
     command(&dir, "backup save saved --recipients").arg(any_file).env("PATH", "").assert_fails_with(1, &["install the package `age`"]);

@@ -39,6 +39,8 @@ pub struct BackupOptions {
     /// The [cuts](Admin::cut_backup) to save. The backup makes its own for any other transaction scope. If that fails, it warns, and those
     /// entries have no [`cut`](ManifestEntry::cut).
     pub cuts: Vec<CutId>,
+    /// Whether to start again with its own cuts if a namespace of [`cuts`](Self::cuts) fails, as it does once its cut has ended.
+    pub replace_lost_cuts: bool,
     /// The only keyspace to save; `None` saves all namespaces.
     pub keyspace: Option<String>,
 }
@@ -122,7 +124,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// Fails if a cut or the storage does.
+    /// Fails if the cluster or the storage is unreachable. A scope that cannot be cut is left out, with a warning.
     pub async fn share_cuts(&self, place: &BackupSeries, ttl: Duration) -> Result<Vec<CutId>> {
         let ((connector, identity), mut sources) = (self.connector.pinned().await?, BTreeMap::new());
         let (reader, writer) = (place.clone(), place.clone());
@@ -139,7 +141,8 @@ impl Admin {
         add_sources(&mut sources, &list(&connector).await?.0, &connector);
         let mut own_cuts = Vec::new();
         for (scope, stores) in group_by_scope(sources.values()) {
-            own_cuts.push(PinnedCut::make(scope, stores, ttl).await?);
+            let cut = PinnedCut::make(scope, stores, ttl).await;
+            own_cuts.extend(cut.inspect_err(|error| connector.warn(&format!("the scope {scope} has no shared cut: {error}"))));
         }
 
         let round = last.map_or(0, |last| last.round.saturating_add(1));
@@ -221,6 +224,17 @@ struct Listing {
 
 impl BackupWriter<'_> {
     async fn run(self) -> Result<UnconfirmedBackup> {
+        let mut options = self.options.clone();
+        loop {
+            match (BackupWriter { options: &options, identity: self.identity.clone(), ..self }).attempt().await? {
+                Some(backup) => return Ok(backup),
+                None => options.cuts.clear(),
+            }
+        }
+    }
+
+    /// Returns `None`, and leaves no files, if the given cuts must be replaced.
+    async fn attempt(self) -> Result<Option<UnconfirmedBackup>> {
         let mut listing = self.await_whole_listing().await?;
         self.select_shards(&listing.cluster, &mut listing.sources)?;
         let Listing { cluster, sources, .. } = &listing;
@@ -233,6 +247,9 @@ impl BackupWriter<'_> {
         }
         let mut scopes = group_by_scope(sources.values());
         if let Some(cut) = self.options.cuts.iter().find(|cut| scopes.remove(cut.scope.as_str()).is_none()) {
+            if self.options.replace_lost_cuts {
+                return Ok(None);
+            }
             return Err(Error::invalid(format!("the cut {cut} names no transaction scope of this cluster, or the same as another")));
         }
 
@@ -247,6 +264,11 @@ impl BackupWriter<'_> {
             cut.renew(Duration::ZERO).await;
         }
 
+        let has_failed = |name| result.as_ref().map_or(true, |backup| backup.manifest.failed.contains_key(name));
+        if self.options.replace_lost_cuts && cuts.iter().any(|(name, cut)| self.options.cuts.contains(cut) && has_failed(name)) {
+            return Ok(None);
+        }
+
         let backup = result?;
         let Manifest { skipped, failed, .. } = &backup.manifest;
         let saved = sources.keys().enumerate().filter(|(_, name)| !skipped.contains_key(*name) && !failed.contains_key(*name));
@@ -254,7 +276,7 @@ impl BackupWriter<'_> {
         let audit_log = cluster.has_directory.then_some(Manifest::AUDIT_FILE_NAME);
         let names: Vec<&str> = snapshots.iter().map(String::as_str).chain(audit_log).chain([Manifest::FILE_NAME]).collect();
         pending.commit(&names).map_err(|error| self.directory_failure(&error))?;
-        Ok(backup)
+        Ok(Some(backup))
     }
 
     fn directory_failure(&self, error: &std::io::Error) -> Error {

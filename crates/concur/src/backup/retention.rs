@@ -31,8 +31,13 @@ pub struct PrunedBackups {
 ///
 /// Fails if `newest` or its parent cannot be read, or a file cannot be removed.
 pub fn prune_backups(newest: &Path, prefix: &str, keep: NonZeroUsize) -> Result<PrunedBackups> {
+    prune_backups_sparing(newest, prefix, keep, &BTreeSet::new())
+}
+
+/// Like [`prune_backups`], but also keeps the backups of these cuts.
+pub fn prune_backups_sparing(newest: &Path, prefix: &str, keep: NonZeroUsize, cuts: &BTreeSet<String>) -> Result<PrunedBackups> {
     let (newest, mut unreadable) = (SavedBackup::open(newest)?, BTreeMap::new());
-    let mut result = apply_retention(&newest, list_directories(&newest, prefix, &mut unreadable)?, keep)?;
+    let mut result = apply_retention(&newest, list_directories(&newest, prefix, &mut unreadable)?, keep, cuts)?;
     result.spared.extend(unreadable);
     Ok(result)
 }
@@ -49,7 +54,12 @@ pub(super) trait Prunable {
 }
 
 /// The rules of [`prune_backups`].
-pub(super) fn apply_retention<B: Prunable>(newest: &B, mut others: Vec<B>, keep: NonZeroUsize) -> Result<PrunedBackups> {
+pub(super) fn apply_retention<B: Prunable>(
+    newest: &B,
+    mut others: Vec<B>,
+    keep: NonZeroUsize,
+    spared_cuts: &BTreeSet<String>,
+) -> Result<PrunedBackups> {
     let (manifest, mut result) = (newest.manifest(), PrunedBackups::default());
     others.retain(|other| other.manifest().has_same_coverage(manifest) && other.manifest().time_ms < manifest.time_ms);
     others.sort_by_key(|other| std::cmp::Reverse(other.manifest().time_ms));
@@ -81,6 +91,9 @@ pub(super) fn apply_retention<B: Prunable>(newest: &B, mut others: Vec<B>, keep:
                 format!("it has the last good copy of {} from before its restore, recovery or removal", entry.name)
             }
             Some(entry) => format!("it has the last good copy of {}", entry.name),
+            None if backup.manifest().namespaces.iter().flat_map(|entry| &entry.cut).any(|cut| spared_cuts.contains(cut)) => {
+                "it has the last cut that all jurisdictions have saved".into()
+            }
             None if backup.has_other_files() => "it also has other files".into(),
             None => {
                 result.removed.extend(backup.remove()?.then(|| backup.path()));

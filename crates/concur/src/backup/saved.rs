@@ -58,8 +58,12 @@ impl SavedBackup {
 
     /// The default limit on a stream's temporary files: half of the free space in [`std::env::temp_dir`].
     pub fn default_spool_bytes_max() -> u64 {
-        let space = rustix::fs::statvfs(std::env::temp_dir()).ok().filter(|space| space.f_blocks > 0);
-        space.map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize) / 2)
+        Self::free_bytes(&std::env::temp_dir()) / 2
+    }
+
+    pub(super) fn free_bytes(directory: &Path) -> u64 {
+        let space = rustix::fs::statvfs(directory).ok().filter(|space| space.f_blocks > 0);
+        space.map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize))
     }
 
     /// The error of a stream that exceeds such a limit.
@@ -100,6 +104,11 @@ impl SavedBackup {
     pub fn verify_copy_in(&self, region: &str) -> Result<()> {
         let is_left_out = |entry: &ManifestEntry| entry.excludes(region) && !self.directory.join(&entry.file).exists();
         self.verify_with(|entry| if is_left_out(entry) { Ok(()) } else { self.load_snapshot(entry) })
+    }
+
+    /// The namespaces whose snapshots this copy lacks.
+    pub fn absent_namespaces(&self) -> Vec<&str> {
+        self.manifest.namespaces.iter().filter(|entry| !self.directory.join(&entry.file).exists()).map(|entry| &*entry.name).collect()
     }
 
     pub(super) fn verify_checksums(&self) -> Result<()> {

@@ -1,42 +1,21 @@
-//! [`BackupSeries`] finds and prunes the backups in a [`BackupStorage`].
+//! [`BackupSeries`] is a [`BackupStorage`] with a name for messages.
 //!
 //! Each backup has a unique dated prefix, with one object per file. It exists once its index does, and nothing is ever overwritten.
 
-use super::index::{INDEX_NAME, INDEX_VERSION, Index, MARKER_NAME, Marker};
-use super::location::BackupLocation;
-use super::manifest::{Manifest, ManifestEntry};
-use super::retention::{Prunable, PrunedBackups, apply_retention};
 use super::storage::BackupStorage;
-use super::stored::StoredBackup;
 use super::{invalid, with_context};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
-use std::io::{Error, ErrorKind, Read, Result};
-use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::io::{Error, Read, Result};
 use std::sync::Arc;
 
 const JSON_BYTES_MAX: u64 = 16 << 20;
-/// The age at which an unfinished backup is taken to have no writer.
-const UNFINISHED_AGE_MAX_MS: u64 = 7 * 24 * 3600 * 1000;
 
 /// The backups below one prefix of a bucket, or the encrypted ones in one directory. All methods block.
 #[derive(Clone)]
 pub struct BackupSeries {
     location: String,
     pub(super) storage: Arc<dyn BackupStorage>,
-}
-
-/// The result of [`BackupSeries::list`].
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct SeriesListing {
-    /// The backups, oldest first.
-    pub backups: Vec<StoredBackup>,
-    /// The names of running and interrupted uploads.
-    pub unfinished: Vec<String>,
-    /// The other names without a readable index, each with the reason.
-    pub unreadable: BTreeMap<String, String>,
 }
 
 impl BackupSeries {
@@ -53,112 +32,17 @@ impl BackupSeries {
         format!("{}/{name}", self.location)
     }
 
-    /// Reads every index.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a request does.
-    pub fn list(&self) -> Result<SeriesListing> {
-        let mut listing = SeriesListing::default();
-        for name in self.list_objects("")?.into_keys().filter(|name| name.starts_with(Self::NAME_PREFIX)) {
-            let etags = self.list_objects(&name)?;
-            if etags.is_empty() {
-                continue;
-            }
-            match self.open(&name) {
-                Ok(backup) => listing.backups.push(StoredBackup { etags, ..backup }),
-                Err(error) if error.kind() == ErrorKind::NotFound && etags.contains_key(MARKER_NAME) => listing.unfinished.push(name),
-                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
-                    listing.unreadable.insert(name, error.to_string());
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        listing.backups.sort_by_key(|backup| backup.summary().time_ms);
-        Ok(listing)
-    }
-
-    /// Finds a backup by its name. [`BackupLocation::LATEST`] is the newest complete and current one.
-    ///
-    /// # Errors
-    ///
-    /// Fails if it has no valid index. The latest is also refused among several clusters, so that an empty one cannot hide a lost one.
-    pub fn find(&self, name: &str) -> Result<StoredBackup> {
-        if name != BackupLocation::LATEST {
-            let hint = "name a finished backup from `concur backup list`, or add /latest to a series";
-            let add_hint = |error: Error| Error::new(error.kind(), format!("{error}; {hint}"));
-            return self.open(name).map_err(|error| if error.kind() == ErrorKind::NotFound { add_hint(error) } else { error });
-        }
-
-        let refusal = |reason: &str| invalid(format!("{}: {reason}; choose a name from `concur backup list`", self.location_of(name)));
-        let SeriesListing { mut backups, unreadable, .. } = self.list()?;
-        let position = backups.iter().rposition(|backup| backup.summary().is_good());
-        let latest = backups.remove(position.ok_or_else(|| refusal("there is no complete and current backup"))?);
-
-        let is_comparable = |other: &Manifest| other.has_same_coverage(latest.summary()) && other.is_same_cluster(latest.summary());
-        if let Some(other) = backups.iter().rfind(|other| !is_comparable(other.summary())) {
-            return Err(refusal(&format!("{} and {} are of different clusters, regions or keyspaces", other.name, latest.name)));
-        }
-        match unreadable.range(latest.name.clone()..).next() {
-            Some((_, reason)) => Err(refusal(&format!("a later backup may exist: {reason}"))),
-            None => Ok(latest),
-        }
-    }
-
-    /// Applies the rules of [`prune_backups`](super::prune_backups) after `newest` was saved, and removes its cluster's abandoned uploads.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `newest` is not listed, or if a listing or a deletion fails.
-    pub fn prune(&self, newest: &str, keep: NonZeroUsize) -> Result<PrunedBackups> {
-        let SeriesListing { mut backups, unfinished, unreadable } = self.list()?;
-        let position = backups.iter().position(|backup| backup.name == newest);
-        let newest =
-            backups.remove(position.ok_or_else(|| invalid("the new backup is not listed; an overlapping run may have pruned it"))?);
-        let has_original_name = |name: &String| name.len() == newest.name.len();
-        backups.retain(|backup| has_original_name(&backup.name));
-
-        let mut result = apply_retention(&newest, backups, keep)?;
-        result.spared.extend(unreadable.keys().map(|name| (self.location_of(name).into(), "it has no readable index".into())));
-
-        let summary = newest.summary();
-        for name in unfinished.iter().filter(|name| has_original_name(name) && summary.is_good()) {
-            let Ok(Marker { time_ms, identity: Some(owner) }) = self.read_json(name, MARKER_NAME) else { continue };
-            let is_own = summary.identity.as_ref().is_some_and(|own| own.is_same_cluster(&owner));
-            if is_own && summary.time_ms.saturating_sub(time_ms) > UNFINISHED_AGE_MAX_MS {
-                self.remove(name, self.list_objects(name)?.keys())?;
-                result.removed.push(self.location_of(name).into());
-            }
-        }
-        Ok(result)
-    }
-
-    /// Deletes the index first and the marker last, so that an interruption leaves an unfinished backup.
-    fn remove<'a>(&self, name: &str, objects: impl Iterator<Item = &'a String>) -> Result<()> {
-        let contents = objects.map(String::as_str).filter(|object| ![INDEX_NAME, MARKER_NAME].contains(object));
-        for key in [INDEX_NAME].into_iter().chain(contents).chain([MARKER_NAME]).map(|object| format!("{name}/{object}")) {
-            if let Some(error) = self.storage.delete(&key).err().filter(|error| error.kind() != ErrorKind::NotFound) {
-                return Err(self.failure("remove", &key)(error));
-            }
-        }
-        Ok(())
-    }
-
     pub(super) fn failure(&self, verb: &str, key: &str) -> impl Fn(Error) -> Error + use<> {
         with_context(format!("cannot {verb} {}", self.location_of(key)))
     }
 
-    fn open(&self, name: &str) -> Result<StoredBackup> {
-        let index: Index = self.read_json(name, INDEX_NAME)?;
-        if index.version != INDEX_VERSION {
-            let reason = format!("its version is {}, but this release reads only version {INDEX_VERSION}", index.version);
-            return Err(self.failure("read", name)(invalid(reason)));
-        }
-        Ok(StoredBackup { series: self.clone(), name: name.into(), index, etags: BTreeMap::new() })
-    }
-
     pub(super) fn list_objects(&self, prefix: &str) -> Result<BTreeMap<String, Option<String>>> {
         self.storage.list(prefix).map_err(self.failure("list", prefix))
+    }
+
+    pub(super) fn put_json(&self, name: &str, object: &str, value: &impl serde::Serialize) -> Result<()> {
+        let (key, contents) = (format!("{name}/{object}"), serde_json::to_vec(value)?);
+        self.storage.put(&key, &mut &contents[..]).map(drop).map_err(self.failure("write", &key))
     }
 
     pub(super) fn read_json<T: DeserializeOwned>(&self, name: &str, object: &str) -> Result<T> {
@@ -172,31 +56,5 @@ impl BackupSeries {
 impl std::fmt::Debug for BackupSeries {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("BackupSeries").field(&self.location).finish()
-    }
-}
-
-impl Prunable for StoredBackup {
-    fn path(&self) -> PathBuf {
-        self.location().into()
-    }
-
-    fn manifest(&self) -> &Manifest {
-        self.summary()
-    }
-
-    fn check_files(&self) -> Result<()> {
-        self.index.objects.keys().try_for_each(|object| self.check_object(object))
-    }
-
-    fn has_intact_snapshot(&self, entry: &ManifestEntry) -> bool {
-        [Manifest::FILE_NAME, &entry.file].iter().all(|file| self.check_object(&self.index.object_name(file)).is_ok())
-    }
-
-    fn has_other_files(&self) -> bool {
-        self.etags.keys().any(|name| name != INDEX_NAME && name != MARKER_NAME && !self.index.objects.contains_key(name))
-    }
-
-    fn remove(&self) -> Result<bool> {
-        self.series.remove(&self.name, self.etags.keys()).map(|()| true)
     }
 }

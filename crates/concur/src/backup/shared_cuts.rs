@@ -1,13 +1,18 @@
 //! [`SharedCuts`] lets the backup jobs of several jurisdictions agree on their cuts, through storage that all of them reach.
 //!
 //! Rounds are numbered objects. Jobs that find no recent one each make cuts, and the first to create the next object wins.
+//! Each region also lists the cuts that it has saved, so that no job prunes its part of the last consistent set.
 
+use super::manifest::Manifest;
 use super::series::BackupSeries;
 use concur_directory::ClusterIdentity;
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Result;
 
 const PREFIX: &str = "rounds";
+const SAVED_PREFIX: &str = "saved";
+const SAVED_CUTS_MAX: usize = 4096;
 
 /// One round of backups.
 #[derive(Debug, Serialize, Deserialize)]
@@ -40,5 +45,32 @@ impl SharedCuts {
             let _ = place.storage.delete(&format!("{PREFIX}/{old_round}"));
         }
         Ok(winner)
+    }
+
+    /// Records the cuts of a backup, if it is good. Returns each scope's newest cut that all regions with that scope have saved.
+    pub fn record_saved(place: &BackupSeries, manifest: &Manifest) -> Result<BTreeSet<String>> {
+        let mut cuts_by_region = BTreeMap::<String, Vec<String>>::new();
+        for name in place.list_objects(SAVED_PREFIX)?.into_keys().filter(|name| name.ends_with(".json")) {
+            cuts_by_region.insert(name.clone(), place.read_json(SAVED_PREFIX, &name)?);
+        }
+        let own_name = format!("{}.json", manifest.region.as_deref().unwrap_or("undeclared").replace('/', "_"));
+        let mut own_cuts = cuts_by_region.remove(&own_name).unwrap_or_default();
+        if manifest.is_good() {
+            own_cuts.extend(BTreeSet::from_iter(manifest.namespaces.iter().filter_map(|entry| entry.cut.clone())));
+        }
+
+        let mut common_by_scope = BTreeMap::new();
+        for cut in own_cuts.iter().rev() {
+            let scope = cut.split_inclusive(':').next().unwrap_or_default();
+            let lacks_cut = |saved: &Vec<String>| saved.iter().any(|other| other.starts_with(scope)) && !saved.contains(cut);
+            if !common_by_scope.contains_key(scope) && !cuts_by_region.values().any(lacks_cut) {
+                common_by_scope.insert(scope, cut.clone());
+            }
+        }
+        let common = BTreeSet::from_iter(common_by_scope.into_values());
+
+        let (old, recent) = own_cuts.split_at(own_cuts.len().saturating_sub(SAVED_CUTS_MAX));
+        let listed = Vec::from_iter(old.iter().filter(|cut| common.contains(*cut)).chain(recent));
+        place.put_json(SAVED_PREFIX, &own_name, &listed).map(|()| common)
     }
 }

@@ -6,7 +6,7 @@ use super::manifest::Manifest;
 use super::residency::region_may_hold;
 use super::saved::SavedBackup;
 use super::series::BackupSeries;
-use super::{archive, invalid, with_context};
+use super::{invalid, with_context};
 use crate::System;
 use crate::saved_files::{Access, PendingDirectory, PendingFile, StagingArea};
 use concur_directory::keyspace_of_shard;
@@ -19,6 +19,8 @@ use std::path::{Path, PathBuf};
 /// A backup of a [`BackupSeries`] whose index has been read. All methods block.
 #[derive(Debug)]
 pub struct StoredBackup {
+    /// If it was found as the latest, the number of newer backups that are not good.
+    pub newer_flawed_count: usize,
     pub(super) series: BackupSeries,
     pub(super) name: String,
     pub(super) index: Index,
@@ -67,15 +69,16 @@ impl StoredBackup {
         self.index.objects.values().fold(0, |sum, entry| sum.saturating_add(entry.bytes))
     }
 
-    /// Compares each object with its hash, which needs no identity. It leaves out the snapshots that `region` may not hold.
+    /// Compares each object with its hash, which needs no identity. It leaves out and returns the namespaces whose rules lack `region`.
     ///
     /// # Errors
     ///
     /// Names the first object that is damaged or cannot be read.
-    pub fn verify_hashes(&self, region: Option<&str>) -> Result<()> {
+    pub fn verify_hashes(&self, region: Option<&str>) -> Result<Vec<&str>> {
         let foreign = self.summary().namespaces.iter().filter(|entry| region.is_some_and(|region| entry.excludes(region)));
-        let foreign = Vec::from_iter(foreign.map(|entry| self.index.object_name(&entry.file)));
-        self.index.objects.keys().filter(|object| !foreign.contains(object)).try_for_each(|object| self.read_object(object, |_| Ok(())))
+        let (names, objects): (_, Vec<_>) = foreign.map(|entry| (&*entry.name, self.index.object_name(&entry.file))).unzip();
+        self.index.objects.keys().filter(|object| !objects.contains(object)).try_for_each(|object| self.read_object(object, |_| Ok(())))?;
+        Ok(names)
     }
 
     /// Downloads it into a private directory in [`std::env::temp_dir`].
@@ -108,7 +111,8 @@ impl StoredBackup {
 
         let creation_failure = with_context(format!("cannot create {}", directory.display()));
         let pending = PendingDirectory::create(directory, Access::Private).map_err(&creation_failure)?;
-        let names = self.download_files(&pending.temporary_path(), options, options.spool_bytes_max.unwrap_or(u64::MAX))?;
+        let bytes_max = options.spool_bytes_max.unwrap_or_else(|| SavedBackup::free_bytes(&pending.temporary_path()) / 2);
+        let names = self.download_files(&pending.temporary_path(), options, bytes_max)?;
         pending.commit(&Vec::from_iter(names.iter().map(String::as_str))).map_err(creation_failure)?;
         Ok(names)
     }
@@ -125,12 +129,14 @@ impl StoredBackup {
         }
         let cipher = Cipher::Decrypt(if self.is_encrypted() { &options.identities } else { &[] });
 
+        let limit_error =
+            format!("the backup needs over {bytes_max} bytes; raise --spool-limit, or put TMPDIR or the output on a larger disk");
         let mut allowed_bytes = bytes_max;
         let mut download = |name: &str| {
             let pending = PendingFile::create(&directory.join(name), Access::Private)?;
             let decompress = |compressed: &mut dyn Read| {
                 let size_bytes = io::copy(&mut MultiGzDecoder::new(compressed).take(allowed_bytes.saturating_add(1)), &mut pending.file())?;
-                allowed_bytes = allowed_bytes.checked_sub(size_bytes).ok_or_else(|| archive::spool_error(bytes_max))?;
+                allowed_bytes = allowed_bytes.checked_sub(size_bytes).ok_or_else(|| io::Error::other(limit_error.clone()))?;
                 Ok(())
             };
             self.read_object(&self.index.object_name(name), |object| cipher.apply(object, decompress))?;

@@ -51,7 +51,11 @@ impl BackupUpload {
     /// Writes the marker, so that wrong credentials fail before the cluster does any work.
     #[doc(hidden)]
     pub fn begin(&self, identity: Option<ClusterIdentity>) -> Result<()> {
-        self.put_json(MARKER_NAME, &Marker { time_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64, identity })
+        self.series.put_json(
+            &self.name,
+            MARKER_NAME,
+            &Marker { time_ms: UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64, identity },
+        )
     }
 
     /// Stores the files, and then the index.
@@ -76,11 +80,6 @@ impl BackupUpload {
             });
             index.objects.insert(object, entry.map_err(self.series.failure("write", &key))?);
         }
-        self.put_json(INDEX_NAME, &index)
-    }
-
-    fn put_json(&self, object: &str, value: &impl serde::Serialize) -> Result<()> {
-        let (key, contents) = (format!("{}/{object}", self.name), serde_json::to_vec(value)?);
-        self.series.storage.put(&key, &mut &contents[..]).map(drop).map_err(self.series.failure("write", &key))
+        self.series.put_json(&self.name, INDEX_NAME, &index)
     }
 }

@@ -1,7 +1,7 @@
 //! `concur backup fetch`: downloads a backup for a node, which then needs neither cloud credentials nor private keys.
 
 use crate::backup_files::{BackupReaderArgs, input_failure};
-use crate::backup_storage::location_parser;
+use crate::backup_storage::LocationParser;
 use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::output::OutputArgs;
 use clap::Args;
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 #[derive(Debug, Args)]
 pub(crate) struct BackupFetchArgs {
     /// URL or directory of a backup that `concur backup list` shows
-    #[arg(value_parser = location_parser())]
+    #[arg(value_parser = LocationParser)]
     backup: BackupLocation,
     /// Output directory, which must be empty or absent
     #[arg(value_name = "DIR", required_unless_present = "out")]

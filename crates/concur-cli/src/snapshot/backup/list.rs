@@ -2,7 +2,7 @@
 
 use super::describe_state;
 use crate::backup_files::input_failure;
-use crate::backup_storage::{StorageArgs, location_parser};
+use crate::backup_storage::{LocationParser, StorageArgs};
 use crate::connection::block_on;
 use crate::directory::AuditListArgs;
 use crate::directory::evidence::timestamp;
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 #[derive(Debug, Args)]
 pub(crate) struct BackupListArgs {
     /// URL, or directory of encrypted backups, to list without a cluster
-    #[arg(value_parser = location_parser())]
+    #[arg(value_parser = LocationParser)]
     series: Option<BackupLocation>,
     #[command(flatten)]
     storage: StorageArgs,

@@ -2,17 +2,18 @@
 
 use super::{ENTRY_HEADERS, describe_state, entry_cells};
 use crate::backup_files::{SpoolArgs, is_standard_stream};
-use crate::backup_storage::{StorageArgs, location_parser};
+use crate::backup_storage::{LocationParser, StorageArgs};
 use crate::connection::{ConnectArgs, parse_timeout};
 use crate::directory::evidence::timestamp;
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, write_stdout};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use concur::offline::{BackupLocation, BackupSeries, BackupUpload, Manifest, PrunedBackups, prune_backups};
+use concur::offline::{BackupLocation, BackupSeries, BackupUpload, Manifest, PrunedBackups, SharedCuts, prune_backups_sparing};
 use concur::shard_names::{fold_shard_messages, join_namespaces};
 use concur_client::admin::{BackupOptions, CutId, IncompleteBackup};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::num::NonZeroUsize;
@@ -26,10 +27,10 @@ const PIPE_NOTE: &str = "the cluster now counts this backup as saved, even if th
 #[derive(Debug, Args)]
 pub(crate) struct BackupSaveArgs {
     /// Output directory, which must be empty or absent without --keep or --recipients; an s3://, gs:// or az:// URL; or `-` for a tar stream
-    #[arg(value_name = "DIR", required_unless_present = "out", value_parser = location_parser())]
+    #[arg(value_name = "DIR", required_unless_present = "out", value_parser = LocationParser)]
     directory: Option<BackupLocation>,
     /// The same as DIR
-    #[arg(long, env = "CONCUR_BACKUP_OUT", conflicts_with = "directory", value_parser = location_parser(), value_name = "DIR")]
+    #[arg(long, env = "CONCUR_BACKUP_OUT", conflicts_with = "directory", value_parser = LocationParser, value_name = "DIR")]
     out: Option<BackupLocation>,
     /// Save into a new dated directory inside DIR, and then remove all but this many of the cluster's backups there
     #[arg(long, env = "CONCUR_BACKUP_KEEP", value_name = "COUNT")]
@@ -44,7 +45,7 @@ pub(crate) struct BackupSaveArgs {
     #[arg(long, env = "CONCUR_BACKUP_CUT", value_delimiter = ',', value_name = "ID,…")]
     cut: Vec<CutId>,
     /// Agree on the cuts with the other jurisdictions' jobs, which name the same URL or directory
-    #[arg(long, env = "CONCUR_SHARE_CUTS", conflicts_with_all = ["cut", "keyspace"], value_parser = location_parser(), value_name = "URL")]
+    #[arg(long, env = "CONCUR_SHARE_CUTS", conflicts_with_all = ["cut", "keyspace"], value_parser = LocationParser, value_name = "URL")]
     share_cuts: Option<BackupLocation>,
     /// How long the members keep shared cuts, up to one hour; the jobs that start within half of it save the same ones
     #[arg(long, env = "CONCUR_SHARED_CUT_TTL", value_parser = parse_timeout, default_value = "10min", value_name = "DURATION")]
@@ -84,8 +85,9 @@ impl BackupSaveArgs {
     pub(super) async fn run(self) -> CliResult {
         let ((path, destination), admin) = (self.destination()?, self.connect_args.admin()?);
         // Another jurisdiction's outage must not prevent this backup.
-        let cuts = match &self.share_cuts {
-            Some(place) => admin.share_cuts(&self.storage.open_series(place)?, self.cut_ttl).await,
+        let cuts_place = self.share_cuts.as_ref().map(|place| self.storage.open_series(place)).transpose()?;
+        let cuts = match &cuts_place {
+            Some(place) => admin.share_cuts(place, self.cut_ttl).await,
             None => Ok(self.cut.clone()),
         };
 
@@ -95,17 +97,10 @@ impl BackupSaveArgs {
             spool_bytes_max: self.spool.spool_limit,
             keyspace: self.keyspace.clone(),
             cuts: cuts.clone().unwrap_or_default(),
+            replace_lost_cuts: cuts_place.is_some(),
         };
         let (result, series) = match destination {
-            Destination::Stream => {
-                let stdout = SyncedStdout::open()?;
-                let is_pipe = !stdout.0.metadata().is_ok_and(|metadata| metadata.is_file());
-                let result = admin.save_backup_archive(stdout, &options).await;
-                if is_pipe && result.is_ok() {
-                    print_message(MessageKind::Note, PIPE_NOTE);
-                }
-                (result, None)
-            }
+            Destination::Stream => (admin.save_backup_archive(SyncedStdout::open()?, &options).await, None),
             Destination::Directory => (admin.save_backup(&path, &options).await, None),
             Destination::Series(series, upload) => {
                 let name = upload.name().to_owned();
@@ -122,22 +117,29 @@ impl BackupSaveArgs {
         if keep != self.keep {
             print_message(MessageKind::Warning, "no older backup is removed, because this one is incomplete or possibly stale");
         }
-        let keep = keep.filter(|_| cuts.is_ok());
 
+        let sharing_error = cuts_place.as_ref().and_then(|_| sharing_error(cuts, &manifest));
         let is_directory = series.is_none();
-        let pruned = match (keep, series) {
-            (None, _) => Ok(PrunedBackups::default()),
-            (Some(keep), None) => prune_backups(&path, BackupSeries::NAME_PREFIX, keep),
-            (Some(keep), Some((series, name))) => {
-                tokio::task::spawn_blocking(move || series.prune(&name, keep)).await.unwrap_or_else(|error| Err(error.into()))
+        let (saved, directory) = (manifest.clone(), path.clone());
+        let prune = move || {
+            let spared_cuts = cuts_place.map(|place| SharedCuts::record_saved(&place, &saved)).transpose()?.unwrap_or_default();
+            match (keep, series) {
+                (None, _) => Ok(PrunedBackups::default()),
+                (Some(keep), None) => prune_backups_sparing(&directory, BackupSeries::NAME_PREFIX, keep, &spared_cuts),
+                (Some(keep), Some((series, name))) => series.prune(&name, keep, &spared_cuts),
             }
         };
+        let pruned = match sharing_error {
+            Some(_) => Ok(PrunedBackups::default()),
+            None => tokio::task::spawn_blocking(prune).await.unwrap_or_else(|error| Err(error.into())),
+        };
+
         self.print(&path, &manifest, pruned.as_ref().unwrap_or(&PrunedBackups::default()))?;
         result?;
         let exists = !is_directory || path.exists();
         let state = if exists { "the backup is saved, but older ones remain" } else { "an overlapping run has pruned this backup" };
         pruned.map_err(|error| Failure::new(ExitStatus::Failure, format!("{state}: {error}")))?;
-        if let Err(error) = cuts {
+        if let Some(error) = sharing_error {
             let state = "the backup is saved with its own cuts, which other jurisdictions lack, and no older backup is removed";
             return Err(Failure::new(ExitStatus::Failure, format!("{state}: {error}")));
         }
@@ -192,16 +194,22 @@ impl BackupSaveArgs {
         for damage in pruned.damaged.values() {
             print_message(MessageKind::Warning, &format!("a damaged backup does not count for --keep: {damage}"));
         }
+        // Scripts parse the result of a stream from standard error, so this note is part of it.
+        let is_pipe = is_standard_stream(path) && !SyncedStdout::open()?.0.metadata().is_ok_and(|metadata| metadata.is_file());
+        let pipe_note = is_pipe.then_some(PIPE_NOTE);
+
         let value = json!({
             "directory": directory, "region": self.region, "namespaces": namespaces, "skipped": skipped, "failed": failed,
             "complete": manifest.is_complete(), "stale": manifest.is_stale(), "removed": removed, "damaged": damaged,
+            "note": pipe_note,
         });
         let text = self.output.render(&value, |_| {
             let mut table = Table::new(&ENTRY_HEADERS);
             namespaces.iter().for_each(|entry| table.add_row(entry_cells(entry)));
             let reasons = fold_shard_messages(skipped.iter().map(|(name, reason)| (name.as_str(), format!("skipped {name}: {reason}"))));
             let reasons = reasons.into_iter().map(|line| line + "\n");
-            let notes: String = reasons.chain(removed.iter().map(|old| format!("removed {old}\n"))).collect();
+            let pipe_line = pipe_note.map(|note| format!("note: {note}\n"));
+            let notes: String = reasons.chain(pipe_line).chain(removed.iter().map(|old| format!("removed {old}\n"))).collect();
             format!(
                 "{}{notes}{} is {}\n",
                 table.render(),
@@ -215,6 +223,14 @@ impl BackupSaveArgs {
         let _ = io::stderr().write_all(text.as_bytes());
         Ok(())
     }
+}
+
+/// The reason why a backup is not wholly from the shared cuts.
+fn sharing_error(cuts: concur_client::admin::Result<Vec<CutId>>, manifest: &Manifest) -> Option<String> {
+    let shared = BTreeSet::from_iter(cuts.iter().flatten().map(CutId::to_string));
+    let unshared = manifest.namespaces.iter().find(|entry| entry.cut.as_ref().is_some_and(|cut| !shared.contains(cut)));
+    let loss = unshared.map(|entry| format!("the shared cut of {} failed, or ended with a restart or its --cut-ttl", entry.name));
+    cuts.err().map(|error| error.to_string()).or(loss)
 }
 
 /// Standard output without its line buffer. If it is a file, a flush makes it durable.
