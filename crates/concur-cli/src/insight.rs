@@ -141,7 +141,6 @@ impl RequestsArgs {
 
     async fn print_top(&self, mut stream: RequestStream, grouping: Grouping) -> CliResult {
         let SharedArgs { prefix, depth, limit, output, .. } = &self.shared;
-        let prefix_depth = prefix.as_encoded_bytes().split(|byte| *byte == b'/').filter(|segment| !segment.is_empty()).count();
         let by = match grouping {
             Grouping::User | Grouping::Prefix if stream.is_redacted() => {
                 return Err(Failure::new(ExitStatus::Failure, "this role sees no keys and no users; use --top client or --top call"));
@@ -149,11 +148,11 @@ impl RequestsArgs {
             Grouping::Client => TopBy::Client,
             Grouping::Connection => TopBy::Connection,
             Grouping::User => TopBy::User,
-            Grouping::Prefix => TopBy::Prefix { depth: prefix_depth + *depth as usize },
+            Grouping::Prefix => TopBy::Prefix { depth: *depth as usize },
             Grouping::Call => TopBy::Call,
         };
 
-        let (mut top, mut first_gaps) = (TopRequests::new(by), BTreeMap::new());
+        let (mut top, mut first_gaps) = (TopRequests::new(by).under(prefix.as_encoded_bytes()), BTreeMap::new());
         let deadline = Instant::now() + self.duration.unwrap_or(DEFAULT_TOP_DURATION);
         while let Some(event) = next_before(&mut stream, Some(deadline)).await? {
             match event {

@@ -57,6 +57,7 @@ pub struct TopRow {
 #[derive(Debug, Clone)]
 pub struct TopRequests {
     by: TopBy,
+    prefix: Vec<u8>,
     rows: BTreeMap<Vec<Vec<u8>>, TopRow>,
     evicted_load: u64,
 }
@@ -64,7 +65,12 @@ pub struct TopRequests {
 impl TopRequests {
     /// An empty ranking.
     pub fn new(by: TopBy) -> Self {
-        Self { by, rows: BTreeMap::new(), evicted_load: 0 }
+        Self { by, prefix: Vec::new(), rows: BTreeMap::new(), evicted_load: 0 }
+    }
+
+    /// Makes [`TopBy::Prefix`] prefer keys with this prefix, and count their segments after it.
+    pub fn under(self, prefix: &[u8]) -> Self {
+        Self { prefix: prefix.into(), ..self }
     }
 
     /// Counts a record by its weight.
@@ -75,7 +81,8 @@ impl TopRequests {
             self.rows.retain(|_, row| row.load() + row.evicted_load > self.evicted_load);
         }
 
-        let row = self.rows.entry(self.by.labels(record)).or_insert(TopRow { evicted_load: self.evicted_load, ..TopRow::default() });
+        let labels = self.by.labels(record, &self.prefix);
+        let row = self.rows.entry(labels).or_insert(TopRow { evicted_load: self.evicted_load, ..TopRow::default() });
         row.call_count += record.weight;
         row.received_bytes += record.received_bytes * record.weight;
         row.sent_bytes += record.sent_bytes * record.weight;
@@ -105,15 +112,17 @@ impl TopBy {
         }
     }
 
-    fn labels(self, RequestRecord { client, user, member, connection, api, call, operations, .. }: &RequestRecord) -> Vec<Vec<u8>> {
+    fn labels(self, record: &RequestRecord, prefix: &[u8]) -> Vec<Vec<u8>> {
+        let RequestRecord { client, user, member, connection, api, call, operations, .. } = record;
         let to_bytes = |labels: &[&str]| labels.iter().map(|label| label.as_bytes().to_vec()).collect();
         match self {
             Self::Client => to_bytes(&[client, user, call]),
             Self::Connection => to_bytes(&[client, user, member, &connection.to_string(), call]),
             Self::User => to_bytes(&[user, call]),
             Self::Prefix { depth } => {
-                let prefix = operations.first().map(|operation| leading_segments(&operation.key, depth, b'/'));
-                vec![prefix.unwrap_or_default().into(), call.as_bytes().into()]
+                let inside = operations.iter().find_map(|operation| Some((prefix, operation.key.strip_prefix(prefix)?)));
+                let (start, rest) = inside.or(operations.first().map(|operation| (&[][..], &operation.key[..]))).unwrap_or_default();
+                vec![[start, leading_segments(rest, depth, b'/')].concat(), call.as_bytes().into()]
             }
             Self::Call => to_bytes(&[api, call]),
         }
@@ -139,6 +148,15 @@ impl TopRow {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn segments_are_counted_after_the_prefix() {
+        let operations = vec![crate::admin::KeyOperation { key: "/app/jobs/1".into(), ..Default::default() }];
+        let record = RequestRecord { operations, ..Default::default() };
+        for (prefix, group) in [("", "/app/"), ("/a", "/app/"), ("/app", "/app/jobs/"), ("/app/", "/app/jobs/"), ("/b", "/app/")] {
+            assert_eq!(TopBy::Prefix { depth: 1 }.labels(&record, prefix.as_bytes())[0], group.as_bytes(), "{prefix}");
+        }
+    }
 
     #[test]
     fn late_heavy_user_survives_evictions() {
