@@ -28,7 +28,7 @@ expect_eq "serializable" $'a\n2' "$(ctl get a --consistency=s)"
 rev=$(ctl get a --write-out=fields | sed -n 's/"Revision" : //p')
 ctl put a 3 > /dev/null
 expect_eq "old revision" $'a\n2' "$(ctl get a --rev "$rev")"
-"$concur" requests b --writes --endpoints "$all" 2> "$dir/subscription" | grep -m 1 'delete_range  ok .* b$' > "$dir/deletion" &
+"$concur" requests b --writes --endpoints "$all" 2> "$dir/subscription" | grep -m 1 'delete_range  *ok .* b$' > "$dir/deletion" &
 wait_for grep -qs subscribed "$dir/subscription" || abort "concur requests did not subscribe"
 expect_eq "delete" "1" "$(ctl del b)"
 wait_for test -s "$dir/deletion" || abort "concur requests did not show the deletion"

@@ -5,7 +5,7 @@ use concur_client::admin::Admin;
 use concur_client::admin::etcd::Target;
 use concur_client::{Login, Options};
 use concur_proto::etcdserverpb::{self as pb, kv_client::KvClient, watch_client::WatchClient, watch_request::RequestUnion};
-use concur_testkit::{Cluster, CommandExt, Process, http};
+use concur_testkit::{Cluster, CommandExt, Process, Signal, http};
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 use std::process::Stdio;
@@ -80,6 +80,12 @@ fn requests_follow_new_shards_and_report_outages() {
     cluster.kill(0);
     requests.wait_for_log("gap at n0");
     cluster.cli().retry_until("put b/1 value --keyspace app", |_| requests.log().contains("b/1"));
+
+    let mut top = Process::start_with_output(&mut cluster.cli().command("requests --top call --for 1h"), &cluster.dir().join("top.log"));
+    top.wait_for_log("gap at n0");
+    top.signal(Signal::INT);
+    assert!(top.wait_for_exit().success() && top.log().contains("PER SECOND"));
+
     cluster.start(0);
     cluster.wait_for("the gap's end", || requests.log().lines().find(|it| it.contains("at n0") && it.contains("subscribed now")).map(drop));
     cluster.cli().run("keyspace remove-route app b/ --yes");
@@ -104,8 +110,8 @@ async fn top_names_the_client_that_lists_everything_and_the_one_that_lags() {
         channels.push(Admin::open(options).unwrap().connect(Target::Primary).await.unwrap().channel());
     }
     cli.run("usage /app/ --user user0:secret");
-    cli.command("usage --user user0:secret").assert_fails_with(1, &["permission denied"]);
-    cli.command("requests --user user0:secret").assert_fails_with(1, &["permission denied"]);
+    cli.command("usage --user user0:secret").assert_fails_with(1, &["permission denied", "name a prefix"]);
+    cli.command("requests --user user0:secret").assert_fails_with(1, &["permission denied", "need an operator"]);
 
     let everything = pb::RangeRequest { key: "/app/".into(), range_end: "/app0".into(), ..Default::default() };
     let creation = pb::WatchCreateRequest { key: "/app/".into(), range_end: "/app0".into(), ..Default::default() };

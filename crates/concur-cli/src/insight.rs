@@ -6,9 +6,11 @@ pub(crate) mod tables;
 use crate::connection::{ConnectArgs, block_on, parse_timeout};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
 use crate::output::{OutputArgs, Table, unless_reader_leaves};
+use crate::signals::Signals;
 use crate::store::DataArgs;
 use clap::{Args, ValueEnum, value_parser};
 use concur_client::admin::{RequestEvent, RequestStream, RequestsRequest, SAMPLE_ABOVE_PER_SECOND, TopBy, TopRequests, UsageRequest};
+use rustix::process::Signal;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -20,9 +22,6 @@ const DEFAULT_TOP_DURATION: Duration = Duration::from_secs(10);
 /// Show which prefixes or subtrees fill a namespace
 #[derive(Debug, Args)]
 pub(crate) struct UsageArgs {
-    /// Character that ends a segment of a key
-    #[arg(long, env = "CONCUR_SEPARATOR", default_value = "/", value_name = "CHARACTER")]
-    separator: char,
     #[command(flatten)]
     shared: SharedArgs,
 }
@@ -30,7 +29,7 @@ pub(crate) struct UsageArgs {
 /// Show the calls that clients make, or the clients that cause the most load
 #[derive(Debug, Args)]
 pub(crate) struct RequestsArgs {
-    /// Print totals at the end, instead of each call
+    /// Print totals at the end or on Ctrl-C, instead of each call
     #[arg(long, env = "CONCUR_TOP", value_enum, value_name = "GROUP")]
     top: Option<Grouping>,
     /// Stop after this time [default: 10s with --top]
@@ -57,6 +56,9 @@ struct SharedArgs {
     /// In totals by prefix, group keys by this many segments after PREFIX
     #[arg(long, env = "CONCUR_DEPTH", default_value = "1", value_parser = value_parser!(u32).range(1..=256), value_name = "N")]
     depth: u32,
+    /// Character that ends a segment of a key
+    #[arg(long, env = "CONCUR_SEPARATOR", default_value = "/", value_parser = parse_separator, value_name = "CHARACTER")]
+    separator: u8,
     /// Number of totals to list
     #[arg(long, env = "CONCUR_LIMIT", default_value = "20", value_parser = value_parser!(u32).range(1..=1000), value_name = "N")]
     limit: u32,
@@ -79,9 +81,9 @@ enum Grouping {
 
 impl UsageArgs {
     pub(crate) fn run(self) -> CliResult {
-        let SharedArgs { prefix, depth, limit, data_args, connect_args, output } = self.shared;
+        let SharedArgs { prefix, depth, separator, limit, data_args, connect_args, output } = self.shared;
         let namespace = data_args.namespace_args.namespace.unwrap_or_default();
-        let separator = self.separator.to_string().into();
+        let separator = vec![separator].into();
         let request = UsageRequest { namespace, prefix: prefix.into_encoded_bytes().into(), depth, separator, limit };
 
         block_on(async {
@@ -90,6 +92,10 @@ impl UsageArgs {
                 Some(name) => admin.keyspace_admin(name).await?.usage(&request).await?,
                 None => admin.usage(&request).await?,
             };
+            if usage.groups.is_empty() && !request.prefix.is_empty() {
+                print_message(MessageKind::Note, "nothing is under this prefix, which is taken literally");
+            }
+
             let mut table = Table::new(&tables::USAGE_HEADER);
             tables::usage_rows(&usage).into_iter().for_each(|row| table.add_row(row));
             output.print(&json::usage(&usage), |_| table.render())
@@ -140,7 +146,7 @@ impl RequestsArgs {
     }
 
     async fn print_top(&self, mut stream: RequestStream, grouping: Grouping) -> CliResult {
-        let SharedArgs { prefix, depth, limit, output, .. } = &self.shared;
+        let SharedArgs { prefix, depth, separator, limit, output, .. } = &self.shared;
         let by = match grouping {
             Grouping::User | Grouping::Prefix if stream.is_redacted() => {
                 return Err(Failure::new(ExitStatus::Failure, "this role sees no keys and no users; use --top client or --top call"));
@@ -152,9 +158,13 @@ impl RequestsArgs {
             Grouping::Call => TopBy::Call,
         };
 
-        let (mut top, mut first_gaps) = (TopRequests::new(by).under(prefix.as_encoded_bytes()), BTreeMap::new());
+        let (mut top, mut first_gaps) = (TopRequests::new(by).under(prefix.as_encoded_bytes(), *separator), BTreeMap::new());
         let deadline = Instant::now() + self.duration.unwrap_or(DEFAULT_TOP_DURATION);
-        while let Some(event) = next_before(&mut stream, Some(deadline)).await? {
+        let mut interruption = Signals::listen(&[Signal::INT]).map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))?;
+        while let Some(event) = tokio::select! {
+            event = next_before(&mut stream, Some(deadline)) => event?,
+            _ = interruption.next() => None,
+        } {
             match event {
                 RequestEvent::Records { records, .. } => records.iter().for_each(|record| top.add(record)),
                 RequestEvent::Gap(gap) => {
@@ -185,4 +195,8 @@ pub(crate) async fn next_before(stream: &mut RequestStream, deadline: Option<Ins
         Some(deadline) => timeout_at(deadline, stream.next()).await.ok().transpose()?,
         None => Some(stream.next().await?),
     })
+}
+
+fn parse_separator(text: &str) -> Result<u8, &'static str> {
+    if let [byte] = text.as_bytes() { Ok(*byte) } else { Err("expected one ASCII character") }
 }

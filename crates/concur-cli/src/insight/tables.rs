@@ -9,6 +9,8 @@ pub(crate) const USAGE_HEADER: [&str; 4] = ["PREFIX", "KEYS", "LIVE", "HISTORY"]
 pub(crate) const RECORD_HEADER: [&str; 10] =
     ["TIME (UTC)", "MEMBER", "CLIENT", "USER", "CALL", "OUTCOME", "REVISION", "SENT", "DURATION", "KEYS"];
 
+/// The widths that usual records need.
+const INITIAL_WIDTHS: [usize; RECORD_HEADER.len()] = [12, 6, 15, 8, 21, 7, 8, 9, 9, 4];
 /// A longer cell does not widen its column.
 const COLUMN_WIDTH_MAX: usize = 40;
 
@@ -90,7 +92,7 @@ impl RecordLines {
     /// A record's line. The first one comes with the header.
     pub(super) fn render(&mut self, record: &RequestRecord) -> String {
         let header = self.widths.is_none().then(|| RECORD_HEADER.map(String::from).to_vec());
-        let (cells, widths) = (record_cells(record), self.widths.get_or_insert(RECORD_HEADER.map(str::len)));
+        let (cells, widths) = (record_cells(record), self.widths.get_or_insert(INITIAL_WIDTHS));
         for (width, cell) in widths.iter_mut().zip(&cells) {
             *width = cell.chars().count().clamp(*width, COLUMN_WIDTH_MAX);
         }

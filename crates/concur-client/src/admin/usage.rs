@@ -39,6 +39,9 @@ impl Admin {
                     search.extend(connection.list_members().await.into_iter().flatten().flat_map(|member| member.client_ur_ls));
                     Error::unreachable(format!("{} runs a release that does not report usage; upgrade it", connection.endpoint))
                 }
+                Err(status) if status.code() == tonic::Code::PermissionDenied => {
+                    Error::failed(format!("{}; use an admin, or in a store name a prefix that this user may read", status.message()))
+                }
                 Err(status) => connection.diagnose(RequestKind::Read, &status).await,
             };
             if !failure.is_transient() {

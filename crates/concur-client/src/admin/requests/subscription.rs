@@ -185,10 +185,12 @@ impl Subscription {
             Err(status) if lacks_admin_service(&status) => {
                 Err(Error::unreachable(format!("{name} runs a release that does not report requests; upgrade it")))
             }
+            Err(status) if status.code() == Code::PermissionDenied => {
+                Err(Error::failed(status.message()).with_context("requests need an operator or the namespace's root"))
+            }
             Err(status) => {
                 let error = connection.diagnose(RequestKind::Read, &status).await;
-                let is_refusal = status.code() == Code::PermissionDenied || error.is(ErrorKind::InvalidInput);
-                Err(if is_refusal { error } else { Error::unreachable(error.to_string()) })
+                Err(if error.is(ErrorKind::InvalidInput) { error } else { Error::unreachable(error.to_string()) })
             }
         }
     }

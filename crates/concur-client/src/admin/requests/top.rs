@@ -26,7 +26,7 @@ pub enum TopBy {
     User,
     /// The beginning of the first key.
     Prefix {
-        /// The number of its segments, which `/` separates.
+        /// The number of its segments, which `/` separates by default.
         depth: usize,
     },
     /// The client's protocol.
@@ -58,6 +58,7 @@ pub struct TopRow {
 pub struct TopRequests {
     by: TopBy,
     prefix: Vec<u8>,
+    separator: u8,
     rows: BTreeMap<Vec<Vec<u8>>, TopRow>,
     evicted_load: u64,
 }
@@ -65,12 +66,12 @@ pub struct TopRequests {
 impl TopRequests {
     /// An empty ranking.
     pub fn new(by: TopBy) -> Self {
-        Self { by, prefix: Vec::new(), rows: BTreeMap::new(), evicted_load: 0 }
+        Self { by, prefix: Vec::new(), separator: b'/', rows: BTreeMap::new(), evicted_load: 0 }
     }
 
-    /// Makes [`TopBy::Prefix`] prefer keys with this prefix, and count their segments after it.
-    pub fn under(self, prefix: &[u8]) -> Self {
-        Self { prefix: prefix.into(), ..self }
+    /// Makes [`TopBy::Prefix`] prefer keys with this prefix, and count their segments after it with this separator.
+    pub fn under(self, prefix: &[u8], separator: u8) -> Self {
+        Self { prefix: prefix.into(), separator, ..self }
     }
 
     /// Counts a record by its weight.
@@ -81,7 +82,7 @@ impl TopRequests {
             self.rows.retain(|_, row| row.load() + row.evicted_load > self.evicted_load);
         }
 
-        let labels = self.by.labels(record, &self.prefix);
+        let labels = self.by.labels(record, &self.prefix, self.separator);
         let row = self.rows.entry(labels).or_insert(TopRow { evicted_load: self.evicted_load, ..TopRow::default() });
         row.call_count += record.weight;
         row.received_bytes += record.received_bytes * record.weight;
@@ -112,7 +113,7 @@ impl TopBy {
         }
     }
 
-    fn labels(self, record: &RequestRecord, prefix: &[u8]) -> Vec<Vec<u8>> {
+    fn labels(self, record: &RequestRecord, prefix: &[u8], separator: u8) -> Vec<Vec<u8>> {
         let RequestRecord { client, user, member, connection, api, call, operations, .. } = record;
         let to_bytes = |labels: &[&str]| labels.iter().map(|label| label.as_bytes().to_vec()).collect();
         match self {
@@ -122,7 +123,7 @@ impl TopBy {
             Self::Prefix { depth } => {
                 let inside = operations.iter().find_map(|operation| Some((prefix, operation.key.strip_prefix(prefix)?)));
                 let (start, rest) = inside.or(operations.first().map(|operation| (&[][..], &operation.key[..]))).unwrap_or_default();
-                vec![[start, leading_segments(rest, depth, b'/')].concat(), call.as_bytes().into()]
+                vec![[start, leading_segments(rest, depth, separator)].concat(), call.as_bytes().into()]
             }
             Self::Call => to_bytes(&[api, call]),
         }
@@ -154,7 +155,7 @@ mod tests {
         let operations = vec![crate::admin::KeyOperation { key: "/app/jobs/1".into(), ..Default::default() }];
         let record = RequestRecord { operations, ..Default::default() };
         for (prefix, group) in [("", "/app/"), ("/a", "/app/"), ("/app", "/app/jobs/"), ("/app/", "/app/jobs/"), ("/b", "/app/")] {
-            assert_eq!(TopBy::Prefix { depth: 1 }.labels(&record, prefix.as_bytes())[0], group.as_bytes(), "{prefix}");
+            assert_eq!(TopBy::Prefix { depth: 1 }.labels(&record, prefix.as_bytes(), b'/')[0], group.as_bytes(), "{prefix}");
         }
     }
 
