@@ -3,7 +3,6 @@
 use crate::admin::connection::{RequestKind, client};
 use crate::admin::connector::{Connector, Purpose};
 use crate::admin::error::{Error, ErrorKind, Result};
-use crate::error::root_cause_message;
 use crate::legacy::lacks_admin_service;
 use crate::scope::Scope;
 use concur_core::internal::pluralise;
@@ -162,7 +161,8 @@ impl Subscription {
                 return Ok(response);
             }
             Ok(Ok(None)) => "the member ended the stream".into(),
-            Ok(Err(status)) => root_cause_message(&status),
+            Ok(Err(status)) if std::error::Error::source(&status).is_some() => "the connection closed".into(),
+            Ok(Err(status)) => status.message().to_owned(),
             Err(_) => "no response within --timeout".into(),
         };
         Err(Error::unreachable(reason))
