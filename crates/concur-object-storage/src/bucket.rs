@@ -160,7 +160,10 @@ fn describe(error: object_store::Error) -> Error {
     let root_cause = std::iter::successors(std::error::Error::source(&error), |cause| cause.source()).last();
     let details = match (element("Code"), root_cause.map(|cause| cause.to_string().replace(char::is_control, " "))) {
         (Some(code), _) => format!("{code}: {}", element("Message").unwrap_or_default().trim_end_matches('.')),
-        (None, Some(cause)) if !text.contains(&cause) => format!("{cause} ({text:.400})"),
+        (None, Some(cause)) if !text.contains(&cause) => {
+            let url = text.split([' ', '?']).find(|word| word.contains("://")).unwrap_or("the endpoint");
+            format!("{url}: {cause}")
+        }
         (None, _) => format!("{text:.400}"),
     };
 

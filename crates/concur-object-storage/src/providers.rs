@@ -85,7 +85,7 @@ fn configure<B, K: FromStr>(mut builder: B, prefix: &str, variables: &BTreeMap<S
 
         let is_valid_url = value.parse::<http::Uri>().is_ok() && reqwest::Url::parse(value).is_ok_and(|url| url.has_host());
         let is_document = name.ends_with("_CERTIFICATE") || name == "GOOGLE_SERVICE_ACCOUNT_KEY";
-        let allows_http = || variables.contains_key("AWS_ALLOW_HTTP");
+        let allows_http = || variables.get("AWS_ALLOW_HTTP").is_some_and(|value| !matches!(value.trim(), "" | "0" | "false"));
         let problem = match value {
             // An empty endpoint must not select the provider's own.
             _ if is_url && !is_valid_url => "is not a URL such as https://HOST:PORT".into(),
@@ -152,7 +152,7 @@ mod tests {
             ("az", "AZURE_STORAGE_ACCOUNT_KEY=a AZURE_CREDENTIAL_TYPE=managed_identity", guard),
             ("s3", "AWS_ENDPOINT_URL=localhost:1", "not a URL"),
             ("s3", "AWS_ENDPOINT_URL=", "not a URL"),
-            ("s3", "AWS_ENDPOINT_URL=http://127.0.0.1:1", "AWS_ALLOW_HTTP"),
+            ("s3", "AWS_ENDPOINT_URL=http://127.0.0.1:1 AWS_ALLOW_HTTP=false", "AWS_ALLOW_HTTP"),
             ("s3", "AWS_REGION_FOR_BUCKET=a/b AWS_REGION=a", "not a region"),
             ("s3", "AWS_REGION_FOR_OTHER=a/b", guard),
             ("s3", "AWS_SESSION_TOKEN=a\nb", "control character"),

@@ -35,6 +35,9 @@ fn remote_location_is_not_taken_for_a_local_path() {
     command(&dir, "snapshot save -").assert_fails_with(64, &["needs a file"]);
     command(&dir, "snapshot status ./s3:/saved").assert_fails_with(3, &["cannot read ./s3:/saved"]);
     assert_eq!(dir.read_dir().unwrap().count(), 0);
+
+    std::fs::write(dir.join("keys"), "\u{feff}age1").unwrap();
+    command(&dir, "backup save saved --recipients keys").assert_fails_with(1, &["byte order mark"]);
 }
 
 #[test]

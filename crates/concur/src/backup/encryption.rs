@@ -2,7 +2,7 @@
 
 use super::invalid;
 use std::io::{self, Error, ErrorKind, Read, Result};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// A transformation of a stream, with its files of keys. Without any, it copies the stream.
@@ -20,10 +20,7 @@ impl Cipher<'_> {
             Self::Encrypt(files) => ("encrypt", "--recipients-file", files),
             Self::Decrypt(files) => ("decrypt", "--identity", files),
         };
-        // Each object reads the keys again, which a pipe would not allow.
-        if let Some(file) = key_files.iter().find(|file| !file.is_file()) {
-            return Err(Error::other(format!("the key file {} is missing or not a regular file", file.display())));
-        }
+        key_files.iter().try_for_each(|file| check_key_file(file))?;
 
         let ((child_input, mut input_pipe), (mut output_pipe, child_output)) = (io::pipe()?, io::pipe()?);
         let child = Command::new("age")
@@ -54,5 +51,19 @@ impl Cipher<'_> {
                 _ => Err(invalid(format!("`age` cannot {verb} it: {}", reason.unwrap_or(&exit.status.to_string())))),
             }
         })
+    }
+}
+
+fn check_key_file(file: &Path) -> Result<()> {
+    let failure = |reason: &str| Error::other(format!("cannot use the key file {}: {reason}", file.display()));
+    if !file.is_file() {
+        return Err(failure("it is missing or not a regular file; each object reads it again, which a pipe does not allow"));
+    }
+
+    let mut start = [0; 2];
+    std::fs::File::open(file).and_then(|mut file| file.read_exact(&mut start)).map_err(|error| failure(&error.to_string()))?;
+    match start {
+        [0xef, 0xbb] | [0xff, 0xfe] | [0xfe, 0xff] => Err(failure("`age` rejects its byte order mark; save it as ASCII")),
+        _ => Ok(()),
     }
 }

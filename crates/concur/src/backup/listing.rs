@@ -93,8 +93,7 @@ impl BackupSeries {
     pub fn prune(&self, newest: &str, keep: NonZeroUsize, spared_cuts: &BTreeSet<String>) -> Result<PrunedBackups> {
         let SeriesListing { mut backups, unfinished, unreadable } = self.list()?;
         let position = backups.iter().position(|backup| backup.name == newest);
-        let newest =
-            backups.remove(position.ok_or_else(|| invalid("the new backup is not listed; an overlapping run may have pruned it"))?);
+        let newest = backups.remove(position.ok_or_else(|| Error::new(ErrorKind::NotFound, "it is no longer listed"))?);
         let has_original_name = |name: &String| name.len() == newest.name.len();
         backups.retain(|backup| has_original_name(&backup.name));
 

@@ -57,7 +57,7 @@ impl BackupFetchArgs {
 
         let (count, total) = (files.iter().filter(|name| name.ends_with(".snapshot")).count(), backup.summary().namespaces.len());
         let value = json!({ "backup": backup.location(), "directory": directory.display().to_string(), "files": files });
-        let reason = if count < total { "; the others need a --region that may hold them" } else { "" };
+        let reason = if count < total { "; the others may not be in this --region" } else { "" };
         self.output.print(&value, |_| format!("fetched {count} of {total} snapshots into {}{reason}\n", directory.display()))
     }
 }

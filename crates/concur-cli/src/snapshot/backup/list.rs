@@ -30,6 +30,12 @@ impl BackupListArgs {
         let mut listing = self.storage.open_series(location)?.list().map_err(input_failure)?;
         listing.unreadable.values().for_each(|reason| print_message(MessageKind::Warning, reason));
         listing.unfinished.iter().for_each(|name| print_message(MessageKind::Note, &format!("{} is unfinished", name.escape_debug())));
+        if listing.backups.is_empty() {
+            print_message(
+                MessageKind::Note,
+                &format!("no indexed backup is directly in {location}; name the path that `backup save` was given"),
+            );
+        }
 
         let AuditListArgs { namespace, limit, list } = self.selection;
         if let Some(name) = namespace {

@@ -136,7 +136,8 @@ impl BackupSaveArgs {
 
         self.print(&path, &manifest, pruned.as_ref().unwrap_or(&PrunedBackups::default()))?;
         result?;
-        let exists = !is_directory || path.exists();
+        let exists =
+            if is_directory { path.exists() } else { !pruned.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) };
         let state = if exists { "the backup is saved, but older ones remain" } else { "an overlapping run has pruned this backup" };
         pruned.map_err(|error| Failure::new(ExitStatus::Failure, format!("{state}: {error}")))?;
         if let Some(error) = sharing_error {
