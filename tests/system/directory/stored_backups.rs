@@ -198,11 +198,20 @@ async fn overlapping_jobs_share_their_cuts_and_keep_the_last_common_one() {
     assert_eq!(fleet.json(&format!("{save} --region virginia"))["removed"].as_array().unwrap().len(), 1);
     fleet.command(&format!("backup verify {}/latest", fleet.cluster.dir().file("plain"))).assert_fails_with(3, &["plain backup"]);
 
+    // Each job starts too late for the other's round.
+    let end_round = |round| edit_json(series.location_of(&format!("rounds/{round}")), |round| round["time_ms"] = json!(1));
+    end_round(1);
+    fleet.run(&save);
+    end_round(2);
+    fleet.run(&format!("{save} --region virginia"));
+    end_round(3);
+    fleet.command(&save).assert_fails_with(1, &["that of virginia keep saving different cuts"]);
+
     fleet.cluster.kill(0);
     fleet.cluster.start(0);
     fleet.retry("put key value -n orders");
     fleet.retry("status");
     fleet.command(&save).assert_fails_with(1, &["its own cuts", "--cut-ttl"]);
-    fs::write(series.location_of("rounds/1"), "").unwrap();
+    fs::write(series.location_of("rounds/4"), "").unwrap();
     fleet.command(&save).assert_fails_with(1, &["its own cuts", "no older backup is removed"]);
 }

@@ -48,6 +48,8 @@ impl SharedCuts {
     }
 
     /// Records the cuts of a backup, if it is good. Returns each scope's newest cut that all regions with that scope have saved.
+    ///
+    /// It then fails if this job and another both run, but in different rounds.
     pub fn record_saved(place: &BackupSeries, manifest: &Manifest) -> Result<BTreeSet<String>> {
         let mut cuts_by_region = BTreeMap::<String, Vec<String>>::new();
         for name in place.list_objects(SAVED_PREFIX)?.into_keys().filter(|name| name.ends_with(".json")) {
@@ -55,13 +57,14 @@ impl SharedCuts {
         }
         let own_name = format!("{}.json", manifest.region.as_deref().unwrap_or("undeclared").replace('/', "_"));
         let mut own_cuts = cuts_by_region.remove(&own_name).unwrap_or_default();
+        let previous_count = own_cuts.len();
         if manifest.is_good() {
             own_cuts.extend(BTreeSet::from_iter(manifest.namespaces.iter().filter_map(|entry| entry.cut.clone())));
         }
 
         let mut common_by_scope = BTreeMap::new();
         for cut in own_cuts.iter().rev() {
-            let scope = cut.split_inclusive(':').next().unwrap_or_default();
+            let scope = scope_prefix(cut);
             let lacks_cut = |saved: &Vec<String>| saved.iter().any(|other| other.starts_with(scope)) && !saved.contains(cut);
             if !common_by_scope.contains_key(scope) && !cuts_by_region.values().any(lacks_cut) {
                 common_by_scope.insert(scope, cut.clone());
@@ -71,6 +74,26 @@ impl SharedCuts {
 
         let (old, recent) = own_cuts.split_at(own_cuts.len().saturating_sub(SAVED_CUTS_MAX));
         let listed = Vec::from_iter(old.iter().filter(|cut| common.contains(*cut)).chain(recent));
-        place.put_json(SAVED_PREFIX, &own_name, &listed).map(|()| common)
+        place.put_json(SAVED_PREFIX, &own_name, &listed)?;
+
+        let (previous, new) = own_cuts.split_at(previous_count);
+        match cuts_by_region.iter().find(|(_, other)| new.iter().any(|cut| is_out_of_step(cut, previous, other))) {
+            Some((name, _)) => Err(std::io::Error::other(format!(
+                "this job and that of {} keep saving different cuts; start them within half of --cut-ttl",
+                name.trim_end_matches(".json")
+            ))),
+            None => Ok(common),
+        }
     }
+}
+
+/// Whether each of two jobs has missed the other's last cut of a scope. The other job may still be saving the `new` one.
+fn is_out_of_step(new: &String, previous: &[String], other: &[String]) -> bool {
+    let last = |cuts: &[String]| cuts.iter().rfind(|cut| cut.starts_with(scope_prefix(new))).cloned();
+    let Some((own_last, other_last)) = last(previous).zip(last(other)) else { return false };
+    other_last != *new && !previous.contains(&other_last) && !other.contains(&own_last)
+}
+
+fn scope_prefix(cut: &str) -> &str {
+    cut.split_inclusive(':').next().unwrap_or_default()
 }
