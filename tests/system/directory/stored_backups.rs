@@ -182,7 +182,7 @@ async fn overlapping_jobs_share_their_cuts_and_keep_the_last_common_one() {
     let (mut fleet, admin, series) = start();
     fleet.run("namespace create orders --replicas 1 --txn-scope shop");
     let (ttl, (faulty, _)) = (Duration::from_secs(600), with_fault(&series, 1, true));
-    let (first, second) = tokio::try_join!(admin.share_cuts(&faulty, ttl), admin.share_cuts(&series, ttl)).unwrap();
+    let (first, second) = tokio::try_join!(admin.share_cuts(&faulty, None, ttl), admin.share_cuts(&series, None, ttl)).unwrap();
     assert_eq!(first, second);
 
     let save = format!("backup save {} --keep 1 --share-cuts {}", fleet.cluster.dir().file("plain"), series.location_of(""));
@@ -198,13 +198,21 @@ async fn overlapping_jobs_share_their_cuts_and_keep_the_last_common_one() {
     assert_eq!(fleet.json(&format!("{save} --region virginia"))["removed"].as_array().unwrap().len(), 1);
     fleet.command(&format!("backup verify {}/latest", fleet.cluster.dir().file("plain"))).assert_fails_with(3, &["plain backup"]);
 
-    // Each job starts too late for the other's round.
-    let end_round = |round| edit_json(series.location_of(&format!("rounds/{round}")), |round| round["time_ms"] = json!(1));
+    // A cut stays while a slower job is saving it.
+    let end_round = |round: u32| edit_json(series.location_of(&format!("rounds/{round}")), |round| round["time_ms"] = json!(1));
     end_round(1);
-    fleet.run(&save);
+    admin.share_cuts(&series, Some("virginia"), ttl).await.unwrap();
+    let awaited = fleet.json(&save)["directory"].as_str().unwrap().to_owned();
     end_round(2);
-    fleet.run(&format!("{save} --region virginia"));
-    end_round(3);
+    fleet.run(&save);
+    assert!(Path::new(&awaited).exists());
+
+    // Each job starts too late for the other's round.
+    for (round, flags) in [(3, "--region virginia"), (4, ""), (5, "--region virginia")] {
+        end_round(round);
+        fleet.run(&format!("{save} {flags}"));
+    }
+    end_round(6);
     fleet.command(&save).assert_fails_with(1, &["that of virginia keep saving different cuts"]);
 
     fleet.cluster.kill(0);
@@ -212,6 +220,6 @@ async fn overlapping_jobs_share_their_cuts_and_keep_the_last_common_one() {
     fleet.retry("put key value -n orders");
     fleet.retry("status");
     fleet.command(&save).assert_fails_with(1, &["its own cuts", "--cut-ttl"]);
-    fs::write(series.location_of("rounds/4"), "").unwrap();
+    fs::write(series.location_of("rounds/7"), "").unwrap();
     fleet.command(&save).assert_fails_with(1, &["its own cuts", "no older backup is removed"]);
 }

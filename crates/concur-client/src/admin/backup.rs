@@ -19,6 +19,7 @@ use concur_directory::{ClusterIdentity, keyspace_of_shard};
 use concur_proto::concur::admin::v1::ListOperatorsRequest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -120,12 +121,20 @@ impl Admin {
         Ok((PinnedCut::make(scope, stores, ttl).await.map_err(|error| error.with_context("no cut was made"))?.id, names))
     }
 
-    /// Returns [cuts](Self::cut_backup) of all scopes. Callers that name the same `place` within half of `ttl` get the same ones.
+    /// Returns [cuts](Self::cut_backup) of all scopes for the job of `region`. Callers that name the same `place` within half of
+    /// `ttl` get the same ones.
     ///
     /// # Errors
     ///
     /// Fails if the cluster or the storage is unreachable. A scope that cannot be cut is left out, with a warning.
-    pub async fn share_cuts(&self, place: &BackupSeries, ttl: Duration) -> Result<Vec<CutId>> {
+    pub async fn share_cuts(&self, place: &BackupSeries, region: Option<&str>, ttl: Duration) -> Result<Vec<CutId>> {
+        let cuts = self.agree_on_cuts(place, ttl).await?;
+        let (place, region, ids) = (place.clone(), region.map(String::from), Vec::from_iter(cuts.iter().map(CutId::to_string)));
+        run_blocking("cannot share the cuts", move || SharedCuts::record_started(&place, region.as_deref(), &ids)).await?;
+        Ok(cuts)
+    }
+
+    async fn agree_on_cuts(&self, place: &BackupSeries, ttl: Duration) -> Result<Vec<CutId>> {
         let ((connector, identity), mut sources) = (self.connector.pinned().await?, BTreeMap::new());
         let (reader, writer) = (place.clone(), place.clone());
         let last = run_blocking("cannot find the shared cuts", move || SharedCuts::read_last(&reader)).await?;
@@ -227,14 +236,14 @@ impl BackupWriter<'_> {
         let mut options = self.options.clone();
         loop {
             match (BackupWriter { options: &options, identity: self.identity.clone(), ..self }).attempt().await? {
-                Some(backup) => return Ok(backup),
-                None => options.cuts.clear(),
+                ControlFlow::Break(backup) => return Ok(backup),
+                ControlFlow::Continue(lost_cuts) => options.cuts.retain(|cut| !lost_cuts.contains(cut)),
             }
         }
     }
 
-    /// Returns `None`, and leaves no files, if the given cuts must be replaced.
-    async fn attempt(self) -> Result<Option<UnconfirmedBackup>> {
+    /// If some of the given cuts must be replaced, it returns those, and leaves no files.
+    async fn attempt(self) -> Result<ControlFlow<UnconfirmedBackup, Vec<CutId>>> {
         let mut listing = self.await_whole_listing().await?;
         self.select_shards(&listing.cluster, &mut listing.sources)?;
         let Listing { cluster, sources, .. } = &listing;
@@ -248,7 +257,7 @@ impl BackupWriter<'_> {
         let mut scopes = group_by_scope(sources.values());
         if let Some(cut) = self.options.cuts.iter().find(|cut| scopes.remove(cut.scope.as_str()).is_none()) {
             if self.options.replace_lost_cuts {
-                return Ok(None);
+                return Ok(ControlFlow::Continue(vec![cut.clone()]));
             }
             return Err(Error::invalid(format!("the cut {cut} names no transaction scope of this cluster, or the same as another")));
         }
@@ -265,8 +274,10 @@ impl BackupWriter<'_> {
         }
 
         let has_failed = |name| result.as_ref().map_or(true, |backup| backup.manifest.failed.contains_key(name));
-        if self.options.replace_lost_cuts && cuts.iter().any(|(name, cut)| self.options.cuts.contains(cut) && has_failed(name)) {
-            return Ok(None);
+        let lost = cuts.iter().filter(|&(name, cut)| self.options.cuts.contains(cut) && has_failed(name));
+        let lost_cuts = Vec::from_iter(lost.map(|(_, cut)| cut.clone()));
+        if self.options.replace_lost_cuts && !lost_cuts.is_empty() {
+            return Ok(ControlFlow::Continue(lost_cuts));
         }
 
         let backup = result?;
@@ -276,7 +287,7 @@ impl BackupWriter<'_> {
         let audit_log = cluster.has_directory.then_some(Manifest::AUDIT_FILE_NAME);
         let names: Vec<&str> = snapshots.iter().map(String::as_str).chain(audit_log).chain([Manifest::FILE_NAME]).collect();
         pending.commit(&names).map_err(|error| self.directory_failure(&error))?;
-        Ok(Some(backup))
+        Ok(ControlFlow::Break(backup))
     }
 
     fn directory_failure(&self, error: &std::io::Error) -> Error {

@@ -92,7 +92,7 @@ pub(super) fn apply_retention<B: Prunable>(
             }
             Some(entry) => format!("it has the last good copy of {}", entry.name),
             None if backup.manifest().namespaces.iter().flat_map(|entry| &entry.cut).any(|cut| spared_cuts.contains(cut)) => {
-                "it has the last cut that all jurisdictions have saved".into()
+                "it has the last cut that all jurisdictions have saved, or one that another is saving".into()
             }
             None if backup.has_other_files() => "it also has other files".into(),
             None => {

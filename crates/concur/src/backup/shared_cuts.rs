@@ -1,7 +1,7 @@
 //! [`SharedCuts`] lets the backup jobs of several jurisdictions agree on their cuts, through storage that all of them reach.
 //!
 //! Rounds are numbered objects. Jobs that find no recent one each make cuts, and the first to create the next object wins.
-//! Each region also lists the cuts that it has saved, so that no job prunes its part of the last consistent set.
+//! Each region also lists the cuts that it is saving and has saved, so that no job prunes its part of the last consistent set.
 
 use super::manifest::Manifest;
 use super::series::BackupSeries;
@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Result;
 
 const PREFIX: &str = "rounds";
+const STARTED_PREFIX: &str = "started";
 const SAVED_PREFIX: &str = "saved";
 const SAVED_CUTS_MAX: usize = 4096;
 
@@ -47,15 +48,22 @@ impl SharedCuts {
         Ok(winner)
     }
 
-    /// Records the cuts of a backup, if it is good. Returns each scope's newest cut that all regions with that scope have saved.
+    /// Records the cuts that a region begins to save. Faster jobs must keep theirs meanwhile.
+    pub fn record_started(place: &BackupSeries, region: Option<&str>, cuts: &[String]) -> Result<()> {
+        place.put_json(STARTED_PREFIX, &list_name(region), &cuts)
+    }
+
+    /// Records the cuts of a backup, if it is good. Returns the cuts to keep: those that a region may be saving, and each scope's newest
+    /// one that all regions with that scope have saved.
     ///
     /// It then fails if this job and another both run, but in different rounds.
     pub fn record_saved(place: &BackupSeries, manifest: &Manifest) -> Result<BTreeSet<String>> {
-        let mut cuts_by_region = BTreeMap::<String, Vec<String>>::new();
-        for name in place.list_objects(SAVED_PREFIX)?.into_keys().filter(|name| name.ends_with(".json")) {
-            cuts_by_region.insert(name.clone(), place.read_json(SAVED_PREFIX, &name)?);
-        }
-        let own_name = format!("{}.json", manifest.region.as_deref().unwrap_or("undeclared").replace('/', "_"));
+        // In this order, a job that finishes meanwhile appears in one of the two.
+        let mut started_by_region = read_lists(place, STARTED_PREFIX)?;
+        let mut cuts_by_region = read_lists(place, SAVED_PREFIX)?;
+        let own_name = list_name(manifest.region.as_deref());
+        started_by_region.remove(&own_name);
+
         let mut own_cuts = cuts_by_region.remove(&own_name).unwrap_or_default();
         let previous_count = own_cuts.len();
         if manifest.is_good() {
@@ -82,16 +90,27 @@ impl SharedCuts {
                 "this job and that of {} keep saving different cuts; start them within half of --cut-ttl",
                 name.trim_end_matches(".json")
             ))),
-            None => Ok(common),
+            None => Ok(started_by_region.into_values().flatten().chain(common).collect()),
         }
     }
 }
 
-/// Whether each of two jobs has missed the other's last cut of a scope. The other job may still be saving the `new` one.
+fn list_name(region: Option<&str>) -> String {
+    format!("{}.json", region.unwrap_or("undeclared").replace('/', "_"))
+}
+
+fn read_lists(place: &BackupSeries, prefix: &str) -> Result<BTreeMap<String, Vec<String>>> {
+    let names = place.list_objects(prefix)?.into_keys().filter(|name| name.ends_with(".json"));
+    names.map(|name| place.read_json(prefix, &name).map(|cuts| (name, cuts))).collect()
+}
+
+/// Whether each of two jobs has missed the other's last two cuts of a scope. The other job may still be saving the `new` one.
 fn is_out_of_step(new: &String, previous: &[String], other: &[String]) -> bool {
-    let last = |cuts: &[String]| cuts.iter().rfind(|cut| cut.starts_with(scope_prefix(new))).cloned();
-    let Some((own_last, other_last)) = last(previous).zip(last(other)) else { return false };
-    other_last != *new && !previous.contains(&other_last) && !other.contains(&own_last)
+    let has_missed = |saved: &[String], offered: &[String]| {
+        let latest = offered.iter().rev().filter(|cut| cut.starts_with(scope_prefix(new))).take(2);
+        latest.filter(|cut| !saved.contains(cut)).count() == 2
+    };
+    !other.contains(new) && has_missed(previous, other) && has_missed(other, previous)
 }
 
 fn scope_prefix(cut: &str) -> &str {

@@ -87,7 +87,7 @@ impl BackupSaveArgs {
         // Another jurisdiction's outage must not prevent this backup.
         let cuts_place = self.share_cuts.as_ref().map(|place| self.storage.open_series(place)).transpose()?;
         let cuts = match &cuts_place {
-            Some(place) => admin.share_cuts(place, self.cut_ttl).await,
+            Some(place) => admin.share_cuts(place, self.region.as_deref(), self.cut_ttl).await,
             None => Ok(self.cut.clone()),
         };
 
