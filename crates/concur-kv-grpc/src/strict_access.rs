@@ -60,6 +60,12 @@ impl AccessControl {
         Ok(())
     }
 
+    /// The revision of the primary namespace's users at this node, if it can read them at this level.
+    pub async fn primary_users_revision(&self, level: Level) -> Option<u64> {
+        let primary = self.namespaces.listed_primary()?;
+        read_auth(primary.service()?, level, self.timeout, |auth| auth.revision().0).await.ok()
+    }
+
     /// Follows the node's mode, and under strict access the caller's rights. Call it before the call is authorised, so that no change is
     /// missed. [`Revocation`](crate::Revocation) follows the operators.
     pub async fn follow_access(&self, group: &GroupEntry, credentials: &Credentials, login: Option<&str>) -> Result<Interruption, Status> {

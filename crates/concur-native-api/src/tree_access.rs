@@ -11,6 +11,7 @@ use concur_http::scheduling::{ClientOrigin, client_origin};
 use concur_kv_grpc::{AccessControl, ConfiguredSuperusers};
 use concur_kv_service::auth::Credentials;
 use concur_node::GroupEntry;
+use concur_node::handle::Level;
 use concur_proto::cause::ErrorCause;
 use concur_tree::native::{decode_request, digest_token, parse_digest_token};
 use concur_tree::{Command, Identity, Operation, Query};
@@ -54,7 +55,8 @@ impl LoginVerifier for TreeLogins {
             let Some((access, tree)) = self.0.get().zip(tree_of(&group)) else { return LoginOutcome::Unavailable };
             let certificate = Credentials { token: None, common_name: presented.common_name };
 
-            let mut outcome = LoginOutcome::Denied;
+            let known_revision = access.primary_users_revision(Level::Eventual).await;
+            let mut is_denied = true;
             for login in presented.logins.iter().map(|login| Some(login.as_str())).chain([None]).collect::<Vec<_>>() {
                 let admission = async {
                     let interruption = access.follow_access(&group, &certificate, login).await?;
@@ -64,17 +66,20 @@ impl LoginVerifier for TreeLogins {
                 };
                 match admission.await {
                     Ok(interruption) => return LoginOutcome::Admitted(Box::pin(async { drop(interruption.await) })),
-                    Err(status) if is_transient(&status) => outcome = LoginOutcome::Unavailable,
+                    Err(status) if is_transient(&status) => is_denied = false,
                     Err(_) => {}
                 }
             }
-            outcome
+
+            // A denial ends the session, so it must not rest on outdated users.
+            let is_confirmed = is_denied && access.primary_users_revision(Level::Strong).await.is_some_and(|it| Some(it) == known_revision);
+            if is_confirmed { LoginOutcome::Denied } else { LoginOutcome::Unavailable }
         })
     }
 }
 
 fn is_transient(status: &Status) -> bool {
-    matches!(status.code(), Code::Unavailable | Code::ResourceExhausted | Code::FailedPrecondition)
+    matches!(status.code(), Code::Unavailable | Code::ResourceExhausted | Code::FailedPrecondition | Code::Internal)
         || ErrorCause::attached_to(status) == Some(ErrorCause::InvalidToken)
 }
 

@@ -2,7 +2,8 @@
 
 use crate::confirmation::warn_and_confirm;
 use crate::connection::{ConnectArgs, block_on, parse_seconds};
-use crate::exit::CliResult;
+use crate::exit::{CliResult, ExitStatus, Failure};
+use crate::flag_sources::FlagSources;
 use crate::output::OutputArgs;
 use clap::{Args, ValueEnum};
 use concur::shard_names::join_namespaces;
@@ -14,10 +15,12 @@ const DEFAULT_GRACE: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Args)]
 pub(crate) struct StrictArgs {
+    #[command(flatten)]
+    sources: FlagSources,
     /// New state; omit it to show the current one
     state: Option<State>,
     /// How long a node serves data without a quorum of the directory [default: as before, or 5min]
-    #[arg(long, env = "CONCUR_STRICT_GRACE", requires = "state", value_parser = parse_grace, value_name = "DURATION")]
+    #[arg(long, env = "CONCUR_STRICT_GRACE", value_parser = parse_grace, value_name = "DURATION")]
     grace: Option<Duration>,
     #[command(flatten)]
     connect_args: ConnectArgs,
@@ -33,6 +36,9 @@ enum State {
 
 impl StrictArgs {
     pub(super) fn run(self) -> CliResult {
+        if self.state != Some(State::On) && self.sources.is_from_command_line("grace") {
+            return Err(Failure::new(ExitStatus::UsageError, "--grace needs `on`"));
+        }
         block_on(async {
             let admin = self.connect_args.admin()?;
             let mut grace = admin.strict_access().await?;

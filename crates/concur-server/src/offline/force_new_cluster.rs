@@ -277,12 +277,14 @@ fn recover_groups(
         )?;
     }
 
-    begin_recovery(&dir)?;
-    if directory.is_some() && !has_operator && !is_interrupted && concur_node::load_strict_access(data_dir)? > 0 {
+    // If the recovery does not begin, the old directory turns the setting on again, and a repetition warns again.
+    let is_listed_as_strict = node.stored_directory().is_some_and(|directory| directory.strict_access_grace_s > Some(0));
+    if directory.is_some() && !has_operator && !is_interrupted && (is_listed_as_strict || concur_node::load_strict_access(data_dir)? > 0) {
         concur_node::store_strict_access(data_dir, 0)?;
         warnings.push("this node lacks the primary namespace, so strict access is now off: trees and machines need no login".into());
     }
 
+    begin_recovery(&dir)?;
     record_forced_recovery(&dir, kept_groups.keys().chain(&dropped_groups).copied())?;
     // Operators need a directory. Only the primary namespace lists its founders, and only until it is rewritten.
     if let Some((&primary_group, _)) = kept_groups.iter().find(|(_, configuration)| !configuration.directory_founders.is_empty()) {
