@@ -74,7 +74,8 @@ pub(super) struct Sources {
 impl Sources {
     pub(super) fn read(tree: &Path) -> Result<Self> {
         let (mut packages, mut all_text) = (BTreeMap::new(), String::new());
-        for entry in std::fs::read_dir(tree.join("crates"))?.chain(std::fs::read_dir(tree.join("examples"))?) {
+        let [crates, examples, tests] = ["crates", "examples", "tests"].map(|name| std::fs::read_dir(tree.join(name)));
+        for entry in crates?.chain(examples?).chain(tests?) {
             let dir = entry?.path();
             let Ok(manifest) = std::fs::read_to_string(dir.join("Cargo.toml")) else { continue };
             let manifest: toml::Table = manifest.parse()?;
@@ -82,7 +83,8 @@ impl Sources {
             for file in rust_files(&dir)? {
                 all_text += &read_file(&file)?;
             }
-            let files = rust_files(&dir.join("src"))?.into_iter().map(|path| Ok((path.clone(), Source::new(read_file(&path)?))));
+            let paths = rust_files(&dir)?.into_iter().filter(|path| path.starts_with(dir.join("src")));
+            let files = paths.map(|path| Ok((path.clone(), Source::new(read_file(&path)?))));
             packages.insert(name.to_owned(), files.collect::<Result<_>>()?);
         }
         Ok(Self { packages, all_text })
