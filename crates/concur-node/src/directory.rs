@@ -8,6 +8,7 @@
 //! learn of it when its members contact them. Until then the agent sleeps.
 
 mod access_lease;
+mod access_renewal;
 mod admin;
 mod adoption;
 mod agent;

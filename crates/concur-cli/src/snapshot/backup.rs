@@ -4,6 +4,7 @@ mod cut;
 mod fetch;
 mod list;
 mod save;
+mod summary;
 
 use super::{BumpRevisionArgs, NewMemberArgs, RESTORE_NEXT_STEPS, RuleOverrideArgs};
 use crate::backup_files::{BackupReaderArgs, input_failure, remove_temporary_files_on_signal};
@@ -11,14 +12,13 @@ use crate::backup_storage::LocationParser;
 use crate::connection::block_on;
 use crate::directory::evidence::{date, timestamp};
 use crate::exit::{CliResult, ExitStatus, Failure, MessageKind, print_message};
-use crate::output::{OutputArgs, Table, escape_bytes};
+use crate::output::{OutputArgs, Table};
 use clap::{Args, Subcommand};
-use concur::offline::{BackupLocation, Manifest, ManifestEntry, MergedBackup, SavedBackup, StoredBackup};
+use concur::offline::{BackupLocation, MergedBackup, SavedBackup, StoredBackup};
 use save::BackupSaveArgs;
 use serde_json::json;
 use std::path::PathBuf;
-
-const ENTRY_HEADERS: [&str; 6] = ["NAMESPACE", "STRATEGY", "ORDER", "REVISION", "BYTES", "STATE"];
+use summary::{ENTRY_HEADERS, describe_state, entry_cells};
 
 /// Save, verify and restore all namespaces of a cluster
 #[derive(Debug, Subcommand)]
@@ -223,22 +223,4 @@ fn warn_of_unchecked(backup: &str, namespaces: Vec<&str>) {
         let names = concur::shard_names::join_namespaces(namespaces);
         print_message(MessageKind::Warning, &format!("{backup}: not checked, because of --region: {names}"));
     }
-}
-
-fn entry_cells(ManifestEntry { name, strategy, order, revision, bytes, stale, disputed, .. }: &ManifestEntry) -> [String; 6] {
-    let state = stale.map_or("unknown", |is_stale| if is_stale { "stale" } else { "current" });
-    let state = if *disputed { "disputed" } else { state };
-    [name.as_str(), strategy, order, &revision.to_string(), &bytes.to_string(), state].map(|cell| escape_bytes(cell.as_bytes()))
-}
-
-fn describe_state(manifest: &Manifest) -> String {
-    let names = concur::shard_names::join_namespaces(manifest.failed.keys().chain(manifest.skipped.keys()).map(String::as_str));
-    let state = match (manifest.is_complete(), manifest.skipped.is_empty()) {
-        (true, true) => "complete".into(),
-        (true, false) => format!("complete, except for {names}"),
-        (false, _) => format!("incomplete: it lacks {names}"),
-    };
-    let state = manifest.keyspace.iter().fold(state, |state, name| format!("{state} (only the keyspace {name})"));
-    let state = if manifest.namespaces.iter().any(|entry| entry.disputed) { format!("{state} (disputed)") } else { state };
-    if manifest.is_stale() { format!("{state} (possibly stale)") } else { state }
 }

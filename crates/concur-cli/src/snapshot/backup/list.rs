@@ -1,6 +1,6 @@
 //! `concur backup list`: shows the backups of a series, or those in the audit log.
 
-use super::describe_state;
+use super::summary::describe_state;
 use crate::backup_files::input_failure;
 use crate::backup_storage::{LocationParser, StorageArgs};
 use crate::connection::block_on;

@@ -1,6 +1,6 @@
 //! `concur backup save`: saves every namespace into a directory, a series, a bucket or a stream.
 
-use super::{ENTRY_HEADERS, describe_state, entry_cells};
+use super::summary::{ENTRY_HEADERS, describe_state, entry_cells};
 use crate::backup_files::{SpoolArgs, is_standard_stream};
 use crate::backup_storage::{LocationParser, StorageArgs};
 use crate::connection::{ConnectArgs, parse_timeout};
