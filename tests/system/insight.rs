@@ -83,7 +83,8 @@ fn requests_follow_new_shards_and_report_outages() {
 
     let mut top = Process::start_with_output(&mut cluster.cli().command("requests --top call --for 1h"), &cluster.dir().join("top.log"));
     top.wait_for_log("gap at n0");
-    top.signal(Signal::INT);
+    // A test that runs in the background inherits an ignored SIGINT.
+    top.signal(Signal::TERM);
     assert!(top.wait_for_exit().success() && top.log().contains("PER SECOND"));
 
     cluster.start(0);

@@ -160,7 +160,8 @@ impl RequestsArgs {
 
         let (mut top, mut first_gaps) = (TopRequests::new(by).under(prefix.as_encoded_bytes(), *separator), BTreeMap::new());
         let deadline = Instant::now() + self.duration.unwrap_or(DEFAULT_TOP_DURATION);
-        let mut interruption = Signals::listen(&[Signal::INT]).map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))?;
+        let mut interruption =
+            Signals::listen(&[Signal::INT, Signal::TERM]).map_err(|error| Failure::new(ExitStatus::Failure, error.to_string()))?;
         while let Some(event) = tokio::select! {
             event = next_before(&mut stream, Some(deadline)) => event?,
             _ = interruption.next() => None,
