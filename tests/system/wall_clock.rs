@@ -96,7 +96,8 @@ async fn lease_expiry_is_unaffected_by_wall_clock_jumps() {
 async fn renewal_and_elapsed_time_survive_a_crash() {
     let mut cluster = cluster("lease-crash", 1).start_all();
     let (renewed_lease, idle_lease) = (grant_lease(&cluster, 0, HOUR_S).await, grant_lease(&cluster, 0, HOUR_S).await);
-    wait_until!(cluster, remaining_ttl(&cluster, 0, idle_lease).await < Some(HOUR_S - 1));
+    // The reported time includes the last second, which a node has not recorded yet.
+    wait_until!(cluster, remaining_ttl(&cluster, 0, idle_lease).await < Some(HOUR_S - 3));
     let request = tokio_stream::once(pb::LeaseKeepAliveRequest { id: renewed_lease });
     let mut responses = LeaseClient::new(channel(cluster.client_address(0))).lease_keep_alive(request).await.unwrap().into_inner();
     assert_eq!(responses.message().await.unwrap().unwrap().ttl, HOUR_S);
