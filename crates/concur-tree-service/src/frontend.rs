@@ -263,7 +263,7 @@ impl ZooKeeperFrontend {
         };
         let mode_change = Box::pin(hosting.directory.clone().wait_for_other_mode(mode));
 
-        let peer = Peer { address, certificate_identities, random };
+        let peer = Peer { address, certificate_identities, random, awaits_login: matches!(admission, Admission::Gated(_)) };
         Socket::open(&tree, stream, peer, slot, self.large_frame_memory.clone(), admission).run(mode_change).await;
     }
 }

@@ -179,6 +179,11 @@ impl Tree {
         self.sessions.by_id.get(&id).map(|session| session.info())
     }
 
+    /// Whether a session has not ended, and has this password.
+    pub fn is_resumable(&self, id: SessionId, password_hash: &[u8]) -> bool {
+        self.sessions.by_id.get(&id).is_some_and(|session| session.record.password_hash.as_deref() == Some(password_hash))
+    }
+
     /// All sessions, in the order of their ids.
     pub fn sessions(&self) -> impl Iterator<Item = (SessionId, SessionInfo)> {
         self.sessions.by_id.iter().map(|(&id, session)| (id, session.info()))

@@ -22,6 +22,8 @@ pub struct Peer {
     pub certificate_identities: Vec<Identity>,
     /// Unpredictable bytes, for the session's password and the SASL nonce.
     pub random: [u8; 32],
+    /// Whether the driver passes on only the handshake and the credentials until it has verified a login.
+    pub awaits_login: bool,
 }
 
 /// An action that the driver must perform. Effects are performed in order.
@@ -103,4 +105,6 @@ pub enum CloseReason {
     CommitTimeout,
     #[error("strict access was switched, the user's rights have changed, or this node cannot verify users; see `concur status`")]
     AccessEnded,
+    #[error("the client keeps resuming its session without logging in, which strict access requires")]
+    LoginOverdue,
 }

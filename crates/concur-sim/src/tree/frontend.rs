@@ -72,6 +72,7 @@ impl World<'_> {
             ClientMessage::Connect(session, seen_zxid) => {
                 let random = std::array::from_fn(|_| self.rng.next_u64() as u8);
                 let peer = Peer {
+                    awaits_login: false,
                     address: SocketAddr::from((Ipv4Addr::LOCALHOST, connection as u16)),
                     certificate_identities: Vec::new(),
                     random,

@@ -1,5 +1,6 @@
 //! `Shared` is the state that all connections use, and `Context` lends it to one of them for one call.
 
+use super::pending_logins::PendingLogins;
 use super::statistics::Counters;
 use super::watches::Watches;
 use crate::{ConnectionId, Effect, MemberInfo, ProposalId, ServerConfig};
@@ -20,6 +21,7 @@ pub(super) struct Shared {
     pub(super) member: MemberInfo,
     /// The established connections, by session.
     pub(super) sessions: BTreeMap<SessionId, (Generation, ConnectionId)>,
+    pub(super) pending_logins: PendingLogins,
     pub(super) watches: Watches,
     /// The end of the journal entries whose events have been queued.
     pub(super) cursor: JournalPosition,
@@ -66,6 +68,7 @@ impl Shared {
             config,
             member: MemberInfo::default(),
             sessions: BTreeMap::new(),
+            pending_logins: PendingLogins::default(),
             watches: Watches::default(),
             cursor: tree.journal_end(),
             zxid: Zxid(tree.zxid().0 - u64::from(tree.is_applying())),

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use concur_core::Time;
 use concur_tree::{Command, Operation, Outcome, Reply, SessionId, Tree, TreeError};
 use sha2::{Digest, Sha256};
+use std::time::Duration;
 
 /// The form in which the tree stores a session's password: its SHA-256.
 pub fn password_hash(password: &[u8]) -> Bytes {
@@ -23,6 +24,9 @@ impl Connection {
         let request = ConnectRequest::decode(frame).map_err(|_| CloseReason::Malformed)?;
         if !context.shared.is_serving(context.tree) {
             return Err(CloseReason::NotServing);
+        }
+        if self.peer.awaits_login && !admit_before_login(&request, context) {
+            return Err(CloseReason::LoginOverdue);
         }
         if request.session == 0 && check_not_ahead(&request, context.tree).is_err() {
             context.propose(self.id, &Command::Native { identities: Vec::new(), operation: Operation::Sync });
@@ -37,6 +41,17 @@ impl Connection {
         check_not_ahead(&request, context.tree)?;
         self.propose_session(request, context);
         Ok(())
+    }
+
+    /// Records that the driver has passed on a request that needs a login.
+    pub(super) fn record_login(&mut self, context: &mut Context) {
+        self.peer.awaits_login = false;
+        let session = match &self.phase {
+            Phase::Established(session) => session.id,
+            Phase::Connecting(request) => SessionId(request.session),
+            Phase::Accepted | Phase::CatchingUp(_) => return,
+        };
+        context.shared.pending_logins.record_login(session);
     }
 
     fn propose_session(&mut self, mut request: ConnectRequest, context: &mut Context) {
@@ -87,6 +102,18 @@ impl Connection {
         )?;
         self.advance(context)
     }
+}
+
+/// Counts a resumption before it is proposed, because it renews the session even if the client leaves at once.
+fn admit_before_login(request: &ConnectRequest, context: &mut Context) -> bool {
+    let (session, tree) = (SessionId(request.session), context.tree);
+    // The tree tells any other client that its session has expired.
+    if !tree.is_resumable(session, &password_hash(&request.password)) {
+        return true;
+    }
+
+    let timeout = Duration::from_millis(negotiate_timeout_ms(request, &context.shared.config).into());
+    context.shared.pending_logins.admit_handshake(session, timeout, tree, context.now)
 }
 
 fn negotiate_timeout_ms(request: &ConnectRequest, config: &ServerConfig) -> u32 {

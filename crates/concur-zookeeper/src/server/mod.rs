@@ -3,7 +3,7 @@
 //! | module | job |
 //! | --- | --- |
 //! | `connection` | one connection's state and its only output queue |
-//! | `handshake` | opens and resumes sessions |
+//! | `handshake`, `pending_logins` | open and resume sessions |
 //! | `pipeline` | orders a connection's requests, and decides which go through the log |
 //! | `translation` | converts between ZooKeeper's requests and the tree's operations |
 //! | `local` | executes requests without the log |
@@ -23,6 +23,7 @@ mod handshake;
 mod liveness;
 mod local;
 mod maintenance;
+mod pending_logins;
 mod pipeline;
 mod renewal;
 mod statistics;

@@ -93,6 +93,9 @@ impl Connection {
             Err(_) if matches!(opcode, opcode::AUTH | opcode::SASL) => return Err(CloseReason::Malformed),
             Err(_) => translation::malformed_action(opcode),
         };
+        if self.peer.awaits_login && !matches!(opcode, opcode::AUTH | opcode::SASL | opcode::CLOSE_SESSION) {
+            self.record_login(context);
+        }
         let pipeline = &mut self.pipeline;
         pipeline.has_close_request = opcode == opcode::CLOSE_SESSION;
         pipeline.unproposed_write_count += usize::from(matches!(action, Action::Write(..)));

@@ -174,3 +174,42 @@ fn reconfig_is_authorised_and_parsed_and_returns_the_new_config() {
     member.call(|server, tree, now, out| server.handle_reconfigured(id, Err(ReconfigError::NoQuorum), tree, now, out));
     assert_eq!(member.transcript(client), [line, "-13"]);
 }
+
+#[test]
+fn handshakes_without_a_login_do_not_keep_a_session() {
+    for logs_in in [true, false] {
+        let mut member = Member::new();
+        member.requires_login = true;
+        let first = member.connect();
+        let (request, timeout_ms) = (member.resume_request(first), member.client(first).session.timeout_ms as u64);
+        let mut resume_after = |duration_ms| {
+            member.run_for(duration_ms);
+            let connection = member.begin_handshake(&request);
+            let response = member.finish_handshake(connection)?;
+            if logs_in && response.session != 0 {
+                member.send(connection, Request::Ping);
+            }
+            Some(response.session == request.session)
+        };
+
+        // Quick reconnections are an outage, which a session survives for its timeout.
+        assert!((0..10).all(|_| resume_after(0) == Some(true)));
+        let outcomes = [(); 5].map(|()| resume_after(timeout_ms * 3 / 5));
+        let refused_until_expiry = [Some(true), Some(true), None, Some(false), Some(false)];
+        assert_eq!(outcomes, if logs_in { [Some(true); 5] } else { refused_until_expiry });
+    }
+}
+
+#[test]
+fn abandoned_handshakes_do_not_keep_a_session() {
+    let mut member = Member::new();
+    member.requires_login = true;
+    let first = member.connect();
+    let (request, timeout_ms) = (member.resume_request(first), member.client(first).session.timeout_ms as u64);
+    for _ in 0..8 {
+        let connection = member.begin_handshake(&request);
+        member.server.handle_disconnect(connection);
+        member.run_for(timeout_ms / 2);
+    }
+    assert!(member.tree.session(concur_tree::SessionId(request.session)).is_none());
+}

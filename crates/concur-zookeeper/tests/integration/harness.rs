@@ -15,6 +15,7 @@ pub(crate) const TIMEOUT_MS: u64 = 6000;
 pub(crate) struct Member {
     pub(crate) server: Server,
     pub(crate) tree: Tree,
+    pub(crate) requires_login: bool,
     pub(crate) now_ms: u64,
     /// The commands that were proposed and are not applied yet.
     pub(crate) log: VecDeque<(ProposalId, Command)>,
@@ -47,7 +48,15 @@ impl Member {
     pub(crate) fn with_config(config: ServerConfig) -> Self {
         let tree = Tree::new();
         let server = Server::new(config, &tree);
-        let mut member = Self { server, tree, now_ms: 0, log: VecDeque::new(), reconfigurations: Vec::new(), clients: BTreeMap::new() };
+        let mut member = Self {
+            server,
+            tree,
+            now_ms: 0,
+            log: VecDeque::new(),
+            reconfigurations: Vec::new(),
+            clients: BTreeMap::new(),
+            requires_login: false,
+        };
         member.set_member(|info| info.is_serving = true);
         member.settle();
         member
@@ -131,7 +140,12 @@ impl Member {
     pub(crate) fn accept_with_subject(&mut self, address: &str, names: &[String], feature_level: u32) -> ConnectionId {
         let connection = ConnectionId(self.clients.len() as u64);
         let certificate_identities = concur_zookeeper::certificate_identities(names, feature_level, self.server.config());
-        let peer = Peer { address: address.parse().unwrap(), certificate_identities, random: [connection.0 as u8 ^ 0xa5; 32] };
+        let peer = Peer {
+            address: address.parse().unwrap(),
+            certificate_identities,
+            random: [connection.0 as u8 ^ 0xa5; 32],
+            awaits_login: self.requires_login,
+        };
         self.clients.insert(connection, Client::default());
         self.call(|server, _, now, out| server.handle_connect(connection, peer, now, out));
         connection

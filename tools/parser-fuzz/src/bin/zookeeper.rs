@@ -27,7 +27,7 @@ fn run(input: &[u8]) -> bool {
     let mut server = Server::new(config, &tree);
     server.set_member(MemberInfo { is_serving: true, ..MemberInfo::default() }, &tree, NOW, &mut effects);
     perform(&mut server, &mut tree, &mut effects);
-    let peer = Peer { address: ([127, 0, 0, 1], 1).into(), certificate_identities: Vec::new(), random: [0; 32] };
+    let peer = Peer { address: ([127, 0, 0, 1], 1).into(), certificate_identities: Vec::new(), random: [0; 32], awaits_login: false };
     server.handle_connect(CONNECTION, peer, NOW, &mut effects);
     let (mut framer, mut buffer, mut sent_count) = (Framer::new(FRAME_BYTES_MAX), BytesMut::from(input), 0);
     while let Ok(Some(input)) = framer.next(&mut buffer) {
