@@ -1,6 +1,6 @@
 //! The flags that reach a cluster: endpoints, timeouts, credentials and TLS.
 
-use crate::confirmation::{is_interactive, warn_and_confirm};
+use crate::confirmation::warn_and_confirm;
 use crate::exit::{CliResult, ExitStatus, Failure, print_notice};
 use clap::Args;
 use concur::{TlsOptions, TlsPolicy};
@@ -90,7 +90,7 @@ impl ConnectArgs {
 
     /// An operator may ask about a removed namespace, but a tenant has made a typo.
     async fn confirm_unknown_namespace(&self, admin: &Admin, name: &str) -> CliResult {
-        if self.user.is_some() && is_interactive() && admin.lacks_namespace(name).await {
+        if self.user.is_some() && admin.lacks_namespace(name).await {
             warn_and_confirm(&format!("There is no namespace `{}`, so the password goes to any endpoint", name.escape_debug()))?;
         }
         Ok(())
@@ -102,7 +102,12 @@ impl ConnectArgs {
         let Some(name) = namespace else { return Ok(admin) };
         self.confirm_unknown_namespace(&admin, name).await?;
         match admin.for_namespace(name).await {
-            Err(error) if error.kind() == ErrorKind::Unreachable => Ok(admin),
+            Err(error) if error.kind() == ErrorKind::Unreachable => {
+                if self.user.is_some() {
+                    warn_and_confirm(&format!("No member of `{}` responds, so the password goes to any endpoint", name.escape_debug()))?;
+                }
+                Ok(admin)
+            }
             result => Ok(result?),
         }
     }

@@ -71,9 +71,22 @@ impl Etcd {
     async fn handle_member_remove(&self, request: Request<pb::MemberRemoveRequest>) -> Result<Response<pb::MemberRemoveResponse>, Status> {
         let context = self.authorize_request(Call::MemberRemove, &request).await?;
         let message = request.into_inner();
-        let id = self.find_member(message.id).await?.replica_id;
-        self.change_membership(&context, Change::Remove { id }).await?;
+        let member = self.find_member(message.id).await?;
+        self.change_membership(&context, Change::Remove { id: member.replica_id }).await?;
+        self.warn_of_other_votes(&member.name);
         Ok(Response::new(pb::MemberRemoveResponse { header: self.header_without_revision(), members: self.proto_members().await? }))
+    }
+
+    /// etcd's operators stop a node once they have removed it. The response has no field for a warning.
+    fn warn_of_other_votes(&self, node: &str) {
+        let Some(hosting) = &self.hosting else { return };
+        for group in hosting.access.namespaces.groups.all().iter().filter(|group| group.id != hosting.group.id && !group.is_planned()) {
+            let Some(configuration) = group.views().map(|views| views.borrow().configuration.clone()) else { continue };
+            if configuration.members.iter().any(|member| member.name == node && member.role == concur_peers::Role::Voter) {
+                let namespace = &group.name;
+                tracing::warn!("{node} still votes in `{namespace}`: before you stop it, run `concur member remove {node} -n {namespace}`");
+            }
+        }
     }
 
     async fn handle_member_update(&self, request: Request<pb::MemberUpdateRequest>) -> Result<Response<pb::MemberUpdateResponse>, Status> {

@@ -216,6 +216,18 @@ async fn member_that_etcd_adds_joins_the_directory_and_leaves_with_its_removal()
     assert_eq!(fleet.voters("orders"), ["n0", "n1", "n2"]);
 }
 
+#[tokio::test]
+async fn removal_through_etcd_names_the_namespaces_in_which_the_node_still_votes() {
+    let mut fleet = Fleet::start("directory-etcd-pinned", 3, [0, 1, 2]);
+    fleet.run("namespace create pinned --members n0,n1,n2");
+    let client = ClusterClient::new(grpc::channel(fleet.cluster.client_address(0)));
+    let members = fleet.cluster.retry(async || client.clone().member_list(pb::MemberListRequest::default()).await).await;
+    let id = members.into_inner().members.iter().find(|member| member.name == "n2").unwrap().id;
+
+    fleet.cluster.retry(async || client.clone().member_remove(pb::MemberRemoveRequest { id }).await).await;
+    fleet.cluster.process(0).wait_for_log("n2 still votes in `pinned`");
+}
+
 /// A file size limit emulates the full disk, as in `disk_full.rs`.
 #[cfg(target_os = "linux")]
 #[test]

@@ -105,6 +105,10 @@ async fn credentials_of_a_tenant_reach_only_its_members() {
     ["get customer", "user list", "members", "erase key", &save].iter().for_each(|command| await_outage(&fleet, &as_tenant(command), 2));
     views.iter().for_each(|view| await_outage(&fleet, &as_tenant(view), 2));
     assert!(fleet.retry(&format!("where {ROOT}")).contains("acme"));
+    for line in ["namespace describe acme", "where -n acne"] {
+        let output = fleet.cluster.cli().anonymous().retry_until(&format!("{line} {ROOT}"), |output| !output.stderr.is_empty());
+        assert!(concur_testkit::text(&output.stderr).contains("the password goes to any endpoint"), "{output:?}");
+    }
     fleet.retry(&format!("namespace describe acme {ROOT}"));
     for token in ["", "token.1"] {
         let options = Options { token: token.into(), timeout: Duration::from_millis(200), ..options(&outside, "root", TENANT_PASSWORD) };

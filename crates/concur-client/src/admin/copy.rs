@@ -274,7 +274,8 @@ impl Run {
     async fn finish(&mut self, mirror: &mut Mirror, options: &CopyOptions) -> Result<Duration> {
         let check_leases = |mirror: &Mirror| match mirror.leased_count() {
             count @ 1.. if !options.skip_leased => Err(Error::failed(format!(
-                "keys with leases cannot be copied, and the source has {count}; stop their owners, or pass --skip-leased"
+                "keys with leases cannot be copied, and the source has {count}; stop their owners, or pass --skip-leased, after \
+                 which a held lock can get a second holder"
             ))),
             _ => Ok(()),
         };
