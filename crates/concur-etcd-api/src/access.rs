@@ -73,7 +73,12 @@ fn admin_scope_of(call: Call) -> Option<AdminScope> {
 }
 
 fn store_access_of(call: Call) -> StoreAccess {
-    if matches!(call, Call::Status | Call::MemberList | Call::AuthStatus) { StoreAccess::Status } else { StoreAccess::Data }
+    match call {
+        Call::Status | Call::MemberList | Call::AuthStatus => StoreAccess::Status,
+        Call::Put | Call::DeleteRange | Call::LeaseGrant | Call::LeaseRevoke | Call::LeaseKeepAlive => StoreAccess::Linearizable,
+        Call::Lock | Call::Unlock | Call::Campaign | Call::Proclaim | Call::Resign => StoreAccess::Linearizable,
+        _ => StoreAccess::Data,
+    }
 }
 
 impl Etcd {
@@ -145,7 +150,11 @@ impl Etcd {
     }
 
     fn needs_credentials(&self) -> bool {
-        self.store.serving_state().auth().is_enabled() || self.hosting.as_ref().is_some_and(|hosting| hosting.access.is_strict())
+        self.store.serving_state().auth().is_enabled() || self.is_strict()
+    }
+
+    pub(super) fn is_strict(&self) -> bool {
+        self.hosting.as_ref().is_some_and(|hosting| hosting.access.is_strict())
     }
 
     async fn authorize(&self, call: Call, credentials: &Credentials, deadline: Instant) -> Result<RequestContext, Status> {

@@ -221,6 +221,7 @@ impl Waiter {
         loop {
             let ([predecessor, own_key], header) = self.first_keys([predecessors.clone(), key_query(&entry.key)]).await?;
             let Some(predecessor) = predecessor else {
+                self.confirm_write_permission(entry.key.clone()).await?;
                 entry.guard.is_armed = false;
                 return Ok(own_key.is_some_and(|key| key.create_revision == entry.create_revision).then_some(header));
             };
@@ -230,6 +231,17 @@ impl Waiter {
                 result => result?,
             }
         }
+    }
+
+    /// A waiter only reads. Under strict access it must still be allowed to write its key, without which it could not even unlock.
+    async fn confirm_write_permission(&self, key: Bytes) -> Result<(), Status> {
+        if !self.etcd.is_strict() {
+            return Ok(());
+        }
+        let context = self.reauthenticate().await?;
+        let account = context.account.clone();
+        let check = move |kv: &concur_kv::Kv| kv.auth().check_write(&account, &key);
+        self.etcd.read(Level::Eventual, super::full_read_footprint(), &context, check).await?.map_err(super::kv_error_status)
     }
 
     /// Waits until a key is deleted.
@@ -322,10 +334,14 @@ fn first_result(reply: Option<&OpReply>) -> Option<&KeyValue> {
     }
 }
 
-/// Converts an error as etcd's internal client does.
+/// Converts an error as etcd's internal client does. A node that is cut off keeps its code, so that clients try another.
 fn to_client_error(status: Status) -> Status {
     let cause = ErrorCause::attached_to(&status).unwrap_or(ErrorCause::Other);
-    if status.code() == Code::DeadlineExceeded { status } else { cause.attach(Status::unknown(status.message())) }
+    if status.code() == Code::DeadlineExceeded || cause == ErrorCause::NoQuorum {
+        status
+    } else {
+        cause.attach(Status::unknown(status.message()))
+    }
 }
 
 /// Extracts the revision and the changes from a watch response. A response that ends the watch is an error.

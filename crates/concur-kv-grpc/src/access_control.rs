@@ -9,8 +9,9 @@
 //! | `identification` | who is the caller? |
 //! | `protection` | is the cluster protected? |
 //! | `authorization` | may this caller make this call? |
-//! | `machine_access` | may this caller send this request to an application's machine? |
-//! | `strict_access` | what does strict access add, for every kind of namespace? |
+//! | `user_store` | whose users may use a namespace, with which permissions? |
+//! | `machine_access` | what does a request to an application's machine need? |
+//! | `strict_access` | may this node serve data, and when do a user's streams end? |
 //! | `revocation` | may a call that has begun continue? |
 //! | `access_log`, `backups` | what does the audit log record of it? |
 //! | `operator_mirror` | how does the directory learn of the primary namespace's administrators? |

@@ -9,12 +9,14 @@ use crate::access_control::{AccessControl, is_auth_enabled};
 use crate::identification::VerifiedOperator;
 use crate::protection::{PROTECTION_QUERY_TIMEOUT, Protection, QuorumCheck};
 use crate::status::{auth_status, kv_error_status};
+use crate::user_store::UserStore;
 use concur_directory::OperatorRole;
 use concur_kv::{Auth, KvError};
 use concur_kv_service::auth::{AuthError, Credentials, SignedToken};
 use concur_node::GroupEntry;
 use concur_node::handle::Level;
 use concur_proto::cause::ErrorCause;
+use std::time::Instant;
 use tonic::{Code, Status};
 
 /// The most namespaces that an error names. A status travels in a header.
@@ -64,6 +66,10 @@ impl AdminScope {
             Self::DryRun | Self::Cluster => (OperatorRole::Admin, false, QuorumCheck::Always),
         };
         Rule { role, admits_namespace_root, check }
+    }
+
+    fn serves_outage(self) -> bool {
+        self.rule().check == QuorumCheck::Brief
     }
 }
 
@@ -145,7 +151,7 @@ impl AccessControl {
             && let Protection::Local(primary) = self.protection(QuorumCheck::Skip).await
         {
             self.store_with_auth(&primary).await;
-            match self.identify_primary_root(&primary, credentials).await {
+            match self.confirm_primary_root(&primary, credentials, false).await {
                 // Without a token, the certificate may be meant for this namespace alone.
                 Err(status) if status.code() == Code::PermissionDenied || credentials.token.is_none() => {}
                 result => operator = Some(result?),
@@ -211,12 +217,13 @@ impl AccessControl {
 
     /// Step 2 admits the namespace's own `root`.
     async fn authorize_by_namespace(&self, group: &GroupEntry, credentials: &Credentials, scope: AdminScope) -> Result<Caller, Status> {
-        let (is_protected, is_primary) = (self.store_with_auth(group).await.is_some(), self.namespaces.is_primary(group.id));
-        if is_protected && is_primary {
-            return self.identify_primary_root(group, credentials).await.map(Caller::Operator);
+        let protected_store = self.store_with_auth(group).await;
+        if protected_store.is_some() && self.namespaces.is_primary(group.id) {
+            return self.confirm_primary_root(group, credentials, scope.serves_outage()).await.map(Caller::Operator);
         }
         // A token of the primary namespace does not open the data of another protected one.
-        if is_protected && matches!(scope, AdminScope::Backup | AdminScope::Data) {
+        if let Some(store) = protected_store.filter(|_| matches!(scope, AdminScope::Backup | AdminScope::Data)) {
+            self.confirm_users(UserStore { group, store }, Instant::now() + self.timeout).await?;
             return self.check_user(group, credentials, Auth::check_root).await.map(|_| Caller::NamespaceRoot);
         }
         if scope.rule().admits_namespace_root && self.is_namespace_root(group, credentials).await {
@@ -241,7 +248,7 @@ impl AccessControl {
                 Err(kv_error_status(KvError::PermissionDenied))
             }
             Protection::Local(primary) if self.namespaces.is_listed_holder(primary.id) => {
-                let result = self.identify_primary_root(&primary, credentials).await;
+                let result = self.confirm_primary_root(&primary, credentials, scope.serves_outage()).await;
                 // The certificate of an operator whose role is too low need not name a user.
                 if result.as_ref().is_err_and(|status| ErrorCause::attached_to(status) == Some(ErrorCause::UnknownUser))
                     && self.is_operator(credentials).await

@@ -1,8 +1,9 @@
 //! Resolves a request's token or certificate to an operator, or to a user of a namespace.
 
-use crate::access_control::{AccessControl, is_auth_enabled, read_auth};
+use crate::access_control::{AccessControl, applied_version, is_auth_enabled, read_auth};
 use crate::command_trace::user_name;
 use crate::status::{auth_status, kv_error_status};
+use crate::user_store::UserStore;
 use bytes::Bytes;
 use concur_directory::{Credential, OPERATOR_NAME_BYTES_MAX, Operator, OperatorRole};
 use concur_kv::{Account, Auth, KvError};
@@ -30,6 +31,8 @@ pub enum StoreAccess {
     Status,
     /// Its keys, leases or users.
     Data,
+    /// The same, but only by commands or linearizable reads, for which the store checks its latest users.
+    Linearizable,
 }
 
 impl AccessControl {
@@ -57,7 +60,8 @@ impl AccessControl {
         deadline: Instant,
     ) -> Result<Account, Status> {
         let is_open = || !store.serving_state().auth().is_enabled();
-        if access == StoreAccess::Data && self.is_strict() {
+        let is_strict = access != StoreAccess::Status && self.is_strict();
+        if is_strict {
             self.check_access_lease().await?;
             if is_open() {
                 Box::pin(self.admit_to_open_store(group, store, credentials)).await?;
@@ -74,16 +78,18 @@ impl AccessControl {
         if let Some(account) = self.rescuing_user(group, credentials) {
             return Ok(account);
         }
-        let credentials = self.credentials_in(group, credentials);
-        let account = self.authenticator.identify(store, self.token_scope(group), credentials, deadline).await.map_err(auth_status)?;
+        let own_credentials = self.credentials_in(group, credentials);
+        if is_strict && access == StoreAccess::Data {
+            Box::pin(self.confirm_users(UserStore { group, store }, deadline)).await?;
+        }
+        if is_strict && own_credentials.common_name != credentials.common_name {
+            Box::pin(self.refuse_unqualified_user(group, store, credentials)).await?;
+        }
+        let account = self.authenticator.identify(store, self.token_scope(group), own_credentials, deadline).await.map_err(auth_status)?;
         annotate(|record| record.set_user(user_name(&account)));
         // The store would refuse a read only after it has waited for locks, and reserved its keys.
         let may_have_locks = || self.namespaces.directory.local_copy().is_some_and(|copy| copy.scope_order(group.id).is_some());
-        if account == Account::Nobody
-            && matches!(access, StoreAccess::Data)
-            && store.serving_state().auth().is_enabled()
-            && may_have_locks()
-        {
+        if account == Account::Nobody && access != StoreAccess::Status && store.serving_state().auth().is_enabled() && may_have_locks() {
             return Err(kv_error_status(KvError::UserEmpty));
         }
         Ok(account)
@@ -144,6 +150,26 @@ impl AccessControl {
         Ok(VerifiedOperator { name, role: OperatorRole::Admin })
     }
 
+    /// Like [`identify_primary_root`](Self::identify_primary_root). Under strict access, an `admin` that the directory does not list also
+    /// needs recent users. A call that `serves_outage` does not, unless the directory shows that this member has missed a change.
+    pub(crate) async fn confirm_primary_root(
+        &self,
+        primary: &GroupEntry,
+        credentials: &Credentials,
+        serves_outage: bool,
+    ) -> Result<VerifiedOperator, Status> {
+        if let Some(store) = primary.service().filter(|_| self.is_strict())
+            && let Account::User { name, .. } = self.check_user(primary, credentials, Auth::check_root).await?
+        {
+            let is_listed = self.find_operator(&name).await?.is_some_and(|operator| operator.is_mirrored);
+            let is_last_known = serves_outage && applied_version(store) >= self.mirrored_version();
+            if !is_listed && !is_last_known {
+                self.confirm_users(UserStore { group: primary, store }, Instant::now() + self.timeout).await?;
+            }
+        }
+        self.identify_primary_root(primary, credentials).await
+    }
+
     /// Whether the client is a namespace's superuser, or has its `root` role.
     pub(crate) async fn is_namespace_root(&self, group: &GroupEntry, credentials: &Credentials) -> bool {
         let Some(store) = group.service() else { return (self.is_superuser)(group, credentials) == Some(true) };
@@ -172,6 +198,9 @@ impl AccessControl {
         check: fn(&Auth, &Account) -> Result<(), KvError>,
     ) -> Result<Account, Status> {
         let Some(store) = group.service().filter(|_| is_auth_enabled(group)) else { return Ok(Account::Nobody) };
+        if self.credentials_in(group, credentials).common_name != credentials.common_name {
+            Box::pin(self.refuse_unqualified_user(group, store, credentials)).await?;
+        }
         let (credentials, deadline) = (self.credentials_in(group, credentials), Instant::now() + self.timeout);
         let account = match self.rescuing_user(group, credentials) {
             Some(account) => account,

@@ -28,6 +28,7 @@ mod status;
 mod strict_access;
 mod transaction_duties;
 mod transactions;
+mod user_store;
 
 pub use access_control::{AccessControl, ConfiguredSuperusers, is_auth_enabled, read_auth};
 pub use access_log::AccessLog;

@@ -44,7 +44,7 @@ pub struct Grant {
 impl AccessControl {
     /// Logs a client in to a namespace, or without one to the cluster. An `admin` takes precedence over a user of the same name.
     pub async fn log_in(&self, group: Option<&GroupEntry>, login: Login<'_>) -> Result<Grant, Status> {
-        let user_store = group.and_then(GroupEntry::machine_service).and_then(|machine| self.user_store(machine));
+        let user_store = group.filter(|group| group.machine_service().is_some()).and_then(|machine| self.user_store_of(machine));
         let group = user_store.as_deref().or(group);
         let store = group.and_then(|group| Some((group, group.service::<StoreHandle>()?)));
         if let Some(grant) = self.log_in_operator(login).await? {

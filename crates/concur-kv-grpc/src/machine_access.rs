@@ -1,19 +1,17 @@
-//! Authorises the callers of an application's state machine, which has no users of its own.
-//!
-//! It names a *user store*, in which a permission is the key `NAMESPACE/PERMISSION`. This node's replica of that store decides.
+//! Authorises the callers of an application's state machine, which has no users of its own, by the rule of the `user_store` module.
 
-use crate::access_control::{AccessControl, applied_version, read_auth};
+use crate::access_control::{AccessControl, applied_version};
 use crate::protection::{Protection, QuorumCheck};
 use crate::status::kv_error_status;
 use crate::strict_access::open_store_refusal;
+use crate::user_store::Permissions;
 use bytes::Bytes;
-use concur_kv::{Account, Auth, KvError};
+use concur_kv::KvError;
+use concur_kv_service::ROOT;
 use concur_kv_service::auth::Credentials;
-use concur_kv_service::{ROOT, StoreHandle};
-use concur_node::handle::Level;
 use concur_node::{GroupEntry, MachineService};
 use concur_proto::cause::ErrorCause;
-use std::sync::{Arc, PoisonError};
+use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 use tonic::Status;
 
@@ -56,18 +54,14 @@ impl AccessControl {
     ) -> Result<Option<String>, Status> {
         let Some(machine) = group.machine_service() else { return self.authorize_untyped(group, credentials).await.map(|()| None) };
         self.check_access_lease().await?;
-        let users = self.user_store(machine);
-        let store = match &users {
-            Some(users) => self.trusted_store(users).await,
-            None => None,
-        };
-        let Some((users, store)) = users.as_ref().zip(store) else {
+        let entry = self.user_store_of(group);
+        let Some(users) = self.trusted_user_store(entry.as_deref()).await else {
             return self.authorize_without_users(group, machine, credentials).await;
         };
-        if !applied_version(store).is_enabled {
+        if !applied_version(users.store).is_enabled {
             return match self.is_strict() {
                 true if self.admit_as_superuser(group, credentials).await? => Ok(Some(ROOT.into())),
-                true => Err(open_store_refusal(&users.name)),
+                true => Err(open_store_refusal(&users.group.name)),
                 false => Ok(None),
             };
         }
@@ -81,26 +75,16 @@ impl AccessControl {
             }
         }
 
-        // The application's code sees only the requests of its users.
-        let account = self.check_user(users, credentials, Auth::check_user).await?;
-        let Account::User { name, .. } = account.clone() else { return Ok(None) };
-        let permissions = match request {
-            MachineRequest::OpenSession => Ok(Vec::new()),
-            MachineRequest::Command(command) => machine.command_permissions(command),
-            MachineRequest::Query(query) => machine.query_permission(query).map(|permission| vec![permission]),
+        let permissions = || match request {
+            MachineRequest::OpenSession => Ok(Permissions::Write(Vec::new())),
+            MachineRequest::Command(command) => machine.command_permissions(command).map(Permissions::Write),
+            MachineRequest::Query(query) => machine.query_permission(query).map(Permissions::Read),
         };
-        let keys: Vec<_> = permissions.map_err(Status::invalid_argument)?.iter().map(|name| format!("{}/{name}", group.name)).collect();
-
-        let is_command = matches!(request, MachineRequest::Command(_));
-        let check = move |auth: &Auth| {
-            let mut keys = keys.iter().map(String::as_bytes);
-            keys.try_for_each(|key| if is_command { auth.check_write(&account, key) } else { auth.check_read(&account, key, &[]) })
-        };
-        read_auth(store, Level::Eventual, self.timeout, check).await?.map_err(kv_error_status)?;
-        if is_command {
-            self.check_caller_residency(group, users)?;
+        let caller = self.authorize_by_user_store(group, users, credentials, None, permissions).await?;
+        if caller.is_some() && matches!(request, MachineRequest::Command(_)) {
+            self.check_caller_residency(group, users.group)?;
         }
-        Ok(Some(name))
+        Ok(caller)
     }
 
     /// A machine that names no permissions is open, unless access is strict.
@@ -109,26 +93,7 @@ impl AccessControl {
         if !self.is_strict() || self.admit_as_superuser(group, credentials).await? {
             return Ok(());
         }
-        self.admit_primary_user(group, credentials, None).await
-    }
-
-    /// This node's replica of the namespace that has a machine's users.
-    pub(crate) fn user_store(&self, machine: &dyn MachineService) -> Option<Arc<GroupEntry>> {
-        let users = match machine.user_store().ok()? {
-            Some(name) => self.namespaces.groups.get(name),
-            None => self.namespaces.primary(),
-        };
-        users.filter(|users| users.service::<StoreHandle>().is_some() && self.namespaces.is_listed_holder(users.id))
-    }
-
-    /// A replica that starts, joins or lags may not know that auth is enabled.
-    pub(crate) async fn trusted_store<'g>(&self, users: &'g GroupEntry) -> Option<&'g StoreHandle> {
-        let is_open = self.store_with_auth(users).await.is_none();
-        let store: &StoreHandle = users.service()?;
-        let lags = is_open && self.namespaces.is_primary(users.id) && applied_version(store).max(self.mirrored_version()).is_enabled;
-
-        let state = store.serving_state();
-        (state.is_member() && !state.is_diverged() && !state.is_holding_clients() && !lags).then_some(store)
+        self.authorize_connection(group, credentials, None).await
     }
 
     /// Without a usable replica of the users, a protected cluster admits only an `admin`.
@@ -138,7 +103,7 @@ impl AccessControl {
         machine: &dyn MachineService,
         credentials: &Credentials,
     ) -> Result<Option<String>, Status> {
-        let (store_name, has_replica) = (machine.user_store().map_err(Status::invalid_argument)?, self.user_store(machine).is_some());
+        let (store_name, has_replica) = (machine.user_store().map_err(Status::invalid_argument)?, self.user_store_of(group).is_some());
         if store_name.is_none() && !has_replica && self.is_remote_primary_open().await {
             return Ok(None);
         }

@@ -1,16 +1,12 @@
-//! The rule of *strict access*: data is served only to a verified caller, while it has its rights, by a node that knows the operators.
+//! Under *strict access*, data is served only to a verified caller, while it has its rights, by a node that knows the operators.
 //!
-//! | namespace | besides an `admin`, it admits |
-//! | --- | --- |
-//! | a store or shard with auth enabled, and a typed machine that uses it | the store's users |
-//! | an open store | its `root`, which can enable auth |
-//! | a tree, or another kind without users | the users of the primary namespace that may write the key `NAMESPACE/connect` |
+//! The `user_store` module says who those callers are. A store with auth off admits only an `admin`, and its `root`, which can enable auth.
 
-use crate::access_control::{AccessControl, is_auth_enabled, read_auth};
+use crate::access_control::{AccessControl, read_auth};
 use crate::metadata::not_applied;
-use crate::status::{auth_status, kv_error_status};
+use crate::status::auth_status;
 use concur_directory::keyspace_of_shard;
-use concur_kv::{Account, Auth, KvError};
+use concur_kv::{Account, Auth};
 use concur_kv_service::StoreHandle;
 use concur_kv_service::auth::{AuthError, Credentials, SignedToken};
 use concur_node::handle::Level;
@@ -38,28 +34,6 @@ impl AccessControl {
         Box::pin(directory.settled_access_mode()).await.refusal().map_or(Ok(()), |reason| Err(retry_elsewhere(reason)))
     }
 
-    /// Admits a user of the primary namespace to a namespace without users. A `login`, as `USER:PASSWORD`, replaces the credentials.
-    pub async fn admit_primary_user(&self, group: &GroupEntry, credentials: &Credentials, login: Option<&str>) -> Result<(), Status> {
-        let primary = self.namespaces.listed_primary().filter(|primary| is_auth_enabled(primary)).ok_or_else(|| self.referral_status())?;
-        let store = self.trusted_store(&primary).await.ok_or_else(|| self.referral_status())?;
-        let account = match login {
-            Some(login) => self.verify_login(group, store, login).await?,
-            None if credentials.token.is_some() && self.identify_operator(credentials).await?.is_some() => {
-                return Err(kv_error_status(KvError::PermissionDenied));
-            }
-            None => self.check_user(&primary, credentials, Auth::check_user).await?,
-        };
-        let Account::User { name, .. } = account.clone() else { return Err(kv_error_status(KvError::UserEmpty)) };
-
-        let key = format!("{}/connect", group.name);
-        let check = move |auth: &Auth| auth.check_write(&account, key.as_bytes());
-        read_auth(store, Level::Eventual, self.timeout, check).await?.map_err(kv_error_status)?;
-        if self.find_operator(&name).await?.is_some_and(|operator| operator.is_mirrored) {
-            self.access_log.record(&self.namespaces, group, &name).await;
-        }
-        Ok(())
-    }
-
     /// The revision of the primary namespace's users at this node, if it can read them at this level.
     pub async fn primary_users_revision(&self, level: Level) -> Option<u64> {
         let primary = self.namespaces.listed_primary()?;
@@ -73,14 +47,18 @@ impl AccessControl {
         let mode = if self.is_strict() { AccessMode::Strict } else { AccessMode::Compatible };
         let mode_change = self.namespaces.directory.clone().wait_for_other_mode(mode);
 
-        let primary = self.namespaces.listed_primary();
-        let user_store = [group].into_iter().chain(primary.as_deref()).find_map(|users| Some((users, users.service::<StoreHandle>()?)));
-        let mut rights = None;
+        let other_store = self.user_store_of(group);
+        let user_store = [group].into_iter().chain(other_store.as_deref()).find_map(|users| Some((users, users.service::<StoreHandle>()?)));
+        let (mut rights, mut outdated_users) = (None, None);
         if let Some((users, store)) = user_store.filter(|_| mode == AccessMode::Strict)
             && let Some(name) = self.claimed_user(users, store, credentials, login).await?
         {
             let state = store.serving_state().clone();
-            rights = Some(read_auth(store, Level::Eventual, self.timeout, move |auth| state.auth().follow_user(auth, name)).await?);
+            let follow = move |auth: &Auth| (auth.user(&name).is_some(), state.auth().follow_user(auth, name));
+            let (is_user, changes) = read_auth(store, Level::Eventual, self.timeout, follow).await?;
+            rights = Some(changes);
+            // A tree's configured users do not depend on the store.
+            outdated_users = (is_user && users.id != group.id).then(|| Box::pin(self.wait_for_outdated_users(store.clone())));
         }
 
         Ok(Box::pin(async move {
@@ -89,6 +67,7 @@ impl AccessControl {
                 Some(_) = OptionFuture::from(rights.as_mut().map(|rights| rights.changed())) => {
                     "concur: the user's password or permissions have changed; log in again"
                 }
+                Some(()) = OptionFuture::from(outdated_users) => "concur: this node is cut off from the namespace that has the users; retry",
             };
             ErrorCause::Unavailable.attach(Status::unavailable(reason))
         }))
@@ -126,16 +105,30 @@ impl AccessControl {
         if names_tenant || !self.is_strict() || self.namespaces.is_primary(group.id) { credentials } else { &ANONYMOUS }
     }
 
-    async fn verify_login(&self, group: &GroupEntry, store: &StoreHandle, login: &str) -> Result<Account, Status> {
-        let (name, password) = login.split_once(':').ok_or_else(|| kv_error_status(KvError::AuthFailed))?;
-        let user = name.to_owned();
-        let stored = read_auth(store, Level::Eventual, self.timeout, move |auth| auth.password_of(&user)).await?;
-        let (hash, _) = stored.map_err(kv_error_status)?;
+    /// Fails if a certificate that does not count in a store names one of its users. The store would report only a missing user.
+    pub(crate) async fn refuse_unqualified_user(
+        &self,
+        group: &GroupEntry,
+        store: &StoreHandle,
+        credentials: &Credentials,
+    ) -> Result<(), Status> {
+        let Some(name) = credentials.common_name.as_ref().map(|name| name.0.to_string()) else { return Ok(()) };
+        let find_user = move |auth: &Auth| auth.user(&name).is_some().then_some(name);
+        let Some(name) = read_auth(store, Level::Eventual, self.timeout, find_user).await? else { return Ok(()) };
 
-        let hasher = self.authenticator.hasher_for(self.token_scope(group));
-        match hasher.verify_password(password.into(), hash).await.map_err(auth_status)? {
-            true => Ok(Account::User { name: name.into(), revision: store.serving_state().auth().revision() }),
-            false => Err(kv_error_status(KvError::AuthFailed)),
+        let tenant = keyspace_of_shard(&group.name).unwrap_or(&group.name);
+        let message = format!("permission denied: access is strict, so the user and its certificate need a name such as `{name}@{tenant}`");
+        Err(ErrorCause::PermissionDenied.attach(Status::permission_denied(message)))
+    }
+
+    /// Completes when this node can no longer confirm the users of another namespace. A store's own streams need no such check: they get
+    /// a revocation before any later change.
+    fn wait_for_outdated_users(&self, store: StoreHandle) -> impl Future<Output = ()> + use<> {
+        let (directory, timeout) = (self.namespaces.directory.clone(), self.timeout);
+        async move {
+            if store.confirm_users(directory.strict_access_grace(), Instant::now() + timeout).await.is_ok() {
+                store.keep_users_confirmed(|| directory.strict_access_grace()).await;
+            }
         }
     }
 
@@ -166,6 +159,6 @@ pub(crate) fn open_store_refusal(name: &str) -> Status {
     ErrorCause::PermissionDenied.attach(Status::permission_denied(message))
 }
 
-fn retry_elsewhere(reason: &str) -> Status {
+pub(crate) fn retry_elsewhere(reason: &str) -> Status {
     not_applied(ErrorCause::NoQuorum.attach(Status::unavailable(format!("concur: {reason}"))))
 }

@@ -23,6 +23,7 @@ mod status;
 mod tasks;
 mod transactions;
 mod turn_waiters;
+mod user_lease;
 pub mod watch;
 
 pub use auth_cache::{AuthCache, TOKEN_TTL};

@@ -11,6 +11,7 @@ use tokio::sync::{oneshot, watch};
 use crate::auth_cache::AuthCache;
 use crate::transactions::TransactionDuties;
 use crate::turn_waiters::TurnWaiters;
+use crate::user_lease::UserLease;
 use concur_node::Identity;
 use concur_node::handle::MemberState;
 
@@ -39,6 +40,7 @@ pub struct ServingState {
     /// Whether commands that need disk space are rejected.
     is_disk_full: AtomicBool,
     auth: AuthCache,
+    user_lease: Mutex<UserLease>,
     transaction_duties: Mutex<TransactionDuties>,
     turn_waiters: Mutex<TurnWaiters>,
 }
@@ -227,6 +229,10 @@ impl ServingState {
     /// The cache of auth settings and tokens.
     pub fn auth(&self) -> &AuthCache {
         &self.auth
+    }
+
+    pub(crate) fn user_lease(&self) -> MutexGuard<'_, UserLease> {
+        self.user_lease.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Marks the node as stopping, and releases the waiting clients.

@@ -124,7 +124,8 @@ impl NativeFrontend {
         if let Some(command) = decode_administrative(command) {
             Box::pin(self.authorize_administrative(group, credentials, command)).await?;
         }
-        concur_kv::command_with_account(&self.shared.access.identify(group, credentials).await?, command).ok_or_else(embedded_user_error)
+        let account = self.shared.access.identify_for(group, credentials, StoreAccess::Linearizable).await?;
+        concur_kv::command_with_account(&account, command).ok_or_else(embedded_user_error)
     }
 
     /// Replaces the sender and the store that a transaction's command names with the real ones.

@@ -95,7 +95,7 @@ async fn admit_strictly(
     if identities.iter().any(|identity| identity.scheme == "sasl" || *identity == Identity::superuser()) {
         return Ok(());
     }
-    access.admit_primary_user(group, credentials, login).await
+    access.authorize_connection(group, credentials, login).await
 }
 
 fn is_superuser_under(config: &ServerConfig, credentials: &Credentials) -> Option<bool> {

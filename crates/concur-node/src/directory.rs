@@ -28,7 +28,7 @@ mod upload;
 pub use crate::ids::directory_id;
 pub(crate) use crate::ids::{DIRECTORY_KIND, is_created_by_directory};
 pub(crate) use access_lease::AccessLease;
-pub use access_lease::{AccessMode, load_strict_access, store_strict_access};
+pub use access_lease::{AccessMode, LeaseStart, load_strict_access, store_strict_access};
 pub use admin::DirectoryHandle;
 pub use adoption::PendingPlacements;
 pub(crate) use agent::Agent;

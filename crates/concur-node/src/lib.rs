@@ -86,7 +86,7 @@ pub use concur_directory::{
 pub use config::{GroupOptions, NodeConfig, NodeListing, NodeMember};
 pub use control::{GroupError, NodeControl};
 pub use directory::{
-    AccessMode, AdminError, DirectoryHandle, HostedGroups, HostedRecord, PendingPlacements, RestorePlanner, RestoredOperators,
+    AccessMode, AdminError, DirectoryHandle, HostedGroups, HostedRecord, LeaseStart, PendingPlacements, RestorePlanner, RestoredOperators,
     SavedPlacement, Upload, add_pending_gaps, directory_id, load_strict_access, store_strict_access,
 };
 pub use driver::{GroupTasks, LocalReplica, Urgency};

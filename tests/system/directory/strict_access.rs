@@ -37,7 +37,7 @@ fn certificates_grant_the_rights_in_the_manual() {
     assert!(!rows.is_empty());
 
     let (cluster, mut trusted) = (protected("strict-certificates", 1).with_tls(), String::new());
-    for name in rows.iter().map(|row| row[0]) {
+    for name in rows.iter().map(|row| row[0]).chain(["cy@players"]) {
         let (mut parameters, key) = (rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap());
         parameters.distinguished_name.push(rcgen::DnType::CommonName, name);
         let certificate = parameters.self_signed(&key).unwrap().pem();
@@ -69,6 +69,16 @@ fn certificates_grant_the_rights_in_the_manual() {
             }
         }
     }
+    let put_as = |name: &str, flags: &str| cluster.cli().anonymous().command(&format!("put tree/k v {flags} --cert {name} --key {name}"));
+    put_as("ann", "-n orders").assert_fails_with(3, &["`ann@orders`"]);
+
+    cluster.cli().run(&format!("keyspace create players {root}"));
+    cluster.cli().run(&format!("keyspace add-route players tree/ --shards 2 --replicas 1 {root}"));
+    for name in ["ann", "cy@players"] {
+        add_user(&cluster, name, &format!("--keyspace players {root}"));
+    }
+    cluster.assert_success(&mut put_as("cy@players", "--keyspace players"));
+    put_as("ann", "--keyspace players").assert_fails_with(3, &["`ann@players`"]);
 }
 
 #[tokio::test]
@@ -129,6 +139,8 @@ async fn cut_off_node_serves_no_data_until_it_is_recovered() {
     cluster.process(0).wait_for_log(CUT_OFF);
     let refusal = text(&cluster.cli_at(&[0]).command("role add r -n own --timeout 10s").output().unwrap().stderr);
     assert!(!refusal.is_empty() && !refusal.contains("not known whether"), "{refusal}");
+    let status = text(&cluster.cli_at(&[0]).command("status").output().unwrap().stdout);
+    assert!(status.lines().any(|line| line.starts_with("own ") && line.contains("unavailable")), "{status}");
     for _ in ["before a restart", "after it"] {
         for line in ["put k v -n own", "tree ls / -n tree", "snapshot save file -n own --region a --user job:pw", "status"] {
             let is_refusal = |output: &std::process::Output| text(&[&output.stdout[..], &output.stderr].concat()).contains(CUT_OFF);
@@ -148,4 +160,41 @@ async fn cut_off_node_serves_no_data_until_it_is_recovered() {
     cluster.start(0);
     cluster.cli_at(&[0]).retry("get k -n own");
     assert_eq!(cluster.cli_at(&[0]).json("auth strict")["grace_seconds"], 5);
+}
+
+#[tokio::test]
+#[ignore = "run by `cargo xtask full drill`"]
+async fn tree_needs_a_quorum_of_its_users_and_denies_nobody_without_it() {
+    let (mut cluster, address) = (cluster("strict-users", 3).with_args(&SHORT_TIMEOUTS), free_address());
+    cluster.set_env(0, "CONCUR_LISTEN_ZOOKEEPER", format!("tree={address}"));
+    let mut cluster = cluster.start_all().with_auth_enabled();
+    add_user(&cluster, "ann", "");
+    for line in [
+        "namespace create tree --kind tree --members n0",
+        "namespace create own --members n2 --root-password secret",
+        "namespace set default --members n0,n1",
+        "auth strict on --grace 5s",
+    ] {
+        cluster.cli().retry(line);
+    }
+    let (mut ann, _) = log_in(&address, &["ann:pw"]).await;
+    ann.create("/node", "data", create_mode::EPHEMERAL).await;
+    let session = ann.connection.session.clone();
+
+    // The directory and the tree keep their quorums. A denial would end the session.
+    cluster.kill(1);
+    let mut stranger = Client::connect(&address, None).await;
+    stranger.send(&Request::Ping.encode(1)).await;
+    stranger.assert_closed().await;
+    ann.assert_closed().await;
+
+    cluster.start(1);
+    cluster.cli().retry("put key value");
+    let mut ann = Client::connect(&address, Some(&session)).await;
+    ann.call(Request::Auth { scheme: "digest".into(), credential: "ann:pw".into() }).await;
+    assert_eq!(ann.get("/node").await.unwrap(), "data");
+
+    (0..3).for_each(|i| cluster.kill(i));
+    let recovery = cluster.assert_success(&mut cluster.cli().command("recover --force-new-cluster --data-dir n2 --yes"));
+    assert!(text(&recovery.stderr).contains("strict access is now off"), "{}", text(&recovery.stderr));
 }

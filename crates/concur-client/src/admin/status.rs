@@ -19,6 +19,7 @@ use crate::scope::{Scope, locate};
 use concur_core::MemberState;
 use concur_directory::health::{self, ReportedFinding, assess_health};
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
+use concur_proto::concur::admin::v1::problem::Kind as ProblemKind;
 use concur_proto::concur::admin::v1::{self as admin_pb, NamespaceHealth, NamespaceStatus, NodeHealth};
 use concur_proto::concur::v1::{GroupStatus, MemberStatus, StatusReply};
 use concur_proto::etcdserverpb as pb;
@@ -171,7 +172,12 @@ impl ClusterStatus {
         };
         let findings = self.health.findings.iter().filter(|finding| finding.is_error() && !is_about_node(finding));
         let errors = fold_shard_messages(findings.map(|finding| (finding.namespace.as_str(), finding.text())));
+        let has_outage =
+            self.primary().is_some_and(|primary| primary.problems.iter().any(|problem| problem.kind() == ProblemKind::NoQuorum));
         match self.primary().map(NamespaceStatus::health) {
+            Some(NamespaceHealth::NoQuorum) if !has_outage => {
+                Err(Error::new(ErrorKind::NoQuorum, "under strict access, no data is served until the directory has a quorum"))
+            }
             Some(NamespaceHealth::NoQuorum | NamespaceHealth::Lost) => {
                 Err(Error::new(ErrorKind::NoQuorum, "the primary namespace has no quorum"))
             }

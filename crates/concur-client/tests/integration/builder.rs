@@ -105,6 +105,30 @@ async fn unregistered_machine_is_refused() {
 }
 
 #[tokio::test]
+async fn strict_access_admits_only_users_who_may_connect_to_a_byte_machine() {
+    let directory = concur_testkit::TempDir::new("register");
+    let members = vec![Member::new("n1", free_address(), free_address())];
+    let namespaces = ["value", "other"].map(|name| Namespace::machine(name, "register")).into();
+    let system = System { members, namespaces, ..sole_member(&directory) };
+    let cluster = system.cluster().byte_machine("register", Register::private).start().await.unwrap();
+    crate::typed_services::enable_auth(&system, "default", "value/connect").await;
+
+    let options = |user: Option<&str>, namespace| Options {
+        login: user.map(|user| concur_client::Login::new(user, "secret")),
+        ..options(&cluster.members()[0], namespace)
+    };
+    let write = async |user, namespace| Client::open(options(user, namespace)).unwrap().execute("x".into()).await;
+    write(None, "value").await.unwrap();
+    Admin::open(options(Some("root"), "default")).unwrap().set_strict_access(Some(TIMEOUT)).await.unwrap();
+
+    assert!(write(None, "value").await.unwrap_err().is_unauthenticated());
+    let refusal = write(Some("alice"), "other").await.unwrap_err();
+    assert!(refusal.is_permission_denied() && refusal.to_string().contains("`other/connect`"), "{refusal}");
+    write(Some("alice"), "value").await.unwrap();
+    write(Some("root"), "other").await.unwrap();
+}
+
+#[tokio::test]
 async fn restarted_member_catches_up_and_keeps_its_clients() {
     for system in [system(), System { network: Network::InProcess, ..system() }] {
         let mut cluster = system.cluster().byte_machine("register", Register::private).start().await.unwrap();

@@ -189,7 +189,7 @@ async fn client_without_a_namespace_learns_that_it_has_reached_a_store() {
 }
 
 /// Protects a store of the first member, in which alice may read and write `key`.
-async fn enable_auth(system: &System, store: &str, key: &'static str) {
+pub(crate) async fn enable_auth(system: &System, store: &str, key: &'static str) {
     let channel = Channel::from_shared(format!("http://{}", system.members[0].client)).unwrap().connect().await.unwrap();
     let token = if store == "default" { None } else { Some(crate::auth::authenticate(&channel, "root").await) };
     let mut auth = AuthClient::with_interceptor(channel, |mut request: tonic::Request<()>| {

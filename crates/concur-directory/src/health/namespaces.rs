@@ -142,6 +142,7 @@ impl Assessment<'_> {
                 self.check_missing_replicas();
                 self.check_storage(newest);
                 self.check_protection(newest, is_cluster_protected);
+                self.check_access_leases();
             }
         }
         self.add_waits();
@@ -355,6 +356,14 @@ impl Assessment<'_> {
         if newest.has_copied_root_hash {
             let message = "its `root` has a copy of an operator's password, which a change of that password does not reach";
             self.add(Finding::new(Cause::CopiedRootHash, message).with_remedy(Remedy::command(&["operator", "convert", &name])));
+        }
+    }
+
+    /// Under strict access, a namespace also needs the directory's quorum. The nodes' findings have the remedy.
+    fn check_access_leases(&mut self) {
+        let is_refused = self.replicas.iter().all(|(node, _)| has_cause(&node.findings, Cause::NodeCutOff));
+        if is_refused && self.namespace.name != DIRECTORY_NAME && self.namespace.health() != NamespaceHealth::Lost {
+            self.namespace.set_health(NamespaceHealth::NoQuorum);
         }
     }
 

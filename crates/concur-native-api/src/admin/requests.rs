@@ -26,8 +26,9 @@ const ADMIN_SUBSCRIPTIONS_MAX: usize = 12;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// An idle stream sends an empty response this often, so that its client can tell it from a lost member.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the caller of an open cluster is authorised again. A node without the primary namespace may not see auth being enabled.
-const ANONYMOUS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a caller is authorised again if this node may miss its revocation. A node without the primary namespace may not see auth being
+/// enabled, and a member without a quorum does not see its namespace's `root` change.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 type ResponseResult = Result<pb::RequestsResponse, Status>;
 
@@ -146,7 +147,8 @@ impl Subscriber {
             Ok(caller) => (caller, false),
             Err(refusal) => (authorize(AdminScope::View).await.map_err(|_| refusal)?, true),
         };
-        let expires_at = (caller == Caller::Anonymous).then(|| Instant::now() + ANONYMOUS_CHECK_INTERVAL);
+        let needs_recheck = caller == Caller::Anonymous || (caller == Caller::NamespaceRoot && self.frontend.shared.access.is_strict());
+        let expires_at = needs_recheck.then(|| Instant::now() + RECHECK_INTERVAL);
         let is_admin = matches!(&caller, Caller::Operator(operator) if operator.role == OperatorRole::Admin);
         let subscriptions_max = if is_admin { ADMIN_SUBSCRIPTIONS_MAX } else { SUBSCRIPTIONS_MAX };
         Ok(Rights { is_redacted, subscriptions_max, versions, expires_at })

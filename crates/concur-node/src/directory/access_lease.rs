@@ -33,12 +33,27 @@ impl AccessMode {
     }
 }
 
+/// The start of a lease, by both clocks: the monotonic one stops while the machine is suspended, and the wall clock can be set back.
+#[derive(Debug, Clone, Copy)]
+pub struct LeaseStart(Instant, SystemTime);
+
+impl LeaseStart {
+    /// The present moment.
+    pub fn now() -> Self {
+        Self(Instant::now(), SystemTime::now())
+    }
+
+    /// What remains of a lease of this length.
+    pub fn time_left(self, length: Duration) -> Duration {
+        length.saturating_sub(self.0.elapsed().max(self.1.elapsed().unwrap_or_default()))
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct AccessLease {
     /// 0 while strict access is off.
     pub(super) grace_s: u32,
-    /// By both clocks: the monotonic one stops while the machine is suspended, and the wall clock can be set back.
-    pub(super) renewed_at: Option<(Instant, SystemTime)>,
+    pub(super) renewed_at: Option<LeaseStart>,
     pub(super) started_at: Instant,
 }
 
@@ -76,8 +91,7 @@ impl AccessLease {
     }
 
     pub(super) fn time_left(&self) -> Duration {
-        let age = self.renewed_at.map_or(Duration::MAX, |(instant, date)| instant.elapsed().max(date.elapsed().unwrap_or_default()));
-        Duration::from_secs(self.grace_s.into()).saturating_sub(age)
+        self.renewed_at.map_or(Duration::ZERO, |start| start.time_left(Duration::from_secs(self.grace_s.into())))
     }
 
     pub(super) fn mode(&self) -> AccessMode {

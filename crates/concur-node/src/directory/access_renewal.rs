@@ -1,11 +1,11 @@
 //! Renews a node's `AccessLease`, and lets frontends follow it.
 
 use super::DirectoryHandle;
-use super::access_lease::{AccessLease, AccessMode, store_strict_access};
+use super::access_lease::{AccessLease, AccessMode, LeaseStart, store_strict_access};
 use crate::handle::Level;
 use concur_core::Footprint;
 use concur_directory::{Directory, OperatorChange};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout, timeout_at};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -16,6 +16,11 @@ impl DirectoryHandle {
     /// The grace period of strict access at this node; 0 if that is off.
     pub fn strict_access_grace_s(&self) -> u32 {
         self.0.access_lease.borrow().grace_s
+    }
+
+    /// The same, as a duration.
+    pub fn strict_access_grace(&self) -> Duration {
+        Duration::from_secs(self.strict_access_grace_s().into())
     }
 
     /// The current mode.
@@ -84,7 +89,7 @@ impl DirectoryHandle {
 
     /// Takes the setting from a quorum, once this node's copy has all earlier changes of the operators.
     async fn renew_access_lease(&self) -> Option<()> {
-        let (handle, started_at) = (self.0.handle().ok()?, (Instant::now(), SystemTime::now()));
+        let (handle, started_at) = (self.0.handle().ok()?, LeaseStart::now());
         let read = handle.read_with(Level::Strong, Footprint::Everything, RENEWAL_TIMEOUT, Directory::position);
         let (position, _) = read.await.ok()?;
         let mut copies = self.subscribe();

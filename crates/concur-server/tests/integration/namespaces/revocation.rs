@@ -30,6 +30,22 @@ impl TestCluster {
         self.log_in(0, "", &format!("{name}:pw")).await.unwrap()
     }
 
+    /// Adds a user to `tenant`, and returns its token.
+    async fn add_user(&self, root: Caller<'_>, name: &str, roles: &[&str]) -> String {
+        let mut auth = AuthClient::new(self.channel(0));
+        let user = pb::AuthUserAddRequest { name: name.into(), password: "pw".into(), ..Default::default() };
+        auth.user_add(root.request(user)).await.unwrap();
+        for &role in roles {
+            auth.user_grant_role(root.request(pb::AuthUserGrantRoleRequest { user: name.into(), role: role.into() })).await.unwrap();
+        }
+        self.log_in(0, "tenant", &format!("{name}:pw")).await.unwrap()
+    }
+
+    async fn set_strict_access(&self, root: &str, grace_s: u32) {
+        let request = admin::SetStrictAccessRequest { grace_seconds: Some(grace_s) };
+        self.admin(0).set_strict_access(bearer(root).request(request)).await.unwrap();
+    }
+
     /// Returns an established watch of `k`.
     async fn watch(&self, caller: Caller<'_>) -> Streaming<pb::WatchResponse> {
         let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
@@ -107,16 +123,9 @@ async fn removal_ends_every_stream_and_wait_of_an_operator() {
 #[tokio::test]
 async fn strict_access_ends_the_streams_and_waits_of_a_revoked_user() {
     let (cluster, root) = TestCluster::with_tenant().await;
-    cluster.admin(0).set_strict_access(bearer(&root).request(admin::SetStrictAccessRequest { grace_seconds: Some(3600) })).await.unwrap();
+    cluster.set_strict_access(&root, 3600).await;
     let (root, mut auth) = (tenant(&root), pb::auth_client::AuthClient::new(cluster.channel(0)));
-    let mut tokens = Vec::new();
-    for name in ["ann", "bob"] {
-        auth.user_add(root.request(pb::AuthUserAddRequest { name: name.into(), password: "pw".into(), ..Default::default() }))
-            .await
-            .unwrap();
-        auth.user_grant_role(root.request(pb::AuthUserGrantRoleRequest { user: name.into(), role: "root".into() })).await.unwrap();
-        tokens.push(cluster.log_in(0, "tenant", &format!("{name}:pw")).await.unwrap());
-    }
+    let tokens = [cluster.add_user(root, "ann", &["root"]).await, cluster.add_user(root, "bob", &["root"]).await];
 
     let ann = tenant(&tokens[0]);
     let (mut etcd_watch, mut watch_of_bob) = (cluster.watch(ann).await, cluster.watch(tenant(&tokens[1])).await);
@@ -129,6 +138,68 @@ async fn strict_access_ends_the_streams_and_waits_of_a_revoked_user() {
     assert_refused(next(&mut observation.unwrap().into_inner()).await, "permissions have changed");
     drain(native_watch, |reply| reply.events.is_empty()).await.unwrap();
     assert_eq!(next(&mut watch_of_bob).await.unwrap().unwrap().events.len(), 1);
+    cluster.cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn strict_access_keeps_the_place_of_a_waiter_and_gives_no_lock_to_a_revoked_one() {
+    let (cluster, root) = TestCluster::with_tenant().await;
+    cluster.set_strict_access(&root, 3600).await;
+    let (root, channel) = (tenant(&root), cluster.channel(0));
+    let lock = |caller: Caller<'_>| {
+        let (mut locks, request) = (LockClient::new(channel.clone()), caller.request(LockRequest { name: "lock".into(), lease: 0 }));
+        tokio::spawn(async move { locks.lock(request).await })
+    };
+    let mut auth = AuthClient::new(channel.clone());
+    for (role, perm_type) in [("reader", 0), ("writer", 2)] {
+        let perm = Some(concur_proto::authpb::Permission { perm_type, key: "lock/".into(), range_end: "lock0".into() });
+        auth.role_add(root.request(pb::AuthRoleAddRequest { name: role.into() })).await.unwrap();
+        auth.role_grant_permission(root.request(pb::AuthRoleGrantPermissionRequest { name: role.into(), perm })).await.unwrap();
+    }
+    let tokens = [cluster.add_user(root, "ann", &["root", "reader"]).await, cluster.add_user(root, "bob", &["root", "writer"]).await];
+
+    let key = lock(root).await.unwrap().unwrap().into_inner().key;
+    let mut waiters = Vec::new();
+    for (token, count) in tokens.iter().zip(2..) {
+        waiters.push(lock(tenant(token)));
+        let request = pb::RangeRequest { range_end: "lock0".into(), ..range("lock/") };
+        let read = async || KvClient::new(channel.clone()).range(root.request(request.clone())).await.unwrap().into_inner();
+        retry(async || Some(read().await).filter(|range| range.count == count).ok_or(count)).await;
+    }
+    for name in ["ann", "bob"] {
+        auth.user_revoke_role(root.request(pb::AuthUserRevokeRoleRequest { name: name.into(), role: "root".into() })).await.unwrap();
+    }
+
+    LockClient::new(channel.clone()).unlock(root.request(concur_proto::v3lockpb::UnlockRequest { key })).await.unwrap();
+    assert_refused(waiters.remove(0).await.unwrap(), "permission denied");
+    waiters.remove(0).await.unwrap().unwrap();
+    cluster.cluster.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn strict_access_ends_weak_reads_at_a_member_without_its_quorum() {
+    let mut cluster = TestCluster::start(3, Vec::new(), "").await;
+    let root = cluster.protect_with_directory().await;
+    cluster.create("tenant", &["n1", "n2"]).await;
+    retry(async || cluster.put(0, tenant(&root), "k", "v").await).await;
+    let ann = cluster.add_user(tenant(&root), "ann", &["root"]).await;
+    cluster.set_strict_access(&root, 5).await;
+
+    let channel = cluster.channel(0);
+    let read_weakly = async |token| {
+        let mut request = tenant(token).request(pb::RangeRequest { serializable: true, ..range("k") });
+        request.set_timeout(Duration::from_secs(1));
+        KvClient::new(channel.clone()).range(request).await
+    };
+    retry(async || read_weakly(&ann).await).await;
+    cluster.cluster.stop_member("n2").await.unwrap();
+    await_error("admits no users of `tenant`", async || read_weakly(&ann).await).await;
+
+    // The directory still has its quorum, and verifies the `admin`.
+    retry(async || read_weakly(&root).await).await;
+    read_weakly(&ann).await.unwrap_err();
+    cluster.cluster.restart_member("n2").await.unwrap();
+    retry(async || read_weakly(&ann).await).await;
     cluster.cluster.stop().await.unwrap();
 }
 
