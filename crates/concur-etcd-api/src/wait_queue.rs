@@ -109,8 +109,11 @@ impl Waiter {
         };
         async move {
             admission_result?;
-            waiter.reauthenticate().await.map_err(to_client_error)?;
-            Ok(waiter)
+            match waiter.reauthenticate().await {
+                Ok(_) => Ok(waiter),
+                Err(status) if ErrorCause::attached_to(&status) == Some(ErrorCause::NoQuorum) => Err(status),
+                Err(status) => Err(to_client_error(status)),
+            }
         }
     }
 
@@ -334,13 +337,13 @@ fn first_result(reply: Option<&OpReply>) -> Option<&KeyValue> {
     }
 }
 
-/// Converts an error as etcd's internal client does. A node that is cut off keeps its code, so that clients try another.
+/// Converts an error as etcd's internal client does. A node that is cut off keeps its code, so that clients try another. The call may
+/// have written, so no result is marked as not applied.
 fn to_client_error(status: Status) -> Status {
-    let cause = ErrorCause::attached_to(&status).unwrap_or(ErrorCause::Other);
-    if status.code() == Code::DeadlineExceeded || cause == ErrorCause::NoQuorum {
-        status
-    } else {
-        cause.attach(Status::unknown(status.message()))
+    match ErrorCause::attached_to(&status).unwrap_or(ErrorCause::Other) {
+        _ if status.code() == Code::DeadlineExceeded => status,
+        ErrorCause::NoQuorum => ErrorCause::NoQuorum.attach(Status::unavailable(status.message())),
+        cause => cause.attach(Status::unknown(status.message())),
     }
 }
 

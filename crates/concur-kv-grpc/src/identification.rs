@@ -127,7 +127,8 @@ impl AccessControl {
             return true;
         }
         let Some(primary) = self.namespaces.listed_primary().filter(|primary| self.recognizes(primary, credentials)) else { return false };
-        self.identify_primary_root(&primary, credentials).await.is_ok()
+        let is_outdated = primary.service().is_some_and(|store| self.has_missed_revocations(store));
+        !is_outdated && self.identify_primary_root(&primary, credentials).await.is_ok()
     }
 
     /// Whether the credentials identify a user of a protected namespace, without asking other members.
@@ -150,8 +151,8 @@ impl AccessControl {
         Ok(VerifiedOperator { name, role: OperatorRole::Admin })
     }
 
-    /// Like [`identify_primary_root`](Self::identify_primary_root). Under strict access, an `admin` that the directory does not list also
-    /// needs recent users. A call that `serves_outage` does not, unless the directory shows that this member has missed a change.
+    /// Like [`identify_primary_root`](Self::identify_primary_root). Under strict access, the caller also needs recent users if this member
+    /// has missed a change of them, or if the directory does not list it, unless the call `serves_outage`.
     pub(crate) async fn confirm_primary_root(
         &self,
         primary: &GroupEntry,
@@ -162,12 +163,16 @@ impl AccessControl {
             && let Account::User { name, .. } = self.check_user(primary, credentials, Auth::check_root).await?
         {
             let is_listed = self.find_operator(&name).await?.is_some_and(|operator| operator.is_mirrored);
-            let is_last_known = serves_outage && applied_version(store) >= self.mirrored_version();
-            if !is_listed && !is_last_known {
+            if self.has_missed_revocations(store) || !(is_listed || serves_outage) {
                 self.confirm_users(UserStore { group: primary, store }, Instant::now() + self.timeout).await?;
             }
         }
         self.identify_primary_root(primary, credentials).await
+    }
+
+    /// Whether access is strict, and the directory has a change of the primary namespace's users that this member lacks.
+    pub(crate) fn has_missed_revocations(&self, primary: &StoreHandle) -> bool {
+        self.is_strict() && applied_version(primary) < self.mirrored_version()
     }
 
     /// Whether the client is a namespace's superuser, or has its `root` role.

@@ -87,7 +87,8 @@ impl AccessControl {
             return login.matches(self.authenticator.password_hasher(), operator.credential.password_hash.0).await.unwrap_or(false);
         }
         let primary = self.namespaces.listed_primary().filter(|primary| is_auth_enabled(primary));
-        let Some(store) = primary.as_ref().and_then(|primary| primary.service()) else { return false };
+        let store = primary.as_ref().and_then(|primary| primary.service());
+        let Some(store) = store.filter(|store| !self.has_missed_revocations(store)) else { return false };
         let Ok(Some(hash)) = self.administrator_hash(store, name).await else { return false };
         login.matches(self.authenticator.password_hasher(), hash).await.unwrap_or(false)
     }

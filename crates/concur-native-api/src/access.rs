@@ -124,7 +124,10 @@ impl NativeFrontend {
         if let Some(command) = decode_administrative(command) {
             Box::pin(self.authorize_administrative(group, credentials, command)).await?;
         }
-        let account = self.shared.access.identify_for(group, credentials, StoreAccess::Linearizable).await?;
+        // The store checks only the role for other commands, and would miss a new password.
+        let is_checked_by_keys = Command::is_encoded_key_write(command) || crate::is_urgent(group, command);
+        let access = if is_checked_by_keys { StoreAccess::Linearizable } else { StoreAccess::Data };
+        let account = self.shared.access.identify_for(group, credentials, access).await?;
         concur_kv::command_with_account(&account, command).ok_or_else(embedded_user_error)
     }
 
