@@ -68,8 +68,11 @@ def check_backup(deployment, backup, earlier_outcomes):
     check_ledger(stores, earlier_outcomes)
 
     def is_in_scope(name):
-        namespace = deployment.client.admin("namespace/get", name=name)["namespace"]
-        return namespace.get("txn_scope") == "bank" and not namespace["is_txn_scope_pending"]
+        # The new directory lists the restored namespaces one by one.
+        with contextlib.suppress(concurdb.Rejected):
+            namespace = deployment.client.admin("namespace/get", name=name)["namespace"]
+            return namespace.get("txn_scope") == "bank" and not namespace["is_txn_scope_pending"]
+        return False
 
     wait_for("the restored scope", lambda: all(map(is_in_scope, MIXED_NAMESPACES)))
     audit(stores)

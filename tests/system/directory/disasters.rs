@@ -122,7 +122,9 @@ fn open_cluster_survives_the_loss_of_its_primary_namespace_and_its_directory() {
 #[test]
 #[ignore = "run by `cargo xtask full drill`"]
 fn plan_warns_if_the_survivor_has_missed_the_enabling_of_authentication() {
-    let mut cluster = start(cluster("disaster-unprotected", 3).with_start_mode(StartMode::NodeList), &["node list --settled"]);
+    let mut cluster = start(cluster("disaster-unprotected", 3).with_start_mode(StartMode::NodeList), &[]);
+    // A node is ready only once it has a copy of the directory.
+    cluster.wait_for_probe(2, "200 OK");
     cluster.kill(2);
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         cluster.cli().retry(line);

@@ -120,7 +120,14 @@ impl DirectoryCall<'_> {
 
     /// The namespace with this name, unless the call's metadata names another id.
     pub(super) fn find_namespace<'v>(&self, view: &'v ClusterView, name: &str) -> Result<&'v NamespaceView, Status> {
-        let namespace = view.namespace(name).ok_or_else(|| unknown_namespace(name))?;
+        let Some(namespace) = view.namespace(name) else {
+            // After a bootstrap or a restore, the directory takes a moment to list the running namespaces.
+            let is_new = view.has_directory && view.namespaces.iter().all(|namespace| !namespace.is_primary);
+            if is_new && self.frontend.shared.access.namespaces.groups.get(name).is_some() {
+                return Err(rejection(Reason::NotReady, format!("the directory is starting, and does not list `{name}` yet; retry")));
+            }
+            return Err(unknown_namespace(name));
+        };
         match requested_namespace_id(self.headers, None)? {
             Some(id) if id != namespace.id => Err(rejection(Reason::NamespaceReplaced, replaced_error(name, id))),
             _ => Ok(namespace),

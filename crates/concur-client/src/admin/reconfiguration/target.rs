@@ -15,8 +15,10 @@ use tonic::Code;
 
 /// The interval between status requests while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause before a change for one epoch is proposed again.
+/// The pause before a change is proposed again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a change waits for those that a group makes by itself, as it does right after a start or a recovery.
+const AUTOMATIC_CHANGE_WAIT: Duration = Duration::from_secs(2);
 
 /// The result of a change in one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,9 +61,13 @@ impl NamespaceTarget {
         let configuration = match action {
             NamespaceAction::Propose => {
                 let change = change.to_change(&view_before)?;
-                let configuration = match transport::send(&connection, &view_before, &change, None).await {
-                    Ok(outcome) => outcome.map_err(|(reason, message)| Error::new(ErrorKind::of_change(reason), message))?,
-                    Err(status) => return Err(connection.diagnose(RequestKind::Write, &status).await),
+                let deadline = Instant::now() + AUTOMATIC_CHANGE_WAIT.min(self.connector.timeout() / 2);
+                let configuration = loop {
+                    match transport::send(&connection, &view_before, &change, None).await {
+                        Ok(Err((Reason::NotReady, _))) if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
+                        Ok(outcome) => break outcome.map_err(|(reason, message)| Error::new(ErrorKind::of_change(reason), message))?,
+                        Err(status) => return Err(connection.diagnose(RequestKind::Write, &status).await),
+                    }
                 };
                 warn_about_quorums(&self.connector, &view_before, &change, &configuration);
                 configuration
