@@ -63,6 +63,11 @@ func newLink(cluster *Cluster, endpoint string, connection *grpc.ClientConn) *li
 
 // verify fails unless the node has responded since its last failure and, unless the namespace is empty, is its member.
 func (l *link) verify(ctx context.Context, namespace string) error {
+	// The select below would choose at random between an ended context and a finished check.
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+
 	entry, isKnown := l.checks.Load(namespace)
 	if !isKnown {
 		entry, isKnown = l.checks.LoadOrStore(namespace, &nodeCheck{startedAt: time.Now(), done: make(chan struct{})})
