@@ -358,7 +358,15 @@ impl Directory {
     }
 
     pub(crate) fn require_node(&self, name: &str) -> Result<&Node, DirectoryError> {
-        self.nodes.get(name).ok_or_else(|| NotFound(format!("there is no node `{name}`; `concur node list` lists the nodes")))
+        self.nodes.get(name).ok_or_else(|| NotFound(format!("there is no node `{name}`; {}", self.suggest_node(name))))
+    }
+
+    /// A node keeps the spelling of its first start, which may differ from the one in other nodes' lists.
+    fn suggest_node(&self, unknown_name: &str) -> String {
+        match self.nodes.keys().find(|name| name.eq_ignore_ascii_case(unknown_name)) {
+            Some(name) => format!("did you mean `{name}`?"),
+            None => "`concur node list` lists the nodes".into(),
+        }
     }
 
     pub(crate) fn require_namespace(&self, name: &str) -> Result<(GroupId, &Namespace), DirectoryError> {
@@ -535,7 +543,7 @@ impl Directory {
         }
         let leaders = settings.lead.as_deref().unwrap_or_default();
         if let Some(name) = leaders.iter().find(|name| !self.nodes.contains_key(*name) && !self.regions.contains_key(*name)) {
-            return Err(NotFound(format!("the preferred leader `{name}` is neither a node nor a region")));
+            return Err(NotFound(format!("the preferred leader `{name}` is neither a node nor a region; {}", self.suggest_node(name))));
         }
         if leaders.len() > NODES_MAX {
             return Err(Invalid(format!("at most {NODES_MAX} leaders can be preferred")));

@@ -111,7 +111,7 @@ impl Goal<'_> {
             Self::CopiesReleased(name) => {
                 let mut leavers = view.namespace(name).into_iter().flat_map(|namespace| &namespace.leavers);
                 let awaited = leavers.find(|node| view.node(node).is_some_and(|node| node.is_reachable));
-                awaited.map_or(Progress::Done, |node| Progress::Waiting(format!("{node} is deleting its copy")))
+                awaited.map_or(Progress::Done, |node| Progress::Waiting(format!("{node} is deleting its former copy")))
             }
             Self::KeysScrubbed(id) => scrub_progress(view, id),
             Self::KeyspaceReady(name) => keyspace_progress(view, name),

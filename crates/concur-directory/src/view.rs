@@ -249,6 +249,15 @@ impl ClusterView {
         self.nodes.iter().filter_map(NodeView::wait_line).chain(self.planner_pause.clone()).chain(self.directory_change.clone()).collect()
     }
 
+    /// Whether a node drains, and has left every vote and every namespace but the primary one. A retired node stops in this state.
+    pub(crate) fn has_handed_over(&self, name: &str) -> bool {
+        let needs_node = |namespace: &NamespaceView| {
+            namespace.voters.iter().any(|voter| voter == name) || (!namespace.is_primary && namespace.learners.iter().any(|it| it == name))
+        };
+        self.node(name).is_some_and(|node| node.state == NodeState::Draining && !node.is_directory_voter)
+            && !self.namespaces.iter().any(needs_node)
+    }
+
     /// Why a node cannot scrub its files now.
     pub fn scrub_obstacle(&self, name: &str) -> Option<String> {
         let node = self.node(name)?;

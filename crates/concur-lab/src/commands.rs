@@ -19,7 +19,7 @@ pub struct ClusterCommands {
     pub regions: Vec<String>,
     /// The commands of each namespace.
     pub namespaces: Vec<NamespaceCommands>,
-    /// The regions whose names `concur region add` refuses, each with its name in the commands.
+    /// The regions whose names `concur region add` refuses, and known cities in capitals, each with its name in the commands.
     pub renamed_regions: BTreeMap<String, String>,
 }
 
@@ -61,11 +61,12 @@ impl ClusterCommands {
         let regions: BTreeSet<&String> =
             changed.flat_map(|recommendation| recommendation.regions.iter().chain(&recommendation.observers)).collect();
         let is_refused = |name: &str| to_valid_name(name) != name;
-        let new_regions = regions.iter().filter(|name| is_refused(name) && members.iter().all(|member| member.region != ***name));
+        let new_regions =
+            regions.iter().filter(|name| cluster_spelling(name) != ***name && members.iter().all(|member| member.region != ***name));
         let mut renamed_regions = BTreeMap::<String, String>::new();
         for &name in new_regions {
             // Two regions under one name would share their jurisdictions.
-            let stem = to_valid_name(canonical_name(name));
+            let stem = cluster_spelling(name);
             let mut choices = std::iter::once(stem.clone()).chain((2..=regions.len() + 1).map(|number| format!("{stem:.60}-{number}")));
             let unused = choices.find(|choice| !regions.contains(choice) && renamed_regions.values().all(|taken| taken != choice));
             renamed_regions.extend(unused.map(|choice| (name.clone(), choice)));
@@ -88,6 +89,14 @@ impl ClusterCommands {
             renamed_regions,
         }
     }
+}
+
+/// A region's name in a cluster. The lab accepts a known city in any letter case, but to a cluster `Frankfurt` is not `frankfurt`.
+fn cluster_spelling(name: &str) -> String {
+    if to_valid_name(name) != name {
+        return to_valid_name(canonical_name(name));
+    }
+    if concur::regions::find(name).is_some() { name.to_ascii_lowercase() } else { name.into() }
 }
 
 impl NamespaceCommands {
@@ -258,6 +267,11 @@ fn quote(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_known_cities_lose_their_capitals() {
+        assert_eq!(["Frankfurt", "tokyo", "DC-1"].map(cluster_spelling), ["frankfurt", "tokyo", "DC-1"]);
+    }
 
     #[test]
     fn words_are_quoted_for_a_shell_and_never_read_as_flags() {

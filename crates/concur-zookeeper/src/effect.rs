@@ -107,4 +107,6 @@ pub enum CloseReason {
     AccessEnded,
     #[error("the client keeps resuming its session without logging in, which strict access requires")]
     LoginOverdue,
+    #[error("access is strict, and the client has no valid login of a user who may write the key NAMESPACE/connect")]
+    LoginDenied,
 }

@@ -67,6 +67,11 @@ fn unreachable(name: &str, directory: Option<&ClusterView>) -> Finding {
             .with_advice("start it, with an empty data directory if its disk was declared lost; if it will never run, remove it");
     }
 
+    if directory.is_some_and(|directory| directory.has_handed_over(name)) {
+        return Finding::new(Cause::NodeUnreachable, "unreachable, but it has handed over its votes and namespaces")
+            .with_advice("a retired node leaves the cluster within about a minute; start or remove a drained one");
+    }
+
     let remedy = Remedy::destructive(&format!("{name} is permanently lost"), &["recover"]);
     Finding::new(Cause::NodeUnreachable, "unreachable, so it may be stopped, destroyed or only cut off")
         .with_remedy(remedy.as_alternative_to("start it or repair the network"))

@@ -57,6 +57,18 @@ fn directory_comes_first_and_a_small_cluster_awaits_replacements() {
 }
 
 #[test]
+fn retired_node_is_not_awaited() {
+    let mut survey = survey(three_nodes(), &["n2"], &["n2"]);
+    survey.view.nodes[2].state = concur_directory::NodeState::Draining;
+    assert_steps(&survey, &["let n2 join"]);
+
+    survey.view.nodes[2].is_directory_voter = false;
+    survey.view.namespaces.iter_mut().for_each(|namespace| namespace.voters.retain(|voter| voter != "n2"));
+    assert_steps(&survey, &[]);
+    assert!(plan_recovery(&survey).awaited_nodes.is_empty());
+}
+
+#[test]
 fn partitions_and_elections_are_refused() {
     let mut election = survey(three_nodes(), &["n2"], &["n2"]);
     ["n0", "n1"].iter().for_each(|node| orders_on(&mut election, node).is_serving = false);

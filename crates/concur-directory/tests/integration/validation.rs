@@ -28,7 +28,7 @@ fn invalid_and_impossible_namespaces_are_rejected() {
     model.create("taken", |new| new.settings.etcd_port = Some(2479)).unwrap();
     model.send(DirectoryRequest::add_node(NewNode::new("late", "late:1"))).unwrap();
     type Case = (fn(&mut NewNamespace), &'static str);
-    let cases: [Case; 22] = [
+    let cases: [Case; 23] = [
         (|new| new.name = "taken".into(), "already exists"),
         (|new| new.strategy = "rafts".into(), "there is no strategy"),
         (|new| new.is_per_key = true, "per-key order needs"),
@@ -38,6 +38,7 @@ fn invalid_and_impossible_namespaces_are_rejected() {
         (|new| new.placement = Placement::Pinned, "1 to 9 different members"),
         (|new| new.members = names(&["n0", "n0"]), "different members"),
         (|new| new.members = names(&["n9"]), "there is no node `n9`"),
+        (|new| new.members = names(&["N0"]), "did you mean `n0`?"),
         (|new| new.members = names(&["late"]), "has not started"),
         (|new| (new.members, new.regions) = (names(&["n2"]), RegionRule::Jurisdiction("A".into())), "outside the allowed regions"),
         (|new| new.regions = RegionRule::Regions(names(&["mars"])), "there is no region `mars`"),

@@ -121,7 +121,7 @@ impl Socket {
                 LoginOutcome::Admitted(end) => access_end = end,
                 LoginOutcome::Unavailable => break,
                 LoginOutcome::Denied => {
-                    self.close_reason = CloseReason::AuthRequired;
+                    self.close_reason = CloseReason::LoginDenied;
                     let reply = Response::Empty.encode(ReplyHeader { xid, zxid: 0, error: code::AUTHENTICATION_REQUIRED });
                     // Dropping this owner closes the link after the reply.
                     LinkOwner(self.link.clone()).send(reply);
