@@ -121,14 +121,13 @@ impl AccessControl {
         }
     }
 
-    /// Whether the credentials identify an operator of any role, without a quorum. An open cluster has none.
+    /// Whether the credentials identify an operator of any role, normally without a quorum. An open cluster has none.
     pub async fn is_operator(&self, credentials: &Credentials) -> bool {
         if matches!(self.identify_operator(credentials).await, Ok(Some(_))) {
             return true;
         }
         let Some(primary) = self.namespaces.listed_primary().filter(|primary| self.recognizes(primary, credentials)) else { return false };
-        let is_outdated = primary.service().is_some_and(|store| self.has_missed_revocations(store));
-        !is_outdated && self.identify_primary_root(&primary, credentials).await.is_ok()
+        self.confirm_primary_root(&primary, credentials, true).await.is_ok()
     }
 
     /// Whether the credentials identify a user of a protected namespace, without asking other members.

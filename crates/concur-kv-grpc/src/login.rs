@@ -6,6 +6,7 @@
 use crate::access_control::{AccessControl, is_auth_enabled, read_auth};
 use crate::protection::{Protection, QuorumCheck, catch_up_briefly};
 use crate::status::{auth_status, kv_error_status, paced, rejection_status};
+use crate::user_store::UserStore;
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_directory::{Operator, OperatorRole};
@@ -87,8 +88,11 @@ impl AccessControl {
             return login.matches(self.authenticator.password_hasher(), operator.credential.password_hash.0).await.unwrap_or(false);
         }
         let primary = self.namespaces.listed_primary().filter(|primary| is_auth_enabled(primary));
-        let store = primary.as_ref().and_then(|primary| primary.service());
-        let Some(store) = store.filter(|store| !self.has_missed_revocations(store)) else { return false };
+        let Some((group, store)) = primary.as_deref().and_then(|primary| Some((primary, primary.service()?))) else { return false };
+        let deadline = Instant::now() + self.timeout;
+        if self.has_missed_revocations(store) && self.confirm_users(UserStore { group, store }, deadline).await.is_err() {
+            return false;
+        }
         let Ok(Some(hash)) = self.administrator_hash(store, name).await else { return false };
         login.matches(self.authenticator.password_hasher(), hash).await.unwrap_or(false)
     }

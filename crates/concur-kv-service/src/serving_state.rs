@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use concur_kv::Kv;
 use concur_kv::cross_txn::{CrossReply, Turn};
@@ -11,9 +11,8 @@ use tokio::sync::{oneshot, watch};
 use crate::auth_cache::AuthCache;
 use crate::transactions::TransactionDuties;
 use crate::turn_waiters::TurnWaiters;
-use crate::user_lease::UserLease;
-use concur_node::Identity;
 use concur_node::handle::MemberState;
+use concur_node::{Identity, LeaseStart};
 
 /// The state that requests read without a round trip to the driver, which keeps it up to date.
 #[derive(Debug, Default)]
@@ -43,6 +42,13 @@ pub struct ServingState {
     user_lease: Mutex<UserLease>,
     transaction_duties: Mutex<TransactionDuties>,
     turn_waiters: Mutex<TurnWaiters>,
+}
+
+/// The state of the `user_lease` module.
+#[derive(Debug, Default)]
+pub(crate) struct UserLease {
+    pub(crate) renewed_at: Option<LeaseStart>,
+    pub(crate) last_attempt_at: Option<Instant>,
 }
 
 impl ServingState {

@@ -1,4 +1,4 @@
-//! `UserLease` says whether this member's copy of a store's users is recent enough for strict access.
+//! The *user lease* says whether this member's copy of a store's users is recent enough for strict access.
 //!
 //! A linearizable read renews it for the grace period, counted from the start of the read. Only callers cause renewals, so an idle store
 //! keeps sleeping, and its next caller waits for one round trip to a quorum.
@@ -13,12 +13,6 @@ use std::time::{Duration, Instant};
 const RENEWALS_PER_LEASE: u32 = 10;
 /// The timeout of a renewal in the background, and the longest time in which a stream notices a shorter grace period.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-
-#[derive(Debug, Default)]
-pub(crate) struct UserLease {
-    renewed_at: Option<LeaseStart>,
-    last_attempt_at: Option<Instant>,
-}
 
 impl StoreHandle {
     /// Returns once this member has applied every change of the users that is older than `grace`.

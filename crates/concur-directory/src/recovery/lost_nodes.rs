@@ -27,9 +27,10 @@ pub(super) fn plan_lost_nodes(survey: &RecoverySurvey, plan: &mut RecoveryPlan) 
     }
 
     for NodeView { name, state, has_joined, .. } in survey.silent_nodes() {
+        let is_needed = !survey.view.has_handed_over(name) || survey.listening_nodes.contains(name);
         if removes {
             plan.steps.push(RecoveryStep::RemoveNode { node: name.clone() });
-        } else if *state != NodeState::Leaving && !survey.view.has_handed_over(name) {
+        } else if *state != NodeState::Leaving && is_needed {
             let mut votes = survey.live_namespaces().filter(|it| it.voters.contains(name) && !it.outside.contains(name));
             let has_vote = votes.any(|namespace| !survey.is_rebuilding(name, &namespace.name));
             plan.steps.extend((*has_joined || has_vote).then(|| RecoveryStep::RebuildNode { node: name.clone() }));

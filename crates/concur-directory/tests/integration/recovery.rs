@@ -66,6 +66,8 @@ fn retired_node_is_not_awaited() {
     survey.view.namespaces.iter_mut().for_each(|namespace| namespace.voters.retain(|voter| voter != "n2"));
     assert_steps(&survey, &[]);
     assert!(plan_recovery(&survey).awaited_nodes.is_empty());
+    survey.listening_nodes.insert("n2".into());
+    assert_steps(&survey, &["let n2 join"]);
 }
 
 #[test]

@@ -57,18 +57,21 @@ impl NamespaceTarget {
     }
 
     pub(super) async fn propose(&self, action: NamespaceAction, change: &Reconfiguration) -> Result<(ChangeResult, Connection)> {
-        let (connection, view_before) = self.connect_to_voter().await?;
+        let (connection, mut view_before) = self.connect_to_voter().await?;
         let configuration = match action {
             NamespaceAction::Propose => {
-                let change = change.to_change(&view_before)?;
                 let deadline = Instant::now() + AUTOMATIC_CHANGE_WAIT.min(self.connector.timeout() / 2);
-                let configuration = loop {
+                let (change, outcome) = loop {
+                    let change = change.to_change(&view_before)?;
                     match transport::send(&connection, &view_before, &change, None).await {
                         Ok(Err((Reason::NotReady, _))) if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
-                        Ok(outcome) => break outcome.map_err(|(reason, message)| Error::new(ErrorKind::of_change(reason), message))?,
+                        Ok(outcome) => break (change, outcome),
                         Err(status) => return Err(connection.diagnose(RequestKind::Write, &status).await),
                     }
+                    // A change takes its defaults from the configuration, which the other change may have replaced.
+                    view_before = GroupView::fetch(&connection, &self.namespace).await?;
                 };
+                let configuration = outcome.map_err(|(reason, message)| Error::new(ErrorKind::of_change(reason), message))?;
                 warn_about_quorums(&self.connector, &view_before, &change, &configuration);
                 configuration
             }
