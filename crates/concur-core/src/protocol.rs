@@ -85,6 +85,10 @@ pub trait Protocol: Sized + Clone + Hash + fmt::Debug + 'static {
     fn waits_for_links(_timer: Self::Timer) -> bool {
         false
     }
+
+    /// Decides the commands in this voter's records without a quorum. Only a forced recovery calls this, on a stopped replica whose effects
+    /// reach no peer and no disk. A protocol with a total order needs no implementation, because the recovery gives this voter all the weight.
+    fn force_decisions(&mut self, _cx: &mut Context<Self>) {}
 }
 
 /// The voters that need a proposal immediately in a thrifty group. The replica delays it for the others by up to a heartbeat interval.

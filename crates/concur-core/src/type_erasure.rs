@@ -224,6 +224,8 @@ pub trait AnyProtocol {
     fn proposal_routing(&self) -> ProposalRouting {
         ProposalRouting::default()
     }
+    /// See [`Protocol::force_decisions`].
+    fn force_decisions(&mut self, _out: &mut Vec<AnyEffect>) {}
     /// Sets [`Context::link_delays`] for the next steps.
     fn set_link_delays(&mut self, _delays: &LinkDelays) {}
     /// Sets [`Context::shortcuts`], before the first step.
@@ -404,6 +406,11 @@ impl<P: Protocol> AnyProtocol for ErasedProtocol<P> {
 
     fn proposal_routing(&self) -> ProposalRouting {
         self.protocol.proposal_routing()
+    }
+
+    fn force_decisions(&mut self, out: &mut Vec<AnyEffect>) {
+        self.protocol.force_decisions(&mut self.context);
+        self.drain_effects(out);
     }
 
     fn set_retained_bytes_max(&mut self, bytes_max: usize) -> bool {

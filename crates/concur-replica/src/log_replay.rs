@@ -1,7 +1,7 @@
 //! Applies a stopped replica's log without its peers, for a recovery from quorum loss.
 //!
-//! In a total order, it applies every entry that the replica has accepted, because the lost members can no longer report which were
-//! acknowledged. In a partial order, it applies the entries that the replica knows to be committed. It writes nothing.
+//! It applies every entry that the replica has accepted, because the lost members can no longer report which were acknowledged. In a partial
+//! order, an entry is omitted if it depends on one that the replica never received. It writes nothing.
 
 use crate::{Event, Output, RecoveredState, Replica, Settings, WriteBatch, configuration_of, logged_ms_of};
 use bytes::Bytes;
@@ -22,7 +22,7 @@ pub struct ReplayedLog<M: StateMachine> {
     pub changes: BTreeMap<Bytes, Option<Bytes>>,
     /// Whether `changes` replace the whole stored state.
     pub is_full_state: bool,
-    stored_frontier: Frontier,
+    committed_frontier: Frontier,
     stored_batches: BTreeMap<ReplicaId, u64>,
 }
 
@@ -40,19 +40,13 @@ pub fn replay_log<M: StateMachine>(
     let (settings, wall_ms) = (replay_settings(settings, &recovered_state)?, logged_ms_of(&recovered_state.state_entries)?);
     let (mut output, has_stored_nothing) = (Output::default(), recovered_state.state_entries.is_empty());
     let replica = Replica::start_from(settings, recovered_state, stored_state, machine, Time(0), wall_ms, Rng::new(1), &mut output)?;
-    let (stored_frontier, stored_batches) = (replica.mark().frontier, replica.applied_table().batch_counts());
-    let mut log = ReplayedLog { stored_frontier, stored_batches, replica, changes: BTreeMap::new(), is_full_state: false };
-    let (mut now, mut was_applying) = (Time(0), false);
-    // The step that completes a long batch leaves the remaining decisions to the next.
-    while now.since(Time(0)) < REPLAY_DURATION || was_applying || log.replica.is_applying() {
-        log.replica.offer(Event::RecordsDurable(output.last_ticket));
-        log.add_changes(output.write_batch.take());
-        output.clear();
-        was_applying = log.replica.is_applying();
-        if !was_applying {
-            now = log.replica.wake_at().max(now + Duration::from_millis(1));
-        }
-        log.replica.step(now, wall_ms, &mut output);
+    let (committed_frontier, stored_batches) = (replica.mark().frontier, replica.applied_table().batch_counts());
+    let mut log = ReplayedLog { committed_frontier, stored_batches, replica, changes: BTreeMap::new(), is_full_state: false };
+    let now = log.run(Time(0), wall_ms, &mut output);
+    if log.replica.settings().strategy.traits.order == Ordering::Partial {
+        log.committed_frontier = log.replica.mark().frontier;
+        log.replica.force_decisions(&mut output);
+        log.run(now, wall_ms, &mut output);
     }
     for batch in [output.write_batch, log.replica.take_unflushed()] {
         log.add_changes(batch);
@@ -65,12 +59,28 @@ pub fn replay_log<M: StateMachine>(
 }
 
 impl<M: StateMachine> ReplayedLog<M> {
-    /// The epoch and the number of the entries that were applied before the replay. It is zero where the end of the log ranks copies better:
-    /// in a partial order, and if only a leader proposes.
+    /// Runs the replica alone for the replay's duration, and returns the time at its end.
+    fn run(&mut self, start: Time, wall_ms: u64, output: &mut Output) -> Time {
+        let (mut now, mut was_applying) = (start, false);
+        // The step that completes a long batch leaves the remaining decisions to the next.
+        while now.since(start) < REPLAY_DURATION || was_applying || self.replica.is_applying() {
+            self.replica.offer(Event::RecordsDurable(output.last_ticket));
+            self.add_changes(output.write_batch.take());
+            output.clear();
+            was_applying = self.replica.is_applying();
+            if !was_applying {
+                now = self.replica.wake_at().max(now + Duration::from_millis(1));
+            }
+            self.replica.step(now, wall_ms, output);
+        }
+        now
+    }
+
+    /// The epoch and the number of the entries that the replica knew to be committed. It is zero if only a leader proposes, because the end
+    /// of the log then ranks copies better.
     pub fn committed(&self) -> (Epoch, u64) {
-        let traits = &self.replica.settings().strategy.traits;
-        if traits.order == Ordering::Total && !traits.has_leader {
-            (self.stored_frontier.epoch, self.stored_frontier.count())
+        if !self.replica.settings().strategy.traits.has_leader {
+            (self.committed_frontier.epoch, self.committed_frontier.count())
         } else {
             (Epoch(0), 0)
         }

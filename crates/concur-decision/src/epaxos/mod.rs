@@ -169,6 +169,10 @@ impl Protocol for EPaxos {
         true
     }
 
+    fn force_decisions(&mut self, cx: &mut Context<Self>) {
+        self.commit_known_commands(cx);
+    }
+
     fn inspect(&self) -> Inspection {
         let votes = || self.lanes.iter().flat_map(|lane| lane.votes.values());
         let rounds = votes().map(|vote| vote.promised_ballot.round);

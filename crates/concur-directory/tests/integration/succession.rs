@@ -52,6 +52,15 @@ fn copy_that_lacks_committed_batches_loses_despite_its_later_clock() {
 }
 
 #[test]
+fn leaderless_copies_rank_by_committed_entries_in_reports_of_either_release() {
+    let position = |committed, applied| CopyPosition { committed: (Epoch(0), committed), applied, ..CopyPosition::default() };
+    for (at_n1, winner) in [(position(6, 6), "n1"), (position(5, 9), "n1"), (position(0, 6), "n1"), (position(0, 4), "n0")] {
+        let seed = recover(&mut start().0, [position(5, 8), at_n1]);
+        assert_eq!(seed.configuration.members[0].name, winner);
+    }
+}
+
+#[test]
 fn term_base_of_a_successor_omits_the_epoch() {
     let epoch = Epoch(1 << 35);
     let position = CopyPosition { epoch, term: epoch.0 + 5000, ..CopyPosition::default() };

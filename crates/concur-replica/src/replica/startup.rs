@@ -170,6 +170,12 @@ impl<M: StateMachine> Replica<M> {
         replica.step(now, wall_ms, out);
         Ok(replica)
     }
+
+    /// Decides the logged commands without a quorum. The next step applies them.
+    pub(crate) fn force_decisions(&mut self, out: &mut Output) {
+        self.replication.force_decisions(&mut self.cx);
+        self.perform_effects(ReplicaSet::EMPTY, out);
+    }
 }
 
 fn has_entries(stored_state: &dyn StoredState) -> Result<bool, Corrupt> {

@@ -104,6 +104,13 @@ impl Replication {
         }
     }
 
+    /// See [`concur_core::Protocol::force_decisions`].
+    pub(crate) fn force_decisions(&mut self, cx: &mut Context) {
+        if let Some(protocol) = cx.lifecycle.protocol_mut() {
+            protocol.force_decisions(&mut self.effects);
+        }
+    }
+
     /// Takes the queued effects.
     pub(crate) fn take_effects(&mut self) -> Vec<AnyEffect> {
         std::mem::take(&mut self.effects)

@@ -11,6 +11,7 @@
 //! - [`read_levels`]: the freshness of each read level.
 //! - [`divergence`]: members compare digests, and a diverged one is rebuilt.
 //! - [`reconciliation`]: members with diverged states adopt one state.
+//! - [`log_replay`]: what a forced recovery keeps.
 //! - [`restarts`]: serializable reads after a restart.
 //! - [`bundles`]: a busy leader proposes the batches of all members together.
 //! - [`scripted_replica`]: one replica with a scripted protocol.
@@ -24,6 +25,7 @@ mod deferred_send;
 mod divergence;
 mod epochs;
 mod group_time;
+mod log_replay;
 mod long_commands;
 mod malformed_input;
 mod nearest_source;

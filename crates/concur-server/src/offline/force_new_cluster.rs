@@ -1,9 +1,8 @@
 //! Forced recovery, the last resort for a group that has permanently lost its quorum: one node becomes its only member.
 //!
-//! The node first applies the log entries beyond its stored state. In a total order these are all entries that it ever accepted,
-//! acknowledged or not, because the lost members can no longer report which were. In a partial order they are the entries that it knows to
-//! be committed. Writes that other members acknowledged and this node never received are lost. If those members returned, they would
-//! continue a separate history.
+//! The node first applies the log entries beyond its stored state. These are all entries that it ever accepted, acknowledged or not,
+//! because the lost members can no longer report which were. Writes that other members acknowledged and this node never received are lost.
+//! If those members returned, they would continue a separate history.
 //!
 //! The cluster's directory is dropped, because it describes nodes and namespaces that are lost. A member of the primary namespace
 //! bootstraps a new one when it starts, which adopts the recovered namespaces.

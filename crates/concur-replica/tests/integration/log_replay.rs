@@ -1,0 +1,45 @@
+//! What a forced recovery keeps of a survivor's log.
+
+use crate::sum_machine::SumMachine;
+use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
+use concur_replica::{RecoveredState, ReplayedLog, replay_log};
+
+/// Replays a member's durable records.
+fn replay(cluster: &TestCluster, index: usize) -> ReplayedLog<SumMachine> {
+    let node = &cluster.nodes[index];
+    let state_entries = Vec::from_iter(node.stored_state.clone());
+    let recovered_state = RecoveredState { records: node.records[..node.durable_count].to_vec(), state_entries };
+    replay_log(cluster.replica(index).settings().clone(), recovered_state, None, SumMachine::new(true)).unwrap()
+}
+
+#[test]
+fn each_member_of_the_quorum_keeps_a_write_as_soon_as_it_is_acknowledged() {
+    for &strategy in concur_decision::registry() {
+        let mut cluster = TestCluster::new(Setup::new(strategy, 3));
+        cluster.isolate(2);
+        for count in 1..=6 {
+            let request_id = cluster.submit_command(count as usize % 2, None, &[1, 1]);
+            cluster.await_ok(request_id);
+            for survivor in [0, 1] {
+                let kept_count = replay(&cluster, survivor).replica.machine().sums.get(&1).map_or(0, |&(count, _)| count);
+                assert_eq!(kept_count, count, "{}, member {survivor}", strategy.traits.name);
+            }
+        }
+    }
+}
+
+#[test]
+fn proposals_of_a_cut_off_member_do_not_raise_its_rank() {
+    for &strategy in concur_decision::registry().iter().filter(|strategy| !strategy.traits.has_leader) {
+        let mut cluster = TestCluster::new(Setup::new(strategy, 3));
+        cluster.isolate(2);
+        for _ in 0..5 {
+            cluster.submit_command(2, None, &[2, 1]);
+            cluster.run_for(ELECTION_TIMEOUT / 10);
+        }
+        let request_id = cluster.submit_command(0, None, &[1, 1]);
+        cluster.await_ok(request_id);
+        cluster.run_for(ELECTION_TIMEOUT);
+        assert!(replay(&cluster, 1).committed() > replay(&cluster, 2).committed(), "{}", strategy.traits.name);
+    }
+}
