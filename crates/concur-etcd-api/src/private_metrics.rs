@@ -11,7 +11,11 @@ use concur_node::monitor::Monitor;
 use http::header::WWW_AUTHENTICATE;
 use http::{HeaderValue, Request, StatusCode};
 use std::sync::Arc;
+use std::time::Duration;
 use tonic::metadata::MetadataMap;
+
+/// After this time a probe gets the redacted response. Checking its credentials may need a quorum, and probes often time out after 1 s.
+const PROBE_CHECK_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Calls `respond` with the monitor that the request's sender may see.
 pub(crate) fn with_caller_monitor<B>(
@@ -26,7 +30,9 @@ pub(crate) fn with_caller_monitor<B>(
     credentials.common_name.take_if(|_| is_relayed(request.headers()));
     Box::pin(async move {
         let has_secret = credentials.token.is_some();
-        let is_operator = is_operator(&access, credentials).await;
+        let is_probe = ["/health", "/livez", "/readyz"].iter().any(|endpoint| request.uri().path().starts_with(endpoint));
+        let check = is_operator(&access, credentials);
+        let is_operator = if is_probe { tokio::time::timeout(PROBE_CHECK_TIME_MAX, check).await.unwrap_or(false) } else { check.await };
         // A scraper's labels must not change silently. A probe must never fail because of its credentials.
         if has_secret && !is_operator && request.uri().path() == "/metrics" {
             let mut response = text_response(StatusCode::UNAUTHORIZED, PLAIN_TEXT, "the credentials are not those of an operator\n");

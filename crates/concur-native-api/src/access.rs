@@ -125,9 +125,7 @@ impl NativeFrontend {
             Box::pin(self.authorize_administrative(group, credentials, command)).await?;
         }
         // The store checks only the role for other commands, and would miss a new password.
-        let is_checked_by_keys =
-            Command::is_encoded_key_write(command) || matches!(Command::from_bytes(command), Ok(Command::LeaseRenew { .. }));
-        let access = if is_checked_by_keys { StoreAccess::Linearizable } else { StoreAccess::Data };
+        let access = if Command::is_encoded_key_write(command) { StoreAccess::Linearizable } else { StoreAccess::Data };
         let account = self.shared.access.identify_for(group, credentials, access).await?;
         concur_kv::command_with_account(&account, command).ok_or_else(embedded_user_error)
     }

@@ -181,12 +181,20 @@ async fn tree_needs_a_quorum_of_its_users_and_denies_nobody_without_it() {
     ann.create("/node", "data", create_mode::EPHEMERAL).await;
     let session = ann.connection.session.clone();
 
+    let login = http::post(cluster.client_address(0), "/v3/auth/authenticate", r#"{"name":"ann","password":"pw"}"#);
+    let token = login.split(r#""token":""#).nth(1).and_then(|rest| rest.split('"').next()).expect(&login);
+    let authorization = format!("Authorization: {token}\r\n");
+
     // The directory and the tree keep their quorums. A denial would end the session.
     cluster.kill(1);
     let mut stranger = Client::connect(&address, None).await;
     stranger.send(&Request::Ping.encode(1)).await;
     stranger.assert_closed().await;
     ann.assert_closed().await;
+    for (path, body) in [("lease/grant", r#"{"TTL":60}"#), ("lease/revoke", r#"{"ID":1}"#), ("lock/lock", r#"{"name":"dHJlZS8="}"#)] {
+        let response = http::post_with_headers(cluster.client_address(0), &format!("/v3/{path}"), &authorization, body);
+        assert!(response.contains("admits no users"), "{path}: {response}");
+    }
 
     cluster.start(1);
     cluster.cli().retry("put key value");
