@@ -92,6 +92,8 @@ fn matrix_source_of_a_copy_does_not_return_writable_beside_its_target() {
         cluster.cli().run(line);
     }
     assert!(cluster.cli().json("backup verify before target")["warnings"].to_string().contains("both return writable"));
+    let offline_restore = "backup restore before target --name n0 --data-dir refused";
+    cluster.cli().command(offline_restore).assert_fails_with(3, &["both return writable", "nothing was restored"]);
 
     let restore = |backup: &str| cluster.cli().command(&format!("namespace restore --keyspace old --from {backup} --yes"));
     restore("after").assert_success();
@@ -101,6 +103,23 @@ fn matrix_source_of_a_copy_does_not_return_writable_beside_its_target() {
     }
     restore("before").assert_success();
     wait_for_gaps(&cluster, &[]);
+}
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_backup_is_restored_after_the_source_of_a_copy_is_created_again() {
+    let cluster = listed_nodes(&["paris"]).start_all();
+    let create = |name: &str| {
+        cluster.cli().retry(&format!("keyspace create {name}"));
+        cluster.cli().run(&format!("keyspace add-route {name} a --shards 1 --replicas 1"));
+    };
+    ["old", "new"].into_iter().for_each(create);
+    for line in ["keyspace copy old new --finish", "keyspace remove old --yes"] {
+        cluster.cli().run(line);
+    }
+    create("old");
+    cluster.cli().run("backup save saved");
+    cluster.cli().run("backup restore saved --name n0 --data-dir restored");
 }
 
 #[test]

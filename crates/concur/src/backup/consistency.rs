@@ -1,18 +1,22 @@
 //! The checks that the snapshots of several namespaces fit together.
 
-use super::invalid;
 use super::merge::MergedBackup;
+use super::{SavedBackup, invalid};
 use concur_directory::{RestoreGap, RestoreGapKind, keyspace_of_shard};
 use std::collections::BTreeMap;
 
 impl MergedBackup<'_> {
-    /// Checks that the snapshots of each transaction scope belong to one cut.
+    /// Checks that the snapshots of each transaction scope belong to one cut, and that no keyspace is from before its copy ended while
+    /// the target is from after it.
     ///
     /// # Errors
     ///
-    /// Names two snapshots between which a transaction may be partly applied.
+    /// Names two snapshots between which a transaction may be partly applied, or two keyspaces that would both accept writes.
     pub fn check_cuts(&self) -> std::io::Result<()> {
-        self.mixed_cuts().first().map_or(Ok(()), |gap| Err(invalid(format!("{}; restoring both needs --allow-mixed-cuts", gap.message))))
+        // Within one backup, the source is usually a new keyspace with the old one's name.
+        let copy_gaps = self.writable_copy_sources(|source, target| !std::ptr::eq(source, target));
+        let first_gap = self.mixed_cuts().into_iter().chain(copy_gaps).next();
+        first_gap.map_or(Ok(()), |gap| Err(invalid(format!("{}; restoring both needs --allow-mixed-cuts", gap.message))))
     }
 
     /// One gap for each scope whose snapshots are from different cuts.
@@ -33,17 +37,22 @@ impl MergedBackup<'_> {
         gaps.into_values().collect()
     }
 
-    /// One gap for each keyspace that was saved before the end of its copy, while the target was saved after it.
-    pub(super) fn writable_copy_sources(&self) -> Vec<RestoreGap> {
-        let shards = || self.snapshots().filter_map(|(_, entry)| Some((entry, keyspace_of_shard(&entry.name)?, &entry.route.as_ref()?.0)));
-        let targets =
-            BTreeMap::from_iter(shards().filter_map(|(entry, target, prefix)| Some(((entry.copied_from.as_deref()?, prefix), target))));
+    /// One gap for each keyspace that was saved before the end of its copy, while the target was saved after it. `is_relevant` gets the
+    /// backups of the source and of the target.
+    pub(super) fn writable_copy_sources(&self, is_relevant: fn(&SavedBackup, &SavedBackup) -> bool) -> Vec<RestoreGap> {
+        let (mut sources, mut targets) = (Vec::new(), BTreeMap::new());
+        for (backup, entry) in self.snapshots() {
+            let Some((keyspace, (prefix, _))) = keyspace_of_shard(&entry.name).zip(entry.route.as_ref()) else { continue };
+            targets.extend(entry.copied_from.as_deref().map(|source| ((source, prefix), (backup, keyspace))));
+            sources.extend((!entry.read_only).then_some((backup, entry, keyspace, prefix)));
+        }
 
         let mut gaps = BTreeMap::new();
-        for (entry, source, prefix) in shards().filter(|(entry, ..)| !entry.read_only) {
-            if let Some(target) = targets.get(&(source, prefix)) {
-                let message =
-                    format!("{source} was copied to {target}, but both return writable: remove the one that clients must not use");
+        for (backup, entry, source, prefix) in sources {
+            if let Some((target_backup, target)) = targets.get(&(source, prefix))
+                && is_relevant(backup, target_backup)
+            {
+                let message = format!("{source} was copied to {target}, but both return writable, and clients must use only one");
                 gaps.insert(source, RestoreGap::new(&entry.name, RestoreGapKind::Manual, &message));
             }
         }

@@ -197,7 +197,7 @@ impl<'a> MergedBackup<'a> {
         }
 
         gaps.extend(self.mixed_cuts());
-        gaps.extend(self.writable_copy_sources());
+        gaps.extend(self.writable_copy_sources(|_, _| true));
         gaps.extend(self.undone_erasures(audit_file)?);
         Ok(gaps)
     }
