@@ -151,8 +151,8 @@ fn long_run_is_cut_to_its_end_and_keeps_the_initial_state() {
 #[ignore = "cargo xtask full matrix"]
 fn matrix_hundred_thousand_events_fit_without_a_window() {
     let mut schedule = Schedule::generate(&Options { replicas: Some(5), faults: Vec::new(), ..Options::new(registry()[0]) }, 1);
-    // An operation causes about 30 events at five replicas.
-    let repeat_count = 3_000_usize.div_ceil(schedule.operation_count());
+    // An operation causes about 25 events at five replicas.
+    let repeat_count = 4_000_usize.div_ceil(schedule.operation_count());
     for client in &mut schedule.clients {
         let operations = client.operations.repeat(repeat_count).into_iter().zip(0..);
         client.operations = operations.map(|(operation, number)| Operation { number, ..operation }).collect();
@@ -160,6 +160,7 @@ fn matrix_hundred_thousand_events_fit_without_a_window() {
     schedule.healed *= repeat_count as u32;
     let replay = Replay::record(&schedule);
     println!("{} events, {} steps, {} bytes", replay.outcome.events, replay.step_count, replay.html.len());
+    assert_eq!(replay.outcome.verdict, Verdict::Valid, "a replica must catch up from a snapshot of hundreds of chunks");
     assert!(replay.outcome.events >= 100_000);
     assert!(replay.html.len() < 10_000_000 && replay.shown_steps.start == 1, "{} bytes, steps {:?}", replay.html.len(), replay.shown_steps);
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The longest job of a slow engine, in election timeouts.
 const SLOW_JOB_ELECTIONS_MAX: u32 = 8;
-/// The rate at which a read finds that its view was dropped.
+/// The rate at which a read finds that its view was dropped. It ends with the other faults, or a snapshot of many chunks would never arrive.
 const LOST_VIEWS_PER_MILLION: u32 = 20_000;
 
 impl<'a, M: Mode<'a>> Cluster<'a, M> {
@@ -284,7 +284,7 @@ impl<'a, M: Mode<'a>> Cluster<'a, M> {
     pub(crate) fn handle_view_read(&mut self, group: usize, node_index: usize, view: u64) -> Result<(), Violation> {
         let bytes_max = self.schedule.tuning.transfer_bytes_max;
         let Some(driver) = self.nodes[node_index].driver_mut(group) else { return Ok(()) };
-        if self.rng.chance(LOST_VIEWS_PER_MILLION) {
+        if self.rng.chance(LOST_VIEWS_PER_MILLION) && !self.is_healed {
             driver.views.remove(&view);
             self.coverage.insert("view lost");
         }
