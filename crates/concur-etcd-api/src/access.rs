@@ -75,7 +75,8 @@ fn admin_scope_of(call: Call) -> Option<AdminScope> {
 fn store_access_of(call: Call) -> StoreAccess {
     match call {
         Call::Status | Call::MemberList | Call::AuthStatus => StoreAccess::Status,
-        Call::Put | Call::DeleteRange | Call::Unlock | Call::Proclaim | Call::Resign => StoreAccess::Linearizable,
+        Call::Put | Call::DeleteRange => StoreAccess::Linearizable,
+        Call::Lock | Call::Unlock | Call::Campaign | Call::Proclaim | Call::Resign => StoreAccess::Linearizable,
         _ => StoreAccess::Data,
     }
 }

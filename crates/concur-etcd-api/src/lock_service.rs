@@ -70,13 +70,13 @@ impl Etcd {
             return Err(Status::invalid_argument(format!("concur: ttl_s is {}, but must be at least {minimum}", request.ttl_s)));
         }
         let grant = etcd_pb::LeaseGrantRequest { ttl: i64::from(request.ttl_s) + i64::from(request.lock_delay_s), id: 0 };
-        let lease = self.grant_lease(grant, &caller.context().await?).await?;
+        let lease = self.grant_lease(grant, &caller.client.lease_context(self).await?).await?;
         Ok(Response::new(pb::Session { lease: lease.id, lease_ttl_s: lease.ttl }))
     }
 
     async fn lock_keep_alive(&self, request: Request<pb::SessionRequest>) -> CallResult<pb::Session> {
         let (caller, pb::SessionRequest { lease }) = Caller::split(self, request);
-        match self.execute(Command::LeaseRenew { ids: vec![LeaseId(lease)] }, &caller.context().await?).await? {
+        match self.execute(Command::LeaseRenew { ids: vec![LeaseId(lease)] }, &caller.client.lease_context(self).await?).await? {
             Reply::LeasesRenewed { ttls_s, .. } => match ttls_s[..] {
                 [lease_ttl_s] if lease_ttl_s > 0 => Ok(Response::new(pb::Session { lease, lease_ttl_s })),
                 _ => Err(kv_error_status(KvError::LeaseNotFound)),
@@ -380,7 +380,7 @@ impl Caller {
 
     /// The key of a jointly held lock does not end with a lease. So the lease's keys are read through the log, in the revocation's commit.
     async fn close_session(&self, id: LeaseId) -> Result<(), Status> {
-        let context = self.context().await?;
+        let context = self.client.lease_context(&self.etcd).await?;
         let query = Query::LeaseTimeToLive { id, keys: true, now_ms: crate::lease::now_ms() };
         let execute = |command| self.etcd.execute(command, &context);
         let (listing, revocation) = tokio::join!(biased; execute(Command::Read(query)), execute(Command::LeaseRevoke { id }));

@@ -142,7 +142,7 @@ impl Waiter {
             return Ok(LeaseId(requested_id));
         }
         let request = concur_proto::etcdserverpb::LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 };
-        self.etcd.grant_lease(request, &self.reauthenticate().await?).await.map(|response| LeaseId(response.id))
+        self.etcd.grant_lease(request, &self.client.lease_context(&self.etcd).await?).await.map(|response| LeaseId(response.id))
     }
 
     pub(super) async fn execute_txn(&self, txn: Txn) -> Result<(Vec<OpReply>, bool, ResponseHeader), Status> {

@@ -41,6 +41,11 @@ impl WaitingClient {
             Err(status) => Err(status),
         }
     }
+
+    /// The context of a step that grants, renews or revokes a lease. The store would accept an outdated account for those.
+    pub(crate) async fn lease_context(&self, etcd: &Etcd) -> Result<RequestContext, Status> {
+        etcd.reauthenticate(Call::LeaseGrant, &self.credentials).await
+    }
 }
 
 impl Etcd {
