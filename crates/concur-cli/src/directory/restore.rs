@@ -40,7 +40,7 @@ pub(crate) struct NamespaceRestoreArgs {
     /// Leave existing namespaces alone
     #[arg(long, env = "CONCUR_SKIP_EXISTING")]
     skip_existing: bool,
-    /// Accept snapshots of a transaction scope that are not from one cut, and may have partial transactions
+    /// Accept snapshots from different cuts, which may have partial transactions or make both keyspaces of a copy writable
     #[arg(long, env = "CONCUR_ALLOW_MIXED_CUTS")]
     allow_mixed_cuts: bool,
     /// Replace a region's name in the saved residency rules

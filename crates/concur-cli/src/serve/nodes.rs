@@ -25,7 +25,7 @@ pub(super) struct NodeListArgs {
     /// If the nodes bootstrap a cluster, start it from these backups
     #[arg(long, env = "CONCUR_RESTORE", requires = "nodes", value_name = "BACKUP,…", value_delimiter = ',')]
     restore: Vec<PathBuf>,
-    /// With --restore, accept snapshots of a transaction scope that are not from one cut, and may have partial transactions
+    /// With --restore, accept snapshots from different cuts, which may have partial transactions or make both keyspaces of a copy writable
     #[arg(long, env = "CONCUR_ALLOW_MIXED_CUTS")]
     allow_mixed_cuts: bool,
 }

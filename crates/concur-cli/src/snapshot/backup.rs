@@ -79,7 +79,7 @@ pub(crate) struct BackupRestoreArgs {
     bump_args: BumpRevisionArgs,
     #[command(flatten)]
     rule_args: RuleOverrideArgs,
-    /// Accept snapshots of a transaction scope that are not from one cut, and may have partial transactions
+    /// Accept snapshots from different cuts, which may have partial transactions or make both keyspaces of a copy writable
     #[arg(long, env = "CONCUR_ALLOW_MIXED_CUTS")]
     allow_mixed_cuts: bool,
     #[command(flatten)]
