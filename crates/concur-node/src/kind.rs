@@ -281,7 +281,7 @@ impl<K: Kind> AnyKind for K {
             committed: log.committed(),
             epoch: frontier.epoch,
             logged_ms: log.logged_ms(),
-            applied: frontier.count(),
+            applied: log.applied_count,
             term: log.replica.term(),
             batch_counts: log.batch_counts(),
         };

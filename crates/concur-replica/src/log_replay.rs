@@ -22,7 +22,10 @@ pub struct ReplayedLog<M: StateMachine> {
     pub changes: BTreeMap<Bytes, Option<Bytes>>,
     /// Whether `changes` replace the whole stored state.
     pub is_full_state: bool,
-    committed_frontier: Frontier,
+    /// The number of applied entries in its epoch. In a partial order it counts only the committed ones, because a member that is cut off
+    /// still adds entries.
+    pub applied_count: u64,
+    stored_frontier: Frontier,
     stored_batches: BTreeMap<ReplicaId, u64>,
 }
 
@@ -40,11 +43,12 @@ pub fn replay_log<M: StateMachine>(
     let (settings, wall_ms) = (replay_settings(settings, &recovered_state)?, logged_ms_of(&recovered_state.state_entries)?);
     let (mut output, has_stored_nothing) = (Output::default(), recovered_state.state_entries.is_empty());
     let replica = Replica::start_from(settings, recovered_state, stored_state, machine, Time(0), wall_ms, Rng::new(1), &mut output)?;
-    let (committed_frontier, stored_batches) = (replica.mark().frontier, replica.applied_table().batch_counts());
-    let mut log = ReplayedLog { committed_frontier, stored_batches, replica, changes: BTreeMap::new(), is_full_state: false };
+    let (stored_frontier, stored_batches) = (replica.mark().frontier, replica.applied_table().batch_counts());
+    let mut log =
+        ReplayedLog { stored_frontier, stored_batches, replica, changes: BTreeMap::new(), is_full_state: false, applied_count: 0 };
     let now = log.run(Time(0), wall_ms, &mut output);
+    log.applied_count = log.replica.mark().frontier.count();
     if log.replica.settings().strategy.traits.order == Ordering::Partial {
-        log.committed_frontier = log.replica.mark().frontier;
         log.replica.force_decisions(&mut output);
         log.run(now, wall_ms, &mut output);
     }
@@ -76,18 +80,24 @@ impl<M: StateMachine> ReplayedLog<M> {
         now
     }
 
-    /// The epoch and the number of the entries that the replica knew to be committed. It is zero if only a leader proposes, because the end
-    /// of the log then ranks copies better.
+    /// The epoch and the number of the entries that were applied before the replay. It is zero where the end of the log ranks copies better:
+    /// in a partial order, and if only a leader proposes.
     pub fn committed(&self) -> (Epoch, u64) {
-        if !self.replica.settings().strategy.traits.has_leader {
-            (self.committed_frontier.epoch, self.committed_frontier.count())
+        let traits = &self.replica.settings().strategy.traits;
+        if traits.order == Ordering::Total && !traits.has_leader {
+            (self.stored_frontier.epoch, self.stored_frontier.count())
         } else {
             (Epoch(0), 0)
         }
     }
 
-    /// For each origin, the number of its batches that were applied before the replay, and after it. Empty unless only a leader proposes.
+    /// For each origin, the number of its batches that were applied before the replay, and after it. Without a leader, it is empty
+    /// in a total order. In a partial order, the first origin stands for all and has only the second number, which breaks ties.
     pub fn batch_counts(&self) -> BTreeMap<ReplicaId, (u64, u64)> {
+        let traits = &self.replica.settings().strategy.traits;
+        if traits.order == Ordering::Partial && !traits.has_leader {
+            return [(ReplicaId(0), (0, self.replica.mark().frontier.count()))].into();
+        }
         let counts = self.replica.applied_table().batch_counts().into_iter().filter(|_| self.replica.settings().strategy.traits.has_leader);
         counts.map(|(origin, count)| (origin, (self.stored_batches.get(&origin).copied().unwrap_or(0), count))).collect()
     }

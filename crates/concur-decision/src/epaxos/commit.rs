@@ -3,7 +3,7 @@
 use super::messages::{Deps, InstanceStatus, Message, Payload, Record};
 use super::state::{EPaxos, Stage, voted_value};
 use crate::saturation::is_saturated;
-use concur_core::{Context, Instance, LaneId, Refusal, ReplicaId, ReplicaSet, Ticket, Value};
+use concur_core::{Context, Instance, LaneId, Refusal, ReplicaId, ReplicaSet, Ticket};
 
 impl EPaxos {
     /// Broadcasts a fast commit once its record is durable.
@@ -62,38 +62,6 @@ impl EPaxos {
         // No message waits for this record; it only avoids a catch-up request after a restart.
         cx.persist(Record::Committed { instance, payload, deps });
         self.deliver_decision(instance, cx);
-    }
-
-    /// Commits every undecided instance whose command is known, for a forced recovery: any of them may have been acknowledged.
-    ///
-    /// A command without an accepted value gets its coordinator's dependencies, with which the fast path commits it. This voter's own
-    /// additions show only that the command arrived later than a rival, so it is committed after the others. Unknown instances stay
-    /// undecided and block their dependents.
-    pub(super) fn commit_known_commands(&mut self, cx: &mut Context<Self>) {
-        let mut undecided = Vec::new();
-        for (index, lane) in self.lanes.iter().enumerate() {
-            for (&number, vote) in &lane.votes {
-                let instance = Instance { lane: LaneId(index as u8), number };
-                let has_value = vote.status == InstanceStatus::Accepted || (vote.command.is_some() && !vote.initial_deps.0.is_empty());
-                if has_value && !self.is_decided(instance) {
-                    let is_pending = vote.status != InstanceStatus::Accepted;
-                    let arrival = (vote.deps != vote.initial_deps, vote.deps.0.iter().copied().fold(0, u64::saturating_add));
-                    undecided.push(((is_pending, arrival), instance));
-                }
-            }
-        }
-        undecided.sort();
-
-        for (_, instance) in undecided {
-            let vote = self.vote_mut(instance);
-            if vote.status != InstanceStatus::Accepted {
-                vote.deps = vote.initial_deps.clone();
-            }
-            // The recovery replaces the configuration, and the end of the epoch would drop the commands after this one.
-            vote.is_noop |= vote.command.as_ref().is_some_and(Value::is_reconfig);
-            vote.status = InstanceStatus::Committed;
-            self.deliver_decision(instance, cx);
-        }
     }
 
     /// Checks that an instance is never decided twice with different results.

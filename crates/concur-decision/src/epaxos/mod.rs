@@ -68,6 +68,7 @@ mod catch_up;
 mod commit;
 mod compaction;
 mod conflict_index;
+mod forced_recovery;
 mod heartbeat;
 mod messages;
 mod pre_accept;

@@ -70,10 +70,8 @@ impl Directory {
     pub(super) fn plan_seed(&self, succession: &Succession) -> Option<Seed> {
         let Succession { base, positions, source, .. } = succession;
         let is_complete = |copy: &CopyPosition| !positions.values().any(|other| copy.lacks_commits_of(other));
-        // In a partial order, a node of feature level 5 replays only committed entries, and reports their number as `applied`.
-        let counts_commits = positions.values().any(|copy| copy.committed != Default::default());
-        let is_older_report = |copy: &CopyPosition| counts_commits && copy.committed == Default::default() && copy.logged_ms == 0;
-        let committed = |copy: &CopyPosition| if is_older_report(copy) { (copy.epoch, copy.applied) } else { copy.committed };
+        // A strategy that reports no committed count may have replaced one that does, so its epoch must still count.
+        let committed = |copy: &CopyPosition| if copy.committed == Default::default() { (copy.epoch, 0) } else { copy.committed };
         let rank = |copy: &CopyPosition| (copy.is_sound, is_complete(copy), committed(copy), copy.clone());
         let name = match source {
             SeedSource::Upload { node } => node,

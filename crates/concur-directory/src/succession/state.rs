@@ -72,12 +72,12 @@ pub struct CopyPosition {
     pub epoch: Epoch,
     /// The logged time of its last batch; 0 in a partial order. It ranks a deposed leader's long log below that of a later leader.
     pub logged_ms: u64,
-    /// The number of its entries in that epoch.
+    /// The number of its entries in that epoch; in a partial order, of the committed ones.
     pub applied: u64,
     /// The term that its clients see.
     pub term: u64,
-    /// For each origin, the number of its batches that the copy knew to be committed, and the number at the end of its log. Empty unless
-    /// only a leader proposes.
+    /// For each origin, the number of its batches that the copy knew to be committed, and the number at the end of its log. Without a
+    /// leader it is empty, or in a partial order has one total, which breaks ties.
     pub batch_counts: BTreeMap<ReplicaId, (u64, u64)>,
 }
 

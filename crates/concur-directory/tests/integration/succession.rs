@@ -52,12 +52,10 @@ fn copy_that_lacks_committed_batches_loses_despite_its_later_clock() {
 }
 
 #[test]
-fn leaderless_copies_rank_by_committed_entries_in_reports_of_either_release() {
-    let position = |committed, applied| CopyPosition { committed: (Epoch(0), committed), applied, ..CopyPosition::default() };
-    for (at_n1, winner) in [(position(6, 6), "n1"), (position(5, 9), "n1"), (position(0, 6), "n1"), (position(0, 4), "n0")] {
-        let seed = recover(&mut start().0, [position(5, 8), at_n1]);
-        assert_eq!(seed.configuration.members[0].name, winner);
-    }
+fn copy_from_before_a_switch_of_strategy_loses() {
+    let leaderless = CopyPosition { committed: (Epoch(3), 50), epoch: Epoch(3), logged_ms: 1000, applied: 50, ..CopyPosition::default() };
+    let with_leader = CopyPosition { epoch: Epoch(4), logged_ms: 2000, applied: 1, ..CopyPosition::default() };
+    assert_eq!(recover(&mut start().0, [with_leader, leaderless]).configuration.members[0].name, "n0");
 }
 
 #[test]

@@ -40,6 +40,7 @@ fn proposals_of_a_cut_off_member_do_not_raise_its_rank() {
         let request_id = cluster.submit_command(0, None, &[1, 1]);
         cluster.await_ok(request_id);
         cluster.run_for(ELECTION_TIMEOUT);
-        assert!(replay(&cluster, 1).committed() > replay(&cluster, 2).committed(), "{}", strategy.traits.name);
+        let [in_majority, cut_off] = [1, 2].map(|index| replay(&cluster, index)).map(|log| (log.committed(), log.applied_count));
+        assert!(in_majority > cut_off, "{}", strategy.traits.name);
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of EPaxos.
 
+mod forced_recovery;
 mod regressions;
 mod restarts;
 mod validation;
