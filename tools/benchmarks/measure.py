@@ -96,7 +96,8 @@ def measure(command: str, programs: dict[str, Path]) -> Json | None:
     with tempfile.NamedTemporaryFile() as file, subprocess.Popen([*words, "--out", file.name], cwd=REPOSITORY, env=environment) as process:
         try:
             if process.wait(TIMEOUT_SECONDS) == 0:
-                report: Json = json.load(file, parse_float=lambda text: round(float(text), 4))
+                # The command replaces the file, so the open handle stays empty.
+                report: Json = json.loads(Path(file.name).read_text(), parse_float=lambda text: round(float(text), 4))
                 return report
         except subprocess.TimeoutExpired:
             print(f"no result within {TIMEOUT_SECONDS} s", file=sys.stderr)

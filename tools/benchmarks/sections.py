@@ -250,8 +250,8 @@ def render_overload(page: Page, report: Json) -> Iterator[str]:
 
 
 def render_hot_keys(_: Page, report: Json) -> Iterator[str]:
-    systems = " and ".join(f"{system} {version}" for system, version in report["versions"].items())
-    yield f"This section measured {systems}. {report['note']}".strip()
+    if report["note"]:
+        yield report["note"]
 
     methods = {"run": "`Run`, one store", "run-shards": "`Run`, four shards", "loop-shards": "hand-written loop, four shards", "stm": "STM, one store"}
     cases: dict[str, dict[int, list[Json]]] = {}
@@ -268,7 +268,6 @@ def render_hot_keys(_: Page, report: Json) -> Iterator[str]:
 def render_regions(_: Page, report: Json) -> Iterator[str]:
     results, regions = [report, *report["others"]], report["regions"]
     names = [region["name"] for region in regions]
-    yield "This section measured " + ", ".join(f"{result['system']['name']} {result['system']['version']}" for result in results) + "."
 
     rows = [["the floor", "", *(str(region["floor_ms"]) for region in regions)]]
     for operation, key in (("put", "lone_put"), ("`strong` read", "lone_read")):
