@@ -49,8 +49,13 @@ pub fn replay_log<M: StateMachine>(
     let now = log.run(Time(0), wall_ms, &mut output);
     log.applied_count = log.replica.mark().frontier.count();
     if log.replica.settings().strategy.traits.order == Ordering::Partial {
+        let epoch = log.replica.mark().frontier.epoch;
         log.replica.force_decisions(&mut output);
         log.run(now, wall_ms, &mut output);
+        // A forced command may unblock a committed reconfiguration, and the replica has no entry of the next epoch.
+        if log.replica.mark().frontier.epoch != epoch {
+            log.applied_count = 0;
+        }
     }
     for batch in [output.write_batch, log.replica.take_unflushed()] {
         log.add_changes(batch);
