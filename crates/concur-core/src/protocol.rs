@@ -86,8 +86,8 @@ pub trait Protocol: Sized + Clone + Hash + fmt::Debug + 'static {
         false
     }
 
-    /// Decides the commands in this voter's records without a quorum. Only a forced recovery calls this, on a stopped replica whose effects
-    /// reach no peer and no disk. A protocol with a total order needs no implementation, because the recovery gives this voter all the weight.
+    /// Decides the commands in this voter's records without a quorum. Only a forced recovery calls this, and it discards the resulting
+    /// messages and records. A protocol with a total order needs no implementation, because the recovery gives this voter all the weight.
     fn force_decisions(&mut self, _cx: &mut Context<Self>) {}
 }
 

@@ -31,7 +31,7 @@ pub enum StoreAccess {
     Status,
     /// Its keys, leases or users.
     Data,
-    /// The same, but only by writes of keys, for which the store checks its latest users.
+    /// The same, but only by key writes or linearizable reads, for which the store checks its latest users.
     Linearizable,
 }
 

@@ -97,7 +97,7 @@ impl<M: StateMachine> ReplayedLog<M> {
     }
 
     /// For each origin, the number of its batches that were applied before the replay, and after it. Without a leader, it is empty
-    /// in a total order. In a partial order, the first origin stands for all and has only the second number, which breaks ties.
+    /// in a total order. In a partial order it has one entry, `(0, total applied)`, as a tie-breaker between copies.
     pub fn batch_counts(&self) -> BTreeMap<ReplicaId, (u64, u64)> {
         let traits = &self.replica.settings().strategy.traits;
         if traits.order == Ordering::Partial && !traits.has_leader {

@@ -28,8 +28,8 @@ impl EPaxos {
 
     /// The dependencies with which to commit an instance; `None` if its value is unknown.
     ///
-    /// This voter's additions to a pre-accept put it after the rivals that arrived earlier, which may have won on the fast path. In each
-    /// lane they end before an unknown instance, which would block it, and before a rival that follows it and merely arrived earlier.
+    /// A pre-accepted command keeps the dependencies that this voter added, because those conflicting commands may have committed on the
+    /// fast path. In each lane they stop before an unknown instance, and before a conflicting command that directly depends on this one.
     fn forced_deps(&self, instance: Instance, vote: &Vote) -> Option<Deps> {
         let mut deps = proposed_deps(vote)?.clone();
         let Some(footprint) = vote.command.as_ref().map(Value::footprint) else { return Some(deps) };

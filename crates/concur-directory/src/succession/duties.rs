@@ -70,7 +70,7 @@ impl Directory {
     pub(super) fn plan_seed(&self, succession: &Succession) -> Option<Seed> {
         let Succession { base, positions, source, .. } = succession;
         let is_complete = |copy: &CopyPosition| !positions.values().any(|other| copy.lacks_commits_of(other));
-        // A strategy that reports no committed count may have replaced one that does, so its epoch must still count.
+        // Some strategies report no commit index. After a switch to one of them, a copy of the later epoch must still rank higher.
         let committed = |copy: &CopyPosition| if copy.committed == Default::default() { (copy.epoch, 0) } else { copy.committed };
         let rank = |copy: &CopyPosition| (copy.is_sound, is_complete(copy), committed(copy), copy.clone());
         let name = match source {

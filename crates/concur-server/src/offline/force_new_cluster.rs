@@ -2,7 +2,7 @@
 //!
 //! The node first applies the log entries beyond its stored state. These are all entries that it ever accepted, acknowledged or not,
 //! because the lost members can no longer report which were. Writes that other members acknowledged and this node never received are lost.
-//! If those members returned, they would continue a separate history.
+//! In a partial order, so are their dependents. If those members returned, they would continue a separate history.
 //!
 //! The cluster's directory is dropped, because it describes nodes and namespaces that are lost. A member of the primary namespace
 //! bootstraps a new one when it starts, which adopts the recovered namespaces.
