@@ -88,6 +88,8 @@ pub trait Protocol: Sized + Clone + Hash + fmt::Debug + 'static {
 
     /// Decides the commands in this voter's records without a quorum. Only a forced recovery calls this, and it discards the resulting
     /// messages and records. A protocol with a total order needs no implementation, because the recovery gives this voter all the weight.
+    ///
+    /// Conflicting commands that their dependencies leave unordered are applied in the order of these decisions, where that is possible.
     fn force_decisions(&mut self, _cx: &mut Context<Self>) {}
 }
 

@@ -27,6 +27,8 @@
 //! Nothing is returned after a reconfiguration entry, because it ends the epoch. Out of scope: applying commands, and limiting the size of
 //! components, which proposers must keep small.
 
+mod forced_order;
+
 use concur_core::{Footprint, Frontier, Instance, LaneId, Value};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -451,6 +453,18 @@ mod tests {
 
     fn drain(graph: &mut DependencyGraph) -> Vec<Instance> {
         std::iter::from_fn(|| graph.next()).map(|(instance, _)| instance).collect()
+    }
+
+    #[test]
+    fn forced_decision_precedes_a_preferred_one_that_requires_its_position() {
+        let (preferred, observed) = (instance_at(0, 0), instance_at(1, 0));
+        let (mut graph, mut position) = (graph(), Frontier::start(Epoch(1)));
+        position.insert(observed);
+        graph.add_decision_after(preferred, batch(preferred, Footprint::Everything), vec![0, 0], Some(position));
+        graph.add_decision(observed, batch(observed, Footprint::Everything), vec![0, 0]);
+
+        graph.order_forced_decisions(&[preferred, observed]);
+        assert_eq!(drain(&mut graph), [observed, preferred]);
     }
 
     /// Random decisions in which one of two conflicting instances always depends on the other, as the protocol guarantees.

@@ -72,6 +72,13 @@ impl Sequencer {
         }
     }
 
+    /// See [`DependencyGraph::order_forced_decisions`]. Slots need no further order.
+    pub fn order_forced_decisions(&mut self, forced: &[Instance]) {
+        if let Self::Graph(graph) = self {
+            graph.order_forced_decisions(forced);
+        }
+    }
+
     /// The next instance to apply.
     pub fn pop(&mut self) -> Option<NextDecision> {
         match self {

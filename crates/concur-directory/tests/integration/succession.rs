@@ -59,6 +59,21 @@ fn copy_from_before_a_switch_of_strategy_loses() {
 }
 
 #[test]
+fn leaderless_copies_rank_by_commits_and_not_by_their_latest_proposal() {
+    let in_majority = CopyPosition { committed: (Epoch(0), 9), logged_ms: 1000, applied: 9, ..CopyPosition::default() };
+    let cut_off = CopyPosition { committed: (Epoch(0), 5), logged_ms: 2000, applied: 12, ..CopyPosition::default() };
+    assert_eq!(recover(&mut start().0, [in_majority, cut_off]).configuration.members[0].name, "n0");
+}
+
+#[test]
+fn forced_commands_only_break_ties_in_a_partial_order() {
+    let position = |applied, total| CopyPosition { applied, batch_counts: [(ReplicaId(0), (0, total))].into(), ..CopyPosition::default() };
+    for (other, winner) in [(position(5, 6), "n0"), (position(5, 8), "n1"), (position(4, 20), "n0")] {
+        assert_eq!(recover(&mut start().0, [position(5, 7), other]).configuration.members[0].name, winner);
+    }
+}
+
+#[test]
 fn term_base_of_a_successor_omits_the_epoch() {
     let epoch = Epoch(1 << 35);
     let position = CopyPosition { epoch, term: epoch.0 + 5000, ..CopyPosition::default() };

@@ -173,8 +173,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// Decides the logged commands without a quorum. The next step applies them.
     pub(crate) fn force_decisions(&mut self, out: &mut Output) {
-        self.replication.force_decisions(&mut self.cx);
+        let forced = self.replication.force_decisions(&mut self.cx);
         self.perform_effects(ReplicaSet::EMPTY, out);
+        self.state.sequencer.order_forced_decisions(&forced);
     }
 }
 

@@ -10,7 +10,7 @@ use crate::api::Output;
 use crate::context::Context;
 use crate::lifecycle::Lifecycle;
 use bytes::Bytes;
-use concur_core::{AnyBoot, AnyEffect, AnyInput, Corrupt, ReplicaSet, Rng, StartContext, Ticket, Time};
+use concur_core::{AnyBoot, AnyEffect, AnyInput, Corrupt, Instance, ReplicaSet, Rng, StartContext, Ticket, Time};
 use concur_network::Body;
 use deferred_send::DeferredSendState;
 use duplicate_filter::DuplicateFilter;
@@ -104,11 +104,12 @@ impl Replication {
         }
     }
 
-    /// See [`concur_core::Protocol::force_decisions`].
-    pub(crate) fn force_decisions(&mut self, cx: &mut Context) {
+    /// See [`concur_core::Protocol::force_decisions`]. Returns the instances in the order of their decisions.
+    pub(crate) fn force_decisions(&mut self, cx: &mut Context) -> Vec<Instance> {
         if let Some(protocol) = cx.lifecycle.protocol_mut() {
             protocol.force_decisions(&mut self.effects);
         }
+        self.effects.iter().filter_map(|effect| if let AnyEffect::Decide { run, .. } = effect { Some(run.first) } else { None }).collect()
     }
 
     /// Takes the queued effects.

@@ -27,11 +27,6 @@ impl<P: TestProtocol> SingleReplica<P> {
         self.cx.take_effects()
     }
 
-    pub(crate) fn force_decisions(&mut self) -> Vec<Effect<P>> {
-        self.protocol.force_decisions(&mut self.cx);
-        self.cx.take_effects()
-    }
-
     pub(crate) fn receive(&mut self, from: usize, message: P::Message) -> Vec<Effect<P>> {
         self.step(Input::Receive { from: replica_id(from), message })
     }

@@ -22,7 +22,7 @@ pub(crate) struct World<P: TestProtocol> {
     /// The decided values by slot, if the order is total.
     pub(crate) chosen_values: BTreeMap<u64, Value>,
     /// For each applied instance, the conflicting ones that were applied before it, if the order is partial.
-    predecessors: BTreeMap<Instance, Frontier>,
+    pub(crate) predecessors: BTreeMap<Instance, Frontier>,
     /// The highest number of instances that any replica has applied.
     pub(crate) applied_count_max: u64,
     /// One past the last slot whose value was applied at its origin.
