@@ -40,8 +40,9 @@ impl BackupReaderArgs {
         let Some((series, name)) = location.split() else { return Ok(None) };
         let backup = self.storage.open_series(&series)?.find(name).map_err(input_failure)?;
         if let count @ 1.. = backup.newer_flawed_count {
-            let warning =
-                format!("{location} passes over {count} newer, but incomplete, stale or disputed backups; see `concur backup list`");
+            let warning = format!(
+                "{location} passes over {count} newer, but incomplete, stale, disputed or inconsistent backups; see `concur backup list`"
+            );
             print_message(MessageKind::Warning, &warning);
         }
         Ok(Some(backup))

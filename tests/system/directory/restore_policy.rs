@@ -123,6 +123,31 @@ fn matrix_backup_is_restored_after_the_source_of_a_copy_is_created_again() {
 }
 
 #[test]
+fn backup_that_overlaps_the_end_of_a_copy_fails_and_is_not_restored() {
+    let cluster = listed_nodes(&["paris"]).start_all();
+    for name in ["old", "new"] {
+        cluster.cli().retry(&format!("keyspace create {name}"));
+        cluster.cli().run(&format!("keyspace add-route {name} a --shards 2 --replicas 1"));
+    }
+    let cut = cluster.cli().retry("backup cut --keyspace old");
+    cluster.cli().run("keyspace copy old new --finish");
+
+    let save = format!("backup save overlapping --cut {}", cut.trim());
+    cluster.cli().command(&save).assert_fails_with(1, &["old from before its copy to new finished"]);
+    let restore = "backup restore overlapping --name n0 --data-dir restored";
+    cluster.cli().command(restore).assert_fails_with(3, &["both return writable", "nothing was restored"]);
+
+    cluster.cli().run(&format!("{restore} --allow-mixed-cuts"));
+    assert!(cluster.cli().run("backup verify overlapping").contains("old and its copy new are both writable"));
+    cluster.cli().run("backup save repeated");
+
+    for line in ["keyspace remove new --yes", "namespace restore --keyspace old --from overlapping --yes"] {
+        cluster.cli().retry(line);
+    }
+    cluster.cli().command("namespace restore --keyspace new --from overlapping").assert_fails_with(1, &["both would accept writes"]);
+}
+
+#[test]
 fn root_password_is_no_restore_and_replaces_no_saved_password_in_silence() {
     let mut cluster = listed_nodes(&["paris"]).with_root_password().start_all();
     let audit = cluster.cli().retry_until("audit export", |output| text(&output.stdout).contains("namespace_added"));

@@ -18,6 +18,7 @@ use crate::directory::{ClusterView, RegionRule, RouteView};
 use crate::retry::random_nonzero;
 use crate::{ClientError, Keyspace};
 use bytes::Bytes;
+use concur_directory::route_fingerprint;
 use concur_kv::cross_txn::FenceState;
 use mirror::Mirror;
 use shard::{Shard, update_all};
@@ -317,7 +318,11 @@ impl Run {
         let result = update_all(&mut self.sources, |shard| shard.mark_moved(self.id.clone())).await;
         result.map_err(|error| Error::from(error).with_context("some keys may stay unavailable until the copy is repeated"))?;
 
-        let result = update_all(&mut self.targets, |shard| shard.set_state(FenceState::Imported(self.id.clone()))).await;
+        let mark_imported = |target: Shard| {
+            let source = self.sources.iter().find(|source| source.prefix == target.prefix);
+            target.mark_imported(self.id.clone(), source.and_then(|source| route_fingerprint(&source.name)))
+        };
+        let result = update_all(&mut self.targets, mark_imported).await;
         result.map_err(|error| Error::from(error).with_context("some keys may stay read-only until the copy is repeated"))
     }
 }

@@ -247,6 +247,9 @@ impl Admin {
         if !summary.is_custom() && matches!(summary.fence(), FenceState::Open | FenceState::Imported(_)) {
             Box::pin(self.check_not_copied(plan, plans)).await?;
         }
+        if matches!(summary.fence(), FenceState::Imported(_)) && !options.allow_mixed_cuts {
+            Box::pin(self.check_source_is_read_only(plan, plans, summary.fence_token())).await?;
+        }
         let mut target = plan.target(plan.saved_namespace(), size_bytes)?;
         let receivers = match self.find_receivers(&target).await {
             Err(error) if error.is(ErrorKind::InvalidInput) && plan.replaced.is_none() => {

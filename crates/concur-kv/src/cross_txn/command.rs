@@ -76,7 +76,7 @@ pub enum CrossCommand {
     AdvanceFence {
         /// The current token.
         expected: u64,
-        /// The next token, which is random.
+        /// The next token.
         token: u64,
         /// The next state, if it changes.
         state: Option<FenceState>,

@@ -50,7 +50,7 @@ pub struct Summary {
     pub(super) root: Option<RootState>,
     namespace: Option<String>,
     is_custom: bool,
-    fence: FenceState,
+    fence: Fence,
 }
 
 impl Summary {
@@ -77,7 +77,13 @@ impl Summary {
     /// The store's part in a copy of its keyspace.
     #[doc(hidden)]
     pub fn fence(&self) -> &FenceState {
-        &self.fence
+        &self.fence.state
+    }
+
+    /// The token of that fence's last change.
+    #[doc(hidden)]
+    pub fn fence_token(&self) -> u64 {
+        self.fence.token
     }
 
     /// The kind of its state machine: `store`, `tree`, `custom`, or the name under which an application has registered it.
@@ -208,7 +214,7 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
     let (mut entry_count, mut bytes, mut hash, mut replica_entries) = (0, 0, FNV_OFFSET_BASIS, Vec::new());
     let mut summaries = ["store", concur_tree::KIND].map(|kind| (kind, Ok(None)));
     let mut root = RootState::default();
-    let mut fence = FenceState::Open;
+    let mut fence = Fence::default();
     for entry in reader.by_ref() {
         let (key, value) = entry?;
         root.observe(&key, &value);
@@ -217,7 +223,7 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
         hash = hash_field(hash_field(hash, &key), &value);
         if let Some(key) = machine_key(&key) {
             if key == FENCE_STATE_KEY {
-                fence = Fence::from_bytes(&value).unwrap_or_default().state;
+                fence = Fence::from_bytes(&value).unwrap_or_default();
             }
             // The entry that names the kind may come later.
             for (kind, summary) in &mut summaries {
@@ -299,7 +305,7 @@ impl NamespaceBackup {
                     root: None,
                     namespace: None,
                     is_custom,
-                    fence: FenceState::Open,
+                    fence: Fence::default(),
                 };
                 let reason = format!(
                     "the file is missing, but this member will hold {}, and all its members need the same snapshot",

@@ -110,6 +110,9 @@ pub struct ManifestEntry {
     /// The keyspace whose writes it has taken over in a copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) copied_from: Option<String>,
+    /// The fingerprint of that keyspace's route. It matches no route if an earlier release made the copy, or a further copy has begun.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) source_fingerprint: Option<String>,
     allowed_regions: Option<Vec<String>>,
     placement: Option<PlacementEntry>,
     settings: NamespaceSettings,
@@ -204,9 +207,10 @@ impl Manifest {
         self.stale_listing || self.namespaces.iter().any(|entry| entry.stale == Some(true))
     }
 
-    /// Whether it is complete and current, has its cuts, and has no disputed state.
+    /// Whether it is complete and current, has its cuts, and has no disputed state and no outdated source of a copy.
     pub(super) fn is_good(&self) -> bool {
-        self.is_complete() && !self.is_stale() && !self.namespaces.iter().any(|entry| entry.lacks_cut() || entry.disputed)
+        let has_flawed_snapshot = self.namespaces.iter().any(|entry| entry.lacks_cut() || entry.disputed);
+        self.is_complete() && !self.is_stale() && !has_flawed_snapshot && self.overlapping_copy().is_none()
     }
 
     pub(super) fn has_same_coverage(&self, other: &Self) -> bool {
@@ -308,6 +312,7 @@ impl ManifestEntry {
             cut: None,
             read_only: summary.fence().is_read_only(),
             copied_from: if let FenceState::Imported(copy) = summary.fence() { copy.split(' ').next().map(String::from) } else { None },
+            source_fingerprint: matches!(summary.fence(), FenceState::Imported(_)).then(|| format!("{:016x}", summary.fence_token())),
             route: routes
                 .find(|route| route.shards.contains(&namespace.name))
                 .map(|route| (route.prefix.to_vec(), route.shards.len() as u32)),

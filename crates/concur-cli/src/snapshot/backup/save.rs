@@ -150,6 +150,13 @@ impl BackupSaveArgs {
                 "the backup is saved without a cut, and may have partial transactions; --allow-stale accepts that",
             ));
         }
+        if let Some((source, target)) = manifest.overlapping_copy().filter(|_| !self.allow_stale) {
+            let message = format!(
+                "the backup is saved, but has {source} from before its copy to {target} finished, so both would accept writes. Repeat \
+                 it with new cuts; if both accept writes in the cluster too, first remove one"
+            );
+            return Err(Failure::new(ExitStatus::Failure, message));
+        }
         if !is_complete {
             let names = join_namespaces(manifest.skipped.keys().map(String::as_str));
             let message = format!("the backup lacks the namespaces with a residency rule ({names}): pass a --region that may hold them");

@@ -20,5 +20,9 @@ pub(super) fn describe_state(manifest: &Manifest) -> String {
     };
     let state = manifest.keyspace.iter().fold(state, |state, name| format!("{state} (only the keyspace {name})"));
     let state = if manifest.namespaces.iter().any(|entry| entry.disputed) { format!("{state} (disputed)") } else { state };
+    let state = match manifest.overlapping_copy() {
+        Some((source, target)) => format!("{state} ({source} and its copy {target} are both writable)"),
+        None => state,
+    };
     if manifest.is_stale() { format!("{state} (possibly stale)") } else { state }
 }

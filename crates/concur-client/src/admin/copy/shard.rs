@@ -116,6 +116,11 @@ impl Shard {
         }
     }
 
+    /// Makes a target writable. Its last token identifies the source's route, so that a backup can tell whether it has both.
+    pub(super) async fn mark_imported(self, copy: String, source_fingerprint: Option<u64>) -> Result<Self, ClientError> {
+        self.advance(source_fingerprint.unwrap_or(self.next_token()), Some(FenceState::Imported(copy)), Txn::default()).await
+    }
+
     pub(super) async fn open_if_empty(self) -> Result<Self, ClientError> {
         if self.clone().count().await?.count == 0 { self.set_state(FenceState::Open).await } else { Ok(self) }
     }

@@ -3,7 +3,7 @@
 use super::plan::RestorePlan;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
-use concur_directory::keyspace_of_shard;
+use concur_directory::{keyspace_of_shard, route_fingerprint};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, FenceState};
 
 impl Admin {
@@ -31,6 +31,33 @@ impl Admin {
                 Some(_) => {}
                 None => self.connector.warn(&format!("{target} is unavailable; if it is a copy of {source}, both will accept writes")),
             }
+        }
+        Ok(())
+    }
+
+    /// Fails if a shard has taken over the writes of a route that accepts writes in the cluster, and is not restored with it.
+    pub(super) async fn check_source_is_read_only(
+        &self,
+        plan: &RestorePlan<'_>,
+        plans: &[RestorePlan<'_>],
+        source_fingerprint: u64,
+    ) -> Result {
+        let is_kept_source =
+            |name: &&str| route_fingerprint(name) == Some(source_fingerprint) && plans.iter().all(|other| other.name != *name);
+        let Some(shard) = plan.cluster.serving_namespaces().map(|namespace| namespace.name.as_str()).find(is_kept_source) else {
+            return Ok(());
+        };
+        let Some((source, target)) = keyspace_of_shard(shard).zip(keyspace_of_shard(plan.name)) else { return Ok(()) };
+
+        match self.read_fence(shard).await {
+            Some(fence) if fence.is_read_only() => {}
+            Some(_) => {
+                return Err(Error::failed(format!(
+                    "{target} is a copy of {source}, and both would accept writes. First remove {source}, or accept that with \
+                     --allow-mixed-cuts"
+                )));
+            }
+            None => self.connector.warn(&format!("{source} is unavailable, and may accept writes beside its copy {target}")),
         }
         Ok(())
     }
