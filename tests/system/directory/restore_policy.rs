@@ -145,6 +145,36 @@ fn backup_that_overlaps_the_end_of_a_copy_fails_and_is_not_restored() {
         cluster.cli().retry(line);
     }
     cluster.cli().command("namespace restore --keyspace new --from overlapping").assert_fails_with(1, &["both would accept writes"]);
+    wait_for_gaps(&cluster, &[]);
+}
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_restore_of_both_ends_of_a_copy_replaces_the_read_only_one_first() {
+    let cluster = listed_nodes(&["paris"]).start_all();
+    for name in ["first", "second", "third"] {
+        cluster.cli().retry(&format!("keyspace create {name}"));
+        cluster.cli().run(&format!("keyspace add-route {name} a --shards 1 --replicas 1"));
+    }
+    for line in ["keyspace copy first second", "backup save during", "keyspace copy first second --finish", "backup save after"] {
+        cluster.cli().run(line);
+    }
+    cluster.cli().command("backup save refused --region PARIS").assert_fails_with(3, &["did you mean `paris`"]);
+
+    for (backup, read_only, writable) in [("during", "second", "first"), ("after", "first", "second")] {
+        let output = cluster.cli().run(&format!("namespace restore --all --from {backup} --yes"));
+        assert!(output.find(read_only).unwrap() < output.find(writable).unwrap(), "{output}");
+    }
+
+    let restore = |name: &str| cluster.cli().command(&format!("namespace restore --keyspace {name} --from during --yes"));
+    restore("second").assert_success();
+    restore("first").assert_fails_with(1, &["concur keyspace copy first second --cancel"]);
+
+    for line in ["keyspace copy first second --finish", "keyspace copy second third --finish", "keyspace remove second --yes"] {
+        cluster.cli().retry(line);
+    }
+    let warnings = String::from_utf8(restore("first").output().unwrap().stderr).unwrap();
+    assert!(warnings.contains("first was copied to the removed second"), "{warnings}");
 }
 
 #[test]

@@ -251,7 +251,10 @@ impl BackupWriter<'_> {
             && cluster.has_directory
             && cluster.regions.iter().all(|known| known.name != *region)
         {
-            let message = format!("there is no region `{region}`; add it with `concur region add {region}`");
+            let message = match cluster.regions.iter().find(|known| known.name.eq_ignore_ascii_case(region)) {
+                Some(known) => format!("there is no region `{region}`; did you mean `{}`?", known.name),
+                None => format!("there is no region `{region}`; add it with `concur region add {region}`"),
+            };
             return Err(Error::invalid(message));
         }
         let mut scopes = group_by_scope(sources.values());

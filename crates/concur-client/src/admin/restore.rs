@@ -14,7 +14,6 @@ use crate::directory::{ClusterView, DirectoryRequest, History, NamespaceSettings
 use crate::scope::Scope;
 use concur::offline::{Backup, MergedBackup, SavedBackup};
 use concur_directory::{RestoreGap, RestoreGapKind, keyspace_of_shard};
-use concur_kv::cross_txn::FenceState;
 use concur_proto::concur::admin::v1::{OperatorRole, SavedOperator, SavedOperators};
 use plan::{RestorePlan, latest_rule};
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,10 +111,17 @@ impl Admin {
             let is_origin = |id| may_be_own || is_own_backup && entry.is_related_to(id);
             let rule = latest_rule(&history, &entry.name, is_origin, options).unwrap_or(rule);
             let is_rollback = is_own_backup && replaced.is_some_and(|namespace| entry.is_related_to(namespace.id));
-            RestorePlan { name, entry, saved, rule, replaced, is_rollback, keeps_open: source.manifest.protected, cluster: &view }
+            let keeps_open = source.manifest.protected;
+            RestorePlan { name, entry, saved, rule, replaced, is_rollback, keeps_open, cluster: &view, verified_file: Default::default() }
         }));
-        // Existing namespaces come first, so that `skip_existing` can continue an interrupted run.
-        plans.sort_by_key(|plan| plan.replaced.is_none());
+
+        // Existing namespaces come first, so that `skip_existing` can continue an interrupted run. One end of a keyspace's copy becomes
+        // read-only before the other becomes writable.
+        plans.sort_by_key(|plan| (plan.replaced.is_none(), plan.writable_shard().is_some()));
+        if let Some(refusals) = Box::pin(admin.refusals_of_all(&plans, options, &mut report)).await {
+            return Ok(RestoreReport { failed: refusals, ..report });
+        }
+
         let (shard_count, mut shard_number) = (plans.iter().filter(|plan| keyspace_of_shard(plan.name).is_some()).count(), 0);
         if options.namespace.is_none() {
             Box::pin(admin.announce_restore(&plans, &mut report)).await;
@@ -243,13 +249,8 @@ impl Admin {
         report: &mut RestoreReport,
     ) -> Result<NamespaceView> {
         plan.check_rule()?;
-        let (name, (size_bytes, summary)) = (plan.name, plan.verify_file()?);
-        if !summary.is_custom() && matches!(summary.fence(), FenceState::Open | FenceState::Imported(_)) {
-            Box::pin(self.check_not_copied(plan, plans)).await?;
-        }
-        if matches!(summary.fence(), FenceState::Imported(_)) && !options.allow_mixed_cuts {
-            Box::pin(self.check_source_is_read_only(plan, plans, summary.fence_token())).await?;
-        }
+        let (name, &(size_bytes, ref summary)) = (plan.name, plan.verify_file()?);
+        Box::pin(self.check_copies(plan, plans, options, report)).await?;
         let mut target = plan.target(plan.saved_namespace(), size_bytes)?;
         let receivers = match self.find_receivers(&target).await {
             Err(error) if error.is(ErrorKind::InvalidInput) && plan.replaced.is_none() => {

@@ -1,65 +1,119 @@
 //! The check that a restore does not make the source of a keyspace's copy writable beside its target.
+//!
+//! If a restore has both, it replaces the read-only one first. Otherwise the fences in the cluster decide.
 
 use super::plan::RestorePlan;
+use super::{RestoreOptions, RestoreReport};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use concur_directory::{keyspace_of_shard, route_fingerprint};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, FenceState};
+use std::collections::BTreeMap;
+
+/// A shard of another keyspace with the same prefix, which the restore does not replace.
+struct KeptShard<'a> {
+    keyspace: &'a str,
+    name: &'a str,
+}
 
 impl Admin {
-    /// Fails if a shard's keys have moved to a keyspace that keeps its data. `plans` has all namespaces of the restore.
-    pub(super) async fn check_not_copied(&self, plan: &RestorePlan<'_>, plans: &[RestorePlan<'_>]) -> Result {
-        let Some((source, (prefix, _))) = keyspace_of_shard(plan.name).zip(plan.entry.route.as_ref()) else { return Ok(()) };
+    /// The errors of [`check_copies`](Self::check_copies) if it refuses every plan, so that the restore can end before it changes anything.
+    pub(super) async fn refusals_of_all(
+        &self,
+        plans: &[RestorePlan<'_>],
+        options: &RestoreOptions,
+        report: &mut RestoreReport,
+    ) -> Option<BTreeMap<String, Error>> {
+        let mut refusals = BTreeMap::new();
+        for plan in plans {
+            refusals.insert(plan.name.into(), self.check_copies(plan, plans, options, report).await.err()?);
+        }
+        (!refusals.is_empty()).then_some(refusals)
+    }
 
-        for target in plan.cluster.keyspaces.iter().filter(|keyspace| keyspace.name != source) {
-            let first_shard = target.route(prefix).and_then(|route| route.shards.first());
-            let Some(shard) = first_shard.filter(|shard| plans.iter().all(|other| other.name != *shard)) else { continue };
+    /// Fails if a shard would return writable beside the other end of its copy. `plans` has all namespaces of the restore.
+    pub(super) async fn check_copies(
+        &self,
+        plan: &RestorePlan<'_>,
+        plans: &[RestorePlan<'_>],
+        options: &RestoreOptions,
+        report: &mut RestoreReport,
+    ) -> Result {
+        let Some((keyspace, (prefix, _))) = keyspace_of_shard(plan.name).zip(plan.entry.route.as_ref()) else { return Ok(()) };
+        let Some(summary) = plan.writable_shard() else { return Ok(()) };
 
-            // The target still names a source that was removed and created again, so the source's own fence takes precedence.
-            let own_fence = if plan.replaced.is_some() { self.read_fence(plan.name).await } else { None };
-            let fence = if own_fence.is_some() { own_fence } else { self.read_fence(shard).await };
-            let target = target.name.as_str();
-            match fence {
-                Some(FenceState::Frozen(copy) | FenceState::Moved(copy) | FenceState::Imported(copy))
-                    if copy.split(' ').take(2).eq([source, target]) =>
-                {
-                    return Err(Error::failed(format!(
-                        "{source} was copied to {target} after the backup, and both would accept writes. To go back, first remove \
-                         {target}; to read the saved keys, restore a shard with --as"
-                    )));
-                }
-                Some(_) => {}
-                None => self.connector.warn(&format!("{target} is unavailable; if it is a copy of {source}, both will accept writes")),
+        let is_kept = |shard: &&String| report.failed.contains_key(*shard) || plans.iter().all(|other| other.name != *shard);
+        let other_keyspaces = plan.cluster.keyspaces.iter().filter(|other| other.name != keyspace);
+        let kept_shards = Vec::from_iter(
+            other_keyspaces
+                .filter_map(|other| Some(KeptShard { keyspace: &other.name, name: other.route(prefix)?.shards.iter().find(is_kept)? })),
+        );
+        if kept_shards.is_empty() {
+            return Ok(());
+        }
+
+        let own_fence = if plan.replaced.is_some() { self.read_fence(plan.name).await } else { None };
+        for other in &kept_shards {
+            self.check_not_target(keyspace, own_fence.as_ref(), other, report).await?;
+            if route_fingerprint(other.name) == Some(summary.fence_token()) && !options.allow_mixed_cuts {
+                self.check_source_is_read_only(keyspace, other, report).await?;
             }
+        }
+
+        if let Some(target) = own_fence.as_ref().and_then(|fence| copy_target(fence, keyspace))
+            && plan.cluster.keyspace(target).is_none()
+        {
+            let warning =
+                format!("{keyspace} was copied to the removed {target}; if that was copied too, two keyspaces will accept writes");
+            report.warn(self, &warning);
         }
         Ok(())
     }
 
-    /// Fails if a shard has taken over the writes of a route that accepts writes in the cluster, and is not restored with it.
-    pub(super) async fn check_source_is_read_only(
+    /// Fails if `other` has taken over the writes of `source`, or is about to.
+    async fn check_not_target(
         &self,
-        plan: &RestorePlan<'_>,
-        plans: &[RestorePlan<'_>],
-        source_fingerprint: u64,
+        source: &str,
+        own_fence: Option<&FenceState>,
+        other: &KeptShard<'_>,
+        report: &mut RestoreReport,
     ) -> Result {
-        let is_kept_source =
-            |name: &&str| route_fingerprint(name) == Some(source_fingerprint) && plans.iter().all(|other| other.name != *name);
-        let Some(shard) = plan.cluster.serving_namespaces().map(|namespace| namespace.name.as_str()).find(is_kept_source) else {
+        let target = other.keyspace;
+        let names_both = |fence: &FenceState| copy_target(fence, source) == Some(target);
+        // The target still names a source that was removed and created again, so the source's own fence takes precedence.
+        if own_fence.is_some_and(|fence| !names_both(fence)) {
             return Ok(());
-        };
-        let Some((source, target)) = keyspace_of_shard(shard).zip(keyspace_of_shard(plan.name)) else { return Ok(()) };
-
-        match self.read_fence(shard).await {
-            Some(fence) if fence.is_read_only() => {}
-            Some(_) => {
-                return Err(Error::failed(format!(
-                    "{target} is a copy of {source}, and both would accept writes. First remove {source}, or accept that with \
-                     --allow-mixed-cuts"
-                )));
-            }
-            None => self.connector.warn(&format!("{source} is unavailable, and may accept writes beside its copy {target}")),
         }
-        Ok(())
+
+        match (own_fence, self.read_fence(other.name).await) {
+            (None, None) => {
+                report.warn(self, &format!("{target} is unavailable; if it is a copy of {source}, both will accept writes"));
+                Ok(())
+            }
+            (None, Some(fence)) if !names_both(&fence) => Ok(()),
+            (_, Some(FenceState::Importing(copy))) => {
+                Err(Error::failed(format!("its copy to {target} may still finish; first run `concur keyspace copy {copy} --cancel`")))
+            }
+            _ => Err(Error::failed(format!(
+                "{source} was copied to {target} after the backup, and both would accept writes. To go back, first remove {target}; to \
+                 read the saved keys, restore a shard with --as"
+            ))),
+        }
+    }
+
+    async fn check_source_is_read_only(&self, target: &str, other: &KeptShard<'_>, report: &mut RestoreReport) -> Result {
+        let source = other.keyspace;
+        match self.read_fence(other.name).await {
+            Some(fence) if fence.is_read_only() => Ok(()),
+            Some(_) => Err(Error::failed(format!(
+                "{target} is a copy of {source}, and both would accept writes. First restore {source} from a backup after the copy, or \
+                 remove it; --allow-mixed-cuts accepts both"
+            ))),
+            None => {
+                report.warn(self, &format!("{source} is unavailable, and may accept writes beside its copy {target}"));
+                Ok(())
+            }
+        }
     }
 
     /// `None` if the shard is unavailable.
@@ -69,4 +123,11 @@ impl Admin {
         let reply = store.client().execute_cross(&CrossCommand::ReadFence, store.client().deadline()).await.ok()?.0;
         if let CrossReply::Fence(fence) = reply { Some(fence.state) } else { None }
     }
+}
+
+/// The keyspace to which a fence shows that `source` has handed over its writes, or is doing so.
+fn copy_target<'a>(fence: &'a FenceState, source: &str) -> Option<&'a str> {
+    let (FenceState::Frozen(copy) | FenceState::Moved(copy) | FenceState::Imported(copy)) = fence else { return None };
+    let mut names = copy.split(' ');
+    if names.next() == Some(source) { names.next() } else { None }
 }

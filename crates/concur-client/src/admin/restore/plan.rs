@@ -9,6 +9,7 @@ use concur::offline::{self, FileOptions, ManifestEntry, NamespaceBackup, Snapsho
 use concur_core::GroupId;
 use concur_directory::proto::creation_to_proto;
 use concur_proto::concur::admin::v1::RestoreTarget;
+use std::sync::OnceLock;
 
 pub(super) struct RestorePlan<'a> {
     /// The name under which it returns.
@@ -23,6 +24,8 @@ pub(super) struct RestorePlan<'a> {
     /// Whether it comes from a protected cluster, so that it is open only by choice.
     pub(super) keeps_open: bool,
     pub(super) cluster: &'a ClusterView,
+    /// The result of [`verify_file`](Self::verify_file), which reads the whole snapshot.
+    pub(super) verified_file: OnceLock<Result<(u64, offline::Summary)>>,
 }
 
 impl RestorePlan<'_> {
@@ -46,7 +49,18 @@ impl RestorePlan<'_> {
     }
 
     /// Checks the snapshot against the manifest, on which the rule rests, and returns its size and its summary.
-    pub(super) fn verify_file(&self) -> Result<(u64, offline::Summary)> {
+    pub(super) fn verify_file(&self) -> Result<&(u64, offline::Summary)> {
+        self.verified_file.get_or_init(|| self.inspect_file()).as_ref().map_err(Error::clone)
+    }
+
+    /// The snapshot's summary, if it is a keyspace's store that accepts writes. Manifests of earlier releases do not show that.
+    pub(super) fn writable_shard(&self) -> Option<&offline::Summary> {
+        concur_directory::keyspace_of_shard(self.name)?;
+        let (_, summary) = self.verify_file().ok()?;
+        (!summary.is_custom() && !summary.fence().is_read_only()).then_some(summary)
+    }
+
+    fn inspect_file(&self) -> Result<(u64, offline::Summary)> {
         let file = &self.saved.file;
         match (offline::inspect_file(file, FileOptions::default()).map_err(|error| Error::invalid(error.to_string()))?, file.metadata()) {
             (SnapshotInfo::Concur(summary), Ok(metadata)) if self.entry.describes(&summary) => Ok((metadata.len(), summary)),
