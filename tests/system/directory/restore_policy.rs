@@ -156,15 +156,22 @@ fn matrix_restore_of_both_ends_of_a_copy_replaces_the_read_only_one_first() {
         cluster.cli().retry(&format!("keyspace create {name}"));
         cluster.cli().run(&format!("keyspace add-route {name} a --shards 1 --replicas 1"));
     }
+    for line in ["backup save before", "keyspace copy first second --finish"] {
+        cluster.cli().run(line);
+    }
+    let assert_order = |backup: &str, earlier: &str, later: &str| {
+        let output = cluster.cli().run(&format!("namespace restore --all --from {backup} --yes"));
+        assert!(output.find(earlier).unwrap() < output.find(later).unwrap(), "{output}");
+    };
+    assert_order("before", "second", "first");
+
     for line in ["keyspace copy first second", "backup save during", "keyspace copy first second --finish", "backup save after"] {
         cluster.cli().run(line);
     }
     cluster.cli().command("backup save refused --region PARIS").assert_fails_with(3, &["did you mean `paris`"]);
 
-    for (backup, read_only, writable) in [("during", "second", "first"), ("after", "first", "second")] {
-        let output = cluster.cli().run(&format!("namespace restore --all --from {backup} --yes"));
-        assert!(output.find(read_only).unwrap() < output.find(writable).unwrap(), "{output}");
-    }
+    assert_order("during", "second", "first");
+    assert_order("after", "first", "second");
 
     let restore = |name: &str| cluster.cli().command(&format!("namespace restore --keyspace {name} --from during --yes"));
     restore("second").assert_success();
@@ -173,8 +180,10 @@ fn matrix_restore_of_both_ends_of_a_copy_replaces_the_read_only_one_first() {
     for line in ["keyspace copy first second --finish", "keyspace copy second third --finish", "keyspace remove second --yes"] {
         cluster.cli().retry(line);
     }
+    restore("first").assert_fails_with(1, &["first was copied to third"]);
+    cluster.cli().run("keyspace remove first --yes");
     let warnings = String::from_utf8(restore("first").output().unwrap().stderr).unwrap();
-    assert!(warnings.contains("first was copied to the removed second"), "{warnings}");
+    assert!(warnings.contains("third is a copy; if its keys came from first"), "{warnings}");
 }
 
 #[test]

@@ -15,6 +15,7 @@ use crate::scope::Scope;
 use concur::offline::{Backup, MergedBackup, SavedBackup};
 use concur_directory::{RestoreGap, RestoreGapKind, keyspace_of_shard};
 use concur_proto::concur::admin::v1::{OperatorRole, SavedOperator, SavedOperators};
+use copies::CopyChecker;
 use plan::{RestorePlan, latest_rule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -115,10 +116,10 @@ impl Admin {
             RestorePlan { name, entry, saved, rule, replaced, is_rollback, keeps_open, cluster: &view, verified_file: Default::default() }
         }));
 
-        // Existing namespaces come first, so that `skip_existing` can continue an interrupted run. One end of a keyspace's copy becomes
-        // read-only before the other becomes writable.
-        plans.sort_by_key(|plan| (plan.replaced.is_none(), plan.writable_shard().is_some()));
-        if let Some(refusals) = Box::pin(admin.refusals_of_all(&plans, options, &mut report)).await {
+        Box::pin(admin.sort_ends_of_copies(&mut plans)).await;
+        // Existing namespaces come first, so that `skip_existing` can continue an interrupted run.
+        plans.sort_by_key(|plan| plan.replaced.is_none());
+        if let Some(refusals) = Box::pin(CopyChecker::new(&admin, &plans, options).refusals_of_all(&mut report)).await {
             return Ok(RestoreReport { failed: refusals, ..report });
         }
 
@@ -126,12 +127,13 @@ impl Admin {
         if options.namespace.is_none() {
             Box::pin(admin.announce_restore(&plans, &mut report)).await;
         }
+        let mut copy_checker = CopyChecker::new(&admin, &plans, options);
         for plan in &plans {
             if keyspace_of_shard(plan.name).is_some() {
                 shard_number += 1;
                 admin.connector.note(&format!("restoring shard {shard_number} of {shard_count}"));
             }
-            match Box::pin(admin.restore_namespace(plan, &plans, options, &mut report)).await {
+            match Box::pin(admin.restore_namespace(plan, &mut copy_checker, options, &mut report)).await {
                 Ok(namespace) => report.restored.push(namespace),
                 Err(error) => drop(report.failed.insert(plan.name.into(), error)),
             }
@@ -244,13 +246,13 @@ impl Admin {
     async fn restore_namespace(
         &self,
         plan: &RestorePlan<'_>,
-        plans: &[RestorePlan<'_>],
+        copy_checker: &mut CopyChecker<'_>,
         options: &RestoreOptions,
         report: &mut RestoreReport,
     ) -> Result<NamespaceView> {
         plan.check_rule()?;
         let (name, &(size_bytes, ref summary)) = (plan.name, plan.verify_file()?);
-        Box::pin(self.check_copies(plan, plans, options, report)).await?;
+        Box::pin(copy_checker.check(plan, report)).await?;
         let mut target = plan.target(plan.saved_namespace(), size_bytes)?;
         let receivers = match self.find_receivers(&target).await {
             Err(error) if error.is(ErrorKind::InvalidInput) && plan.replaced.is_none() => {

@@ -50,7 +50,7 @@ pub struct Summary {
     pub(super) root: Option<RootState>,
     namespace: Option<String>,
     is_custom: bool,
-    fence: Fence,
+    fence: Box<Fence>,
 }
 
 impl Summary {
@@ -267,7 +267,7 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
         root: Some(root),
         namespace: concur_native_api::snapshot_namespace(&header),
         is_custom,
-        fence,
+        fence: Box::new(fence),
     })
 }
 
@@ -305,7 +305,7 @@ impl NamespaceBackup {
                     root: None,
                     namespace: None,
                     is_custom,
-                    fence: Fence::default(),
+                    fence: Box::default(),
                 };
                 let reason = format!(
                     "the file is missing, but this member will hold {}, and all its members need the same snapshot",

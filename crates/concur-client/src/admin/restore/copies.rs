@@ -1,128 +1,153 @@
 //! The check that a restore does not make the source of a keyspace's copy writable beside its target.
 //!
-//! If a restore has both, it replaces the read-only one first. Otherwise the fences in the cluster decide.
+//! If a restore has both, its order keeps one of them read-only. Otherwise the fences in the cluster decide.
 
 use super::plan::RestorePlan;
 use super::{RestoreOptions, RestoreReport};
+use crate::Keyspace;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
+use concur::offline::Summary;
 use concur_directory::{keyspace_of_shard, route_fingerprint};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, FenceState};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::task::JoinSet;
 
-/// A shard of another keyspace with the same prefix, which the restore does not replace.
-struct KeptShard<'a> {
-    keyspace: &'a str,
-    name: &'a str,
+/// The checks of one pass over a restore's namespaces.
+pub(super) struct CopyChecker<'a> {
+    admin: &'a Admin,
+    plans: &'a [RestorePlan<'a>],
+    options: &'a RestoreOptions,
+    /// The result for each route that has been checked, by its fingerprint.
+    results: BTreeMap<u64, Result>,
 }
 
-impl Admin {
-    /// The errors of [`check_copies`](Self::check_copies) if it refuses every plan, so that the restore can end before it changes anything.
-    pub(super) async fn refusals_of_all(
-        &self,
-        plans: &[RestorePlan<'_>],
-        options: &RestoreOptions,
-        report: &mut RestoreReport,
-    ) -> Option<BTreeMap<String, Error>> {
+impl<'a> CopyChecker<'a> {
+    pub(super) fn new(admin: &'a Admin, plans: &'a [RestorePlan<'a>], options: &'a RestoreOptions) -> Self {
+        Self { admin, plans, options, results: BTreeMap::new() }
+    }
+
+    /// The errors if every namespace is refused, so that the restore can end before it changes anything.
+    pub(super) async fn refusals_of_all(mut self, report: &mut RestoreReport) -> Option<BTreeMap<String, Error>> {
         let mut refusals = BTreeMap::new();
-        for plan in plans {
-            refusals.insert(plan.name.into(), self.check_copies(plan, plans, options, report).await.err()?);
+        for plan in self.plans {
+            refusals.insert(plan.name.into(), self.check(plan, report).await.err()?);
         }
         (!refusals.is_empty()).then_some(refusals)
     }
 
-    /// Fails if a shard would return writable beside the other end of its copy. `plans` has all namespaces of the restore.
-    pub(super) async fn check_copies(
-        &self,
-        plan: &RestorePlan<'_>,
-        plans: &[RestorePlan<'_>],
-        options: &RestoreOptions,
-        report: &mut RestoreReport,
-    ) -> Result {
-        let Some((keyspace, (prefix, _))) = keyspace_of_shard(plan.name).zip(plan.entry.route.as_ref()) else { return Ok(()) };
-        let Some(summary) = plan.writable_shard() else { return Ok(()) };
-
-        let is_kept = |shard: &&String| report.failed.contains_key(*shard) || plans.iter().all(|other| other.name != *shard);
-        let other_keyspaces = plan.cluster.keyspaces.iter().filter(|other| other.name != keyspace);
-        let kept_shards = Vec::from_iter(
-            other_keyspaces
-                .filter_map(|other| Some(KeptShard { keyspace: &other.name, name: other.route(prefix)?.shards.iter().find(is_kept)? })),
-        );
-        if kept_shards.is_empty() {
-            return Ok(());
+    /// Fails if a shard would return writable beside the other end of its copy, and warns if the fences leave that open.
+    pub(super) async fn check(&mut self, plan: &RestorePlan<'_>, report: &mut RestoreReport) -> Result {
+        let Some((route, summary)) = route_fingerprint(plan.name).zip(plan.writable_shard()) else { return Ok(()) };
+        if !self.results.contains_key(&route) {
+            let result = self.check_route(plan, summary, report).await;
+            self.results.insert(route, result);
         }
+        self.results[&route].clone()
+    }
 
-        let own_fence = if plan.replaced.is_some() { self.read_fence(plan.name).await } else { None };
-        for other in &kept_shards {
-            self.check_not_target(keyspace, own_fence.as_ref(), other, report).await?;
-            if route_fingerprint(other.name) == Some(summary.fence_token()) && !options.allow_mixed_cuts {
-                self.check_source_is_read_only(keyspace, other, report).await?;
-            }
-        }
+    async fn check_route(&self, plan: &RestorePlan<'_>, summary: &Summary, report: &mut RestoreReport) -> Result {
+        let is_kept = |shard: &&str| report.failed.contains_key(*shard) || self.plans.iter().all(|other| other.name != *shard);
+        let kept_shards = Vec::from_iter(shards_with_same_prefix(plan).filter(is_kept));
+        let Some(keyspace) = keyspace_of_shard(plan.name).filter(|_| !kept_shards.is_empty()) else { return Ok(()) };
 
-        if let Some(target) = own_fence.as_ref().and_then(|fence| copy_target(fence, keyspace))
-            && plan.cluster.keyspace(target).is_none()
-        {
-            let warning =
-                format!("{keyspace} was copied to the removed {target}; if that was copied too, two keyspaces will accept writes");
-            report.warn(self, &warning);
+        let own_shard = plan.replaced.map(|_| plan.name);
+        let fences = self.admin.read_fences(kept_shards.iter().copied().chain(own_shard).collect()).await;
+        let route = RestoredRoute { keyspace, live_fence: fences.get(plan.name) };
+        for shard in kept_shards {
+            let Some(other) = keyspace_of_shard(shard) else { continue };
+            let warning = if copy_target(summary.fence(), other) == Some(keyspace) && route.live_target() != Some(other) {
+                let refuses_writable = route_fingerprint(shard) == Some(summary.fence_token()) && !self.options.allow_mixed_cuts;
+                route.check_source(other, fences.get(shard), refuses_writable)?
+            } else {
+                route.check_possible_target(other, fences.get(shard))?
+            };
+            warning.iter().for_each(|warning| report.warn(self.admin, warning));
         }
         Ok(())
     }
+}
 
-    /// Fails if `other` has taken over the writes of `source`, or is about to.
-    async fn check_not_target(
-        &self,
-        source: &str,
-        own_fence: Option<&FenceState>,
-        other: &KeptShard<'_>,
-        report: &mut RestoreReport,
-    ) -> Result {
-        let target = other.keyspace;
-        let names_both = |fence: &FenceState| copy_target(fence, source) == Some(target);
-        // The target still names a source that was removed and created again, so the source's own fence takes precedence.
-        if own_fence.is_some_and(|fence| !names_both(fence)) {
-            return Ok(());
-        }
+/// A route that returns writable. Its checks take the fence of another keyspace's shard, if that is available, and may return a warning.
+struct RestoredRoute<'a> {
+    keyspace: &'a str,
+    /// Its fence before the restore; `None` if it is absent or unavailable.
+    live_fence: Option<&'a FenceState>,
+}
 
-        match (own_fence, self.read_fence(other.name).await) {
-            (None, None) => {
-                report.warn(self, &format!("{target} is unavailable; if it is a copy of {source}, both will accept writes"));
-                Ok(())
-            }
-            (None, Some(fence)) if !names_both(&fence) => Ok(()),
-            (_, Some(FenceState::Importing(copy))) => {
-                Err(Error::failed(format!("its copy to {target} may still finish; first run `concur keyspace copy {copy} --cancel`")))
-            }
-            _ => Err(Error::failed(format!(
-                "{source} was copied to {target} after the backup, and both would accept writes. To go back, first remove {target}; to \
-                 read the saved keys, restore a shard with --as"
-            ))),
-        }
+impl RestoredRoute<'_> {
+    fn live_target(&self) -> Option<&str> {
+        copy_target(self.live_fence?, self.keyspace)
     }
 
-    async fn check_source_is_read_only(&self, target: &str, other: &KeptShard<'_>, report: &mut RestoreReport) -> Result {
-        let source = other.keyspace;
-        match self.read_fence(other.name).await {
-            Some(fence) if fence.is_read_only() => Ok(()),
-            Some(_) => Err(Error::failed(format!(
+    fn check_source(&self, source: &str, fence: Option<&FenceState>, refuses_writable: bool) -> Result<Option<String>> {
+        let target = self.keyspace;
+        match fence {
+            Some(fence) if fence.is_read_only() => Ok(None),
+            Some(fence) if copy_target(fence, target) == Some(source) => self.check_possible_target(source, Some(fence)),
+            Some(_) if refuses_writable => Err(Error::failed(format!(
                 "{target} is a copy of {source}, and both would accept writes. First restore {source} from a backup after the copy, or \
                  remove it; --allow-mixed-cuts accepts both"
             ))),
-            None => {
-                report.warn(self, &format!("{source} is unavailable, and may accept writes beside its copy {target}"));
-                Ok(())
-            }
+            _ => Ok(Some(format!("{target} is a copy of a keyspace named {source}, which may accept writes too"))),
         }
     }
 
-    /// `None` if the shard is unavailable.
-    async fn read_fence(&self, shard: &str) -> Option<FenceState> {
-        let keyspace = self.keyspace(keyspace_of_shard(shard)?).ok()?;
-        let store = keyspace.router.stores(vec![shard.to_owned()]).await.ok()?.pop()?;
-        let reply = store.client().execute_cross(&CrossCommand::ReadFence, store.client().deadline()).await.ok()?.0;
-        if let CrossReply::Fence(fence) = reply { Some(fence.state) } else { None }
+    fn check_possible_target(&self, target: &str, fence: Option<&FenceState>) -> Result<Option<String>> {
+        let source = self.keyspace;
+        let is_copy_of = |origin: &str| fence.and_then(|fence| copy_target(fence, origin)) == Some(target);
+        let is_target = match self.live_target() {
+            Some(next) => next == target || is_copy_of(next),
+            // The target still names a source that was removed and created again, so the source's own fence takes precedence.
+            None if self.live_fence.is_some() => return Ok(None),
+            None => is_copy_of(source),
+        };
+
+        match fence {
+            Some(FenceState::Importing(copy)) if is_target => {
+                Err(Error::failed(format!("its copy to {target} may still finish; first run `concur keyspace copy {copy} --cancel`")))
+            }
+            _ if is_target => Err(Error::failed(format!(
+                "{source} was copied to {target} after the backup, and both would accept writes. To go back, first remove {target}; to \
+                 read the saved keys, restore a shard with --as"
+            ))),
+            // A fence names only the last copy of a chain.
+            Some(FenceState::Imported(_)) => {
+                Ok(Some(format!("{target} is a copy; if its keys came from {source}, both will accept writes")))
+            }
+            Some(_) => Ok(None),
+            None => Ok(Some(format!("{target} is unavailable; if it is a copy of {source}, both will accept writes"))),
+        }
     }
+}
+
+impl Admin {
+    /// Puts last the shards that return writable, and last among them those that are read-only now.
+    pub(super) async fn sort_ends_of_copies(&self, plans: &mut [RestorePlan<'_>]) {
+        let planned = BTreeSet::from_iter(plans.iter().map(|plan| plan.name));
+        let is_planned = |shard: &str| planned.contains(shard);
+        let possible_ends = plans.iter().filter(|plan| plan.replaced.is_some() && shards_with_same_prefix(plan).any(is_planned));
+        let fences = self.read_fences(Vec::from_iter(possible_ends.map(|plan| plan.name))).await;
+        plans.sort_by_key(|plan| plan.writable_shard().map(|_| fences.get(plan.name).is_none_or(FenceState::is_read_only)));
+    }
+
+    /// The fences of those shards that are available. They are read together, so that all others cost one timeout.
+    async fn read_fences(&self, shards: Vec<&str>) -> BTreeMap<String, FenceState> {
+        let (mut reads, mut keyspaces) = (JoinSet::new(), BTreeMap::new());
+        for shard in shards {
+            let Some(name) = keyspace_of_shard(shard) else { continue };
+            if let Ok(keyspace) = keyspaces.entry(name).or_insert_with(|| self.keyspace(name)) {
+                reads.spawn(read_fence(keyspace.clone(), shard.to_owned()));
+            }
+        }
+        reads.join_all().await.into_iter().flatten().collect()
+    }
+}
+
+async fn read_fence(keyspace: Keyspace, shard: String) -> Option<(String, FenceState)> {
+    let store = keyspace.router.stores(vec![shard.clone()]).await.ok()?.pop()?;
+    let reply = store.client().execute_cross(&CrossCommand::ReadFence, store.client().deadline()).await.ok()?.0;
+    if let CrossReply::Fence(fence) = reply { Some((shard, fence.state)) } else { None }
 }
 
 /// The keyspace to which a fence shows that `source` has handed over its writes, or is doing so.
@@ -130,4 +155,10 @@ fn copy_target<'a>(fence: &'a FenceState, source: &str) -> Option<&'a str> {
     let (FenceState::Frozen(copy) | FenceState::Moved(copy) | FenceState::Imported(copy)) = fence else { return None };
     let mut names = copy.split(' ');
     if names.next() == Some(source) { names.next() } else { None }
+}
+
+/// The shards of the cluster's other keyspaces whose route has the same prefix, as the two ends of a copy do.
+fn shards_with_same_prefix<'a>(plan: &'a RestorePlan<'_>) -> impl Iterator<Item = &'a str> {
+    let other_keyspaces = plan.cluster.keyspaces.iter().filter(|other| keyspace_of_shard(plan.name) != Some(&other.name));
+    other_keyspaces.filter_map(|other| other.route(&plan.entry.route.as_ref()?.0)).flat_map(|route| &route.shards).map(String::as_str)
 }
