@@ -188,9 +188,11 @@ impl RecoverySurvey {
 
         // A pending order has sealed the copy instead.
         let is_starting = listed.state == NamespaceState::Creating && self.view.succession(name).is_none();
-        // A voter stops reporting once it is replaced, which its substitute learns a moment later.
-        let has_substitute = self.current_replicas(name).iter().any(|(other, replica)| listed.target.contains(other) && !replica.is_voter);
-        may_run || is_starting || (has_substitute && !listed.target.contains(node))
+        // A voter stops reporting once it is replaced or removed, which the others learn a moment later.
+        let running = self.current_replicas(name);
+        let has_substitute = running.iter().any(|(other, replica)| listed.target.contains(other) && !replica.is_voter);
+        let is_target_running = !listed.target.is_empty() && listed.target.iter().all(|other| running.contains_key(other));
+        may_run || is_starting || ((has_substitute || is_target_running) && !listed.target.contains(node))
     }
 
     /// The replicas of the group that has this name now. A node that was away may run an earlier group, or one that has left it.

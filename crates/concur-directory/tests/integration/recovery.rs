@@ -71,6 +71,21 @@ fn retired_node_is_not_awaited() {
 }
 
 #[test]
+fn voter_that_applies_its_removal_first_causes_no_recovery() {
+    let mut model = Model::with_nodes(&["eu"; 3]);
+    model.create("orders", |namespace| namespace.members = names(&["n0", "n1"])).unwrap();
+    let mut survey = survey(model, &[], &[]);
+    survey.reports.get_mut("n1").unwrap().replicas.remove("orders");
+    orders_on(&mut survey, "n0").is_serving = false;
+    assert_eq!(survey.quorum_state("orders"), QuorumState::Lost);
+
+    survey.view.namespaces.iter_mut().find(|namespace| namespace.name == "orders").unwrap().target = names(&["n0"]);
+    assert_eq!(survey.quorum_state("orders"), QuorumState::Possible);
+    survey.reports.remove("n1");
+    assert_eq!(survey.quorum_state("orders"), QuorumState::Lost);
+}
+
+#[test]
 fn partitions_and_elections_are_refused() {
     let mut election = survey(three_nodes(), &["n2"], &["n2"]);
     ["n0", "n1"].iter().for_each(|node| orders_on(&mut election, node).is_serving = false);
