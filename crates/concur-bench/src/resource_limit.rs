@@ -105,11 +105,13 @@ pub(crate) fn with_limited_cluster<T: Send>(
 }
 
 /// Gives each process `percent` of one core while `measure` runs. That must end the processes, because only an empty cgroup can be removed.
+/// It first waits until the processes have preallocated their logs.
 ///
 /// # Errors
 ///
 /// Fails without the right to create cgroups.
 pub fn with_cpu_quotas<T>(pids: &[u32], percent: u32, measure: impl FnOnce() -> T) -> Result<T, String> {
+    wait_for_startup_writes(pids);
     let quota = Quota::Cpu { percent: percent.max(1) };
     let cgroups = (0..pids.len()).map(|node| Cgroup::create(node, quota)).collect::<Result<Vec<_>, _>>()?;
     cgroups.iter().zip(pids).try_for_each(|(cgroup, &pid)| cgroup.add_process(pid))?;
