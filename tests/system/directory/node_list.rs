@@ -9,6 +9,7 @@ use concur_client::{Login, Options};
 use concur_testkit::{CERTIFICATES, Cluster, CommandExt, ROOT_PASSWORD, StartMode, http, text};
 use concur_tls::{Dialer, TlsOptions, TlsPolicy};
 use std::fs;
+#[cfg(target_os = "linux")]
 use std::io::Write;
 use std::ops::Range;
 
