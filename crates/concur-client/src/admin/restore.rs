@@ -2,9 +2,14 @@
 
 mod copies;
 mod gaps;
+mod options;
 mod plan;
+mod report;
 mod routes;
 mod upload;
+
+pub use options::RestoreOptions;
+pub use report::RestoreReport;
 
 use super::connector::Purpose;
 use super::error::{Error, ErrorKind, Result};
@@ -17,49 +22,7 @@ use concur_directory::{RestoreGap, RestoreGapKind, keyspace_of_shard};
 use concur_proto::concur::admin::v1::{OperatorRole, SavedOperator, SavedOperators};
 use copies::CopyChecker;
 use plan::{RestorePlan, latest_rule};
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
-use std::time::Duration;
-
-/// Options of [`Admin::restore`].
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RestoreOptions {
-    /// The namespace to restore. Without it and `keyspace`, all are restored, and the regions and operators too.
-    pub namespace: Option<String>,
-    /// The keyspace whose saved shards and routes to restore.
-    pub keyspace: Option<String>,
-    /// The name under which `namespace` returns, in place of its own.
-    pub new_name: Option<String>,
-    /// Whether the data of existing namespaces may be replaced.
-    pub replace: bool,
-    /// Whether existing namespaces are left alone.
-    pub skip_existing: bool,
-    /// Whether the snapshots of a transaction scope may be from different cuts.
-    pub allow_mixed_cuts: bool,
-    /// The new names of regions in the saved rules, by their old names.
-    pub renamed_regions: BTreeMap<String, String>,
-    /// The saved namespaces whose saved rules do not apply.
-    pub lifted_namespaces: BTreeSet<String>,
-    /// An exported audit log in which to look for later erasures, beside the cluster's and the backups'.
-    pub audit_log: Option<PathBuf>,
-    /// How long to wait for each namespace after its upload; `None` for no limit.
-    pub wait_time: Option<Duration>,
-}
-
-/// The result of [`Admin::restore`].
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct RestoreReport {
-    /// The namespaces that serve their restored data.
-    pub restored: Vec<NamespaceView>,
-    /// The namespaces whose restore failed, or has not finished.
-    pub failed: BTreeMap<String, Error>,
-    /// The operators that were added.
-    pub operators: Vec<String>,
-    /// The warnings that the listener has received, such as those about later erasures.
-    pub warnings: Vec<String>,
-    gaps: Vec<RestoreGap>,
-}
+use std::collections::BTreeSet;
 
 impl Admin {
     /// Restores namespaces into the running cluster, each from its newest snapshot in the backups. Each has its old data or the new at every
@@ -119,7 +82,7 @@ impl Admin {
         Box::pin(admin.sort_ends_of_copies(&mut plans)).await;
         // Existing namespaces come first, so that `skip_existing` can continue an interrupted run.
         plans.sort_by_key(|plan| plan.replaced.is_none());
-        if let Some(refusals) = Box::pin(CopyChecker::new(&admin, &plans, options).refusals_of_all(&mut report)).await {
+        if let Some(refusals) = Box::pin(CopyChecker::new(&admin, &plans, options.allow_mixed_cuts).refusals_of_all(&mut report)).await {
             return Ok(RestoreReport { failed: refusals, ..report });
         }
 
@@ -127,7 +90,7 @@ impl Admin {
         if options.namespace.is_none() {
             Box::pin(admin.announce_restore(&plans, &mut report)).await;
         }
-        let mut copy_checker = CopyChecker::new(&admin, &plans, options);
+        let mut copy_checker = CopyChecker::new(&admin, &plans, options.allow_mixed_cuts);
         for plan in &plans {
             if keyspace_of_shard(plan.name).is_some() {
                 shard_number += 1;
@@ -282,24 +245,5 @@ impl Admin {
             self.connector.note(&format!("the replaced data of {name} stays on its disks until `concur namespace release {name} --yes`"));
         }
         Ok(namespace)
-    }
-}
-
-impl RestoreOptions {
-    fn to_backup(&self, merged: &MergedBackup<'_>) -> Backup {
-        let mut backup = merged.to_backup();
-        backup.rule_overrides.renamed_regions.clone_from(&self.renamed_regions);
-        backup.rule_overrides.lifted_namespaces.clone_from(&self.lifted_namespaces);
-        backup
-    }
-}
-
-impl RestoreReport {
-    fn warn(&mut self, admin: &Admin, warning: &str) {
-        if self.warnings.iter().any(|earlier| earlier == warning) {
-            return;
-        }
-        admin.connector.warn(&warning.replace(char::is_control, " "));
-        self.warnings.push(warning.into());
     }
 }

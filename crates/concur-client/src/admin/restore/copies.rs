@@ -3,7 +3,7 @@
 //! If a restore has both, its order keeps one of them read-only. Otherwise the fences in the cluster decide.
 
 use super::plan::RestorePlan;
-use super::{RestoreOptions, RestoreReport};
+use super::report::RestoreReport;
 use crate::Keyspace;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
@@ -17,14 +17,14 @@ use tokio::task::JoinSet;
 pub(super) struct CopyChecker<'a> {
     admin: &'a Admin,
     plans: &'a [RestorePlan<'a>],
-    options: &'a RestoreOptions,
+    allow_mixed_cuts: bool,
     /// The result for each route that has been checked, by its fingerprint.
     results: BTreeMap<u64, Result>,
 }
 
 impl<'a> CopyChecker<'a> {
-    pub(super) fn new(admin: &'a Admin, plans: &'a [RestorePlan<'a>], options: &'a RestoreOptions) -> Self {
-        Self { admin, plans, options, results: BTreeMap::new() }
+    pub(super) fn new(admin: &'a Admin, plans: &'a [RestorePlan<'a>], allow_mixed_cuts: bool) -> Self {
+        Self { admin, plans, allow_mixed_cuts, results: BTreeMap::new() }
     }
 
     /// The errors if every namespace is refused, so that the restore can end before it changes anything.
@@ -57,7 +57,7 @@ impl<'a> CopyChecker<'a> {
         for shard in kept_shards {
             let Some(other) = keyspace_of_shard(shard) else { continue };
             let warning = if copy_target(summary.fence(), other) == Some(keyspace) && route.live_target() != Some(other) {
-                let refuses_writable = route_fingerprint(shard) == Some(summary.fence_token()) && !self.options.allow_mixed_cuts;
+                let refuses_writable = route_fingerprint(shard) == Some(summary.fence_token()) && !self.allow_mixed_cuts;
                 route.check_source(other, fences.get(shard), refuses_writable)?
             } else {
                 route.check_possible_target(other, fences.get(shard))?

@@ -1,7 +1,7 @@
 //! Tells the directory what a restore has yet to bring back, and what it could not.
 
-use super::RestoreReport;
 use super::plan::RestorePlan;
+use super::report::RestoreReport;
 use crate::admin::handle::Admin;
 use crate::directory::DirectoryRequest;
 use concur_directory::{RestoreGap, RestoreGapKind};

@@ -1,6 +1,6 @@
 //! `RestorePlan` fits one saved namespace into a running cluster.
 
-use super::RestoreOptions;
+use super::options::RestoreOptions;
 use crate::admin::error::{Error, Result};
 use crate::directory::{
     ClusterView, DirectoryRequest, History, NamespaceSettings, NamespaceView, NewNamespace, NodeView, Placement, RegionRule,

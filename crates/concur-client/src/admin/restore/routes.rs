@@ -1,6 +1,7 @@
 //! The routes of restored shards. A store registers its own with the directory when it starts; a custom state machine's is in the manifest.
 
-use super::{RestoreOptions, RestoreReport};
+use super::options::RestoreOptions;
+use super::report::RestoreReport;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::admin::shard_messages::missing_shards;

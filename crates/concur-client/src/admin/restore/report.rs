@@ -1,0 +1,32 @@
+//! `RestoreReport` collects the outcome and the warnings of a restore.
+
+use crate::admin::error::Error;
+use crate::admin::handle::Admin;
+use crate::directory::NamespaceView;
+use concur_directory::RestoreGap;
+use std::collections::BTreeMap;
+
+/// The result of [`Admin::restore`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct RestoreReport {
+    /// The namespaces that serve their restored data.
+    pub restored: Vec<NamespaceView>,
+    /// The namespaces whose restore failed, or has not finished.
+    pub failed: BTreeMap<String, Error>,
+    /// The operators that were added.
+    pub operators: Vec<String>,
+    /// The warnings that the listener has received, such as those about later erasures.
+    pub warnings: Vec<String>,
+    pub(super) gaps: Vec<RestoreGap>,
+}
+
+impl RestoreReport {
+    pub(super) fn warn(&mut self, admin: &Admin, warning: &str) {
+        if self.warnings.iter().any(|earlier| earlier == warning) {
+            return;
+        }
+        admin.connector.warn(&warning.replace(char::is_control, " "));
+        self.warnings.push(warning.into());
+    }
+}
