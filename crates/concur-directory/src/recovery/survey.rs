@@ -2,7 +2,7 @@
 
 use crate::{ClusterView, DIRECTORY_NAME, NamespaceState, NamespaceView, NodeView};
 use concur_core::{GroupId, Strategy};
-use concur_peers::Configuration;
+use concur_peers::{Configuration, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What an operator can observe of a cluster.
@@ -192,7 +192,17 @@ impl RecoverySurvey {
         let running = self.current_replicas(name);
         let has_substitute = running.iter().any(|(other, replica)| listed.target.contains(other) && !replica.is_voter);
         let is_target_running = !listed.target.is_empty() && listed.target.iter().all(|other| running.contains_key(other));
-        may_run || is_starting || ((has_substitute || is_target_running) && !listed.target.contains(node))
+        let is_leaving = (has_substitute || is_target_running) && !listed.target.contains(node);
+        may_run || is_starting || is_leaving || self.is_being_replaced(node, name)
+    }
+
+    /// Whether a running learner's promotion removes this voter. The group completes that even if its target has changed since.
+    fn is_being_replaced(&self, node: &str, name: &str) -> bool {
+        self.current_replicas(name).into_iter().any(|(learner, replica)| {
+            let Some(configuration) = self.configurations.get(&(name.to_owned(), replica.epoch)) else { return false };
+            let member = |node: &str| configuration.members.iter().find(|member| member.name == node);
+            member(learner).zip(member(node)).is_some_and(|(learner, voter)| learner.role == Role::Promised { replaces: Some(voter.id) })
+        })
     }
 
     /// The replicas of the group that has this name now. A node that was away may run an earlier group, or one that has left it.

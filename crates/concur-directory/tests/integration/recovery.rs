@@ -86,6 +86,23 @@ fn voter_that_applies_its_removal_first_causes_no_recovery() {
 }
 
 #[test]
+fn replacement_that_outlasts_its_target_causes_no_recovery() {
+    let mut model = Model::with_nodes(&["eu"; 3]);
+    model.create("orders", |namespace| namespace.members = names(&["n0", "n1"])).unwrap();
+    let mut survey = survey(model, &[], &[]);
+    survey.reports.get_mut("n0").unwrap().replicas.remove("orders");
+    let learner = orders_on(&mut survey, "n1");
+    (learner.is_voter, learner.is_serving, learner.voters) = (false, false, names(&["n0"]));
+
+    for (is_substitute, state) in [(false, QuorumState::Lost), (true, QuorumState::Possible)] {
+        let (_, configuration) = survey.configurations.iter_mut().find(|((name, _), _)| name == "orders").unwrap();
+        let replaces = is_substitute.then_some(configuration.members[0].id);
+        configuration.members[1].role = concur_peers::Role::Promised { replaces };
+        assert_eq!(survey.quorum_state("orders"), state);
+    }
+}
+
+#[test]
 fn partitions_and_elections_are_refused() {
     let mut election = survey(three_nodes(), &["n2"], &["n2"]);
     ["n0", "n1"].iter().for_each(|node| orders_on(&mut election, node).is_serving = false);
