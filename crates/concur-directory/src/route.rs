@@ -62,8 +62,8 @@ pub fn keyspace_of_shard(namespace: &str) -> Option<&str> {
     ShardName::parse(namespace).map(|name| name.keyspace)
 }
 
-/// A hash of a shard's keyspace and route id, which tells its route from one that is created again. The target of a finished copy stores
-/// that of its source, so the function must not change.
+/// A hash of a shard's keyspace and route id, which distinguishes a route from a re-created one with the same prefix. The target of a
+/// finished copy stores its source's fingerprint, so this function must not change.
 pub fn route_fingerprint(shard: &str) -> Option<u64> {
     let name = ShardName::parse(shard)?;
     Some(concur_core::internal::fnv1a(name.keyspace.bytes().chain(name.route_id.to_be_bytes())))

@@ -122,7 +122,7 @@ impl RestoredRoute<'_> {
 }
 
 impl Admin {
-    /// Puts last the shards that return writable, and last among them those that are read-only now.
+    /// Sorts the writable snapshots of shards after all others. Those that replace a read-only shard, such as a copy's source, come last.
     pub(super) async fn sort_ends_of_copies(&self, plans: &mut [RestorePlan<'_>]) {
         let planned = BTreeSet::from_iter(plans.iter().map(|plan| plan.name));
         let is_planned = |shard: &str| planned.contains(shard);
