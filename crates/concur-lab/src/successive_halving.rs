@@ -34,8 +34,8 @@ const ROUND_EVENTS_MAX: f64 = 500_000.0;
 const OVERLOAD_FACTOR: f64 = 1.5;
 /// The multiple of one replica's capacity that is offered to measure the peak throughput.
 const SATURATION_FACTOR: f64 = 8.0;
-/// The least work in flight at that load. Nearby replicas need it to fill their batches.
-const SATURATION_BACKLOG_MIN_S: f64 = 0.04;
+/// The least work in flight at that load. Nearby replicas need it to fill their batches, and to keep their leader busy.
+const SATURATION_BACKLOG_MIN_S: f64 = 0.16;
 /// A closed loop whose operations would queue for longer is not simulated.
 const QUEUEING_MAX_S: f64 = 600.0;
 
