@@ -123,6 +123,45 @@ fn matrix_backup_is_restored_after_the_source_of_a_copy_is_created_again() {
 }
 
 #[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_source_stays_refused_after_an_older_restore_has_replaced_its_fence() {
+    let cluster = listed_nodes(&["paris"]).start_all();
+    for name in ["first", "second", "third"] {
+        cluster.cli().retry(&format!("keyspace create {name}"));
+        cluster.cli().run(&format!("keyspace add-route {name} a --shards 1 --replicas 1"));
+    }
+    for line in ["keyspace copy first second", "backup save during", "keyspace copy first second --finish", "backup save after"] {
+        cluster.cli().run(line);
+    }
+    cluster.cli().run("keyspace copy second third --finish");
+
+    cluster.cli().run("namespace restore --keyspace second --from during --yes");
+    cluster.cli().command("namespace restore --keyspace second --from after --yes").assert_fails_with(1, &["second was copied to third"]);
+}
+
+#[test]
+fn refused_route_leaves_its_whole_scope_unchanged() {
+    let cluster = listed_nodes(&["paris"]).start_all();
+    for (name, prefixes) in [("old", &["a", "b"][..]), ("new", &["a"])] {
+        cluster.cli().retry(&format!("keyspace create {name}"));
+        for prefix in prefixes {
+            cluster.cli().run(&format!("keyspace add-route {name} {prefix} --shards 1 --replicas 1"));
+        }
+    }
+    for line in ["backup save before", "put --keyspace old b later", "keyspace copy old new --route a --finish"] {
+        cluster.cli().run(line);
+    }
+
+    let restore = "namespace restore --keyspace old --from before --yes";
+    cluster.cli().command(restore).assert_fails_with(1, &["both would accept writes", "same transaction scope"]);
+    assert!(cluster.cli().run("get --keyspace old b").contains("later"));
+    wait_for_gaps(&cluster, &[]);
+
+    cluster.cli().command(&format!("{restore} --allow-mixed-cuts")).assert_fails_with(1, &["both would accept writes"]);
+    assert!(!cluster.cli().retry("get --keyspace old b --prefix").contains("later"));
+}
+
+#[test]
 fn backup_that_overlaps_the_end_of_a_copy_fails_and_is_not_restored() {
     let cluster = listed_nodes(&["paris"]).start_all();
     for name in ["old", "new"] {

@@ -82,8 +82,9 @@ impl Admin {
         Box::pin(admin.sort_ends_of_copies(&mut plans)).await;
         // Existing namespaces come first, so that `skip_existing` can continue an interrupted run.
         plans.sort_by_key(|plan| plan.replaced.is_none());
-        if let Some(refusals) = Box::pin(CopyChecker::new(&admin, &plans, options.allow_mixed_cuts).refusals_of_all(&mut report)).await {
-            return Ok(RestoreReport { failed: refusals, ..report });
+        Box::pin(admin.remove_refused_plans(&mut plans, options.allow_mixed_cuts, &mut report)).await;
+        if plans.is_empty() && !report.failed.is_empty() {
+            return Ok(report);
         }
 
         let (shard_count, mut shard_number) = (plans.iter().filter(|plan| keyspace_of_shard(plan.name).is_some()).count(), 0);

@@ -27,13 +27,26 @@ impl<'a> CopyChecker<'a> {
         Self { admin, plans, allow_mixed_cuts, results: BTreeMap::new() }
     }
 
-    /// The errors if every namespace is refused, so that the restore can end before it changes anything.
-    pub(super) async fn refusals_of_all(mut self, report: &mut RestoreReport) -> Option<BTreeMap<String, Error>> {
-        let mut refusals = BTreeMap::new();
+    /// The refused shards, and the other namespaces of their transaction scopes, whose transactions would be undone in part.
+    async fn refusals(mut self, report: &mut RestoreReport) -> BTreeMap<String, Error> {
+        let (mut refusals, mut refused_scopes) = (BTreeMap::new(), BTreeMap::new());
         for plan in self.plans {
-            refusals.insert(plan.name.into(), self.check(plan, report).await.err()?);
+            if let Err(error) = self.check(plan, report).await {
+                refusals.insert(plan.name.into(), error);
+                refused_scopes.extend(plan.entry.txn_scope.as_ref().filter(|_| !self.allow_mixed_cuts).map(|scope| (scope, plan.name)));
+            }
         }
-        (!refusals.is_empty()).then_some(refusals)
+
+        for plan in self.plans {
+            if let Some(refused) = plan.entry.txn_scope.as_ref().and_then(|scope| refused_scopes.get(scope)) {
+                let reason = format!(
+                    "{refused} is in the same transaction scope and cannot be restored, so transactions may be partial; \
+                     --allow-mixed-cuts accepts that"
+                );
+                refusals.entry(plan.name.into()).or_insert(Error::failed(reason));
+            }
+        }
+        refusals
     }
 
     /// Fails if a shard would return writable beside the other end of its copy, and warns if the fences leave that open.
@@ -98,8 +111,8 @@ impl RestoredRoute<'_> {
         let is_copy_of = |origin: &str| fence.and_then(|fence| copy_target(fence, origin)) == Some(target);
         let is_target = match self.live_target() {
             Some(next) => next == target || is_copy_of(next),
-            // The target still names a source that was removed and created again, so the source's own fence takes precedence.
-            None if self.live_fence.is_some() => return Ok(None),
+            // The target still names a source that was removed and created again, so a writable source's own fence takes precedence.
+            None if self.live_fence.is_some_and(|fence| !fence.is_read_only()) => return Ok(None),
             None => is_copy_of(source),
         };
 
@@ -122,13 +135,31 @@ impl RestoredRoute<'_> {
 }
 
 impl Admin {
+    /// Moves the plans that would be refused to the report's failures, before any namespace is changed.
+    pub(super) async fn remove_refused_plans(&self, plans: &mut Vec<RestorePlan<'_>>, allow_mixed_cuts: bool, report: &mut RestoreReport) {
+        // A refused shard keeps its data, which may refuse the other end of its copy.
+        loop {
+            let refusals = CopyChecker::new(self, plans, allow_mixed_cuts).refusals(report).await;
+            if refusals.is_empty() {
+                return;
+            }
+            plans.retain(|plan| !refusals.contains_key(plan.name));
+            report.failed.extend(refusals);
+        }
+    }
+
     /// Sorts the writable snapshots of shards after all others. Those that replace a read-only shard, such as a copy's source, come last.
     pub(super) async fn sort_ends_of_copies(&self, plans: &mut [RestorePlan<'_>]) {
         let planned = BTreeSet::from_iter(plans.iter().map(|plan| plan.name));
         let is_planned = |shard: &str| planned.contains(shard);
         let possible_ends = plans.iter().filter(|plan| plan.replaced.is_some() && shards_with_same_prefix(plan).any(is_planned));
         let fences = self.read_fences(Vec::from_iter(possible_ends.map(|plan| plan.name))).await;
-        plans.sort_by_key(|plan| plan.writable_shard().map(|_| fences.get(plan.name).is_none_or(FenceState::is_read_only)));
+        let rank = |fence: Option<&FenceState>| match fence.map(FenceState::is_read_only) {
+            Some(false) => 0,
+            None => 1,
+            Some(true) => 2,
+        };
+        plans.sort_by_key(|plan| plan.writable_shard().map(|_| rank(fences.get(plan.name))));
     }
 
     /// The fences of those shards that are available. They are read together, so that all others cost one timeout.
