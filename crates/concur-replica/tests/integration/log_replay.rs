@@ -1,15 +1,19 @@
 //! What a forced recovery keeps of a survivor's log.
 
-use crate::sum_machine::SumMachine;
+use crate::sum_machine::{SumMachine, decode_sum};
 use crate::test_cluster::{ELECTION_TIMEOUT, Setup, TestCluster};
+use concur_core::Ordering;
 use concur_replica::{RecoveredState, ReplayedLog, replay_log};
+use std::time::Duration;
 
 /// Replays a member's durable records.
 fn replay(cluster: &TestCluster, index: usize) -> ReplayedLog<SumMachine> {
     let node = &cluster.nodes[index];
     let state_entries = Vec::from_iter(node.stored_state.clone());
     let recovered_state = RecoveredState { records: node.records[..node.durable_count].to_vec(), state_entries };
-    replay_log(cluster.replica(index).settings().clone(), recovered_state, None, SumMachine::new(true)).unwrap()
+    let settings = cluster.replica(index).settings().clone();
+    let machine = SumMachine::new(settings.order == Ordering::Total);
+    replay_log(settings, recovered_state, None, machine).unwrap()
 }
 
 #[test]
@@ -42,5 +46,28 @@ fn proposals_of_a_cut_off_member_do_not_raise_its_rank() {
         cluster.run_for(ELECTION_TIMEOUT);
         let [in_majority, cut_off] = [1, 2].map(|index| replay(&cluster, index)).map(|log| (log.committed(), log.applied_count));
         assert!(in_majority > cut_off, "{}", strategy.traits.name);
+    }
+}
+
+#[test]
+fn unsent_epaxos_proposal_follows_a_write_that_the_lost_members_have_acknowledged() {
+    for survivor in [0, 2] {
+        let mut cluster = TestCluster::new(Setup::new(concur_decision::find("epaxos").unwrap(), 3));
+        cluster.run_for(ELECTION_TIMEOUT);
+        cluster.cut_links.extend((0..3).map(|receiver| (survivor, receiver)));
+        cluster.submit_command(survivor, None, &[1, 7]);
+        cluster.run_for(ELECTION_TIMEOUT / 20);
+
+        let record_count = cluster.nodes[survivor].durable_count;
+        let request_id = cluster.submit_command(1, None, &[1, 3]);
+        let deadline = cluster.now + ELECTION_TIMEOUT;
+        while cluster.nodes[survivor].durable_count == record_count && cluster.now < deadline {
+            cluster.run_for(Duration::from_micros(100));
+        }
+        let log = replay(&cluster, survivor);
+        cluster.isolate(survivor);
+
+        assert_eq!(decode_sum(&cluster.await_ok(request_id).body), 3);
+        assert_eq!((log.replica.machine().sums[&1], log.replica.machine().last_amount), ((2, 10), 7), "member {survivor}");
     }
 }

@@ -14,6 +14,8 @@ pub(crate) struct SumMachine {
     /// The number of applied commands and their sum, by key.
     pub(crate) sums: BTreeMap<u8, (u64, u64)>,
     dirty_keys: BTreeSet<u8>,
+    /// The amount of the last command, which shows the order of two. It is not replicated state.
+    pub(crate) last_amount: u8,
     /// Behaves like a machine that does not implement `changes`.
     pub(crate) reports_full_state: bool,
     pub(crate) digest_version: Option<u32>,
@@ -69,6 +71,7 @@ impl StateMachine for SumMachine {
         *count += 1;
         self.has_recent_command = true;
         *sum += u64::from(amount);
+        self.last_amount = amount;
         self.dirty_keys.insert(key);
         Bytes::copy_from_slice(&sum.to_le_bytes())
     }
