@@ -30,14 +30,15 @@ impl NodeReport<'_> {
     pub(crate) fn to_status(&self) -> NodeStatus {
         let (context, findings) = (&self.directory.0.node, self.node_findings());
         let errors = findings.iter().filter(|finding| finding.cause.severity() > Severity::Warning);
-        let members = self.groups.iter().filter(|group| group.state != MemberState::Removed);
+        let (removed, members): (Vec<&GroupStatus>, _) = self.groups.iter().partition(|group| group.state == MemberState::Removed);
         NodeStatus {
             name: context.local_identity.name.clone(),
             region: own_region(self.snapshot, &context.local_identity.name).unwrap_or(context.config.region()).into(),
             version: env!("CARGO_PKG_VERSION").into(),
             health: NodeHealth::Healthy as i32,
             errors: errors.map(|finding| finding.message.clone()).collect(),
-            replicas: members.map(|group| self.replica_status(group)).collect(),
+            replicas: members.into_iter().map(|group| self.replica_status(group)).collect(),
+            removed_replicas: removed.into_iter().map(|group| self.replica_status(group)).collect(),
             findings: findings.into_iter().map(Into::into).collect(),
         }
     }

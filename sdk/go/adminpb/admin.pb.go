@@ -1562,9 +1562,11 @@ type NodeStatus struct {
 	Version  string                 `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
 	Replicas []*ReplicaStatus       `protobuf:"bytes,6,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	// What the node reports of itself. They include `errors`.
-	Findings      []*Finding `protobuf:"bytes,7,rep,name=findings,proto3" json:"findings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Findings []*Finding `protobuf:"bytes,7,rep,name=findings,proto3" json:"findings,omitempty"`
+	// Its replicas that have learned of their removal, and are not erased yet. They are not among `replicas`.
+	RemovedReplicas []*ReplicaStatus `protobuf:"bytes,8,rep,name=removed_replicas,json=removedReplicas,proto3" json:"removed_replicas,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
@@ -1646,6 +1648,13 @@ func (x *NodeStatus) GetFindings() []*Finding {
 	return nil
 }
 
+func (x *NodeStatus) GetRemovedReplicas() []*ReplicaStatus {
+	if x != nil {
+		return x.RemovedReplicas
+	}
+	return nil
+}
+
 // One node's view of a namespace that it hosts.
 type ReplicaStatus struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -1682,7 +1691,7 @@ type ReplicaStatus struct {
 	Learners []string `protobuf:"bytes,20,rep,name=learners,proto3" json:"learners,omitempty"`
 	// The members to which the node has no connection.
 	Disconnected []string `protobuf:"bytes,21,rep,name=disconnected,proto3" json:"disconnected,omitempty"`
-	// "voter", "observer", "joining" or "sealed".
+	// "voter", "observer", "joining", "sealed" or "removed".
 	Role string `protobuf:"bytes,22,opt,name=role,proto3" json:"role,omitempty"`
 	// The member ids of the node and of `leader`, as in etcd's API.
 	MemberId uint64 `protobuf:"varint,23,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
@@ -9884,7 +9893,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\vdescription\x18\x01 \x01(\tR\vdescription\x12\x18\n" +
 	"\acommand\x18\x02 \x03(\tR\acommand\x12\x1c\n" +
 	"\tcondition\x18\x03 \x01(\tR\tcondition\x12%\n" +
-	"\x0eis_destructive\x18\x04 \x01(\bR\risDestructive\"\x91\x02\n" +
+	"\x0eis_destructive\x18\x04 \x01(\bR\risDestructive\"\xdc\x02\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -9893,7 +9902,8 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\x06errors\x18\x04 \x03(\tR\x06errors\x12\x18\n" +
 	"\aversion\x18\x05 \x01(\tR\aversion\x12:\n" +
 	"\breplicas\x18\x06 \x03(\v2\x1e.concur.admin.v1.ReplicaStatusR\breplicas\x124\n" +
-	"\bfindings\x18\a \x03(\v2\x18.concur.admin.v1.FindingR\bfindings\"\x9c\x06\n" +
+	"\bfindings\x18\a \x03(\v2\x18.concur.admin.v1.FindingR\bfindings\x12I\n" +
+	"\x10removed_replicas\x18\b \x03(\v2\x1e.concur.admin.v1.ReplicaStatusR\x0fremovedReplicas\"\x9c\x06\n" +
 	"\rReplicaStatus\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12!\n" +
 	"\fnamespace_id\x18\x02 \x01(\x04R\vnamespaceId\x12\x19\n" +
@@ -11011,217 +11021,218 @@ var file_concur_admin_proto_depIdxs = []int32{
 	1,   // 6: concur.admin.v1.NodeStatus.health:type_name -> concur.admin.v1.NodeHealth
 	26,  // 7: concur.admin.v1.NodeStatus.replicas:type_name -> concur.admin.v1.ReplicaStatus
 	23,  // 8: concur.admin.v1.NodeStatus.findings:type_name -> concur.admin.v1.Finding
-	23,  // 9: concur.admin.v1.ReplicaStatus.findings:type_name -> concur.admin.v1.Finding
-	2,   // 10: concur.admin.v1.NamespaceStatus.health:type_name -> concur.admin.v1.NamespaceHealth
-	28,  // 11: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
-	5,   // 12: concur.admin.v1.Problem.kind:type_name -> concur.admin.v1.Problem.Kind
-	37,  // 13: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
-	42,  // 14: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
-	49,  // 15: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
-	33,  // 16: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
-	34,  // 17: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
-	32,  // 18: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
-	123, // 19: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
-	6,   // 20: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
-	37,  // 21: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
-	37,  // 22: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
-	31,  // 23: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
-	7,   // 24: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
-	42,  // 25: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
-	42,  // 26: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
-	36,  // 27: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 28: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
-	8,   // 29: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
-	9,   // 30: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
-	50,  // 31: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
-	51,  // 32: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
-	51,  // 33: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
-	52,  // 34: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
-	50,  // 35: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
-	49,  // 36: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
-	49,  // 37: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	9,   // 38: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	50,  // 39: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	51,  // 40: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	9,   // 41: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	50,  // 42: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	51,  // 43: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	32,  // 44: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
-	36,  // 45: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 46: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	49,  // 47: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	36,  // 48: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 49: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	67,  // 50: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
-	68,  // 51: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
-	10,  // 52: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
-	11,  // 53: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
-	68,  // 54: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
-	66,  // 55: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
-	36,  // 56: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
-	36,  // 57: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 58: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
-	82,  // 59: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
-	31,  // 60: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
-	12,  // 61: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
-	50,  // 62: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
-	50,  // 63: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
-	13,  // 64: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
-	14,  // 65: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
-	15,  // 66: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
-	3,   // 67: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 68: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
-	57,  // 69: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
-	94,  // 70: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
-	3,   // 71: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
-	99,  // 72: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
-	89,  // 73: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
-	3,   // 74: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 75: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	113, // 76: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
-	114, // 77: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
-	115, // 78: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
-	122, // 79: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
-	19,  // 80: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
-	124, // 81: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
-	123, // 82: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
-	36,  // 83: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 84: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	9,   // 85: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	51,  // 86: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
-	58,  // 87: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
-	133, // 88: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
-	133, // 89: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
-	136, // 90: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
-	137, // 91: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
-	16,  // 92: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
-	87,  // 93: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
-	18,  // 94: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
-	120, // 95: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
-	21,  // 96: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
-	29,  // 97: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
-	30,  // 98: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
-	35,  // 99: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
-	38,  // 100: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
-	40,  // 101: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
-	43,  // 102: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
-	45,  // 103: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
-	46,  // 104: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
-	46,  // 105: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
-	47,  // 106: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
-	46,  // 107: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
-	53,  // 108: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
-	55,  // 109: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
-	57,  // 110: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
-	58,  // 111: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
-	59,  // 112: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
-	60,  // 113: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
-	61,  // 114: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
-	63,  // 115: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
-	64,  // 116: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
-	126, // 117: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
-	127, // 118: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
-	128, // 119: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
-	129, // 120: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
-	130, // 121: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
-	69,  // 122: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
-	71,  // 123: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
-	70,  // 124: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
-	70,  // 125: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
-	70,  // 126: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
-	72,  // 127: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
-	73,  // 128: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
-	70,  // 129: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
-	74,  // 130: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
-	75,  // 131: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
-	77,  // 132: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
-	78,  // 133: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
-	80,  // 134: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
-	85,  // 135: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
-	83,  // 136: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
-	94,  // 137: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
-	96,  // 138: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
-	97,  // 139: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
-	101, // 140: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	100, // 141: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
-	90,  // 142: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
-	92,  // 143: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
-	101, // 144: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	103, // 145: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
-	105, // 146: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
-	107, // 147: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
-	109, // 148: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
-	118, // 149: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
-	111, // 150: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
-	116, // 151: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
-	131, // 152: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
-	134, // 153: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
-	88,  // 154: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
-	19,  // 155: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
-	121, // 156: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
-	22,  // 157: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
-	31,  // 158: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
-	31,  // 159: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
-	36,  // 160: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
-	39,  // 161: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
-	41,  // 162: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
-	44,  // 163: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
-	48,  // 164: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 165: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 166: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 167: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 168: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
-	54,  // 169: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
-	56,  // 170: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
-	65,  // 171: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	65,  // 172: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	65,  // 173: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	65,  // 174: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
-	62,  // 175: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
-	65,  // 176: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
-	65,  // 177: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
-	125, // 178: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	125, // 179: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	125, // 180: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	125, // 181: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	125, // 182: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	66,  // 183: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
-	76,  // 184: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 185: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 186: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 187: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 188: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 189: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 190: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 191: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 192: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
-	79,  // 193: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
-	79,  // 194: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
-	81,  // 195: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
-	86,  // 196: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
-	84,  // 197: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
-	95,  // 198: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
-	98,  // 199: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
-	98,  // 200: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
-	100, // 201: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
-	100, // 202: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
-	91,  // 203: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
-	93,  // 204: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
-	102, // 205: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
-	104, // 206: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
-	106, // 207: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
-	108, // 208: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
-	110, // 209: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
-	119, // 210: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
-	112, // 211: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
-	117, // 212: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
-	132, // 213: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
-	135, // 214: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
-	154, // [154:215] is the sub-list for method output_type
-	93,  // [93:154] is the sub-list for method input_type
-	93,  // [93:93] is the sub-list for extension type_name
-	93,  // [93:93] is the sub-list for extension extendee
-	0,   // [0:93] is the sub-list for field type_name
+	26,  // 9: concur.admin.v1.NodeStatus.removed_replicas:type_name -> concur.admin.v1.ReplicaStatus
+	23,  // 10: concur.admin.v1.ReplicaStatus.findings:type_name -> concur.admin.v1.Finding
+	2,   // 11: concur.admin.v1.NamespaceStatus.health:type_name -> concur.admin.v1.NamespaceHealth
+	28,  // 12: concur.admin.v1.NamespaceStatus.problems:type_name -> concur.admin.v1.Problem
+	5,   // 13: concur.admin.v1.Problem.kind:type_name -> concur.admin.v1.Problem.Kind
+	37,  // 14: concur.admin.v1.Cluster.regions:type_name -> concur.admin.v1.Region
+	42,  // 15: concur.admin.v1.Cluster.nodes:type_name -> concur.admin.v1.Node
+	49,  // 16: concur.admin.v1.Cluster.namespaces:type_name -> concur.admin.v1.Namespace
+	33,  // 17: concur.admin.v1.Cluster.moves:type_name -> concur.admin.v1.Move
+	34,  // 18: concur.admin.v1.Cluster.erasures:type_name -> concur.admin.v1.PendingErasure
+	32,  // 19: concur.admin.v1.Cluster.successions:type_name -> concur.admin.v1.Succession
+	123, // 20: concur.admin.v1.Cluster.keyspaces:type_name -> concur.admin.v1.Keyspace
+	6,   // 21: concur.admin.v1.Operation.state:type_name -> concur.admin.v1.Operation.State
+	37,  // 22: concur.admin.v1.ListRegionsResponse.regions:type_name -> concur.admin.v1.Region
+	37,  // 23: concur.admin.v1.RegionResponse.region:type_name -> concur.admin.v1.Region
+	31,  // 24: concur.admin.v1.RegionResponse.cluster:type_name -> concur.admin.v1.Cluster
+	7,   // 25: concur.admin.v1.Node.state:type_name -> concur.admin.v1.Node.State
+	42,  // 26: concur.admin.v1.ListNodesResponse.nodes:type_name -> concur.admin.v1.Node
+	42,  // 27: concur.admin.v1.NodeResponse.node:type_name -> concur.admin.v1.Node
+	36,  // 28: concur.admin.v1.NodeResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 29: concur.admin.v1.NodeResponse.cluster:type_name -> concur.admin.v1.Cluster
+	8,   // 30: concur.admin.v1.Namespace.state:type_name -> concur.admin.v1.Namespace.State
+	9,   // 31: concur.admin.v1.Namespace.survive:type_name -> concur.admin.v1.Namespace.Survival
+	50,  // 32: concur.admin.v1.Namespace.observers:type_name -> concur.admin.v1.NameList
+	51,  // 33: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
+	51,  // 34: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
+	52,  // 35: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
+	50,  // 36: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
+	49,  // 37: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
+	49,  // 38: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	9,   // 39: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	50,  // 40: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	51,  // 41: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	9,   // 42: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	50,  // 43: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	51,  // 44: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	32,  // 45: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
+	36,  // 46: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 47: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	49,  // 48: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	36,  // 49: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 50: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	67,  // 51: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
+	68,  // 52: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
+	10,  // 53: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
+	11,  // 54: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
+	68,  // 55: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
+	66,  // 56: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
+	36,  // 57: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
+	36,  // 58: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 59: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
+	82,  // 60: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
+	31,  // 61: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
+	12,  // 62: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
+	50,  // 63: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
+	50,  // 64: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
+	13,  // 65: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
+	14,  // 66: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
+	15,  // 67: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
+	3,   // 68: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 69: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
+	57,  // 70: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
+	94,  // 71: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
+	3,   // 72: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
+	99,  // 73: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
+	89,  // 74: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
+	3,   // 75: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 76: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	113, // 77: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
+	114, // 78: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
+	115, // 79: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
+	122, // 80: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
+	19,  // 81: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
+	124, // 82: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
+	123, // 83: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
+	36,  // 84: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 85: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	9,   // 86: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	51,  // 87: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
+	58,  // 88: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
+	133, // 89: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
+	133, // 90: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
+	136, // 91: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
+	137, // 92: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
+	16,  // 93: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
+	87,  // 94: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
+	18,  // 95: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
+	120, // 96: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
+	21,  // 97: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
+	29,  // 98: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
+	30,  // 99: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
+	35,  // 100: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
+	38,  // 101: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
+	40,  // 102: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
+	43,  // 103: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
+	45,  // 104: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
+	46,  // 105: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
+	46,  // 106: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
+	47,  // 107: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
+	46,  // 108: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
+	53,  // 109: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
+	55,  // 110: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
+	57,  // 111: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
+	58,  // 112: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
+	59,  // 113: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
+	60,  // 114: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
+	61,  // 115: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
+	63,  // 116: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
+	64,  // 117: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
+	126, // 118: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
+	127, // 119: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
+	128, // 120: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
+	129, // 121: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
+	130, // 122: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
+	69,  // 123: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
+	71,  // 124: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
+	70,  // 125: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
+	70,  // 126: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
+	70,  // 127: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
+	72,  // 128: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
+	73,  // 129: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
+	70,  // 130: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
+	74,  // 131: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
+	75,  // 132: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
+	77,  // 133: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
+	78,  // 134: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
+	80,  // 135: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
+	85,  // 136: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
+	83,  // 137: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
+	94,  // 138: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
+	96,  // 139: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
+	97,  // 140: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
+	101, // 141: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	100, // 142: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
+	90,  // 143: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
+	92,  // 144: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
+	101, // 145: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	103, // 146: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
+	105, // 147: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
+	107, // 148: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
+	109, // 149: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
+	118, // 150: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
+	111, // 151: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
+	116, // 152: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
+	131, // 153: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
+	134, // 154: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
+	88,  // 155: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
+	19,  // 156: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
+	121, // 157: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
+	22,  // 158: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
+	31,  // 159: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
+	31,  // 160: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
+	36,  // 161: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
+	39,  // 162: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
+	41,  // 163: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
+	44,  // 164: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
+	48,  // 165: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 166: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 167: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 168: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 169: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
+	54,  // 170: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
+	56,  // 171: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
+	65,  // 172: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	65,  // 173: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	65,  // 174: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	65,  // 175: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
+	62,  // 176: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
+	65,  // 177: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
+	65,  // 178: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
+	125, // 179: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	125, // 180: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	125, // 181: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	125, // 182: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	125, // 183: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	66,  // 184: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
+	76,  // 185: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 186: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 187: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 188: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 189: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 190: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 191: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 192: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 193: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
+	79,  // 194: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
+	79,  // 195: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
+	81,  // 196: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
+	86,  // 197: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
+	84,  // 198: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
+	95,  // 199: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
+	98,  // 200: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
+	98,  // 201: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
+	100, // 202: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
+	100, // 203: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
+	91,  // 204: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
+	93,  // 205: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
+	102, // 206: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
+	104, // 207: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
+	106, // 208: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
+	108, // 209: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
+	110, // 210: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
+	119, // 211: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
+	112, // 212: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
+	117, // 213: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
+	132, // 214: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
+	135, // 215: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
+	155, // [155:216] is the sub-list for method output_type
+	94,  // [94:155] is the sub-list for method input_type
+	94,  // [94:94] is the sub-list for extension type_name
+	94,  // [94:94] is the sub-list for extension extendee
+	0,   // [0:94] is the sub-list for field type_name
 }
 
 func init() { file_concur_admin_proto_init() }

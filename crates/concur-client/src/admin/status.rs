@@ -448,7 +448,8 @@ impl NodeStatus {
             self.native_status.as_ref().map(|native| (native.errors.clone(), native.version.clone())).unwrap_or_default();
         let (name, region, replicas) = (self.member_name.clone(), self.region.clone(), groups.map(replica).collect());
         let findings = self.groups().iter().take(1).flat_map(|group| &group.findings).filter(|finding| finding.namespace.is_empty());
-        admin_pb::NodeStatus { name, region, health: self.health as i32, errors, version, replicas, findings: findings.cloned().collect() }
+        let (health, findings) = (self.health as i32, findings.cloned().collect());
+        admin_pb::NodeStatus { name, region, health, errors, version, replicas, findings, ..Default::default() }
     }
 }
 

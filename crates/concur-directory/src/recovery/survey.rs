@@ -2,7 +2,7 @@
 
 use crate::{ClusterView, DIRECTORY_NAME, NamespaceState, NamespaceView, NodeView};
 use concur_core::{GroupId, Strategy};
-use concur_peers::{Configuration, Role};
+use concur_peers::Configuration;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What an operator can observe of a cluster.
@@ -27,6 +27,8 @@ pub struct RecoverySurvey {
 pub struct NodeReport {
     /// Its running replicas by namespace, including the directory.
     pub replicas: BTreeMap<String, ReplicaReport>,
+    /// Its replicas that have learned of their removal. The remaining members may not know of it yet.
+    pub removed_replicas: BTreeMap<String, ReplicaReport>,
     /// Whether it is known to run no others.
     pub is_complete: bool,
     /// Whether it runs without its data directory. It then has no vote, and only a backup can use its copies.
@@ -84,7 +86,8 @@ impl RecoverySurvey {
             return QuorumState::Possible;
         }
 
-        let (epoch, voters) = match (replicas.values().max_by_key(|replica| replica.epoch), listed) {
+        let removed = self.removed_replicas(name);
+        let (epoch, voters) = match (self.newest_replica(name), listed) {
             (Some(newest), _) => (newest.epoch, Vec::from_iter(&newest.voters)),
             (None, Some(listed)) => (listed.epoch, Vec::from_iter(&listed.voters)),
             (None, None) => (0, self.view.nodes.iter().filter(|node| node.is_directory_voter).map(|node| &node.name).collect()),
@@ -93,6 +96,8 @@ impl RecoverySurvey {
             _ if self.has_lost_disk(node) => false,
             // A learner may not have heard of its promotion yet.
             Some(replica) => replica.is_voter || (replica.epoch < epoch && !replica.voters.contains(node)),
+            // It has only heard of its removal, and still votes in the epoch that ends with it.
+            None if removed.get(node).is_some_and(|replica| replica.epoch == epoch) => !self.is_rebuilding(node, name),
             None => self.has_unreported_vote(node, name),
         };
 
@@ -130,8 +135,7 @@ impl RecoverySurvey {
 
     /// The listed nodes. The copy of a lost directory may be too old to list all of its own voters.
     pub(super) fn known_nodes(&self) -> BTreeSet<&String> {
-        let newest = self.current_replicas(DIRECTORY_NAME).into_values().max_by_key(|replica| replica.epoch);
-        let lost = newest.filter(|_| self.quorum_state(DIRECTORY_NAME) == QuorumState::Lost);
+        let lost = self.newest_replica(DIRECTORY_NAME).filter(|_| self.quorum_state(DIRECTORY_NAME) == QuorumState::Lost);
         self.view.nodes.iter().map(|node| &node.name).chain(lost.into_iter().flat_map(|replica| &replica.voters)).collect()
     }
 
@@ -188,21 +192,21 @@ impl RecoverySurvey {
 
         // A pending order has sealed the copy instead.
         let is_starting = listed.state == NamespaceState::Creating && self.view.succession(name).is_none();
-        // A voter stops reporting once it is replaced or removed, which the others learn a moment later.
-        let running = self.current_replicas(name);
-        let has_substitute = running.iter().any(|(other, replica)| listed.target.contains(other) && !replica.is_voter);
-        let is_target_running = !listed.target.is_empty() && listed.target.iter().all(|other| running.contains_key(other));
-        let is_leaving = (has_substitute || is_target_running) && !listed.target.contains(node);
-        may_run || is_starting || is_leaving || self.is_being_replaced(node, name)
+        may_run || is_starting
     }
 
-    /// Whether a running learner's promotion removes this voter. The group completes that even if its target has changed since.
-    fn is_being_replaced(&self, node: &str, name: &str) -> bool {
-        self.current_replicas(name).into_iter().any(|(learner, replica)| {
-            let Some(configuration) = self.configurations.get(&(name.to_owned(), replica.epoch)) else { return false };
-            let member = |node: &str| configuration.members.iter().find(|member| member.name == node);
-            member(learner).zip(member(node)).is_some_and(|(learner, voter)| learner.role == Role::Promised { replaces: Some(voter.id) })
-        })
+    /// A replica in the group's newest epoch. A removed voter may be the only one.
+    fn newest_replica(&self, name: &str) -> Option<&ReplicaReport> {
+        let (removed, members) = (self.removed_replicas(name), self.current_replicas(name));
+        removed.into_values().chain(members.into_values()).max_by_key(|replica| replica.epoch)
+    }
+
+    /// The removed replicas of the group that has this name now, unless the listing has a later epoch.
+    fn removed_replicas(&self, name: &str) -> BTreeMap<&String, &ReplicaReport> {
+        let listed = self.view.namespace(name).map(|listed| (listed.id, listed.epoch));
+        let group = listed.or_else(|| self.current_replicas(name).values().map(|replica| (replica.id, replica.epoch)).max());
+        let removed = self.reports.iter().filter_map(|(node, report)| Some((node, report.removed_replicas.get(name)?)));
+        removed.filter(|(_, replica)| group.is_some_and(|(id, epoch)| replica.id == id && replica.epoch >= epoch)).collect()
     }
 
     /// The replicas of the group that has this name now. A node that was away may run an earlier group, or one that has left it.

@@ -70,36 +70,56 @@ fn retired_node_is_not_awaited() {
     assert_steps(&survey, &["let n2 join"]);
 }
 
-#[test]
-fn voter_that_applies_its_removal_first_causes_no_recovery() {
+/// `orders` has the voters n0 and n1, of which only n0 reports a replica. Also returns what n1 reports if it has applied its removal.
+fn survey_without_second_voter() -> (RecoverySurvey, ReplicaReport) {
     let mut model = Model::with_nodes(&["eu"; 3]);
     model.create("orders", |namespace| namespace.members = names(&["n0", "n1"])).unwrap();
     let mut survey = survey(model, &[], &[]);
-    survey.reports.get_mut("n1").unwrap().replicas.remove("orders");
     orders_on(&mut survey, "n0").is_serving = false;
-    assert_eq!(survey.quorum_state("orders"), QuorumState::Lost);
 
-    survey.view.namespaces.iter_mut().find(|namespace| namespace.name == "orders").unwrap().target = names(&["n0"]);
-    assert_eq!(survey.quorum_state("orders"), QuorumState::Possible);
-    survey.reports.remove("n1");
-    assert_eq!(survey.quorum_state("orders"), QuorumState::Lost);
+    let voter = survey.reports.get_mut("n1").unwrap().replicas.remove("orders").unwrap();
+    (survey, ReplicaReport { epoch: voter.epoch + 1, voters: names(&["n0"]), is_voter: false, is_serving: false, ..voter })
+}
+
+fn state_with_removed_replica(mut survey: RecoverySurvey, removed: ReplicaReport) -> QuorumState {
+    survey.reports.get_mut("n1").unwrap().removed_replicas.insert("orders".into(), removed);
+    survey.quorum_state("orders")
 }
 
 #[test]
-fn replacement_that_outlasts_its_target_causes_no_recovery() {
-    let mut model = Model::with_nodes(&["eu"; 3]);
-    model.create("orders", |namespace| namespace.members = names(&["n0", "n1"])).unwrap();
-    let mut survey = survey(model, &[], &[]);
-    survey.reports.get_mut("n0").unwrap().replicas.remove("orders");
-    let learner = orders_on(&mut survey, "n1");
-    (learner.is_voter, learner.is_serving, learner.voters) = (false, false, names(&["n0"]));
+fn voter_that_learns_of_its_removal_first_causes_no_recovery() {
+    let (mut survey, removed) = survey_without_second_voter();
+    assert_eq!(state_with_removed_replica(survey.clone(), removed.clone()), QuorumState::Possible);
 
-    for (is_substitute, state) in [(false, QuorumState::Lost), (true, QuorumState::Possible)] {
-        let (_, configuration) = survey.configurations.iter_mut().find(|((name, _), _)| name == "orders").unwrap();
-        let replaces = is_substitute.then_some(configuration.members[0].id);
-        configuration.members[1].role = concur_peers::Role::Promised { replaces };
-        assert_eq!(survey.quorum_state("orders"), state);
-    }
+    let evicted = ReplicaReport { epoch: removed.epoch - 1, voters: names(&["n0", "n1"]), ..removed.clone() };
+    assert_eq!(state_with_removed_replica(survey.clone(), evicted), QuorumState::Possible);
+
+    let substitute = orders_on(&mut survey, "n0");
+    (substitute.is_voter, substitute.voters) = (false, names(&["n1"]));
+    assert_eq!(state_with_removed_replica(survey, removed), QuorumState::Possible);
+}
+
+#[test]
+fn removal_does_not_hide_a_lost_quorum() {
+    let (mut survey, removed) = survey_without_second_voter();
+    survey.view.namespaces.iter_mut().find(|namespace| namespace.name == "orders").unwrap().target = names(&["n0"]);
+    assert_eq!(survey.quorum_state("orders"), QuorumState::Lost);
+
+    let of_other_group = ReplicaReport { id: GroupId(999), ..removed.clone() };
+    assert_eq!(state_with_removed_replica(survey.clone(), of_other_group), QuorumState::Lost);
+
+    let mut emptied = survey.clone();
+    emptied.view.nodes[1].rebuilding = names(&["orders"]);
+    let evicted = ReplicaReport { epoch: removed.epoch - 1, voters: names(&["n0", "n1"]), ..removed.clone() };
+    assert_eq!(state_with_removed_replica(emptied, evicted), QuorumState::Lost);
+
+    let mut later = survey.clone();
+    later.view.namespaces.iter_mut().for_each(|namespace| namespace.epoch = removed.epoch + 1);
+    assert_eq!(state_with_removed_replica(later, removed.clone()), QuorumState::Lost);
+
+    survey.reports.remove("n2");
+    let with_lost_substitute = ReplicaReport { voters: names(&["n0", "n2"]), ..removed };
+    assert_eq!(state_with_removed_replica(survey, with_lost_substitute), QuorumState::Lost);
 }
 
 #[test]
@@ -207,4 +227,14 @@ fn voters_that_an_old_copy_does_not_list_need_a_confirmation_too() {
     let mut survey = survey(three_nodes(), &["n1", "n2"], &["n1", "n2"]);
     survey.view.nodes.clear();
     assert_eq!(plan_recovery(&survey).silent_nodes, ["n1", "n2"]);
+}
+
+#[test]
+fn voters_that_only_a_removed_copy_lists_need_a_confirmation_too() {
+    let mut survey = survey(three_nodes(), &["n1", "n2"], &["n2"]);
+    let report = survey.reports.get_mut("n1").unwrap();
+    let voter = report.replicas.remove(DIRECTORY_NAME).unwrap();
+    let removed = ReplicaReport { epoch: voter.epoch + 1, voters: names(&["n0", "n2", "n3"]), is_voter: false, ..voter };
+    report.removed_replicas.insert(DIRECTORY_NAME.into(), removed);
+    assert_eq!(plan_recovery(&survey).silent_nodes, ["n2", "n3"]);
 }

@@ -171,6 +171,9 @@ pub struct NodeStatus {
     /// What the node reports of itself. They include `errors`.
     #[prost(message, repeated, tag = "7")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
+    /// Its replicas that have learned of their removal, and are not erased yet. They are not among `replicas`.
+    #[prost(message, repeated, tag = "8")]
+    pub removed_replicas: ::prost::alloc::vec::Vec<ReplicaStatus>,
 }
 /// One node's view of a namespace that it hosts.
 #[derive(Eq, Hash)]
@@ -230,7 +233,7 @@ pub struct ReplicaStatus {
     /// The members to which the node has no connection.
     #[prost(string, repeated, tag = "21")]
     pub disconnected: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// "voter", "observer", "joining" or "sealed".
+    /// "voter", "observer", "joining", "sealed" or "removed".
     #[prost(string, tag = "22")]
     pub role: ::prost::alloc::string::String,
     /// The member ids of the node and of `leader`, as in etcd's API.

@@ -18,7 +18,7 @@ impl World<'_> {
             let erased_votes = self.namespaces_with_finding(node, Cause::ReplicaMissing).collect();
             let mut report = NodeReport { is_complete: true, erased_votes, ..NodeReport::default() };
             let local = self.view(node);
-            for (&id, group) in local.groups.iter().filter(|(_, group)| !group.is_removed) {
+            for (&id, group) in &local.groups {
                 let (replica, configuration) = (self.replica(node, id)?, &group.configuration);
                 let voters = || configuration.members.iter().filter(|member| member.role.votes());
                 let connected = voters().filter(|voter| !local.unreachable.contains(&voter.name)).map(|voter| voter.id);
@@ -37,7 +37,8 @@ impl World<'_> {
                     applied: replica.has_state().into(),
                 };
                 configurations.insert((group.name.clone(), replica.epoch), (**configuration).clone());
-                report.replicas.insert(group.name.clone(), replica);
+                let replicas = if group.is_removed { &mut report.removed_replicas } else { &mut report.replicas };
+                replicas.insert(group.name.clone(), replica);
             }
             reports.insert(node_name(node), report);
         }
