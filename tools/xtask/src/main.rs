@@ -34,7 +34,7 @@ usage: cargo xtask COMMAND
       --quick              use reduced counts
       --resume             skip the parts, sweeps and defects that have passed at this commit
       --budget MINUTES     start nothing that is expected to end later than this
-      --only TEXT          defects: run only those whose name contains TEXT
+      --only TEXT          defects: run only those whose name contains TEXT; separate alternatives with commas
                            overload: run only a STRATEGY, a LIMIT (cpu, disk, link), a STRATEGY/LIMIT, or the `tests`
   status [PART[=COUNT]...] the commit at which each part last passed; takes the flags of `full`
   benchmarks [SECTION...]  measure the shipped build and generate docs/benchmarks.md; takes the flags of tools/benchmarks/measure.py

@@ -36,7 +36,7 @@ pub(crate) fn check_snippets() -> Result<()> {
     Ok(())
 }
 
-/// Runs the defects whose name contains `name_filter`, or all.
+/// Runs the defects whose name contains one of the comma-separated texts of `name_filter`, or all.
 pub(crate) fn run(name_filter: Option<&str>, seeds: u64, pass_log: &PassLog) -> Result<()> {
     let (mut defects, sources) = (catalog::load()?, Sources::read(&repository_root())?);
     let (mut switches, mut rebuilt_defects) = (Vec::new(), BTreeSet::new());
@@ -47,8 +47,7 @@ pub(crate) fn run(name_filter: Option<&str>, seeds: u64, pass_log: &PassLog) -> 
         }
     }
     let needs_rebuild = |defect: &Defect| rebuilt_defects.contains(&defect.name);
-    defects.retain(|defect| defect.name.contains(name_filter.unwrap_or_default()));
-    ensure!(!defects.is_empty(), "no defect's name contains {:?}", name_filter.unwrap_or_default());
+    retain_matching(&mut defects, name_filter.unwrap_or_default())?;
     // Grouping the defects by crate minimises rebuilds.
     defects.sort_by_key(|defect| (needs_rebuild(defect), defect.edits[0].package.clone(), matches!(defect.caught_by, Check::Test(_))));
 
@@ -96,6 +95,15 @@ pub(crate) fn run(name_filter: Option<&str>, seeds: u64, pass_log: &PassLog) -> 
     }
     println!("{} passed, {} failed", defects.len() - missed_defects.len(), missed_defects.len());
     ensure!(missed_defects.is_empty(), "these defects were not caught, or did not survive as expected:\n  {}", missed_defects.join("\n  "));
+    Ok(())
+}
+
+fn retain_matching(defects: &mut Vec<Defect>, name_filter: &str) -> Result<()> {
+    let texts = Vec::from_iter(name_filter.split(',').map(str::trim).filter(|text| !text.is_empty()));
+    for text in &texts {
+        ensure!(defects.iter().any(|defect| defect.name.contains(text)), "no defect's name contains {text:?}");
+    }
+    defects.retain(|defect| texts.is_empty() || texts.iter().any(|text| defect.name.contains(text)));
     Ok(())
 }
 
@@ -207,6 +215,15 @@ fn cargo(arguments: &str) -> Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn filter_selects_several_defects_and_rejects_a_mistyped_one() {
+        let mut defects = catalog::load().unwrap();
+        assert!(retain_matching(&mut defects, "raft,rfat").is_err());
+        retain_matching(&mut defects, "raft-old-term-committed, epaxos-noop-forgets-conflict,").unwrap();
+        retain_matching(&mut defects, "").unwrap();
+        assert_eq!(defects.len(), 2);
+    }
 
     #[test]
     fn only_a_violation_or_a_failed_test_catches_a_defect() {
