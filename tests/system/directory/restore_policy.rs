@@ -120,11 +120,17 @@ fn matrix_backup_is_restored_after_the_source_of_a_copy_is_created_again() {
     create("old");
     cluster.cli().run("backup save saved");
     cluster.cli().run("backup restore saved --name n0 --data-dir restored");
+
+    cluster.cli().run("keyspace copy new old");
+    cluster.cli().run("backup save during");
+    for backup in ["during", "saved"] {
+        cluster.cli().run(&format!("namespace restore --keyspace old --from {backup} --yes"));
+    }
 }
 
 #[test]
 #[ignore = "run by `cargo xtask full matrix`"]
-fn matrix_source_stays_refused_after_an_older_restore_has_replaced_its_fence() {
+fn matrix_unfinished_target_does_not_return_beside_its_own_copy() {
     let cluster = listed_nodes(&["paris"]).start_all();
     for name in ["first", "second", "third"] {
         cluster.cli().retry(&format!("keyspace create {name}"));
@@ -135,8 +141,14 @@ fn matrix_source_stays_refused_after_an_older_restore_has_replaced_its_fence() {
     }
     cluster.cli().run("keyspace copy second third --finish");
 
-    cluster.cli().run("namespace restore --keyspace second --from during --yes");
-    cluster.cli().command("namespace restore --keyspace second --from after --yes").assert_fails_with(1, &["second was copied to third"]);
+    let restore = |backup: &str| cluster.cli().command(&format!("namespace restore --keyspace second --from {backup} --yes"));
+    for removed in ["second", "third"] {
+        for backup in ["during", "after"] {
+            restore(backup).assert_fails_with(1, &["second was copied to third"]);
+        }
+        cluster.cli().run(&format!("keyspace remove {removed} --yes"));
+    }
+    restore("during").assert_success();
 }
 
 #[test]
@@ -156,6 +168,12 @@ fn refused_route_leaves_its_whole_scope_unchanged() {
     cluster.cli().command(restore).assert_fails_with(1, &["both would accept writes", "same transaction scope"]);
     assert!(cluster.cli().run("get --keyspace old b").contains("later"));
     wait_for_gaps(&cluster, &[]);
+
+    // A target without its snapshot keeps its data too.
+    let mut files = fs::read_dir(cluster.dir().join("before")).unwrap().flatten();
+    fs::remove_file(files.find(|file| file.file_name().to_string_lossy().contains("new.")).unwrap().path()).unwrap();
+    cluster.cli().command("namespace restore --all --from before --yes").assert_fails_with(3, &["same transaction scope"]);
+    assert!(cluster.cli().retry("get --keyspace old b").contains("later"));
 
     cluster.cli().command(&format!("{restore} --allow-mixed-cuts")).assert_fails_with(1, &["both would accept writes"]);
     assert!(!cluster.cli().retry("get --keyspace old b --prefix").contains("later"));

@@ -9,7 +9,7 @@ use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use concur::offline::Summary;
 use concur_directory::{keyspace_of_shard, route_fingerprint};
-use concur_kv::cross_txn::{CrossCommand, CrossReply, FenceState};
+use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::JoinSet;
 
@@ -18,8 +18,8 @@ pub(super) struct CopyChecker<'a> {
     admin: &'a Admin,
     plans: &'a [RestorePlan<'a>],
     allow_mixed_cuts: bool,
-    /// The result for each route that has been checked, by its fingerprint.
-    results: BTreeMap<u64, Result>,
+    /// The result for each route that has been checked, by its fingerprint and whether the snapshot is read-only.
+    results: BTreeMap<(u64, bool), Result>,
 }
 
 impl<'a> CopyChecker<'a> {
@@ -51,29 +51,42 @@ impl<'a> CopyChecker<'a> {
 
     /// Fails if a shard would return writable beside the other end of its copy, and warns if the fences leave that open.
     pub(super) async fn check(&mut self, plan: &RestorePlan<'_>, report: &mut RestoreReport) -> Result {
-        let Some((route, summary)) = route_fingerprint(plan.name).zip(plan.writable_shard()) else { return Ok(()) };
-        if !self.results.contains_key(&route) {
-            let result = self.check_route(plan, summary, report).await;
-            self.results.insert(route, result);
+        let Some((route, summary)) = route_fingerprint(plan.name).zip(plan.store_shard()) else { return Ok(()) };
+        // A saved source names its target, but an unfinished target can be made writable without regard to a further copy.
+        if matches!(summary.fence(), FenceState::Frozen(_) | FenceState::Moved(_)) {
+            return Ok(());
         }
-        self.results[&route].clone()
+
+        let key = (route, summary.fence().is_read_only());
+        if !self.results.contains_key(&key) {
+            let result = self.check_route(plan, summary, report).await;
+            self.results.insert(key, result);
+        }
+        self.results[&key].clone()
     }
 
     async fn check_route(&self, plan: &RestorePlan<'_>, summary: &Summary, report: &mut RestoreReport) -> Result {
-        let is_kept = |shard: &&str| report.failed.contains_key(*shard) || self.plans.iter().all(|other| other.name != *shard);
+        let is_restored = |shard: &str| self.plans.iter().any(|other| other.name == shard && other.is_feasible());
+        let is_kept = |shard: &&str| report.failed.contains_key(*shard) || !is_restored(shard);
         let kept_shards = Vec::from_iter(shards_with_same_prefix(plan).filter(is_kept));
         let Some(keyspace) = keyspace_of_shard(plan.name).filter(|_| !kept_shards.is_empty()) else { return Ok(()) };
 
         let own_shard = plan.replaced.map(|_| plan.name);
         let fences = self.admin.read_fences(kept_shards.iter().copied().chain(own_shard).collect()).await;
-        let route = RestoredRoute { keyspace, live_fence: fences.get(plan.name) };
+        let state_of = |shard: &str| fences.get(shard).map(|fence| &fence.state);
+        let route = RestoredRoute { keyspace, live_fence: state_of(plan.name) };
         for shard in kept_shards {
             let Some(other) = keyspace_of_shard(shard) else { continue };
+            let has_fingerprint = fences.get(shard).map(|fence| fence.token) == route_fingerprint(plan.name);
+            if summary.fence().is_read_only() && route.live_target().is_none() && !has_fingerprint {
+                continue;
+            }
+
             let warning = if copy_target(summary.fence(), other) == Some(keyspace) && route.live_target() != Some(other) {
                 let refuses_writable = route_fingerprint(shard) == Some(summary.fence_token()) && !self.allow_mixed_cuts;
-                route.check_source(other, fences.get(shard), refuses_writable)?
+                route.check_source(other, state_of(shard), refuses_writable)?
             } else {
-                route.check_possible_target(other, fences.get(shard))?
+                route.check_possible_target(other, state_of(shard))?
             };
             warning.iter().for_each(|warning| report.warn(self.admin, warning));
         }
@@ -111,8 +124,8 @@ impl RestoredRoute<'_> {
         let is_copy_of = |origin: &str| fence.and_then(|fence| copy_target(fence, origin)) == Some(target);
         let is_target = match self.live_target() {
             Some(next) => next == target || is_copy_of(next),
-            // The target still names a source that was removed and created again, so a writable source's own fence takes precedence.
-            None if self.live_fence.is_some_and(|fence| !fence.is_read_only()) => return Ok(None),
+            // The target still names a source that was removed and created again, so the source's own fence takes precedence.
+            None if self.live_fence.is_some() => return Ok(None),
             None => is_copy_of(source),
         };
 
@@ -154,7 +167,7 @@ impl Admin {
         let is_planned = |shard: &str| planned.contains(shard);
         let possible_ends = plans.iter().filter(|plan| plan.replaced.is_some() && shards_with_same_prefix(plan).any(is_planned));
         let fences = self.read_fences(Vec::from_iter(possible_ends.map(|plan| plan.name))).await;
-        let rank = |fence: Option<&FenceState>| match fence.map(FenceState::is_read_only) {
+        let rank = |fence: Option<&Fence>| match fence.map(|fence| fence.state.is_read_only()) {
             Some(false) => 0,
             None => 1,
             Some(true) => 2,
@@ -163,7 +176,7 @@ impl Admin {
     }
 
     /// The fences of those shards that are available. They are read together, so that all others cost one timeout.
-    async fn read_fences(&self, shards: Vec<&str>) -> BTreeMap<String, FenceState> {
+    async fn read_fences(&self, shards: Vec<&str>) -> BTreeMap<String, Fence> {
         let (mut reads, mut keyspaces) = (JoinSet::new(), BTreeMap::new());
         for shard in shards {
             let Some(name) = keyspace_of_shard(shard) else { continue };
@@ -175,10 +188,10 @@ impl Admin {
     }
 }
 
-async fn read_fence(keyspace: Keyspace, shard: String) -> Option<(String, FenceState)> {
+async fn read_fence(keyspace: Keyspace, shard: String) -> Option<(String, Fence)> {
     let store = keyspace.router.stores(vec![shard.clone()]).await.ok()?.pop()?;
     let reply = store.client().execute_cross(&CrossCommand::ReadFence, store.client().deadline()).await.ok()?.0;
-    if let CrossReply::Fence(fence) = reply { Some((shard, fence.state)) } else { None }
+    if let CrossReply::Fence(fence) = reply { Some((shard, fence)) } else { None }
 }
 
 /// The keyspace to which a fence shows that `source` has handed over its writes, or is doing so.

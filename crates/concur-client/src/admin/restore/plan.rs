@@ -55,9 +55,19 @@ impl RestorePlan<'_> {
 
     /// The snapshot's summary, if it is a keyspace's store that accepts writes. Manifests of earlier releases do not show that.
     pub(super) fn writable_shard(&self) -> Option<&offline::Summary> {
+        self.store_shard().filter(|summary| !summary.fence().is_read_only())
+    }
+
+    /// The snapshot's summary, if it is a keyspace's store.
+    pub(super) fn store_shard(&self) -> Option<&offline::Summary> {
         concur_directory::keyspace_of_shard(self.name)?;
         let (_, summary) = self.verify_file().ok()?;
-        (!summary.is_custom() && !summary.fence().is_read_only()).then_some(summary)
+        (!summary.is_custom()).then_some(summary)
+    }
+
+    /// Whether its rule can be kept and its snapshot is intact.
+    pub(super) fn is_feasible(&self) -> bool {
+        self.check_rule().is_ok() && self.verify_file().is_ok()
     }
 
     fn inspect_file(&self) -> Result<(u64, offline::Summary)> {
