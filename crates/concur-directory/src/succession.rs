@@ -68,9 +68,18 @@ impl Directory {
 
     /// Whether a node's files may contain a replaced group of this name.
     pub(crate) fn has_former_data(&self, node: &str, name: &str) -> bool {
+        self.former_groups(name).any(|(_, former)| former.holders.contains_key(node)) || self.has_unscrubbed_former_copy(node, name)
+    }
+
+    /// The same, but a copy on a lost disk counts only if it is [kept](Self::kept_copies).
+    pub(crate) fn keeps_former_data(&self, node: &str, name: &str) -> bool {
+        let is_deleting = self.former_groups(name).any(|(_, former)| former.holders.get(node).is_some_and(|it| *it != Holder::Diverged));
+        is_deleting || self.kept_copies(name).any(|(holder, _)| holder == node) || self.has_unscrubbed_former_copy(node, name)
+    }
+
+    fn has_unscrubbed_former_copy(&self, node: &str, name: &str) -> bool {
         let mut deleted = self.nodes.get(node).into_iter().flat_map(|node| &node.unscrubbed_copies);
-        self.former_groups(name).any(|(_, former)| former.holders.contains_key(node))
-            || deleted.any(|(id, copy)| copy.namespace == name && self.successions.replaced_ids.contains(id))
+        deleted.any(|(id, copy)| copy.namespace == name && self.successions.replaced_ids.contains(id))
     }
 
     /// Takes the name from a group that has a successor. Its members keep their copies. `copied_epoch` is the epoch of the

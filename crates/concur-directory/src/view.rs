@@ -347,7 +347,9 @@ impl AdminReply {
                 sorted(members.map(|member| &member.name))
             };
             let has_data = |(name, node): &(&String, &Node)| {
-                holders.contains_key(*name) || node.unscrubbed_copies.contains_key(&id) || directory.has_former_data(name, &namespace.name)
+                holders.contains_key(*name)
+                    || node.unscrubbed_copies.contains_key(&id)
+                    || directory.keeps_former_data(name, &namespace.name)
             };
             let former_holders = || directory.former_groups(name).filter(|_| namespace.is_live()).flat_map(|(_, former)| &former.holders);
             let seeded = namespace.first_configuration.as_ref().filter(|first| first.history.0 > 0);

@@ -3,8 +3,8 @@
 use crate::model::{Model, names};
 use concur_core::{Epoch, GroupId, ReplicaId, Time};
 use concur_directory::{
-    Agent, Command, CopyPosition, DIRECTORY_NAME, DirectoryRequest, History, Holder, HostingState, Job, LocalNode, Operation, RunningGroup,
-    Seed, SuccessionStep,
+    Agent, Command, CopyPosition, DIRECTORY_NAME, DirectoryRequest, History, Holder, HostingState, Job, LocalNode, Operation, RegionRule,
+    RunningGroup, Seed, SuccessionStep,
 };
 use std::time::Duration;
 
@@ -128,6 +128,13 @@ fn lost_disk_is_not_listed_as_a_former_copy() {
     model.register("n1", 2);
     recover(&mut model, Default::default());
     assert_eq!(model.view().namespace("app").unwrap().former_holders, ["n0"]);
+
+    // The successor has left the region, so that only the former copies remain there.
+    let id = model.directory.namespace("app").unwrap().0;
+    let successor = model.directory.namespaces.get_mut(&id).unwrap();
+    successor.holders.clear();
+    successor.spec.regions = RegionRule::Regions(names(&["elsewhere"]));
+    assert_eq!(model.view().namespace("app").unwrap().outside, ["n0"]);
 }
 
 #[test]
