@@ -140,6 +140,7 @@ fn matrix_unfinished_target_does_not_return_beside_its_own_copy() {
         cluster.cli().run(line);
     }
     cluster.cli().run("keyspace copy second third --finish");
+    cluster.cli().run("backup save last");
 
     let restore = |backup: &str| cluster.cli().command(&format!("namespace restore --keyspace second --from {backup} --yes"));
     for removed in ["second", "third"] {
@@ -149,6 +150,9 @@ fn matrix_unfinished_target_does_not_return_beside_its_own_copy() {
         cluster.cli().run(&format!("keyspace remove {removed} --yes"));
     }
     restore("during").assert_success();
+
+    cluster.cli().run("namespace restore --keyspace third --from last --yes");
+    restore("after").assert_fails_with(1, &["second was copied to third"]);
 }
 
 #[test]
@@ -177,6 +181,8 @@ fn refused_route_leaves_its_whole_scope_unchanged() {
 
     cluster.cli().command(&format!("{restore} --allow-mixed-cuts")).assert_fails_with(1, &["both would accept writes"]);
     assert!(!cluster.cli().retry("get --keyspace old b --prefix").contains("later"));
+    let status = String::from_utf8(cluster.cli().command("status").output().unwrap().stdout).unwrap();
+    assert!(status.contains("not restored with the rest of its transaction scope"), "{status}");
 }
 
 #[test]

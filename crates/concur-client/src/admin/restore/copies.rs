@@ -7,8 +7,9 @@ use super::report::RestoreReport;
 use crate::Keyspace;
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
+use crate::admin::shard_messages::fold_shard_messages;
 use concur::offline::Summary;
-use concur_directory::{keyspace_of_shard, route_fingerprint};
+use concur_directory::{RestoreGap, RestoreGapKind, keyspace_of_shard, route_fingerprint};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::JoinSet;
@@ -73,20 +74,15 @@ impl<'a> CopyChecker<'a> {
 
         let own_shard = plan.replaced.map(|_| plan.name);
         let fences = self.admin.read_fences(kept_shards.iter().copied().chain(own_shard).collect()).await;
-        let state_of = |shard: &str| fences.get(shard).map(|fence| &fence.state);
-        let route = RestoredRoute { keyspace, live_fence: state_of(plan.name) };
+        let (fingerprint, live_fence) = (route_fingerprint(plan.name), fences.get(plan.name).map(|fence| &fence.state));
+        let route = RestoredRoute { keyspace, fingerprint, is_unfinished: summary.fence().is_read_only(), live_fence };
         for shard in kept_shards {
             let Some(other) = keyspace_of_shard(shard) else { continue };
-            let has_fingerprint = fences.get(shard).map(|fence| fence.token) == route_fingerprint(plan.name);
-            if summary.fence().is_read_only() && route.live_target().is_none() && !has_fingerprint {
-                continue;
-            }
-
             let warning = if copy_target(summary.fence(), other) == Some(keyspace) && route.live_target() != Some(other) {
                 let refuses_writable = route_fingerprint(shard) == Some(summary.fence_token()) && !self.allow_mixed_cuts;
-                route.check_source(other, state_of(shard), refuses_writable)?
+                route.check_source(other, fences.get(shard), refuses_writable)?
             } else {
-                route.check_possible_target(other, state_of(shard))?
+                route.check_possible_target(other, fences.get(shard))?
             };
             warning.iter().for_each(|warning| report.warn(self.admin, warning));
         }
@@ -94,9 +90,13 @@ impl<'a> CopyChecker<'a> {
     }
 }
 
-/// A route that returns writable. Its checks take the fence of another keyspace's shard, if that is available, and may return a warning.
+/// A route that returns writable, or can be made so. Its checks take the fence of another keyspace's shard, if that is available, and
+/// may return a warning.
 struct RestoredRoute<'a> {
     keyspace: &'a str,
+    fingerprint: Option<u64>,
+    /// Whether it was saved as the target of an unfinished copy.
+    is_unfinished: bool,
     /// Its fence before the restore; `None` if it is absent or unavailable.
     live_fence: Option<&'a FenceState>,
 }
@@ -106,11 +106,11 @@ impl RestoredRoute<'_> {
         copy_target(self.live_fence?, self.keyspace)
     }
 
-    fn check_source(&self, source: &str, fence: Option<&FenceState>, refuses_writable: bool) -> Result<Option<String>> {
+    fn check_source(&self, source: &str, fence: Option<&Fence>, refuses_writable: bool) -> Result<Option<String>> {
         let target = self.keyspace;
         match fence {
-            Some(fence) if fence.is_read_only() => Ok(None),
-            Some(fence) if copy_target(fence, target) == Some(source) => self.check_possible_target(source, Some(fence)),
+            Some(fence) if fence.state.is_read_only() => Ok(None),
+            Some(fence) if copy_target(&fence.state, target) == Some(source) => self.check_possible_target(source, Some(fence)),
             Some(_) if refuses_writable => Err(Error::failed(format!(
                 "{target} is a copy of {source}, and both would accept writes. First restore {source} from a backup after the copy, or \
                  remove it; --allow-mixed-cuts accepts both"
@@ -119,17 +119,19 @@ impl RestoredRoute<'_> {
         }
     }
 
-    fn check_possible_target(&self, target: &str, fence: Option<&FenceState>) -> Result<Option<String>> {
+    fn check_possible_target(&self, target: &str, fence: Option<&Fence>) -> Result<Option<String>> {
         let source = self.keyspace;
-        let is_copy_of = |origin: &str| fence.and_then(|fence| copy_target(fence, origin)) == Some(target);
+        let is_copy_of = |origin: &str| fence.and_then(|fence| copy_target(&fence.state, origin)) == Some(target);
         let is_target = match self.live_target() {
             Some(next) => next == target || is_copy_of(next),
             // The target still names a source that was removed and created again, so the source's own fence takes precedence.
-            None if self.live_fence.is_some() => return Ok(None),
+            None if self.live_fence.is_some_and(|fence| !fence.is_read_only()) => return Ok(None),
+            // A copy's target often reuses the name of an earlier source.
+            None if self.live_fence.is_some() || self.is_unfinished => fence.is_some_and(|fence| Some(fence.token) == self.fingerprint),
             None => is_copy_of(source),
         };
 
-        match fence {
+        match fence.map(|fence| &fence.state) {
             Some(FenceState::Importing(copy)) if is_target => {
                 Err(Error::failed(format!("its copy to {target} may still finish; first run `concur keyspace copy {copy} --cancel`")))
             }
@@ -151,14 +153,25 @@ impl Admin {
     /// Moves the plans that would be refused to the report's failures, before any namespace is changed.
     pub(super) async fn remove_refused_plans(&self, plans: &mut Vec<RestorePlan<'_>>, allow_mixed_cuts: bool, report: &mut RestoreReport) {
         // A refused shard keeps its data, which may refuse the other end of its copy.
+        let mut refused_plans = Vec::new();
         loop {
             let refusals = CopyChecker::new(self, plans, allow_mixed_cuts).refusals(report).await;
             if refusals.is_empty() {
-                return;
+                break;
             }
-            plans.retain(|plan| !refusals.contains_key(plan.name));
+            refused_plans.extend(plans.extract_if(.., |plan| refusals.contains_key(plan.name)));
             report.failed.extend(refusals);
         }
+
+        let restored_scopes = BTreeSet::from_iter(plans.iter().filter_map(|plan| plan.entry.txn_scope.as_ref()));
+        refused_plans.retain(|plan| plan.entry.txn_scope.as_ref().is_some_and(|scope| restored_scopes.contains(scope)));
+        let mut warnings = Vec::new();
+        for RestorePlan { name, .. } in refused_plans {
+            let warning = format!("{name} is not restored with the rest of its transaction scope, so transactions may be partial");
+            report.gaps.push(RestoreGap::new(name, RestoreGapKind::Manual, &warning));
+            warnings.push((name, warning));
+        }
+        fold_shard_messages(warnings).iter().for_each(|warning| report.warn(self, warning));
     }
 
     /// Sorts the writable snapshots of shards after all others. Those that replace a read-only shard, such as a copy's source, come last.
