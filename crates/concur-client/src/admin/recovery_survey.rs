@@ -26,6 +26,7 @@ use tonic::transport::Channel;
 /// In an outage, a node waits for its peers and for elections before it reports.
 const REPORT_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 const ADDRESSES_MAX: usize = 4 * NODES_MAX;
+const SURVEYS_MAX: usize = 8;
 
 /// A survey, and where it came from.
 pub(super) struct Observation {
@@ -68,7 +69,8 @@ impl Admin {
     }
 
     pub(super) async fn observe(&self) -> Result<Observation> {
-        let (same_cluster, observation) = tokio::join!(check_one_cluster(&self.connector), self.ask_nodes());
+        let confirmed = survey_until_confirmed(|| self.ask_nodes(), |observation| observation.survey.unconfirmed_losses());
+        let (same_cluster, observation) = tokio::join!(check_one_cluster(&self.connector), confirmed);
         same_cluster.and(observation)
     }
 
@@ -105,6 +107,23 @@ impl Admin {
         }
         collector.finish()
     }
+}
+
+/// Repeats a survey until the previous one has found all its [unconfirmed losses](RecoverySurvey::unconfirmed_losses) too.
+async fn survey_until_confirmed<T, F: Future<Output = Result<T>>>(
+    mut survey: impl FnMut() -> F,
+    losses_of: fn(&T) -> BTreeSet<(String, u64)>,
+) -> Result<T> {
+    let mut previous_losses = BTreeSet::new();
+    for _ in 0..SURVEYS_MAX {
+        let observation = survey().await?;
+        let losses = losses_of(&observation);
+        if losses.is_subset(&previous_losses) {
+            return Ok(observation);
+        }
+        previous_losses = losses;
+    }
+    Err(Error::failed("the members keep changing, so the nodes' reports disagree; repeat the command when the moves have ended"))
 }
 
 /// Emptied nodes may have founded another cluster. If that responded first, the survivors would look silent.
@@ -253,6 +272,22 @@ mod tests {
 
     fn report(removed_replicas: Vec<pb::ReplicaStatus>) -> pb::NodeStatus {
         pb::NodeStatus { name: "n1".into(), health: NodeHealth::Healthy.into(), removed_replicas, ..Default::default() }
+    }
+
+    /// The index of the accepted survey, given the epoch in which each one finds a loss.
+    async fn accepted_survey(epochs: impl IntoIterator<Item = Option<u64>>) -> Option<usize> {
+        let mut surveys = epochs.into_iter().enumerate();
+        let survey = || std::future::ready(Ok(surveys.next().unwrap()));
+        let accepted = survey_until_confirmed(survey, |(_, epoch)| epoch.iter().map(|&epoch| ("orders".into(), epoch)).collect());
+        accepted.await.ok().map(|(index, _)| index)
+    }
+
+    #[tokio::test]
+    async fn loss_counts_only_if_two_surveys_find_it_in_the_same_epoch() {
+        assert_eq!(accepted_survey([None]).await, Some(0));
+        assert_eq!(accepted_survey([Some(3), None]).await, Some(1));
+        assert_eq!(accepted_survey([Some(3), Some(4), Some(4)]).await, Some(2));
+        assert_eq!(accepted_survey((0..).map(Some)).await, None);
     }
 
     #[test]

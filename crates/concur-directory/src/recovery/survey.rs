@@ -87,11 +87,7 @@ impl RecoverySurvey {
         }
 
         let removed = self.removed_replicas(name);
-        let (epoch, voters) = match (self.newest_replica(name), listed) {
-            (Some(newest), _) => (newest.epoch, Vec::from_iter(&newest.voters)),
-            (None, Some(listed)) => (listed.epoch, Vec::from_iter(&listed.voters)),
-            (None, None) => (0, self.view.nodes.iter().filter(|node| node.is_directory_voter).map(|node| &node.name).collect()),
-        };
+        let (epoch, voters) = self.newest_voters(name);
         let can_vote = |node: &String| match replicas.get(node) {
             _ if self.has_lost_disk(node) => false,
             // A learner may not have heard of its promotion yet.
@@ -131,6 +127,18 @@ impl RecoverySurvey {
             "the running voters of `{name}` can form a quorum, so it needs no recovery. Wait for their election, repair the network between \
              them, or stop the nodes that you give up"
         ))
+    }
+
+    /// The names and epochs of the groups that lack a quorum, and have a voter that responds but does not vote. The nodes report at
+    /// different times, so that voter may just have left. Such a loss is real only if a later survey finds it in the same epoch.
+    pub fn unconfirmed_losses(&self) -> BTreeSet<(String, u64)> {
+        let names = self.live_namespaces().map(|namespace| namespace.name.as_str()).chain([DIRECTORY_NAME]);
+        let unconfirmed_loss = |name: &str| {
+            let (replicas, (epoch, voters)) = (self.current_replicas(name), self.newest_voters(name));
+            let may_have_left = |voter: &String| !self.is_silent(voter) && replicas.get(voter).is_none_or(|replica| !replica.is_voter);
+            voters.into_iter().any(may_have_left).then(|| (name.to_owned(), epoch))
+        };
+        names.filter(|name| self.quorum_state(name) == QuorumState::Lost).filter_map(unconfirmed_loss).collect()
     }
 
     /// The listed nodes. The copy of a lost directory may be too old to list all of its own voters.
@@ -193,6 +201,15 @@ impl RecoverySurvey {
         // A pending order has sealed the copy instead.
         let is_starting = listed.state == NamespaceState::Creating && self.view.succession(name).is_none();
         may_run || is_starting
+    }
+
+    /// The group's newest known epoch, and its voters.
+    fn newest_voters(&self, name: &str) -> (u64, Vec<&String>) {
+        match (self.newest_replica(name), self.view.namespace(name)) {
+            (Some(newest), _) => (newest.epoch, Vec::from_iter(&newest.voters)),
+            (None, Some(listed)) => (listed.epoch, Vec::from_iter(&listed.voters)),
+            (None, None) => (0, self.view.nodes.iter().filter(|node| node.is_directory_voter).map(|node| &node.name).collect()),
+        }
     }
 
     /// A replica in the group's newest epoch. A removed voter may be the only one.

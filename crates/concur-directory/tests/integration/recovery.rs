@@ -100,6 +100,15 @@ fn voter_that_learns_of_its_removal_first_causes_no_recovery() {
 }
 
 #[test]
+fn loss_needs_a_second_survey_unless_the_missing_voters_are_silent() {
+    let (mut survey, removed) = survey_without_second_voter();
+    assert_eq!(survey.unconfirmed_losses(), [("orders".into(), removed.epoch - 1)].into());
+
+    survey.reports.remove("n1");
+    assert_eq!((survey.quorum_state("orders"), survey.unconfirmed_losses().len()), (QuorumState::Lost, 0));
+}
+
+#[test]
 fn removal_does_not_hide_a_lost_quorum() {
     let (mut survey, removed) = survey_without_second_voter();
     survey.view.namespaces.iter_mut().find(|namespace| namespace.name == "orders").unwrap().target = names(&["n0"]);
