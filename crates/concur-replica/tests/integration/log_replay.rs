@@ -54,9 +54,10 @@ fn unsent_epaxos_proposal_follows_a_write_that_the_lost_members_have_acknowledge
     for survivor in [0, 2] {
         let mut cluster = TestCluster::new(Setup::new(concur_decision::find("epaxos").unwrap(), 3));
         cluster.run_for(ELECTION_TIMEOUT);
+        cluster.nodes[survivor].is_engine_paused = true;
         cluster.cut_links.extend((0..3).map(|receiver| (survivor, receiver)));
         cluster.submit_command(survivor, None, &[1, 7]);
-        cluster.run_for(ELECTION_TIMEOUT / 20);
+        cluster.run_for(Duration::from_millis(5));
 
         let record_count = cluster.nodes[survivor].durable_count;
         let request_id = cluster.submit_command(1, None, &[1, 3]);
@@ -64,10 +65,20 @@ fn unsent_epaxos_proposal_follows_a_write_that_the_lost_members_have_acknowledge
         while cluster.nodes[survivor].durable_count == record_count && cluster.now < deadline {
             cluster.run_for(Duration::from_micros(100));
         }
-        let log = replay(&cluster, survivor);
         cluster.isolate(survivor);
-
         assert_eq!(decode_sum(&cluster.await_ok(request_id).body), 3);
-        assert_eq!((log.replica.machine().sums[&1], log.replica.machine().last_amount), ((2, 10), 7), "member {survivor}");
+
+        // A third write depends on both, so that a search from it could reach either first.
+        cluster.heal_links();
+        cluster.isolate(1);
+        let record_count = cluster.nodes[survivor].durable_count;
+        cluster.submit_command(2 - survivor, None, &[1, 5]);
+        cluster.run_for(ELECTION_TIMEOUT);
+
+        for durable_count in record_count..=cluster.nodes[survivor].durable_count {
+            cluster.nodes[survivor].durable_count = durable_count;
+            let amounts = replay(&cluster, survivor).replica.machine().amounts.clone();
+            assert_eq!(amounts.first(), Some(&3), "member {survivor}, {durable_count} records: {amounts:?}");
+        }
     }
 }

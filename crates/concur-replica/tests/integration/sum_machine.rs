@@ -14,8 +14,8 @@ pub(crate) struct SumMachine {
     /// The number of applied commands and their sum, by key.
     pub(crate) sums: BTreeMap<u8, (u64, u64)>,
     dirty_keys: BTreeSet<u8>,
-    /// The amount of the last command, which shows the order of two. It is not replicated state.
-    pub(crate) last_amount: u8,
+    /// The amounts in the order in which this instance applied them. They are not replicated state.
+    pub(crate) amounts: Vec<u8>,
     /// Behaves like a machine that does not implement `changes`.
     pub(crate) reports_full_state: bool,
     pub(crate) digest_version: Option<u32>,
@@ -71,7 +71,7 @@ impl StateMachine for SumMachine {
         *count += 1;
         self.has_recent_command = true;
         *sum += u64::from(amount);
-        self.last_amount = amount;
+        self.amounts.push(amount);
         self.dirty_keys.insert(key);
         Bytes::copy_from_slice(&sum.to_le_bytes())
     }
