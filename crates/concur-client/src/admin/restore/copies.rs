@@ -53,7 +53,7 @@ impl<'a> CopyChecker<'a> {
     /// Fails if a shard would return writable beside the other end of its copy, and warns if the fences leave that open.
     pub(super) async fn check(&mut self, plan: &RestorePlan<'_>, report: &mut RestoreReport) -> Result {
         let Some((route, summary)) = route_fingerprint(plan.name).zip(plan.store_shard()) else { return Ok(()) };
-        // A saved source names its target, but an unfinished target can be made writable without regard to a further copy.
+        // A read-only source needs no check. An unfinished target does, because `--finish` or `--cancel` can make it writable.
         if matches!(summary.fence(), FenceState::Frozen(_) | FenceState::Moved(_)) {
             return Ok(());
         }
@@ -126,7 +126,7 @@ impl RestoredRoute<'_> {
             Some(next) => next == target || is_copy_of(next),
             // The target still names a source that was removed and created again, so the source's own fence takes precedence.
             None if self.live_fence.is_some_and(|fence| !fence.is_read_only()) => return Ok(None),
-            // A copy's target often reuses the name of an earlier source.
+            // This route is an unfinished target, which may reuse the name of an earlier source. Only the fingerprint tells them apart.
             None if self.live_fence.is_some() || self.is_unfinished => fence.is_some_and(|fence| Some(fence.token) == self.fingerprint),
             None => is_copy_of(source),
         };
@@ -152,7 +152,7 @@ impl RestoredRoute<'_> {
 impl Admin {
     /// Moves the plans that would be refused to the report's failures, before any namespace is changed.
     pub(super) async fn remove_refused_plans(&self, plans: &mut Vec<RestorePlan<'_>>, allow_mixed_cuts: bool, report: &mut RestoreReport) {
-        // A refused shard keeps its data, which may refuse the other end of its copy.
+        // A refused shard keeps its present fence, so the other end of its copy must be checked again.
         let mut refused_plans = Vec::new();
         loop {
             let refusals = CopyChecker::new(self, plans, allow_mixed_cuts).refusals(report).await;
