@@ -27,6 +27,7 @@ mod directory_session;
 mod erasure;
 mod error;
 mod etcd_watch;
+mod fences;
 mod handle;
 mod keyspace;
 mod measurements;

@@ -66,7 +66,13 @@ pub fn keyspace_of_shard(namespace: &str) -> Option<&str> {
 /// finished copy stores its source's fingerprint, so this function must not change.
 pub fn route_fingerprint(shard: &str) -> Option<u64> {
     let name = ShardName::parse(shard)?;
-    Some(concur_core::internal::fnv1a(name.keyspace.bytes().chain(name.route_id.to_be_bytes())))
+    Some(source_fingerprint(concur_core::internal::fnv1a(name.keyspace.bytes().chain(name.route_id.to_be_bytes()))))
+}
+
+/// The upper half of a fence's token. Once a copy has finished, it is the [`route_fingerprint`] of the source, also while the target is
+/// copied further. Earlier releases leave a random number there.
+pub fn source_fingerprint(fence_token: u64) -> u64 {
+    fence_token & (u64::MAX << 32)
 }
 
 impl NewRoute {

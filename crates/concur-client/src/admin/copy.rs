@@ -8,6 +8,7 @@
 //! 4. The run marks the source as moved, so that no read of it can miss a write to the target.
 //! 5. The run opens the target. Once any shard is open, no claim can succeed, and later runs only open the others.
 
+mod later_copies;
 mod mirror;
 mod shard;
 
@@ -20,6 +21,7 @@ use crate::{ClientError, Keyspace};
 use bytes::Bytes;
 use concur_directory::route_fingerprint;
 use concur_kv::cross_txn::FenceState;
+use later_copies::suspect_routes;
 use mirror::Mirror;
 use shard::{Shard, update_all};
 use std::time::{Duration, Instant};
@@ -76,7 +78,8 @@ impl Admin {
     /// # Errors
     ///
     /// Fails if the target lacks a route of the source, allows more regions, has keys of its own, or is in another copy. Also fails
-    /// if a shard is unavailable for a minute, the pause would be too long, or another call takes over.
+    /// if a shard is unavailable for a minute, the pause would be too long, or another call takes over. A restored target is refused
+    /// while a later copy of it exists.
     pub async fn copy_keyspace(&self, from: &str, to: &str, options: &CopyOptions) -> Result<CopyReport> {
         let (mut restart_count, mut write_count, mut own_tokens) = (0, 0, None);
         loop {
@@ -112,6 +115,7 @@ impl Admin {
     /// # Errors
     ///
     /// Fails if a shard is unavailable, if the source is being restored, or if the copy has finished and its target's routes still exist.
+    /// A restored target is refused while a later copy of it exists.
     pub async fn cancel_keyspace_copy(&self, from: &str, to: &str, route: Option<Bytes>) -> Result {
         let view = self.list().await?;
         // A restored source has no route until its shards have reported it, and must not count as gone.
@@ -134,6 +138,7 @@ impl Admin {
         }
         run.targets.retain(Shard::is_importing);
         run.check_target().await?;
+        self.check_later_copies(&view, from, to, suspect_routes(&view, &run.sources, &run.targets)).await?;
         run.claim().await?;
         // During a pause, clients may be trying the target.
         if was_paused { Ok(()) } else { Ok(update_all(&mut run.targets, Shard::open_if_empty).await?) }
@@ -145,11 +150,15 @@ impl Admin {
         routes.retain(|route| !view.is_stale && view.keyspace(from).and_then(|source| source.route(&route.prefix)).is_none());
         let mut shards = Shard::open_all(&self.keyspace(to)?, &routes).await?;
         shards.retain(|shard| shard.fence.state == FenceState::Importing(copy_id(from, to, route)));
+        self.check_later_copies(view, from, to, suspect_routes(view, &[], &shards)).await?;
         update_all(&mut shards, |shard| shard.set_state(FenceState::Open)).await?;
         Ok(!shards.is_empty())
     }
 
     async fn run_copy(&self, run: &mut Run, view: &ClusterView, from: &str, to: &str, options: &CopyOptions) -> Result<CopyReport> {
+        let warnings = self.later_copy_warnings(view, from, to, suspect_routes(view, &run.sources, &run.targets)).await?;
+        warnings.iter().for_each(|warning| self.connector.warn(warning));
+
         if run.is_committed() {
             if options.dry_run {
                 return Ok(CopyReport::default());
@@ -177,10 +186,14 @@ impl Admin {
         let mut mirror = Box::pin(self.copy_and_verify(run, options)).await?;
         let mut pause = None;
         if options.finish {
-            let routes = select_routes(&self.list().await?, from, options.route.as_ref())?;
+            let view = self.list().await?;
+            let routes = select_routes(&view, from, options.route.as_ref())?;
             if !routes.iter().map(|route| &route.shards).eq(run.routes.iter().map(|route| &route.shards)) {
                 return Err(Error::failed(format!("the routes of {from} have changed during the copy; run it again")));
             }
+            // The later copy may have been restored meanwhile.
+            let latest = self.later_copy_warnings(&view, from, to, suspect_routes(&view, &run.sources, &run.targets)).await?;
+            latest.difference(&warnings).for_each(|warning| self.connector.warn(warning));
             copy_users().await?;
             pause = Some(Box::pin(run.finish(&mut mirror, options)).await?);
         }

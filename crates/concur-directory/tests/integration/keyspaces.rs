@@ -143,7 +143,7 @@ fn leaders_of_many_ordinary_namespaces_are_spread_within_a_region() {
 #[test]
 fn route_fingerprint_is_stable() {
     for shard in ["players.0000002a.000", "players.0000002a.063"] {
-        assert_eq!(concur_directory::route_fingerprint(shard), Some(0x6f3b_3def_3022_c20b));
+        assert_eq!(concur_directory::route_fingerprint(shard), Some(0x6f3b_3def_0000_0000));
     }
     assert_eq!(concur_directory::route_fingerprint("players"), None);
 }

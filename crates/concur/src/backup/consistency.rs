@@ -44,16 +44,18 @@ impl MergedBackup<'_> {
     /// One gap for each keyspace that was saved before the end of its copy, while the target was saved after it. `is_relevant` gets the
     /// snapshots of the source and of the target.
     pub(super) fn writable_copy_sources(&self, is_relevant: fn(Snapshot<'_>, Snapshot<'_>) -> bool) -> Vec<RestoreGap> {
-        let (mut sources, mut targets) = (Vec::new(), BTreeMap::new());
+        let (mut sources, mut targets, mut by_fingerprint) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         for (backup, entry) in self.snapshots() {
             let Some((keyspace, (prefix, _))) = keyspace_of_shard(&entry.name).zip(entry.route.as_ref()) else { continue };
             targets.extend(entry.copied_from.as_deref().map(|source| ((source, prefix), ((backup, entry), keyspace))));
+            by_fingerprint.extend(entry.source_fingerprint.as_ref().map(|source| (source, ((backup, entry), keyspace))));
             sources.extend((!entry.read_only).then_some((backup, entry, keyspace, prefix)));
         }
 
         let mut gaps = BTreeMap::new();
         for (backup, entry, source, prefix) in sources {
-            if let Some(&(target_snapshot, target)) = targets.get(&(source, prefix))
+            let exact_match = entry.fingerprint().and_then(|fingerprint| by_fingerprint.get(&fingerprint).copied());
+            if let Some((target_snapshot, target)) = exact_match.or_else(|| targets.get(&(source, prefix)).copied())
                 && is_relevant((backup, entry), target_snapshot)
             {
                 let message = format!("{source} was copied to {target}, but both return writable, and clients must use only one");

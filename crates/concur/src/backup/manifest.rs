@@ -110,7 +110,7 @@ pub struct ManifestEntry {
     /// The keyspace whose writes it has taken over in a copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) copied_from: Option<String>,
-    /// The fingerprint of that keyspace's route. It matches no route if an earlier release made the copy, or a further copy has begun.
+    /// The fingerprint of that keyspace's route. It outlasts `copied_from`, and matches no route if an earlier release made the copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) source_fingerprint: Option<String>,
     allowed_regions: Option<Vec<String>>,
@@ -312,7 +312,9 @@ impl ManifestEntry {
             cut: None,
             read_only: summary.fence().is_read_only(),
             copied_from: if let FenceState::Imported(copy) = summary.fence() { copy.split(' ').next().map(String::from) } else { None },
-            source_fingerprint: matches!(summary.fence(), FenceState::Imported(_)).then(|| format!("{:016x}", summary.fence_token())),
+            source_fingerprint: Some(concur_directory::source_fingerprint(summary.fence_token()))
+                .filter(|fingerprint| *fingerprint != 0 && !summary.fence().is_read_only())
+                .map(|fingerprint| format!("{fingerprint:016x}")),
             route: routes
                 .find(|route| route.shards.contains(&namespace.name))
                 .map(|route| (route.prefix.to_vec(), route.shards.len() as u32)),

@@ -6,6 +6,7 @@ use crate::store::MISMATCHED_REPLY;
 use crate::watch::prefix_range;
 use crate::{ClientError, Keyspace, Level, Store};
 use bytes::Bytes;
+use concur_directory::source_fingerprint;
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
 use concur_kv::{
     Answer, Compare, DeleteRange, KeyValue, KvError, Op, OpReply, Put, Query, RangeAnswer, RangeQuery, Relation, TXN_OPS_MAX, Target, Txn,
@@ -96,7 +97,9 @@ impl Shard {
         self.advance(token, Some(state), condition).await
     }
 
-    pub(super) async fn claim_source(self, token: u64) -> Result<Self, ClientError> {
+    /// The token keeps the fingerprint of the shard's own source. Its lower half is not zero, and leaves room for counting.
+    pub(super) async fn claim_source(self, random: u64) -> Result<Self, ClientError> {
+        let token = source_fingerprint(self.fence.token) | ((random >> 33) + 1);
         self.advance(token, self.is_frozen().then_some(FenceState::Open), Txn::default()).await
     }
 
@@ -122,7 +125,11 @@ impl Shard {
     }
 
     pub(super) async fn open_if_empty(self) -> Result<Self, ClientError> {
-        if self.clone().count().await?.count == 0 { self.set_state(FenceState::Open).await } else { Ok(self) }
+        if self.clone().count().await?.count > 0 {
+            return Ok(self);
+        }
+        // It is no copy, so its token must not seem to have a fingerprint.
+        self.advance(self.next_token() & u64::from(u32::MAX), Some(FenceState::Open), Txn::default()).await
     }
 
     /// Undoes a freeze that may have been applied, or may still arrive. Another run's freeze stays.

@@ -4,15 +4,14 @@
 
 use super::plan::RestorePlan;
 use super::report::RestoreReport;
-use crate::Keyspace;
 use crate::admin::error::{Error, Result};
+use crate::admin::fences::{copy_target, is_copied_from, may_be_writable_copy};
 use crate::admin::handle::Admin;
 use crate::admin::shard_messages::fold_shard_messages;
 use concur::offline::Summary;
 use concur_directory::{RestoreGap, RestoreGapKind, keyspace_of_shard, route_fingerprint};
-use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
+use concur_kv::cross_txn::{Fence, FenceState};
 use std::collections::{BTreeMap, BTreeSet};
-use tokio::task::JoinSet;
 
 /// The checks of one pass over a restore's namespaces.
 pub(super) struct CopyChecker<'a> {
@@ -74,13 +73,20 @@ impl<'a> CopyChecker<'a> {
 
         let own_shard = plan.replaced.map(|_| plan.name);
         let fences = self.admin.read_fences(kept_shards.iter().copied().chain(own_shard).collect()).await;
-        let (fingerprint, live_fence) = (route_fingerprint(plan.name), fences.get(plan.name).map(|fence| &fence.state));
-        let route = RestoredRoute { keyspace, fingerprint, is_unfinished: summary.fence().is_read_only(), live_fence };
+        let live_fence = fences.get(plan.name).map(|fence| &fence.state);
+        let route = RestoredRoute { keyspace, shard: plan.name, is_unfinished: summary.fence().is_read_only(), live_fence };
+        // A source that was restored unfinished has handed the writes back to its own source.
+        let indirect_source = fences.iter().find_map(|(shard, fence)| match &fence.state {
+            FenceState::Importing(copy) if is_copied_from(summary.fence_token(), shard) => copy.split(' ').next(),
+            _ => None,
+        });
+
         for shard in kept_shards {
             let Some(other) = keyspace_of_shard(shard) else { continue };
-            let warning = if copy_target(summary.fence(), other) == Some(keyspace) && route.live_target() != Some(other) {
-                let refuses_writable = route_fingerprint(shard) == Some(summary.fence_token()) && !self.allow_mixed_cuts;
-                route.check_source(other, fences.get(shard), refuses_writable)?
+            let is_source = is_copied_from(summary.fence_token(), shard) || indirect_source == Some(other);
+            let has_source_name = is_source || copy_target(summary.fence(), other) == Some(keyspace);
+            let warning = if has_source_name && route.live_target() != Some(other) {
+                route.check_source(other, fences.get(shard), is_source && !self.allow_mixed_cuts)?
             } else {
                 route.check_possible_target(other, fences.get(shard))?
             };
@@ -94,7 +100,7 @@ impl<'a> CopyChecker<'a> {
 /// may return a warning.
 struct RestoredRoute<'a> {
     keyspace: &'a str,
-    fingerprint: Option<u64>,
+    shard: &'a str,
     /// Whether it was saved as the target of an unfinished copy.
     is_unfinished: bool,
     /// Its fence before the restore; `None` if it is absent or unavailable.
@@ -122,13 +128,14 @@ impl RestoredRoute<'_> {
     fn check_possible_target(&self, target: &str, fence: Option<&Fence>) -> Result<Option<String>> {
         let source = self.keyspace;
         let is_copy_of = |origin: &str| fence.and_then(|fence| copy_target(&fence.state, origin)) == Some(target);
+        let has_fingerprint = fence.is_some_and(|fence| is_copied_from(fence.token, self.shard));
         let is_target = match self.live_target() {
             Some(next) => next == target || is_copy_of(next),
             // The target still names a source that was removed and created again, so the source's own fence takes precedence.
             None if self.live_fence.is_some_and(|fence| !fence.is_read_only()) => return Ok(None),
             // This route is an unfinished target, which may reuse the name of an earlier source. Only the fingerprint tells them apart.
-            None if self.live_fence.is_some() || self.is_unfinished => fence.is_some_and(|fence| Some(fence.token) == self.fingerprint),
-            None => is_copy_of(source),
+            None if self.live_fence.is_some() || self.is_unfinished => has_fingerprint,
+            None => has_fingerprint || is_copy_of(source),
         };
 
         match fence.map(|fence| &fence.state) {
@@ -140,8 +147,8 @@ impl RestoredRoute<'_> {
                  read the saved keys, restore a shard with --as"
             ))),
             // A fence names only the last copy of a chain.
-            Some(FenceState::Imported(_)) => {
-                Ok(Some(format!("{target} is a copy; if its keys came from {source}, both will accept writes")))
+            _ if fence.is_some_and(may_be_writable_copy) => {
+                Ok(Some(format!("{target} may be a copy; if its keys came from {source}, both will accept writes")))
             }
             Some(_) => Ok(None),
             None => Ok(Some(format!("{target} is unavailable; if it is a copy of {source}, both will accept writes"))),
@@ -187,31 +194,6 @@ impl Admin {
         };
         plans.sort_by_key(|plan| plan.writable_shard().map(|_| rank(fences.get(plan.name))));
     }
-
-    /// The fences of those shards that are available. They are read together, so that all others cost one timeout.
-    async fn read_fences(&self, shards: Vec<&str>) -> BTreeMap<String, Fence> {
-        let (mut reads, mut keyspaces) = (JoinSet::new(), BTreeMap::new());
-        for shard in shards {
-            let Some(name) = keyspace_of_shard(shard) else { continue };
-            if let Ok(keyspace) = keyspaces.entry(name).or_insert_with(|| self.keyspace(name)) {
-                reads.spawn(read_fence(keyspace.clone(), shard.to_owned()));
-            }
-        }
-        reads.join_all().await.into_iter().flatten().collect()
-    }
-}
-
-async fn read_fence(keyspace: Keyspace, shard: String) -> Option<(String, Fence)> {
-    let store = keyspace.router.stores(vec![shard.clone()]).await.ok()?.pop()?;
-    let reply = store.client().execute_cross(&CrossCommand::ReadFence, store.client().deadline()).await.ok()?.0;
-    if let CrossReply::Fence(fence) = reply { Some((shard, fence)) } else { None }
-}
-
-/// The keyspace to which a fence shows that `source` has handed over its writes, or is doing so.
-fn copy_target<'a>(fence: &'a FenceState, source: &str) -> Option<&'a str> {
-    let (FenceState::Frozen(copy) | FenceState::Moved(copy) | FenceState::Imported(copy)) = fence else { return None };
-    let mut names = copy.split(' ');
-    if names.next() == Some(source) { names.next() } else { None }
 }
 
 /// The shards of the cluster's other keyspaces whose route has the same prefix, as the two ends of a copy do.
