@@ -202,6 +202,7 @@ impl Directory {
         before.into_iter().for_each(|before| self.record_changes(before, author));
         self.complete_erasures(author);
         self.complete_placements();
+        self.prune_dropped_voters();
         self.close_repaired_gaps();
         self.record_ordered_rules();
         self.version += 1;
@@ -230,9 +231,14 @@ impl Directory {
             Command::Create { group, spec, initial_commands } => self.create(group, spec, initial_commands)?,
             Command::Update { id, spec, target } => self.update(id, spec, target)?,
             Command::ChangePlacement { id, spec, target } => {
-                let previous = self.live_namespace_mut(id)?.present_placement();
+                let namespace = self.live_namespace_mut(id)?;
+                let previous = namespace.present_placement();
+                let chooses_voters = spec.placement != Placement::Pinned || (target.is_some() && target != namespace.target);
                 self.update(id, spec, target)?;
                 self.previous_placements.entry(id).or_insert(previous);
+                if chooses_voters {
+                    self.clear_dropped_voters(id);
+                }
             }
             Command::CancelRemoval { name } => self.cancel_removal(&name)?,
             Command::Place { id, generation, target } if self.live_namespace_mut(id)?.generation == generation => {
@@ -490,10 +496,14 @@ impl Directory {
         if configuration.epoch <= namespace.configuration.epoch {
             return;
         }
+        let previous_voters = namespace.voters();
         let previous = std::mem::replace(&mut namespace.configuration, configuration.clone());
         let is_operators_change = namespace.spec.placement == Placement::Pinned && namespace.target.is_none();
         namespace.release_holders(&previous);
         namespace.add_holders();
+        if is_operators_change && namespace.voters() != previous_voters {
+            self.clear_dropped_voters(id);
+        }
         self.add_members_as_nodes(&configuration);
         self.inherit_rule(id);
         self.add_unreported_holders(id, &previous, author);

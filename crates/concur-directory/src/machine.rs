@@ -7,6 +7,8 @@ use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, Wire};
 
 /// The key of the state without the audit log. Its number is the version of the encoding.
 const STATE_KEY: Bytes = Bytes::from_static(b"directory/2");
+/// The key of the dropped voters. It exists only while there are any.
+const DROPPED_VOTERS_KEY: Bytes = Bytes::from_static(b"dropped-voters/1");
 /// The key of the keyspaces. It exists only while there are any.
 const KEYSPACES_KEY: Bytes = Bytes::from_static(b"keyspaces/1");
 /// The key of the moved nodes' fences. It exists only while there are any.
@@ -74,6 +76,8 @@ impl StateMachine for Directory {
 
     fn changes(&mut self) -> Vec<Change> {
         let blocks = self.audit.take_changed_blocks().into_iter().map(|(number, block)| (block_key(number), block));
+        let dropped_voters =
+            (self.version > 0 && self.dropped_voters.is_empty()).then_some(Change { key: DROPPED_VOTERS_KEY, value: None });
         let keyspaces = (self.version > 0 && self.keyspaces.is_empty()).then_some(Change { key: KEYSPACES_KEY, value: None });
         let fences = (self.version > 0 && self.node_fences.is_empty()).then_some(Change { key: FENCES_KEY, value: None });
         let listings = (self.version > 0 && self.listings.is_empty()).then_some(Change { key: LISTINGS_KEY, value: None });
@@ -84,6 +88,7 @@ impl StateMachine for Directory {
         blocks
             .chain(self.state_entries())
             .map(|(key, value)| Change { key, value: Some(value) })
+            .chain(dropped_voters)
             .chain(keyspaces)
             .chain(fences)
             .chain(listings)
@@ -116,6 +121,8 @@ impl StateMachine for Directory {
                 directory = Self::from_bytes(&value)?;
             } else if key == RECOVERY_KEY {
                 directory.recovery = Wire::from_bytes(&value)?;
+            } else if key == DROPPED_VOTERS_KEY {
+                directory.dropped_voters = Wire::from_bytes(&value)?;
             } else if key == KEYSPACES_KEY {
                 directory.keyspaces = Wire::from_bytes(&value)?;
             } else if key == FENCES_KEY {
@@ -167,6 +174,7 @@ impl Directory {
         state
             .into_iter()
             .chain(recovery)
+            .chain((!self.dropped_voters.is_empty()).then(|| (DROPPED_VOTERS_KEY, self.dropped_voters.to_bytes())))
             .chain((!self.keyspaces.is_empty()).then(|| (KEYSPACES_KEY, self.keyspaces.to_bytes())))
             .chain((!self.node_fences.is_empty()).then(|| (FENCES_KEY, self.node_fences.to_bytes())))
             .chain(listings)

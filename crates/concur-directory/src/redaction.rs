@@ -31,6 +31,7 @@ impl AdminReply {
         directory.namespaces.retain(|other, _| *other == id || directory.successions.replaced_ids.contains(other));
         directory.erasures.retain(|_, erasure| erasure.group == id);
         directory.keyspaces.retain(|keyspace, _| crate::keyspace_of_shard(&name) == Some(keyspace));
+        directory.dropped_voters.clear();
         directory.removed_ids.clear();
         directory.restore_gaps.open.clear();
         directory.nodes.retain(|name, node| {

@@ -33,6 +33,8 @@ pub struct Directory {
     pub erasures: BTreeMap<u64, Erasure>,
     /// The recoveries and restores of namespaces. The directory's encoding omits them, because earlier releases decode it.
     pub successions: Successions,
+    /// The lost voters that each pinned successor lacks. The directory's encoding omits them, because earlier releases decode it.
+    pub(crate) dropped_voters: BTreeMap<GroupId, BTreeSet<String>>,
     /// What restores have not brought back. The directory's encoding omits it, because earlier releases decode that.
     pub(crate) restore_gaps: crate::restore_gap::RestoreGaps,
     /// The stores' transaction scopes. The directory's encoding omits them, because earlier releases decode it.
@@ -322,6 +324,13 @@ impl Namespace {
         self.configuration.members.iter().filter(|member| member.role != Role::Observer).map(|member| member.name.clone()).collect()
     }
 
+    /// The voters that leave once their replacements have caught up.
+    pub(crate) fn replaced_voters(&self) -> BTreeSet<String> {
+        let members = &self.configuration.members;
+        let replaced = members.iter().filter(|voter| members.iter().any(|other| other.role == Role::Promised { replaces: Some(voter.id) }));
+        replaced.map(|voter| voter.name.clone()).collect()
+    }
+
     /// Whether a node votes in the reported configuration.
     pub(crate) fn has_vote(&self, name: &str) -> bool {
         self.configuration.member_by_name(name).is_some_and(|member| member.role.votes())
@@ -380,6 +389,7 @@ impl Wire for Directory {
             strict_access_grace_s: _,
             audit: _,
             successions: _,
+            dropped_voters: _,
             recovery: _,
             previous_placements: _,
             listings: _,

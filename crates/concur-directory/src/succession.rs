@@ -14,6 +14,7 @@
 //! This file applies the commands to the `state`. `requests` validates orders, `duties` has the nodes' steps, and `progress` explains
 //! them.
 
+mod dropped_voters;
 mod duties;
 mod progress;
 mod requests;
@@ -110,6 +111,12 @@ impl Directory {
     pub(crate) fn advance_succession(&mut self, id: GroupId, step: SuccessionStep, author: &Author) -> Result<(), DirectoryError> {
         match (step, self.successions.pending.get_mut(&id)) {
             (SuccessionStep::Begin(succession), _) => self.begin_succession(id, *succession, author)?,
+            (SuccessionStep::BeginWithout { succession, dropped_voters }, _) => {
+                if !self.is_id_used(id) {
+                    self.begin_succession(id, *succession, author)?;
+                    self.dropped_voters.insert(id, dropped_voters);
+                }
+            }
             // A node repeats its steps until its own copy of the directory shows them.
             (SuccessionStep::ConfirmSeal { .. }, None) => {}
             (_, None) => return Err(Conflict),

@@ -158,6 +158,11 @@ pub struct NamespaceView {
     pub leavers: Vec<String>,
     /// The nodes that keep a copy from before a recovery or a restore, until an operator releases it.
     pub former_holders: Vec<String>,
+    /// The pinned voters that a recovery or a restore has left out, until an operator chooses the voters. It is `None` if the
+    /// directory has no record, as below feature level 6.
+    pub dropped_voters: Option<Vec<String>>,
+    /// The voters that leave once a learner has caught up.
+    pub replaced_voters: Vec<String>,
     /// The node from whose copy or snapshot it was last recovered or restored in this cluster.
     pub source_node: Option<String>,
     /// The nodes outside its rule that may have its data: members, and former members that have not scrubbed their files.
@@ -381,6 +386,8 @@ impl AdminReply {
                 target: sorted(namespace.target.iter().flatten()),
                 leavers: holder_names(holders.iter().chain(former_holders()).filter(|(_, holder)| matches!(holder, Holder::Leaver(_)))),
                 former_holders: holder_names(directory.kept_copies(name).filter(|_| namespace.is_live())),
+                dropped_voters: directory.listed_dropped_voters(id),
+                replaced_voters: namespace.replaced_voters().into_iter().filter(|_| namespace.is_live()).collect(),
                 source_node: seeded.and_then(|first| Some(first.members.first()?.name.clone())),
                 waiting: waits.of_namespace(id, namespace, &outside),
                 withdrawal: directory.namespace_withdrawal(id, namespace),

@@ -3492,7 +3492,11 @@ type Namespace struct {
 	FormerHolders []string `protobuf:"bytes,28,rep,name=former_holders,json=formerHolders,proto3" json:"former_holders,omitempty"`
 	// The node from whose copy or snapshot it was last recovered or restored.
 	SourceNode *string `protobuf:"bytes,29,opt,name=source_node,json=sourceNode,proto3,oneof" json:"source_node,omitempty"`
-	TxnScope   *string `protobuf:"bytes,40,opt,name=txn_scope,json=txnScope,proto3,oneof" json:"txn_scope,omitempty"`
+	// The pinned voters that its recovery or restore has left out. It is absent if the directory has no record.
+	DroppedVoters *NameList `protobuf:"bytes,30,opt,name=dropped_voters,json=droppedVoters,proto3" json:"dropped_voters,omitempty"`
+	// The voters that leave once a learner has caught up.
+	ReplacedVoters []string `protobuf:"bytes,31,rep,name=replaced_voters,json=replacedVoters,proto3" json:"replaced_voters,omitempty"`
+	TxnScope       *string  `protobuf:"bytes,40,opt,name=txn_scope,json=txnScope,proto3,oneof" json:"txn_scope,omitempty"`
 	// Whether it is still joining that scope, or leaving its last one.
 	IsTxnScopePending bool `protobuf:"varint,41,opt,name=is_txn_scope_pending,json=isTxnScopePending,proto3" json:"is_txn_scope_pending,omitempty"`
 	// The keyspace of which it is a shard.
@@ -3732,6 +3736,20 @@ func (x *Namespace) GetSourceNode() string {
 		return *x.SourceNode
 	}
 	return ""
+}
+
+func (x *Namespace) GetDroppedVoters() *NameList {
+	if x != nil {
+		return x.DroppedVoters
+	}
+	return nil
+}
+
+func (x *Namespace) GetReplacedVoters() []string {
+	if x != nil {
+		return x.ReplacedVoters
+	}
+	return nil
 }
 
 func (x *Namespace) GetTxnScope() string {
@@ -10102,8 +10120,7 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\fNodeResponse\x12)\n" +
 	"\x04node\x18\x01 \x01(\v2\x15.concur.admin.v1.NodeR\x04node\x128\n" +
 	"\toperation\x18\x02 \x01(\v2\x1a.concur.admin.v1.OperationR\toperation\x122\n" +
-	"\acluster\x18\x03 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xf6\n" +
-	"\n" +
+	"\acluster\x18\x03 \x01(\v2\x18.concur.admin.v1.ClusterR\acluster\"\xe1\v\n" +
 	"\tNamespace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x126\n" +
@@ -10138,7 +10155,9 @@ const file_concur_admin_proto_rawDesc = "" +
 	"\fplacement_id\x18\x1b \x01(\x04R\vplacementId\x12%\n" +
 	"\x0eformer_holders\x18\x1c \x03(\tR\rformerHolders\x12$\n" +
 	"\vsource_node\x18\x1d \x01(\tH\x05R\n" +
-	"sourceNode\x88\x01\x01\x12 \n" +
+	"sourceNode\x88\x01\x01\x12@\n" +
+	"\x0edropped_voters\x18\x1e \x01(\v2\x19.concur.admin.v1.NameListR\rdroppedVoters\x12'\n" +
+	"\x0freplaced_voters\x18\x1f \x03(\tR\x0ereplacedVoters\x12 \n" +
 	"\ttxn_scope\x18( \x01(\tH\x06R\btxnScope\x88\x01\x01\x12/\n" +
 	"\x14is_txn_scope_pending\x18) \x01(\bR\x11isTxnScopePending\x12\x1f\n" +
 	"\bkeyspace\x18* \x01(\tH\aR\bkeyspace\x88\x01\x01\"Y\n" +
@@ -11048,191 +11067,192 @@ var file_concur_admin_proto_depIdxs = []int32{
 	51,  // 33: concur.admin.v1.Namespace.settings:type_name -> concur.admin.v1.Settings
 	51,  // 34: concur.admin.v1.Namespace.configured_settings:type_name -> concur.admin.v1.Settings
 	52,  // 35: concur.admin.v1.Namespace.outage:type_name -> concur.admin.v1.Outage
-	50,  // 36: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
-	49,  // 37: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
-	49,  // 38: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	9,   // 39: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	50,  // 40: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	51,  // 41: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	9,   // 42: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	50,  // 43: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
-	51,  // 44: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
-	32,  // 45: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
-	36,  // 46: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 47: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	49,  // 48: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
-	36,  // 49: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 50: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	67,  // 51: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
-	68,  // 52: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
-	10,  // 53: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
-	11,  // 54: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
-	68,  // 55: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
-	66,  // 56: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
-	36,  // 57: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
-	36,  // 58: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 59: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
-	82,  // 60: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
-	31,  // 61: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
-	12,  // 62: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
-	50,  // 63: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
-	50,  // 64: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
-	13,  // 65: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
-	14,  // 66: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
-	15,  // 67: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
-	3,   // 68: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 69: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
-	57,  // 70: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
-	94,  // 71: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
-	3,   // 72: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
-	99,  // 73: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
-	89,  // 74: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
-	3,   // 75: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	3,   // 76: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
-	113, // 77: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
-	114, // 78: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
-	115, // 79: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
-	122, // 80: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
-	19,  // 81: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
-	124, // 82: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
-	123, // 83: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
-	36,  // 84: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
-	31,  // 85: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
-	9,   // 86: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
-	51,  // 87: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
-	58,  // 88: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
-	133, // 89: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
-	133, // 90: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
-	136, // 91: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
-	137, // 92: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
-	16,  // 93: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
-	87,  // 94: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
-	18,  // 95: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
-	120, // 96: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
-	21,  // 97: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
-	29,  // 98: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
-	30,  // 99: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
-	35,  // 100: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
-	38,  // 101: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
-	40,  // 102: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
-	43,  // 103: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
-	45,  // 104: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
-	46,  // 105: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
-	46,  // 106: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
-	47,  // 107: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
-	46,  // 108: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
-	53,  // 109: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
-	55,  // 110: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
-	57,  // 111: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
-	58,  // 112: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
-	59,  // 113: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
-	60,  // 114: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
-	61,  // 115: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
-	63,  // 116: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
-	64,  // 117: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
-	126, // 118: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
-	127, // 119: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
-	128, // 120: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
-	129, // 121: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
-	130, // 122: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
-	69,  // 123: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
-	71,  // 124: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
-	70,  // 125: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
-	70,  // 126: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
-	70,  // 127: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
-	72,  // 128: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
-	73,  // 129: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
-	70,  // 130: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
-	74,  // 131: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
-	75,  // 132: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
-	77,  // 133: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
-	78,  // 134: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
-	80,  // 135: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
-	85,  // 136: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
-	83,  // 137: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
-	94,  // 138: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
-	96,  // 139: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
-	97,  // 140: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
-	101, // 141: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	100, // 142: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
-	90,  // 143: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
-	92,  // 144: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
-	101, // 145: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
-	103, // 146: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
-	105, // 147: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
-	107, // 148: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
-	109, // 149: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
-	118, // 150: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
-	111, // 151: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
-	116, // 152: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
-	131, // 153: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
-	134, // 154: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
-	88,  // 155: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
-	19,  // 156: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
-	121, // 157: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
-	22,  // 158: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
-	31,  // 159: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
-	31,  // 160: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
-	36,  // 161: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
-	39,  // 162: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
-	41,  // 163: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
-	44,  // 164: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
-	48,  // 165: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 166: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 167: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 168: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
-	48,  // 169: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
-	54,  // 170: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
-	56,  // 171: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
-	65,  // 172: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	65,  // 173: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	65,  // 174: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
-	65,  // 175: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
-	62,  // 176: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
-	65,  // 177: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
-	65,  // 178: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
-	125, // 179: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	125, // 180: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	125, // 181: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	125, // 182: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
-	125, // 183: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
-	66,  // 184: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
-	76,  // 185: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 186: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 187: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 188: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 189: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 190: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 191: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 192: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
-	76,  // 193: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
-	79,  // 194: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
-	79,  // 195: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
-	81,  // 196: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
-	86,  // 197: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
-	84,  // 198: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
-	95,  // 199: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
-	98,  // 200: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
-	98,  // 201: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
-	100, // 202: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
-	100, // 203: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
-	91,  // 204: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
-	93,  // 205: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
-	102, // 206: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
-	104, // 207: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
-	106, // 208: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
-	108, // 209: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
-	110, // 210: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
-	119, // 211: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
-	112, // 212: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
-	117, // 213: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
-	132, // 214: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
-	135, // 215: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
-	155, // [155:216] is the sub-list for method output_type
-	94,  // [94:155] is the sub-list for method input_type
-	94,  // [94:94] is the sub-list for extension type_name
-	94,  // [94:94] is the sub-list for extension extendee
-	0,   // [0:94] is the sub-list for field type_name
+	50,  // 36: concur.admin.v1.Namespace.dropped_voters:type_name -> concur.admin.v1.NameList
+	50,  // 37: concur.admin.v1.Settings.lead:type_name -> concur.admin.v1.NameList
+	49,  // 38: concur.admin.v1.ListNamespacesResponse.namespaces:type_name -> concur.admin.v1.Namespace
+	49,  // 39: concur.admin.v1.GetNamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	9,   // 40: concur.admin.v1.CreateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	50,  // 41: concur.admin.v1.CreateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	51,  // 42: concur.admin.v1.CreateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	9,   // 43: concur.admin.v1.UpdateNamespaceRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	50,  // 44: concur.admin.v1.UpdateNamespaceRequest.observers:type_name -> concur.admin.v1.NameList
+	51,  // 45: concur.admin.v1.UpdateNamespaceRequest.settings:type_name -> concur.admin.v1.Settings
+	32,  // 46: concur.admin.v1.RecoverNamespaceResponse.succession:type_name -> concur.admin.v1.Succession
+	36,  // 47: concur.admin.v1.RecoverNamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 48: concur.admin.v1.RecoverNamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	49,  // 49: concur.admin.v1.NamespaceResponse.namespace:type_name -> concur.admin.v1.Namespace
+	36,  // 50: concur.admin.v1.NamespaceResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 51: concur.admin.v1.NamespaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	67,  // 52: concur.admin.v1.Configuration.members:type_name -> concur.admin.v1.Member
+	68,  // 53: concur.admin.v1.Configuration.quorums:type_name -> concur.admin.v1.Quorums
+	10,  // 54: concur.admin.v1.Member.role:type_name -> concur.admin.v1.Member.Role
+	11,  // 55: concur.admin.v1.Quorums.rule:type_name -> concur.admin.v1.Quorums.Rule
+	68,  // 56: concur.admin.v1.SetQuorumsRequest.quorums:type_name -> concur.admin.v1.Quorums
+	66,  // 57: concur.admin.v1.ConfigurationResponse.configuration:type_name -> concur.admin.v1.Configuration
+	36,  // 58: concur.admin.v1.ConfigurationResponse.operation:type_name -> concur.admin.v1.Operation
+	36,  // 59: concur.admin.v1.EraseResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 60: concur.admin.v1.EraseResponse.cluster:type_name -> concur.admin.v1.Cluster
+	82,  // 61: concur.admin.v1.ListAuditEntriesResponse.entries:type_name -> concur.admin.v1.AuditEntry
+	31,  // 62: concur.admin.v1.ListAuditEntriesResponse.cluster:type_name -> concur.admin.v1.Cluster
+	12,  // 63: concur.admin.v1.AuditEntry.event:type_name -> concur.admin.v1.AuditEntry.Event
+	50,  // 64: concur.admin.v1.AuditEntry.jurisdictions:type_name -> concur.admin.v1.NameList
+	50,  // 65: concur.admin.v1.AuditEntry.regions:type_name -> concur.admin.v1.NameList
+	13,  // 66: concur.admin.v1.AuditEntry.origin:type_name -> concur.admin.v1.AuditEntry.Origin
+	14,  // 67: concur.admin.v1.AuditEntry.cause:type_name -> concur.admin.v1.AuditEntry.Cause
+	15,  // 68: concur.admin.v1.CutBackupRequest.step:type_name -> concur.admin.v1.CutBackupRequest.Step
+	3,   // 69: concur.admin.v1.LoginResponse.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 70: concur.admin.v1.Operator.role:type_name -> concur.admin.v1.OperatorRole
+	57,  // 71: concur.admin.v1.RestoreTarget.creation:type_name -> concur.admin.v1.CreateNamespaceRequest
+	94,  // 72: concur.admin.v1.RestoreNamespaceRequest.target:type_name -> concur.admin.v1.RestoreTarget
+	3,   // 73: concur.admin.v1.SavedOperator.role:type_name -> concur.admin.v1.OperatorRole
+	99,  // 74: concur.admin.v1.SavedOperators.operators:type_name -> concur.admin.v1.SavedOperator
+	89,  // 75: concur.admin.v1.ListOperatorsResponse.operators:type_name -> concur.admin.v1.Operator
+	3,   // 76: concur.admin.v1.AddOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	3,   // 77: concur.admin.v1.UpdateOperatorRequest.role:type_name -> concur.admin.v1.OperatorRole
+	113, // 78: concur.admin.v1.ExportUsersResponse.users:type_name -> concur.admin.v1.StoreUser
+	114, // 79: concur.admin.v1.ExportUsersResponse.roles:type_name -> concur.admin.v1.StoreRole
+	115, // 80: concur.admin.v1.StoreRole.permissions:type_name -> concur.admin.v1.KeyPermission
+	122, // 81: concur.admin.v1.LocateKeyspaceResponse.routes:type_name -> concur.admin.v1.RouteLocation
+	19,  // 82: concur.admin.v1.RouteLocation.shards:type_name -> concur.admin.v1.LocateResponse
+	124, // 83: concur.admin.v1.Keyspace.routes:type_name -> concur.admin.v1.Route
+	123, // 84: concur.admin.v1.KeyspaceResponse.keyspace:type_name -> concur.admin.v1.Keyspace
+	36,  // 85: concur.admin.v1.KeyspaceResponse.operation:type_name -> concur.admin.v1.Operation
+	31,  // 86: concur.admin.v1.KeyspaceResponse.cluster:type_name -> concur.admin.v1.Cluster
+	9,   // 87: concur.admin.v1.AddRouteRequest.survive:type_name -> concur.admin.v1.Namespace.Survival
+	51,  // 88: concur.admin.v1.AddRouteRequest.settings:type_name -> concur.admin.v1.Settings
+	58,  // 89: concur.admin.v1.UpdateKeyspaceRequest.update:type_name -> concur.admin.v1.UpdateNamespaceRequest
+	133, // 90: concur.admin.v1.UsageResponse.groups:type_name -> concur.admin.v1.UsageGroup
+	133, // 91: concur.admin.v1.UsageResponse.remainder:type_name -> concur.admin.v1.UsageGroup
+	136, // 92: concur.admin.v1.RequestsResponse.records:type_name -> concur.admin.v1.RequestRecord
+	137, // 93: concur.admin.v1.RequestRecord.operations:type_name -> concur.admin.v1.KeyOperation
+	16,  // 94: concur.admin.v1.RequestRecord.outcome:type_name -> concur.admin.v1.RequestRecord.Outcome
+	87,  // 95: concur.admin.v1.Admin.Login:input_type -> concur.admin.v1.LoginRequest
+	18,  // 96: concur.admin.v1.Admin.Locate:input_type -> concur.admin.v1.LocateRequest
+	120, // 97: concur.admin.v1.Admin.LocateKeyspace:input_type -> concur.admin.v1.LocateKeyspaceRequest
+	21,  // 98: concur.admin.v1.Admin.Status:input_type -> concur.admin.v1.StatusRequest
+	29,  // 99: concur.admin.v1.Admin.GetCluster:input_type -> concur.admin.v1.GetClusterRequest
+	30,  // 100: concur.admin.v1.Admin.Bootstrap:input_type -> concur.admin.v1.BootstrapRequest
+	35,  // 101: concur.admin.v1.Admin.GetOperation:input_type -> concur.admin.v1.GetOperationRequest
+	38,  // 102: concur.admin.v1.Admin.ListRegions:input_type -> concur.admin.v1.ListRegionsRequest
+	40,  // 103: concur.admin.v1.Admin.AddRegion:input_type -> concur.admin.v1.AddRegionRequest
+	43,  // 104: concur.admin.v1.Admin.ListNodes:input_type -> concur.admin.v1.ListNodesRequest
+	45,  // 105: concur.admin.v1.Admin.AddNode:input_type -> concur.admin.v1.AddNodeRequest
+	46,  // 106: concur.admin.v1.Admin.DrainNode:input_type -> concur.admin.v1.NodeRequest
+	46,  // 107: concur.admin.v1.Admin.RebuildNode:input_type -> concur.admin.v1.NodeRequest
+	47,  // 108: concur.admin.v1.Admin.RemoveNode:input_type -> concur.admin.v1.RemoveNodeRequest
+	46,  // 109: concur.admin.v1.Admin.CancelNodeChange:input_type -> concur.admin.v1.NodeRequest
+	53,  // 110: concur.admin.v1.Admin.ListNamespaces:input_type -> concur.admin.v1.ListNamespacesRequest
+	55,  // 111: concur.admin.v1.Admin.GetNamespace:input_type -> concur.admin.v1.GetNamespaceRequest
+	57,  // 112: concur.admin.v1.Admin.CreateNamespace:input_type -> concur.admin.v1.CreateNamespaceRequest
+	58,  // 113: concur.admin.v1.Admin.UpdateNamespace:input_type -> concur.admin.v1.UpdateNamespaceRequest
+	59,  // 114: concur.admin.v1.Admin.RemoveNamespace:input_type -> concur.admin.v1.RemoveNamespaceRequest
+	60,  // 115: concur.admin.v1.Admin.CancelNamespaceChange:input_type -> concur.admin.v1.CancelNamespaceChangeRequest
+	61,  // 116: concur.admin.v1.Admin.RecoverNamespace:input_type -> concur.admin.v1.RecoverNamespaceRequest
+	63,  // 117: concur.admin.v1.Admin.ReleaseFormerCopies:input_type -> concur.admin.v1.ReleaseFormerCopiesRequest
+	64,  // 118: concur.admin.v1.Admin.SetTransactionScope:input_type -> concur.admin.v1.SetTransactionScopeRequest
+	126, // 119: concur.admin.v1.Admin.CreateKeyspace:input_type -> concur.admin.v1.CreateKeyspaceRequest
+	127, // 120: concur.admin.v1.Admin.AddRoute:input_type -> concur.admin.v1.AddRouteRequest
+	128, // 121: concur.admin.v1.Admin.UpdateKeyspace:input_type -> concur.admin.v1.UpdateKeyspaceRequest
+	129, // 122: concur.admin.v1.Admin.RemoveRoute:input_type -> concur.admin.v1.RemoveRouteRequest
+	130, // 123: concur.admin.v1.Admin.RemoveKeyspace:input_type -> concur.admin.v1.RemoveKeyspaceRequest
+	69,  // 124: concur.admin.v1.Admin.ListMembers:input_type -> concur.admin.v1.ListMembersRequest
+	71,  // 125: concur.admin.v1.Admin.AddMember:input_type -> concur.admin.v1.AddMemberRequest
+	70,  // 126: concur.admin.v1.Admin.RemoveMember:input_type -> concur.admin.v1.MemberRequest
+	70,  // 127: concur.admin.v1.Admin.PromoteMember:input_type -> concur.admin.v1.MemberRequest
+	70,  // 128: concur.admin.v1.Admin.RebuildMember:input_type -> concur.admin.v1.MemberRequest
+	72,  // 129: concur.admin.v1.Admin.SetMemberAddresses:input_type -> concur.admin.v1.SetMemberAddressesRequest
+	73,  // 130: concur.admin.v1.Admin.SetMemberWeight:input_type -> concur.admin.v1.SetMemberWeightRequest
+	70,  // 131: concur.admin.v1.Admin.TransferLeadership:input_type -> concur.admin.v1.MemberRequest
+	74,  // 132: concur.admin.v1.Admin.SwitchStrategy:input_type -> concur.admin.v1.SwitchStrategyRequest
+	75,  // 133: concur.admin.v1.Admin.SetQuorums:input_type -> concur.admin.v1.SetQuorumsRequest
+	77,  // 134: concur.admin.v1.Admin.Erase:input_type -> concur.admin.v1.EraseRequest
+	78,  // 135: concur.admin.v1.Admin.Scrub:input_type -> concur.admin.v1.ScrubRequest
+	80,  // 136: concur.admin.v1.Admin.ListAuditEntries:input_type -> concur.admin.v1.ListAuditEntriesRequest
+	85,  // 137: concur.admin.v1.Admin.ConfirmBackup:input_type -> concur.admin.v1.ConfirmBackupRequest
+	83,  // 138: concur.admin.v1.Admin.CutBackup:input_type -> concur.admin.v1.CutBackupRequest
+	94,  // 139: concur.admin.v1.Admin.PlanRestore:input_type -> concur.admin.v1.RestoreTarget
+	96,  // 140: concur.admin.v1.Admin.RestoreNamespace:input_type -> concur.admin.v1.RestoreNamespaceRequest
+	97,  // 141: concur.admin.v1.Admin.GetRestore:input_type -> concur.admin.v1.GetRestoreRequest
+	101, // 142: concur.admin.v1.Admin.ExportOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	100, // 143: concur.admin.v1.Admin.ImportOperators:input_type -> concur.admin.v1.SavedOperators
+	90,  // 144: concur.admin.v1.Admin.RecoverDirectory:input_type -> concur.admin.v1.RecoverDirectoryRequest
+	92,  // 145: concur.admin.v1.Admin.ResumeDirectory:input_type -> concur.admin.v1.ResumeDirectoryRequest
+	101, // 146: concur.admin.v1.Admin.ListOperators:input_type -> concur.admin.v1.ListOperatorsRequest
+	103, // 147: concur.admin.v1.Admin.AddOperator:input_type -> concur.admin.v1.AddOperatorRequest
+	105, // 148: concur.admin.v1.Admin.UpdateOperator:input_type -> concur.admin.v1.UpdateOperatorRequest
+	107, // 149: concur.admin.v1.Admin.RemoveOperator:input_type -> concur.admin.v1.RemoveOperatorRequest
+	109, // 150: concur.admin.v1.Admin.SetStrictAccess:input_type -> concur.admin.v1.SetStrictAccessRequest
+	118, // 151: concur.admin.v1.Admin.ConvertRootPassword:input_type -> concur.admin.v1.ConvertRootPasswordRequest
+	111, // 152: concur.admin.v1.Admin.ExportUsers:input_type -> concur.admin.v1.ExportUsersRequest
+	116, // 153: concur.admin.v1.Admin.HashPassword:input_type -> concur.admin.v1.HashPasswordRequest
+	131, // 154: concur.admin.v1.Admin.Usage:input_type -> concur.admin.v1.UsageRequest
+	134, // 155: concur.admin.v1.Admin.Requests:input_type -> concur.admin.v1.RequestsRequest
+	88,  // 156: concur.admin.v1.Admin.Login:output_type -> concur.admin.v1.LoginResponse
+	19,  // 157: concur.admin.v1.Admin.Locate:output_type -> concur.admin.v1.LocateResponse
+	121, // 158: concur.admin.v1.Admin.LocateKeyspace:output_type -> concur.admin.v1.LocateKeyspaceResponse
+	22,  // 159: concur.admin.v1.Admin.Status:output_type -> concur.admin.v1.StatusResponse
+	31,  // 160: concur.admin.v1.Admin.GetCluster:output_type -> concur.admin.v1.Cluster
+	31,  // 161: concur.admin.v1.Admin.Bootstrap:output_type -> concur.admin.v1.Cluster
+	36,  // 162: concur.admin.v1.Admin.GetOperation:output_type -> concur.admin.v1.Operation
+	39,  // 163: concur.admin.v1.Admin.ListRegions:output_type -> concur.admin.v1.ListRegionsResponse
+	41,  // 164: concur.admin.v1.Admin.AddRegion:output_type -> concur.admin.v1.RegionResponse
+	44,  // 165: concur.admin.v1.Admin.ListNodes:output_type -> concur.admin.v1.ListNodesResponse
+	48,  // 166: concur.admin.v1.Admin.AddNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 167: concur.admin.v1.Admin.DrainNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 168: concur.admin.v1.Admin.RebuildNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 169: concur.admin.v1.Admin.RemoveNode:output_type -> concur.admin.v1.NodeResponse
+	48,  // 170: concur.admin.v1.Admin.CancelNodeChange:output_type -> concur.admin.v1.NodeResponse
+	54,  // 171: concur.admin.v1.Admin.ListNamespaces:output_type -> concur.admin.v1.ListNamespacesResponse
+	56,  // 172: concur.admin.v1.Admin.GetNamespace:output_type -> concur.admin.v1.GetNamespaceResponse
+	65,  // 173: concur.admin.v1.Admin.CreateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	65,  // 174: concur.admin.v1.Admin.UpdateNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	65,  // 175: concur.admin.v1.Admin.RemoveNamespace:output_type -> concur.admin.v1.NamespaceResponse
+	65,  // 176: concur.admin.v1.Admin.CancelNamespaceChange:output_type -> concur.admin.v1.NamespaceResponse
+	62,  // 177: concur.admin.v1.Admin.RecoverNamespace:output_type -> concur.admin.v1.RecoverNamespaceResponse
+	65,  // 178: concur.admin.v1.Admin.ReleaseFormerCopies:output_type -> concur.admin.v1.NamespaceResponse
+	65,  // 179: concur.admin.v1.Admin.SetTransactionScope:output_type -> concur.admin.v1.NamespaceResponse
+	125, // 180: concur.admin.v1.Admin.CreateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	125, // 181: concur.admin.v1.Admin.AddRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	125, // 182: concur.admin.v1.Admin.UpdateKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	125, // 183: concur.admin.v1.Admin.RemoveRoute:output_type -> concur.admin.v1.KeyspaceResponse
+	125, // 184: concur.admin.v1.Admin.RemoveKeyspace:output_type -> concur.admin.v1.KeyspaceResponse
+	66,  // 185: concur.admin.v1.Admin.ListMembers:output_type -> concur.admin.v1.Configuration
+	76,  // 186: concur.admin.v1.Admin.AddMember:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 187: concur.admin.v1.Admin.RemoveMember:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 188: concur.admin.v1.Admin.PromoteMember:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 189: concur.admin.v1.Admin.RebuildMember:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 190: concur.admin.v1.Admin.SetMemberAddresses:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 191: concur.admin.v1.Admin.SetMemberWeight:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 192: concur.admin.v1.Admin.TransferLeadership:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 193: concur.admin.v1.Admin.SwitchStrategy:output_type -> concur.admin.v1.ConfigurationResponse
+	76,  // 194: concur.admin.v1.Admin.SetQuorums:output_type -> concur.admin.v1.ConfigurationResponse
+	79,  // 195: concur.admin.v1.Admin.Erase:output_type -> concur.admin.v1.EraseResponse
+	79,  // 196: concur.admin.v1.Admin.Scrub:output_type -> concur.admin.v1.EraseResponse
+	81,  // 197: concur.admin.v1.Admin.ListAuditEntries:output_type -> concur.admin.v1.ListAuditEntriesResponse
+	86,  // 198: concur.admin.v1.Admin.ConfirmBackup:output_type -> concur.admin.v1.ConfirmBackupResponse
+	84,  // 199: concur.admin.v1.Admin.CutBackup:output_type -> concur.admin.v1.CutBackupResponse
+	95,  // 200: concur.admin.v1.Admin.PlanRestore:output_type -> concur.admin.v1.PlanRestoreResponse
+	98,  // 201: concur.admin.v1.Admin.RestoreNamespace:output_type -> concur.admin.v1.RestoreProgress
+	98,  // 202: concur.admin.v1.Admin.GetRestore:output_type -> concur.admin.v1.RestoreProgress
+	100, // 203: concur.admin.v1.Admin.ExportOperators:output_type -> concur.admin.v1.SavedOperators
+	100, // 204: concur.admin.v1.Admin.ImportOperators:output_type -> concur.admin.v1.SavedOperators
+	91,  // 205: concur.admin.v1.Admin.RecoverDirectory:output_type -> concur.admin.v1.RecoverDirectoryResponse
+	93,  // 206: concur.admin.v1.Admin.ResumeDirectory:output_type -> concur.admin.v1.ResumeDirectoryResponse
+	102, // 207: concur.admin.v1.Admin.ListOperators:output_type -> concur.admin.v1.ListOperatorsResponse
+	104, // 208: concur.admin.v1.Admin.AddOperator:output_type -> concur.admin.v1.AddOperatorResponse
+	106, // 209: concur.admin.v1.Admin.UpdateOperator:output_type -> concur.admin.v1.UpdateOperatorResponse
+	108, // 210: concur.admin.v1.Admin.RemoveOperator:output_type -> concur.admin.v1.RemoveOperatorResponse
+	110, // 211: concur.admin.v1.Admin.SetStrictAccess:output_type -> concur.admin.v1.SetStrictAccessResponse
+	119, // 212: concur.admin.v1.Admin.ConvertRootPassword:output_type -> concur.admin.v1.ConvertRootPasswordResponse
+	112, // 213: concur.admin.v1.Admin.ExportUsers:output_type -> concur.admin.v1.ExportUsersResponse
+	117, // 214: concur.admin.v1.Admin.HashPassword:output_type -> concur.admin.v1.HashPasswordResponse
+	132, // 215: concur.admin.v1.Admin.Usage:output_type -> concur.admin.v1.UsageResponse
+	135, // 216: concur.admin.v1.Admin.Requests:output_type -> concur.admin.v1.RequestsResponse
+	156, // [156:217] is the sub-list for method output_type
+	95,  // [95:156] is the sub-list for method input_type
+	95,  // [95:95] is the sub-list for extension type_name
+	95,  // [95:95] is the sub-list for extension extendee
+	0,   // [0:95] is the sub-list for field type_name
 }
 
 func init() { file_concur_admin_proto_init() }

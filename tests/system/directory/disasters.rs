@@ -135,3 +135,41 @@ fn plan_warns_if_the_survivor_has_missed_the_enabling_of_authentication() {
     plan(&cluster, 64);
     cluster.cli().command("recover --user root:secret").assert_fails_with(64, &["open to all clients"]);
 }
+
+#[test]
+#[ignore = "run by `cargo xtask full drill`"]
+fn plan_fills_the_places_that_an_earlier_recovery_left_vacant() {
+    let lines = ["node list --settled", "namespace create orders --members n0,n1,n4,n5", "put key kept -n orders"];
+    let mut cluster = start(protected("disaster-interrupted", 6), &lines);
+    (4..6).for_each(|i| cluster.lose_disk(i));
+    cluster.cli().retry("namespace recover orders --yes");
+    wait_for_voters(&cluster, "orders", &["n0", "n1"]);
+    cluster.cli().retry_until("status", |output| String::from_utf8_lossy(&output.stdout).contains("first replace its lost voters"));
+
+    cluster.cli().run(&advice(&plan(&cluster, 64)));
+    wait_for_voters(&cluster, "orders", &["n0", "n1", "n2", "n3"]);
+    assert!(cluster.cli().retry("get key -n orders").contains("kept"));
+}
+
+/// The nodes report at different moments, so one survey can show a former voter gone and its substitute not yet promoted.
+#[test]
+#[ignore = "run by `cargo xtask full drill`"]
+fn moving_namespaces_are_never_proposed_for_recovery() {
+    let cluster = &start(cluster("disaster-moves", 3).with_start_mode(StartMode::NodeList), &["node list --settled"]);
+    let move_repeatedly = |name: &str| {
+        cluster.cli().retry(&format!("namespace create {name} --members n0"));
+        for members in ["n1", "n1,n2", "n2", "n0,n2", "n0"].repeat(12) {
+            cluster.cli().retry(&format!("namespace set {name} --members {members}"));
+        }
+    };
+
+    std::thread::scope(|scope| {
+        let movers = ["a", "b", "c"].map(|name| scope.spawn(move || move_repeatedly(name)));
+        while !movers.iter().all(|mover| mover.is_finished()) {
+            let output = cluster.cli().command("recover").output().unwrap();
+            // A refusal, during an election, exits with 1.
+            assert!(matches!(output.status.code(), Some(0 | 1)), "{output:?}");
+            assert!(!String::from_utf8_lossy(&output.stdout).contains("are lost"), "{output:?}");
+        }
+    });
+}

@@ -698,6 +698,7 @@ fn namespace_json(namespace: &NamespaceView) -> Value {
         "target": namespace.target,
         "leavers": namespace.leavers,
         "former_holders": namespace.former_holders,
+        "dropped_voters": namespace.dropped_voters,
         "outside": namespace.outside,
         "blocked": namespace.blocked,
         "waiting": namespace.waiting,

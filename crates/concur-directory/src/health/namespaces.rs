@@ -262,7 +262,9 @@ impl Assessment<'_> {
                 None => ("namespace", &listed.name, format!(" on {}", listed.former_holders.join(", "))),
             };
             let remedy = Remedy::destructive("their data is not needed", &[noun, "release", name, "--yes"]);
-            let remedy = remedy.described_as(format!("`concur {noun} release {name}` erases them"));
+            let has_vacancy = listed.dropped_voters.as_ref().is_some_and(|voters| !voters.is_empty());
+            let caution = if has_vacancy { ", but first replace its lost voters with `concur recover`" } else { "" };
+            let remedy = remedy.described_as(format!("`concur {noun} release {name}` erases them{caution}"));
             self.add(Finding::new(Cause::FormerCopies, format!("its former copies are kept{place}")).with_remedy(remedy));
         }
 

@@ -36,6 +36,8 @@ fn cluster_round_trips() {
     };
     let namespace = |state: i32| pb::Namespace {
         former_holders: vec!["n7".into()],
+        replaced_voters: vec!["n9".into()],
+        dropped_voters: (state == 1).then(|| pb::NameList { names: vec!["n8".into()] }),
         txn_scope: Some("bank".into()),
         is_txn_scope_pending: true,
         keyspace: Some("players".into()),

@@ -3,18 +3,15 @@
 //! All share one fate, because the placement planner moves nothing off a removed node while many others are unreachable.
 
 use super::plan::{NamespaceAction, RecoveryPlan, RecoveryStep};
-use super::survey::RecoverySurvey;
-use crate::{NamespaceUpdate, NamespaceView, NodeState, NodeView, Placement, REPLICAS_PER_NAMESPACE_MAX, Survival};
+use super::survey::{QuorumState, RecoverySurvey};
+use crate::{DIRECTORY_NAME, NamespaceUpdate, NamespaceView, NodeState, NodeView, Placement, REPLICAS_PER_NAMESPACE_MAX, Survival};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Neither a cluster nor a pinned namespace shrinks below the size that survives another failure.
 const VOTERS_MIN: usize = 3;
 
 pub(super) fn plan_lost_nodes(survey: &RecoverySurvey, plan: &mut RecoveryPlan) {
-    if plan.silent_nodes.is_empty() {
-        return;
-    }
-    let removes = plan.command.is_none() && can_remove(survey);
+    let removes = !plan.silent_nodes.is_empty() && plan.command.is_none() && can_remove(survey);
 
     for recovery in plan.namespaces.iter().filter(|recovery| recovery.action != NamespaceAction::Restore) {
         let Some(namespace) = survey.view.namespace(&recovery.name) else { continue };
@@ -70,7 +67,7 @@ fn avoid_lost_nodes(survey: &RecoverySurvey, namespace: &NamespaceView) -> Names
                 members.extend(substitute.map(|node| node.name.clone()));
             }
             members.sort_unstable();
-            update.members = (!lost.is_empty()).then_some(members);
+            update.members = (!lost.is_empty() || !dropped_voters(survey, namespace).is_empty()).then_some(members);
         }
     }
 
@@ -85,7 +82,8 @@ fn avoid_lost_nodes(survey: &RecoverySurvey, namespace: &NamespaceView) -> Names
 
 /// A recovery drops a pinned namespace's lost voters. This change gives their places to their replacements.
 fn keep_lost_voters(survey: &RecoverySurvey, namespace: &NamespaceView, is_recovered: bool) -> NamespaceUpdate {
-    if namespace.spec.placement != Placement::Pinned || !(is_recovered || has_dropped_voters(survey, namespace)) {
+    let dropped = dropped_voters(survey, namespace);
+    if namespace.spec.placement != Placement::Pinned || (!is_recovered && dropped.is_empty()) {
         return NamespaceUpdate::default();
     }
 
@@ -96,25 +94,37 @@ fn keep_lost_voters(survey: &RecoverySurvey, namespace: &NamespaceView, is_recov
     };
     let mut members = Vec::from_iter(pinned_voters(survey, namespace));
     members.retain(|name| !survey.is_silent(name) || survey.view.node(name).is_some_and(may_join));
-    let has_lost_voter = members.iter().any(|node| survey.is_silent(node));
+    let has_lost_voter = members.iter().any(|node| dropped.contains(node) || (is_recovered && survey.is_silent(node)));
     NamespaceUpdate { members: has_lost_voter.then_some(members), ..NamespaceUpdate::default() }
 }
 
 /// The voters that a pinned namespace should have.
 fn pinned_voters(survey: &RecoverySurvey, namespace: &NamespaceView) -> BTreeSet<String> {
-    if !namespace.target.is_empty() {
-        return namespace.target.iter().cloned().collect();
+    // A recovery of the directory cancels every move, because its copy may have missed a later order.
+    let mut voters = namespace.target.clone();
+    if voters.is_empty() || survey.quorum_state(DIRECTORY_NAME) == QuorumState::Lost {
+        let joining = namespace.learners.iter().filter(|node| survey.is_rebuilding(node, &namespace.name));
+        voters = namespace.voters.iter().filter(|node| !namespace.replaced_voters.contains(node)).chain(joining).cloned().collect();
     }
-    let joining = namespace.learners.iter().filter(|node| survey.is_rebuilding(node, &namespace.name));
-    let dropped = namespace.former_holders.iter().filter(|node| survey.is_silent(node) && has_dropped_voters(survey, namespace));
-    namespace.voters.iter().chain(joining).chain(dropped).take(REPLICAS_PER_NAMESPACE_MAX).cloned().collect()
+    voters.into_iter().chain(dropped_voters(survey, namespace)).take(REPLICAS_PER_NAMESPACE_MAX).collect()
 }
 
-/// Whether a namespace still has only the few survivors of its recovery, as after an interrupted plan.
-fn has_dropped_voters(survey: &RecoverySurvey, namespace: &NamespaceView) -> bool {
-    let NamespaceView { voters, learners, target, former_holders, .. } = namespace;
+/// The voters that an earlier recovery has left out, as in an interrupted plan.
+fn dropped_voters(survey: &RecoverySurvey, namespace: &NamespaceView) -> Vec<String> {
+    let NamespaceView { voters, learners, target, former_holders, dropped_voters, .. } = namespace;
+    if let Some(recorded) = dropped_voters {
+        // An empty replacement may have joined the cluster meanwhile.
+        let may_vote = |name: &String| allowed_nodes(survey, namespace).iter().any(|node| node.name == *name);
+        let observers = namespace.spec.observers.iter().flatten();
+        let placed = BTreeSet::from_iter(voters.iter().chain(learners).chain(target).chain(observers));
+        return recorded.iter().filter(|node| !placed.contains(node) && (survey.is_silent(node) || may_vote(node))).cloned().collect();
+    }
+
+    // Without a record, the former holders stand in. They include observers and both ends of a move, so only the minimum is taken.
     let is_survivor = |node: &String| former_holders.contains(node) && !survey.is_silent(node);
-    target.is_empty() && voters.len() < VOTERS_MIN && voters.iter().chain(learners).all(is_survivor)
+    let has_only_survivors = target.is_empty() && voters.iter().chain(learners).all(is_survivor);
+    let vacancy_count = if has_only_survivors { VOTERS_MIN.saturating_sub(voters.len()) } else { 0 };
+    former_holders.iter().filter(|node| survey.is_silent(node)).take(vacancy_count).cloned().collect()
 }
 
 fn can_survive_region(nodes: &[&NodeView], replicas: usize) -> bool {

@@ -218,7 +218,9 @@ impl RecoveryStep {
 impl fmt::Display for RecoveryStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::RecoverDirectory => f.write_str("recover the directory; changes of operators and settings that no survivor has are lost"),
+            Self::RecoverDirectory => f.write_str(
+                "recover the directory; pending moves stop, and changes of operators and settings that no survivor has are lost",
+            ),
             Self::SwitchDirectory { node } => write!(f, "switch {node} to the recovered directory; changes that only its own has are lost"),
             Self::ResumeDirectory => f.write_str("resume the directory"),
             Self::AwaitOrder { name, .. } => write!(f, "finish the pending recovery or restore of {name}"),

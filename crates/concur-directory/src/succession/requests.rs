@@ -1,6 +1,6 @@
 //! Validates the orders to recover or restore a namespace, and to release its former copies.
 
-use super::{RestoreRequest, SeedSource, Succession, SuccessionStep};
+use super::{RestoreRequest, SeedSource, Succession};
 use crate::planner::choose_voters;
 use crate::{
     AdminRequest, Availability, Command, Directory, DirectoryError, Environment, Holder, Lifecycle, Namespace, NamespaceSpec, NodeState,
@@ -50,7 +50,7 @@ impl Directory {
         }
         let succession = self.plan_restore(request, environment)?;
         self.check_members(std::slice::from_ref(&request.node), &succession.spec, &succession.voters)?;
-        Ok(Some(Command::Succession(request.id, SuccessionStep::Begin(Box::new(succession)))))
+        Ok(Some(self.begin_command(request.id, succession, environment)))
     }
 
     pub(crate) fn prepare_recovery(
@@ -89,7 +89,7 @@ impl Directory {
         };
         let mut succession = self.plan_replacement(predecessor, SeedSource::Copy { group, node, accepts_open }, wall_ms, environment)?;
         succession.awaited.extend(self.survivors(copied, availability).cloned().chain(unlisted));
-        Ok(Some(Command::Succession(id, SuccessionStep::Begin(Box::new(succession)))))
+        Ok(Some(self.begin_command(id, succession, environment)))
     }
 
     pub(crate) fn prepare_release(&self, name: String, environment: &Environment) -> Result<Option<Command>, DirectoryError> {

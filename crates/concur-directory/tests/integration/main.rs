@@ -3,6 +3,7 @@
 mod audit;
 mod bootstrap;
 mod directory_recovery;
+mod interrupted_recovery;
 mod keyspaces;
 mod life_cycle;
 mod lineage;

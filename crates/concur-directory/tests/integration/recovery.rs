@@ -14,7 +14,7 @@ fn three_nodes() -> Model {
 }
 
 /// What an operator sees if n0 cannot reach the `unreachable` nodes, of which the `silent` ones answer nobody.
-fn survey(mut model: Model, unreachable: &[&str], silent: &[&str]) -> RecoverySurvey {
+pub(crate) fn survey(mut model: Model, unreachable: &[&str], silent: &[&str]) -> RecoverySurvey {
     let mut groups = vec![(DIRECTORY_NAME.to_owned(), GroupId(0), model.directory_members())];
     groups.extend(model.directory.live_namespaces().map(|(id, it)| (it.name.clone(), id, it.configuration.clone())));
     model.availability.unreachable.extend(names(unreachable));

@@ -18,8 +18,13 @@ fn start() -> (Model, GroupId) {
 /// Completes a recovery in which n0 and n1 report these positions.
 fn recover(model: &mut Model, positions: [CopyPosition; 2]) -> Seed {
     model.send(DirectoryRequest::recover_namespace("app", None).ignore_quorum()).unwrap();
-    let id = model.directory.succession("app").unwrap().0;
-    for (node, position) in names(&["n0", "n1"]).into_iter().zip(positions.map(Some)) {
+    complete(model, positions)
+}
+
+/// Completes the pending recovery of `app`, whose survivors report these positions.
+pub(crate) fn complete(model: &mut Model, positions: impl IntoIterator<Item = CopyPosition>) -> Seed {
+    let (id, succession) = model.directory.succession("app").unwrap();
+    for (node, position) in succession.awaited.clone().into_iter().zip(positions.into_iter().map(Some)) {
         model.directory.execute(Command::Succession(id, SuccessionStep::ConfirmSeal { node, position })).unwrap();
     }
     let (name, configuration) = (DIRECTORY_NAME.into(), model.directory_members().into());

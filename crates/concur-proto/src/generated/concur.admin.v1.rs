@@ -769,6 +769,12 @@ pub struct Namespace {
     /// The node from whose copy or snapshot it was last recovered or restored.
     #[prost(string, optional, tag = "29")]
     pub source_node: ::core::option::Option<::prost::alloc::string::String>,
+    /// The pinned voters that its recovery or restore has left out. It is absent if the directory has no record.
+    #[prost(message, optional, tag = "30")]
+    pub dropped_voters: ::core::option::Option<NameList>,
+    /// The voters that leave once a learner has caught up.
+    #[prost(string, repeated, tag = "31")]
+    pub replaced_voters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "40")]
     pub txn_scope: ::core::option::Option<::prost::alloc::string::String>,
     /// Whether it is still joining that scope, or leaving its last one.
