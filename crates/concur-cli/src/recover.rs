@@ -149,7 +149,8 @@ impl Report {
         let (status, reason) = if !self.in_doubt.is_empty() {
             (ExitStatus::Unhealthy, "transactions are in doubt, and keep their keys locked. For the first,".into())
         } else if !self.plan.steps.is_empty() {
-            (ExitStatus::UsageError, format!("{state}: first try to start any silent node. To confirm this plan,"))
+            let advice = if self.plan.silent_nodes.is_empty() { "" } else { ": first try to start any silent node" };
+            (ExitStatus::UsageError, format!("{state}{advice}. To confirm this plan,"))
         } else if let Some(survivor) = offline.and_then(|namespace| namespace.survivor.as_ref()) {
             (ExitStatus::NoQuorum, format!("this cluster has no directory. If the silent nodes are lost, stop {survivor}, and there"))
         } else {

@@ -231,14 +231,10 @@ impl Directory {
             Command::Create { group, spec, initial_commands } => self.create(group, spec, initial_commands)?,
             Command::Update { id, spec, target } => self.update(id, spec, target)?,
             Command::ChangePlacement { id, spec, target } => {
-                let namespace = self.live_namespace_mut(id)?;
-                let previous = namespace.present_placement();
-                let chooses_voters = spec.placement != Placement::Pinned || (target.is_some() && target != namespace.target);
+                let before = self.live_namespace_mut(id)?.clone();
                 self.update(id, spec, target)?;
-                self.previous_placements.entry(id).or_insert(previous);
-                if chooses_voters {
-                    self.clear_dropped_voters(id);
-                }
+                self.previous_placements.entry(id).or_insert(before.present_placement());
+                self.update_dropped_voters(id, &before);
             }
             Command::CancelRemoval { name } => self.cancel_removal(&name)?,
             Command::Place { id, generation, target } if self.live_namespace_mut(id)?.generation == generation => {

@@ -13,13 +13,20 @@ const VOTERS_MIN: usize = 3;
 pub(super) fn plan_lost_nodes(survey: &RecoverySurvey, plan: &mut RecoveryPlan) {
     let removes = !plan.silent_nodes.is_empty() && plan.command.is_none() && can_remove(survey);
 
+    let mut last_steps = Vec::new();
     for recovery in plan.namespaces.iter().filter(|recovery| recovery.action != NamespaceAction::Restore) {
         let Some(namespace) = survey.view.namespace(&recovery.name) else { continue };
         let is_recovered = recovery.action == NamespaceAction::Recover;
         let update = if removes { avoid_lost_nodes(survey, namespace) } else { keep_lost_voters(survey, namespace, is_recovered) };
         if update != NamespaceUpdate::default() {
             let (name, is_primary) = (namespace.name.clone(), namespace.is_primary);
-            plan.steps.push(RecoveryStep::PlaceNamespace { name, is_primary, update: Box::new(update) });
+            let voters = pinned_voters(survey, namespace);
+            // A step that concerns no silent node must not hold up the others if it is rejected.
+            let mut members = voters.iter().chain(&namespace.voters).chain(&namespace.learners);
+            let can_wait = update.members.is_some() && update.observers.is_none() && !members.any(|node| survey.is_silent(node));
+            let vacancy_count = update.members.as_ref().map_or(0, |members| voters.len().saturating_sub(members.len()));
+            let steps = if can_wait { &mut last_steps } else { &mut plan.steps };
+            steps.push(RecoveryStep::PlaceNamespace { name, is_primary, update: Box::new(update), vacancy_count });
         }
     }
 
@@ -34,6 +41,7 @@ pub(super) fn plan_lost_nodes(survey: &RecoverySurvey, plan: &mut RecoveryPlan) 
             plan.awaited_nodes.push(name.clone());
         }
     }
+    plan.steps.extend(last_steps);
 }
 
 fn can_remove(survey: &RecoverySurvey) -> bool {
@@ -67,7 +75,9 @@ fn avoid_lost_nodes(survey: &RecoverySurvey, namespace: &NamespaceView) -> Names
                 members.extend(substitute.map(|node| node.name.clone()));
             }
             members.sort_unstable();
-            update.members = (!lost.is_empty() || !dropped_voters(survey, namespace).is_empty()).then_some(members);
+            // The removal of a replaced voter waits only for a namespace that has a target.
+            let needs_target = namespace.target.is_empty() && namespace.replaced_voters.iter().any(|node| survey.is_silent(node));
+            update.members = (!lost.is_empty() || needs_target || !dropped_voters(survey, namespace).is_empty()).then_some(members);
         }
     }
 
@@ -124,7 +134,10 @@ fn dropped_voters(survey: &RecoverySurvey, namespace: &NamespaceView) -> Vec<Str
     let is_survivor = |node: &String| former_holders.contains(node) && !survey.is_silent(node);
     let has_only_survivors = target.is_empty() && voters.iter().chain(learners).all(is_survivor);
     let vacancy_count = if has_only_survivors { VOTERS_MIN.saturating_sub(voters.len()) } else { 0 };
-    former_holders.iter().filter(|node| survey.is_silent(node)).take(vacancy_count).cloned().collect()
+    let may_stay = |node: &NodeView| node.state == NodeState::Active && is_allowed(survey, namespace, node);
+    let mut lost = Vec::from_iter(former_holders.iter().filter(|node| survey.is_silent(node)));
+    lost.sort_by_key(|node| !survey.view.node(node).is_some_and(may_stay));
+    lost.into_iter().take(vacancy_count).cloned().collect()
 }
 
 fn can_survive_region(nodes: &[&NodeView], replicas: usize) -> bool {

@@ -104,6 +104,8 @@ pub enum RecoveryStep {
         is_primary: bool,
         /// The change.
         update: Box<NamespaceUpdate>,
+        /// The number of lost voters whose places no node can take.
+        vacancy_count: usize,
     },
     /// Declares a node's disk lost, so that an empty one may join.
     RebuildNode {
@@ -226,10 +228,11 @@ impl fmt::Display for RecoveryStep {
             Self::AwaitOrder { name, .. } => write!(f, "finish the pending recovery or restore of {name}"),
             Self::WithdrawOrder { name, .. } => write!(f, "withdraw the recovery or restore of {name}, which cannot finish"),
             Self::RecoverNamespace { name, .. } => write!(f, "recover {name}; writes that no survivor has are lost"),
-            Self::PlaceNamespace { name, is_primary, update } => {
+            Self::PlaceNamespace { name, is_primary, update, vacancy_count } => {
+                let shortfall = if *vacancy_count > 0 { format!(" ({vacancy_count} fewer than before)") } else { String::new() };
                 let changes = [
                     update.placement.as_ref().map(|_| "`--survive node`, as too few regions remain".to_owned()),
-                    update.members.as_ref().map(|members| format!("the voters {}", members.join(", "))),
+                    update.members.as_ref().map(|members| format!("the voters {}{shortfall}", members.join(", "))),
                     update.observers.as_ref().map(|_| "only its surviving observers".to_owned()),
                 ];
                 let exception = if *is_primary { " (under --nodes, the cluster chooses)" } else { "" };

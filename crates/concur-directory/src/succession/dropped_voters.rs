@@ -24,6 +24,18 @@ impl Directory {
         Some(self.dropped_voters.get(&id)?.iter().filter(|_| !self.is_on_every_node(id)).cloned().collect())
     }
 
+    /// Follows a change of placement. If its new voters are all dropped ones, the others' places stay vacant.
+    pub(crate) fn update_dropped_voters(&mut self, id: GroupId, before: &Namespace) {
+        let Some((dropped, after)) = self.dropped_voters.get_mut(&id).zip(self.namespaces.get(&id)) else { return };
+        if after.spec.placement != Placement::Pinned {
+            dropped.clear();
+        } else if let Some(target) = after.target.as_ref().filter(|_| after.target != before.target) {
+            let added = target - &before.pinned_voters().unwrap_or_default();
+            let only_takes_back = !added.is_empty() && added.is_subset(dropped);
+            dropped.retain(|name| only_takes_back && !target.contains(name));
+        }
+    }
+
     pub(crate) fn clear_dropped_voters(&mut self, id: GroupId) {
         self.dropped_voters.entry(id).and_modify(BTreeSet::clear);
     }

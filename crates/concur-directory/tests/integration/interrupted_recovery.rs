@@ -173,3 +173,23 @@ fn recovery_at_level_five_records_nothing_and_gets_three_voters() {
     assert_eq!(model.view().namespace("app").unwrap().dropped_voters, None);
     assert_eq!(planned_voters(&survey_with_replacements(&model, &lost)).len(), 3);
 }
+
+#[test]
+fn voter_that_returns_first_leaves_the_other_place_vacant() {
+    let mut model = with_one_survivor();
+    set_members(&mut model, &["n4", "n5"]);
+    assert_eq!(dropped_voters(&model), ["n6"]);
+}
+
+#[test]
+fn unrelated_loss_is_repaired_first() {
+    let steps = plan_recovery(&survey_with_replacements(&with_one_survivor(), &["n9"])).steps;
+    assert!(matches!(steps[..], [RecoveryStep::RebuildNode { .. }, RecoveryStep::PlaceNamespace { .. }]), "{steps:?}");
+}
+
+#[test]
+fn removal_of_a_lost_voter_waits_for_its_replacement() {
+    let mut model = moving_to(&["n5", "n6", "n7"]);
+    model.directory.namespaces.values_mut().for_each(|namespace| namespace.target = None);
+    assert_eq!(planned_voters(&survey(model, &["n4"], &["n4"])), ["n5", "n6", "n7"]);
+}

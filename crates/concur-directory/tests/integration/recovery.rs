@@ -247,3 +247,10 @@ fn voters_that_only_a_removed_copy_lists_need_a_confirmation_too() {
     report.removed_replicas.insert(DIRECTORY_NAME.into(), removed);
     assert_eq!(plan_recovery(&survey).silent_nodes, ["n2", "n3"]);
 }
+
+#[test]
+fn plan_says_that_a_namespace_shrinks() {
+    let mut model = Model::with_nodes(&["eu"; 5]);
+    model.create("orders", |namespace| namespace.members = names(&["n0", "n1", "n2", "n3", "n4"])).unwrap();
+    assert_steps(&survey(model, &["n4"], &["n4"]), &["give orders the voters n0, n1, n2, n3 (1 fewer than before)", "remove n4"]);
+}
