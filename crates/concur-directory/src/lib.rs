@@ -69,6 +69,7 @@ mod request;
 mod restore_gap;
 mod restore_gap_changes;
 mod route;
+mod route_origin;
 mod scrub;
 pub mod shard_names;
 mod spec;
@@ -111,7 +112,8 @@ pub use planner::{Availability, Plan, PlannedMove, plan, plan_step};
 pub use reconcile::{next_change, next_directory_change};
 pub use request::{DirectoryRequest, NewNamespace, NewNode};
 pub use restore_gap::{RestoreGap, RestoreGapChange, RestoreGapKind};
-pub use route::{NewRoute, Route, SHARDS_PER_ROUTE_MAX, keyspace_of_shard, route_fingerprint, source_fingerprint};
+pub use route::{NewRoute, Route, SHARDS_PER_ROUTE_MAX, keyspace_of_shard};
+pub use route_origin::RouteOrigin;
 pub use spec::{NamespaceSettings, NamespaceSpec, Placement, RegionRule, Survival};
 pub use start::{Census, DiskState, Founders, MemberReport, StartPolicy, StartingNode};
 pub use state::{

@@ -62,19 +62,6 @@ pub fn keyspace_of_shard(namespace: &str) -> Option<&str> {
     ShardName::parse(namespace).map(|name| name.keyspace)
 }
 
-/// A hash of a shard's keyspace and route id, which distinguishes a route from a re-created one with the same prefix. The target of a
-/// finished copy stores its source's fingerprint, so this function must not change.
-pub fn route_fingerprint(shard: &str) -> Option<u64> {
-    let name = ShardName::parse(shard)?;
-    Some(source_fingerprint(concur_core::internal::fnv1a(name.keyspace.bytes().chain(name.route_id.to_be_bytes()))))
-}
-
-/// The upper half of a fence's token. Once a copy has finished, it is the [`route_fingerprint`] of the source, also while the target is
-/// copied further. Earlier releases leave a random number there.
-pub fn source_fingerprint(fence_token: u64) -> u64 {
-    fence_token & (u64::MAX << 32)
-}
-
 impl NewRoute {
     /// A route whose shards run Raft, with three replicas in any regions.
     pub fn new(prefix: impl Into<Bytes>, shard_count: u32) -> Self {

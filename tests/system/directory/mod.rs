@@ -6,6 +6,7 @@ mod admin_api;
 mod auditor;
 mod backup_residency;
 mod backups;
+mod copy_origins;
 mod directory_recovery;
 mod disasters;
 mod growth;

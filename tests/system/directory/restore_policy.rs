@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::process::Command;
 
-fn listed_nodes(regions: &[&str]) -> Cluster {
+pub(super) fn listed_nodes(regions: &[&str]) -> Cluster {
     cluster("restore-policy", regions.len()).with_start_mode(StartMode::NodeList).with_regions(regions).with_args(&SHORT_TIMEOUTS)
 }
 
@@ -130,7 +130,7 @@ fn matrix_backup_is_restored_after_the_source_of_a_copy_is_created_again() {
 
 #[test]
 #[ignore = "run by `cargo xtask full matrix`"]
-fn matrix_unfinished_target_does_not_return_beside_its_own_copy() {
+fn matrix_middle_of_a_chain_does_not_return_beside_its_own_copy() {
     let cluster = listed_nodes(&["paris"]).start_all();
     for name in ["first", "second", "third"] {
         cluster.cli().retry(&format!("keyspace create {name}"));
@@ -143,104 +143,15 @@ fn matrix_unfinished_target_does_not_return_beside_its_own_copy() {
     cluster.cli().run("backup save last");
 
     let restore = |backup: &str| cluster.cli().command(&format!("namespace restore --keyspace second --from {backup} --yes"));
+    restore("during").assert_fails_with(1, &["second was copied to third"]);
     for removed in ["second", "third"] {
-        for backup in ["during", "after"] {
-            restore(backup).assert_fails_with(1, &["second was copied to third"]);
-        }
+        restore("after").assert_fails_with(1, &["second was copied to third"]);
         cluster.cli().run(&format!("keyspace remove {removed} --yes"));
     }
     restore("during").assert_success();
 
     cluster.cli().run("namespace restore --keyspace third --from last --yes");
     restore("after").assert_fails_with(1, &["second was copied to third"]);
-}
-
-const CHAIN_WITH_RESTORED_MIDDLE: [&str; 7] = [
-    "keyspace copy first second",
-    "backup save during",
-    "keyspace copy first second --finish",
-    "keyspace copy second third --finish",
-    "backup save last",
-    "keyspace remove third --yes",
-    "namespace restore --keyspace second --from during --yes",
-];
-
-fn four_keyspaces(lines: &[&str]) -> Cluster {
-    let cluster = listed_nodes(&["paris"]).start_all();
-    for name in ["first", "second", "third", "fourth"] {
-        cluster.cli().retry(&format!("keyspace create {name}"));
-        cluster.cli().run(&format!("keyspace add-route {name} a --shards 1 --replicas 1"));
-    }
-    lines.iter().for_each(|line| drop(cluster.cli().run(line)));
-    cluster
-}
-
-#[test]
-fn restored_middle_of_a_chain_of_copies_stays_read_only() {
-    let cluster = four_keyspaces(&CHAIN_WITH_RESTORED_MIDDLE);
-    cluster.cli().run("namespace restore --keyspace third --from last --yes");
-
-    let assert_refused = |cluster: &Cluster, flag: &str| {
-        cluster.cli().command(&format!("keyspace copy first second {flag}")).assert_fails_with(1, &["second was copied to third"]);
-    };
-    for further_copy in ["keyspace copy third fourth", "keyspace copy third fourth --finish"] {
-        assert_refused(&cluster, "--finish");
-        cluster.cli().run(further_copy);
-        assert_refused(&cluster, "--cancel");
-    }
-    cluster.cli().run("keyspace remove first --yes");
-    cluster.cli().run("backup save orphaned");
-    assert_refused(&cluster, "--cancel");
-    cluster.cli().command("put --keyspace second a 1").assert_fails_with(3, &["read-only"]);
-
-    let restored = listed_nodes(&["paris"]).with_args(&["--restore", &cluster.dir().file("orphaned")]).start_all();
-    for name in ["second", "third", "fourth"] {
-        restored.cli().retry(&format!("keyspace describe {name}"));
-    }
-    assert_refused(&restored, "--cancel");
-
-    cluster.cli().run("keyspace remove third --yes");
-    let warnings = cluster.cli().command("keyspace copy first second --cancel").output().unwrap().stderr;
-    assert!(String::from_utf8(warnings).unwrap().contains("fourth may be a copy; if its keys came from second"));
-    cluster.cli().run("put --keyspace second a 1");
-}
-
-#[test]
-#[ignore = "run by `cargo xtask full matrix`"]
-fn matrix_going_back_warns_of_a_copy_of_the_removed_target() {
-    let copies = ["keyspace copy first second --finish", "keyspace copy second third --finish", "keyspace remove second --yes"];
-    for (preparation, flag) in [
-        (&[][..], "--cancel"),
-        (&["keyspace copy third fourth --finish", "keyspace remove fourth --yes", "keyspace copy third fourth --cancel"], "--cancel"),
-        (&["keyspace create second", "keyspace add-route second a --shards 1 --replicas 1"], "--finish"),
-    ] {
-        let cluster = four_keyspaces(&[&copies, preparation].concat());
-        let output = cluster.cli().command(&format!("keyspace copy first second {flag}")).output().unwrap();
-        let warning_count = String::from_utf8_lossy(&output.stderr).matches("third may be a copy; if its keys came from second").count();
-        assert!(output.status.success() && warning_count == 1, "{output:?}");
-    }
-}
-
-#[test]
-#[ignore = "run by `cargo xtask full matrix`"]
-fn matrix_end_of_a_chain_does_not_return_beside_its_writable_start() {
-    let cluster = four_keyspaces(&CHAIN_WITH_RESTORED_MIDDLE);
-    cluster.cli().run("keyspace copy first second --cancel");
-    cluster.cli().command("namespace restore --keyspace third --from last --yes").assert_fails_with(1, &["third is a copy of first"]);
-}
-
-#[test]
-#[ignore = "run by `cargo xtask full matrix`"]
-fn matrix_backup_knows_the_source_of_a_copy_after_a_further_one_is_cancelled() {
-    let cluster = four_keyspaces(&[
-        "backup save source --keyspace first",
-        "keyspace copy first second --finish",
-        "keyspace copy second third --finish",
-        "keyspace remove third --yes",
-        "keyspace copy second third --cancel",
-        "backup save target --keyspace second",
-    ]);
-    cluster.cli().command("namespace restore --all --from source --from target --yes").assert_fails_with(3, &["both return writable"]);
 }
 
 #[test]
@@ -333,8 +244,7 @@ fn matrix_restore_of_both_ends_of_a_copy_replaces_the_read_only_one_first() {
     }
     restore("first").assert_fails_with(1, &["first was copied to third"]);
     cluster.cli().run("keyspace remove first --yes");
-    let warnings = String::from_utf8(restore("first").output().unwrap().stderr).unwrap();
-    assert!(warnings.contains("third may be a copy; if its keys came from first"), "{warnings}");
+    restore("first").assert_fails_with(1, &["first and third are copies of the same keys"]);
 }
 
 #[test]

@@ -8,8 +8,8 @@
 //! 4. The run marks the source as moved, so that no read of it can miss a write to the target.
 //! 5. The run opens the target. Once any shard is open, no claim can succeed, and later runs only open the others.
 
-mod later_copies;
 mod mirror;
+mod other_copies;
 mod shard;
 
 use super::error::{Error, Result};
@@ -19,9 +19,7 @@ use crate::directory::{ClusterView, RegionRule, RouteView};
 use crate::retry::random_nonzero;
 use crate::{ClientError, Keyspace};
 use bytes::Bytes;
-use concur_directory::route_fingerprint;
 use concur_kv::cross_txn::FenceState;
-use later_copies::suspect_routes;
 use mirror::Mirror;
 use shard::{Shard, update_all};
 use std::time::{Duration, Instant};
@@ -78,8 +76,8 @@ impl Admin {
     /// # Errors
     ///
     /// Fails if the target lacks a route of the source, allows more regions, has keys of its own, or is in another copy. Also fails
-    /// if a shard is unavailable for a minute, the pause would be too long, or another call takes over. A restored target is refused
-    /// while a later copy of it exists.
+    /// if a shard is unavailable for a minute, the pause would be too long, another call takes over, or a read-only source's keys are in
+    /// use in a third keyspace.
     pub async fn copy_keyspace(&self, from: &str, to: &str, options: &CopyOptions) -> Result<CopyReport> {
         let (mut restart_count, mut write_count, mut own_tokens) = (0, 0, None);
         loop {
@@ -115,7 +113,7 @@ impl Admin {
     /// # Errors
     ///
     /// Fails if a shard is unavailable, if the source is being restored, or if the copy has finished and its target's routes still exist.
-    /// A restored target is refused while a later copy of it exists.
+    /// Also fails if a third keyspace accepts writes to a copy of the same keys.
     pub async fn cancel_keyspace_copy(&self, from: &str, to: &str, route: Option<Bytes>) -> Result {
         let view = self.list().await?;
         // A restored source has no route until its shards have reported it, and must not count as gone.
@@ -138,7 +136,7 @@ impl Admin {
         }
         run.targets.retain(Shard::is_importing);
         run.check_target().await?;
-        self.check_later_copies(&view, from, to, suspect_routes(&view, &run.sources, &run.targets)).await?;
+        self.check_reopened_sources(&view, to, &run.sources, &run.targets).await?;
         run.claim().await?;
         // During a pause, clients may be trying the target.
         if was_paused { Ok(()) } else { Ok(update_all(&mut run.targets, Shard::open_if_empty).await?) }
@@ -150,15 +148,13 @@ impl Admin {
         routes.retain(|route| !view.is_stale && view.keyspace(from).and_then(|source| source.route(&route.prefix)).is_none());
         let mut shards = Shard::open_all(&self.keyspace(to)?, &routes).await?;
         shards.retain(|shard| shard.fence.state == FenceState::Importing(copy_id(from, to, route)));
-        self.check_later_copies(view, from, to, suspect_routes(view, &[], &shards)).await?;
+        self.check_other_copies(view, to, shards.iter().collect()).await?;
         update_all(&mut shards, |shard| shard.set_state(FenceState::Open)).await?;
         Ok(!shards.is_empty())
     }
 
     async fn run_copy(&self, run: &mut Run, view: &ClusterView, from: &str, to: &str, options: &CopyOptions) -> Result<CopyReport> {
-        let warnings = self.later_copy_warnings(view, from, to, suspect_routes(view, &run.sources, &run.targets)).await?;
-        warnings.iter().for_each(|warning| self.connector.warn(warning));
-
+        self.check_reopened_sources(view, to, &run.sources, &run.targets).await?;
         if run.is_committed() {
             if options.dry_run {
                 return Ok(CopyReport::default());
@@ -186,14 +182,10 @@ impl Admin {
         let mut mirror = Box::pin(self.copy_and_verify(run, options)).await?;
         let mut pause = None;
         if options.finish {
-            let view = self.list().await?;
-            let routes = select_routes(&view, from, options.route.as_ref())?;
+            let routes = select_routes(&self.list().await?, from, options.route.as_ref())?;
             if !routes.iter().map(|route| &route.shards).eq(run.routes.iter().map(|route| &route.shards)) {
                 return Err(Error::failed(format!("the routes of {from} have changed during the copy; run it again")));
             }
-            // The later copy may have been restored meanwhile.
-            let latest = self.later_copy_warnings(&view, from, to, suspect_routes(&view, &run.sources, &run.targets)).await?;
-            latest.difference(&warnings).for_each(|warning| self.connector.warn(warning));
             copy_users().await?;
             pause = Some(Box::pin(run.finish(&mut mirror, options)).await?);
         }
@@ -279,7 +271,8 @@ impl Run {
     }
 
     async fn claim(&mut self) -> Result {
-        let (importing, token) = (FenceState::Importing(self.id.clone()), random_nonzero());
+        // Without its highest bit, the token lacks the marker of an origin.
+        let (importing, token) = (FenceState::Importing(self.id.clone()), (random_nonzero() >> 1) | 1);
         update_all(&mut self.targets, |shard| shard.claim_target(token, importing.clone())).await?;
         Ok(update_all(&mut self.sources, |shard| shard.claim_source(token)).await?)
     }
@@ -333,7 +326,7 @@ impl Run {
 
         let mark_imported = |target: Shard| {
             let source = self.sources.iter().find(|source| source.prefix == target.prefix);
-            target.mark_imported(self.id.clone(), source.and_then(|source| route_fingerprint(&source.name)))
+            target.mark_imported(self.id.clone(), source.and_then(Shard::origin))
         };
         let result = update_all(&mut self.targets, mark_imported).await;
         result.map_err(|error| Error::from(error).with_context("some keys may stay read-only until the copy is repeated"))

@@ -2,7 +2,7 @@
 
 use super::handle::Admin;
 use crate::Keyspace;
-use concur_directory::{keyspace_of_shard, route_fingerprint, source_fingerprint};
+use concur_directory::{RouteOrigin, keyspace_of_shard};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
 use std::collections::BTreeMap;
 use tokio::task::JoinSet;
@@ -34,12 +34,20 @@ pub(super) fn copy_target<'a>(fence: &'a FenceState, source: &str) -> Option<&'a
     if names.next() == Some(source) { names.next() } else { None }
 }
 
-/// Whether a fence's token shows a finished copy of this shard's route, and not of another with the same name.
-pub(super) fn is_copied_from(fence_token: u64, shard: &str) -> bool {
-    route_fingerprint(shard) == Some(source_fingerprint(fence_token))
+/// An unfinished target has no origin yet, because its whole token must be random.
+pub(super) fn origin_of(shard: &str, fence: &Fence) -> Option<RouteOrigin> {
+    RouteOrigin::of_shard(shard, fence.token).filter(|_| !matches!(fence.state, FenceState::Importing(_)))
 }
 
-/// Whether a shard is writable, and may be a finished copy. Cancelling a further copy erases the source's name, but not its fingerprint.
-pub(super) fn may_be_writable_copy(fence: &Fence) -> bool {
-    !fence.state.is_read_only() && source_fingerprint(fence.token) != 0
+/// Whether a shard's keys may have come from another route.
+pub(super) fn may_be_copy(shard: &str, fence: &Fence) -> bool {
+    origin_of(shard, fence) != RouteOrigin::of_original(shard)
+}
+
+/// Whether a shard accepts writes, or is only paused for its copy to one of the others.
+pub(super) fn is_in_use(fence: &Fence, others: &BTreeMap<String, Fence>) -> bool {
+    match &fence.state {
+        FenceState::Frozen(copy) => others.values().any(|other| matches!(&other.state, FenceState::Importing(id) if id == copy)),
+        state => !state.is_read_only(),
+    }
 }

@@ -4,7 +4,7 @@ use crate::model::Model;
 use concur_core::{GroupId, StateMachine};
 use concur_directory::{
     Command, Directory, DirectoryError, DirectoryRequest, Goal, GroupReport, KeyspaceChange, KeyspaceStep, NamespaceUpdate, NewRoute,
-    Progress, RegionRule,
+    Progress, RegionRule, RouteOrigin,
 };
 
 fn change(model: &mut Model, change: KeyspaceChange) -> Result<(), DirectoryError> {
@@ -141,9 +141,18 @@ fn leaders_of_many_ordinary_namespaces_are_spread_within_a_region() {
 
 /// The targets of copies and the manifests of backups store this value.
 #[test]
-fn route_fingerprint_is_stable() {
+fn route_origin_is_stable() {
     for shard in ["players.0000002a.000", "players.0000002a.063"] {
-        assert_eq!(concur_directory::route_fingerprint(shard), Some(0x6f3b_3def_0000_0000));
+        assert_eq!(RouteOrigin::of_shard(shard, 7).unwrap().first_token(), 0xc06f_3b3d_ef00_0000);
     }
-    assert_eq!(concur_directory::route_fingerprint("players"), None);
+    assert_eq!(RouteOrigin::of_original("players"), None);
+}
+
+#[test]
+fn copies_inherit_an_origin_and_random_tokens_prove_nothing() {
+    let origin = |shard, token| RouteOrigin::of_shard(shard, token).unwrap();
+    let first = origin("a.00000001.000", 0);
+    assert_eq!(origin("b.00000002.000", first.first_token() + RouteOrigin::COUNTER_MASK), first);
+    assert!(first.is_unrelated_to(origin("a.00000002.000", 0)) && !first.is_unrelated_to(first));
+    assert!(!first.is_unrelated_to(origin("b.00000002.000", 0x1234_5678_9abc_def0)));
 }

@@ -1,7 +1,9 @@
 //! The manifest lists the namespaces and regions of a backup. It is written last, so a directory without one is not a backup.
 
 use concur_core::GroupId;
-use concur_directory::{ClusterIdentity, ClusterView, NamespaceSettings, NamespaceView, OperatorRole, Placement, RegionRule, Survival};
+use concur_directory::{
+    ClusterIdentity, ClusterView, NamespaceSettings, NamespaceView, OperatorRole, Placement, RegionRule, RouteOrigin, Survival,
+};
 use concur_kv::cross_txn::FenceState;
 use concur_server::offline::{Backup, NamespaceBackup, SavedPlacement, SnapshotOutline, Summary};
 use serde::{Deserialize, Serialize};
@@ -110,9 +112,9 @@ pub struct ManifestEntry {
     /// The keyspace whose writes it has taken over in a copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) copied_from: Option<String>,
-    /// The fingerprint of that keyspace's route. It outlasts `copied_from`, and matches no route if an earlier release made the copy.
+    /// The origin of its keys, if it is writable and they may have come from another route.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) source_fingerprint: Option<String>,
+    pub(super) origin: Option<String>,
     allowed_regions: Option<Vec<String>>,
     placement: Option<PlacementEntry>,
     settings: NamespaceSettings,
@@ -294,6 +296,8 @@ impl ManifestEntry {
         }
         let mut routes = cluster.keyspaces.iter().flat_map(|keyspace| &keyspace.routes);
         let configuration = summary.configuration.clone();
+        let origin = RouteOrigin::of_shard(&namespace.name, summary.fence_token());
+        let is_writable_copy = !summary.fence().is_read_only() && origin != RouteOrigin::of_original(&namespace.name);
         Self {
             name: namespace.name.clone(),
             file: file_name.into(),
@@ -312,9 +316,7 @@ impl ManifestEntry {
             cut: None,
             read_only: summary.fence().is_read_only(),
             copied_from: if let FenceState::Imported(copy) = summary.fence() { copy.split(' ').next().map(String::from) } else { None },
-            source_fingerprint: Some(concur_directory::source_fingerprint(summary.fence_token()))
-                .filter(|fingerprint| *fingerprint != 0 && !summary.fence().is_read_only())
-                .map(|fingerprint| format!("{fingerprint:016x}")),
+            origin: origin.filter(|_| is_writable_copy).map(|origin| origin.to_string()),
             route: routes
                 .find(|route| route.shards.contains(&namespace.name))
                 .map(|route| (route.prefix.to_vec(), route.shards.len() as u32)),

@@ -1,12 +1,13 @@
 //! A copy's requests to single shards. All are idempotent, and are retried through short outages.
 
+use crate::admin::fences::origin_of;
 use crate::directory::RouteView;
 use crate::keyspace::router::{name_shard, refused, try_join_all};
 use crate::store::MISMATCHED_REPLY;
 use crate::watch::prefix_range;
 use crate::{ClientError, Keyspace, Level, Store};
 use bytes::Bytes;
-use concur_directory::source_fingerprint;
+use concur_directory::RouteOrigin;
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
 use concur_kv::{
     Answer, Compare, DeleteRange, KeyValue, KvError, Op, OpReply, Put, Query, RangeAnswer, RangeQuery, Relation, TXN_OPS_MAX, Target, Txn,
@@ -19,6 +20,8 @@ pub(super) const OUTAGE_TIME_MAX: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The size of a command with more than one write.
 const WRITE_BYTES_MAX: usize = 256 << 10;
+/// A run claims, freezes and may thaw its source.
+const SOURCE_TOKENS_PER_RUN: u64 = 3;
 
 /// A shard, and its fence as this run last saw it.
 #[derive(Clone)]
@@ -53,6 +56,10 @@ impl Shard {
 
     pub(super) fn is_importing(&self) -> bool {
         matches!(self.fence.state, FenceState::Importing(_))
+    }
+
+    pub(super) fn origin(&self) -> Option<RouteOrigin> {
+        origin_of(&self.name, &self.fence)
     }
 
     /// The number of keys and the revision. The read waits until no prepared part has a write.
@@ -97,9 +104,10 @@ impl Shard {
         self.advance(token, Some(state), condition).await
     }
 
-    /// The token keeps the fingerprint of the shard's own source. Its lower half is not zero, and leaves room for counting.
+    /// The token keeps the shard's origin. Its counter skips the previous run's tokens, and leaves room for this run's.
     pub(super) async fn claim_source(self, random: u64) -> Result<Self, ClientError> {
-        let token = source_fingerprint(self.fence.token) | ((random >> 33) + 1);
+        let counter = (self.fence.token & RouteOrigin::COUNTER_MASK) + SOURCE_TOKENS_PER_RUN + random % (RouteOrigin::COUNTER_MASK / 2);
+        let token = self.origin().map_or(0, RouteOrigin::first_token) + counter % (RouteOrigin::COUNTER_MASK - SOURCE_TOKENS_PER_RUN);
         self.advance(token, self.is_frozen().then_some(FenceState::Open), Txn::default()).await
     }
 
@@ -119,17 +127,17 @@ impl Shard {
         }
     }
 
-    /// Makes a target writable. Its last token identifies the source's route, so that a backup can tell whether it has both.
-    pub(super) async fn mark_imported(self, copy: String, source_fingerprint: Option<u64>) -> Result<Self, ClientError> {
-        self.advance(source_fingerprint.unwrap_or(self.next_token()), Some(FenceState::Imported(copy)), Txn::default()).await
+    /// Makes a target writable. It inherits the source's origin.
+    pub(super) async fn mark_imported(self, copy: String, origin: Option<RouteOrigin>) -> Result<Self, ClientError> {
+        self.advance(origin.map_or(self.next_token(), RouteOrigin::first_token), Some(FenceState::Imported(copy)), Txn::default()).await
     }
 
     pub(super) async fn open_if_empty(self) -> Result<Self, ClientError> {
         if self.clone().count().await?.count > 0 {
             return Ok(self);
         }
-        // It is no copy, so its token must not seem to have a fingerprint.
-        self.advance(self.next_token() & u64::from(u32::MAX), Some(FenceState::Open), Txn::default()).await
+        // It is no copy, so its token must not seem to hold an origin.
+        self.advance(self.next_token() & RouteOrigin::COUNTER_MASK, Some(FenceState::Open), Txn::default()).await
     }
 
     /// Undoes a freeze that may have been applied, or may still arrive. Another run's freeze stays.

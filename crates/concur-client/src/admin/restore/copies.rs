@@ -1,15 +1,16 @@
-//! The check that a restore does not make the source of a keyspace's copy writable beside its target.
+//! The check that a restore does not make a route writable beside another copy of the same keys.
 //!
-//! If a restore has both, its order keeps one of them read-only. Otherwise the fences in the cluster decide.
+//! If a restore has both, its order keeps one of them read-only. Otherwise the fences in the cluster decide: by their
+//! [origins](RouteOrigin), or by the names in them if an earlier release made the copy.
 
 use super::plan::RestorePlan;
 use super::report::RestoreReport;
 use crate::admin::error::{Error, Result};
-use crate::admin::fences::{copy_target, is_copied_from, may_be_writable_copy};
+use crate::admin::fences::{copy_target, is_in_use, may_be_copy, origin_of};
 use crate::admin::handle::Admin;
 use crate::admin::shard_messages::fold_shard_messages;
 use concur::offline::Summary;
-use concur_directory::{RestoreGap, RestoreGapKind, keyspace_of_shard, route_fingerprint};
+use concur_directory::{RestoreGap, RestoreGapKind, RouteOrigin, keyspace_of_shard};
 use concur_kv::cross_txn::{Fence, FenceState};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +19,8 @@ pub(super) struct CopyChecker<'a> {
     admin: &'a Admin,
     plans: &'a [RestorePlan<'a>],
     allow_mixed_cuts: bool,
-    /// The result for each route that has been checked, by its fingerprint and whether the snapshot is read-only.
-    results: BTreeMap<(u64, bool), Result>,
+    /// The result for each route that has been checked, and for whether the snapshot is read-only.
+    results: BTreeMap<(RouteOrigin, bool), Result>,
 }
 
 impl<'a> CopyChecker<'a> {
@@ -51,8 +52,8 @@ impl<'a> CopyChecker<'a> {
 
     /// Fails if a shard would return writable beside the other end of its copy, and warns if the fences leave that open.
     pub(super) async fn check(&mut self, plan: &RestorePlan<'_>, report: &mut RestoreReport) -> Result {
-        let Some((route, summary)) = route_fingerprint(plan.name).zip(plan.store_shard()) else { return Ok(()) };
-        // A read-only source needs no check. An unfinished target does, because `--finish` or `--cancel` can make it writable.
+        let Some((route, summary)) = RouteOrigin::of_original(plan.name).zip(plan.store_shard()) else { return Ok(()) };
+        // A read-only source needs no check. An unfinished target does, because it may replace the source of a later copy.
         if matches!(summary.fence(), FenceState::Frozen(_) | FenceState::Moved(_)) {
             return Ok(());
         }
@@ -72,86 +73,75 @@ impl<'a> CopyChecker<'a> {
         let Some(keyspace) = keyspace_of_shard(plan.name).filter(|_| !kept_shards.is_empty()) else { return Ok(()) };
 
         let own_shard = plan.replaced.map(|_| plan.name);
-        let fences = self.admin.read_fences(kept_shards.iter().copied().chain(own_shard).collect()).await;
-        let live_fence = fences.get(plan.name).map(|fence| &fence.state);
-        let route = RestoredRoute { keyspace, shard: plan.name, is_unfinished: summary.fence().is_read_only(), live_fence };
-        // A source that was restored unfinished has handed the writes back to its own source.
-        let indirect_source = fences.iter().find_map(|(shard, fence)| match &fence.state {
-            FenceState::Importing(copy) if is_copied_from(summary.fence_token(), shard) => copy.split(' ').next(),
-            _ => None,
-        });
-
+        let mut fences = self.admin.read_fences(kept_shards.iter().copied().chain(own_shard).collect()).await;
+        let saved = Fence { token: summary.fence_token(), state: summary.fence().clone() };
+        let route =
+            RestoredRoute { keyspace, shard: plan.name, saved, live: fences.remove(plan.name), accepts_both: self.allow_mixed_cuts };
         for shard in kept_shards {
-            let Some(other) = keyspace_of_shard(shard) else { continue };
-            let is_source = is_copied_from(summary.fence_token(), shard) || indirect_source == Some(other);
-            let has_source_name = is_source || copy_target(summary.fence(), other) == Some(keyspace);
-            let warning = if has_source_name && route.live_target() != Some(other) {
-                route.check_source(other, fences.get(shard), is_source && !self.allow_mixed_cuts)?
-            } else {
-                route.check_possible_target(other, fences.get(shard))?
-            };
-            warning.iter().for_each(|warning| report.warn(self.admin, warning));
+            route.check(shard, &fences)?.iter().for_each(|warning| report.warn(self.admin, warning));
         }
         Ok(())
     }
 }
 
-/// A route that returns writable, or can be made so. Its checks take the fence of another keyspace's shard, if that is available, and
-/// may return a warning.
+/// A route that returns writable, or as an unfinished target.
 struct RestoredRoute<'a> {
     keyspace: &'a str,
     shard: &'a str,
-    /// Whether it was saved as the target of an unfinished copy.
-    is_unfinished: bool,
+    saved: Fence,
     /// Its fence before the restore; `None` if it is absent or unavailable.
-    live_fence: Option<&'a FenceState>,
+    live: Option<Fence>,
+    /// Whether the operator accepts another writable copy, except for the route's own target.
+    accepts_both: bool,
 }
 
 impl RestoredRoute<'_> {
-    fn live_target(&self) -> Option<&str> {
-        copy_target(self.live_fence?, self.keyspace)
-    }
-
-    fn check_source(&self, source: &str, fence: Option<&Fence>, refuses_writable: bool) -> Result<Option<String>> {
-        let target = self.keyspace;
-        match fence {
-            Some(fence) if fence.state.is_read_only() => Ok(None),
-            Some(fence) if copy_target(&fence.state, target) == Some(source) => self.check_possible_target(source, Some(fence)),
-            Some(_) if refuses_writable => Err(Error::failed(format!(
-                "{target} is a copy of {source}, and both would accept writes. First restore {source} from a backup after the copy, or \
-                 remove it; --allow-mixed-cuts accepts both"
-            ))),
-            _ => Ok(Some(format!("{target} is a copy of a keyspace named {source}, which may accept writes too"))),
+    /// Checks it against another keyspace's shard, and may return a warning. `fences` are those of the available other shards.
+    fn check(&self, shard: &str, fences: &BTreeMap<String, Fence>) -> Result<Option<String>> {
+        let (keyspace, Some(other)) = (self.keyspace, keyspace_of_shard(shard)) else { return Ok(None) };
+        let live_target = self.live.as_ref().and_then(|fence| copy_target(&fence.state, keyspace));
+        let (saved_origin, live_origin) = (origin_of(self.shard, &self.saved), self.live.as_ref().and_then(|it| origin_of(self.shard, it)));
+        let is_already_writable = live_origin == saved_origin && self.live.as_ref().is_some_and(|fence| !fence.state.is_read_only());
+        if is_already_writable || (self.saved.state.is_read_only() && live_target.is_none()) {
+            return Ok(None);
         }
-    }
-
-    fn check_possible_target(&self, target: &str, fence: Option<&Fence>) -> Result<Option<String>> {
-        let source = self.keyspace;
-        let is_copy_of = |origin: &str| fence.and_then(|fence| copy_target(&fence.state, origin)) == Some(target);
-        let has_fingerprint = fence.is_some_and(|fence| is_copied_from(fence.token, self.shard));
-        let is_target = match self.live_target() {
-            Some(next) => next == target || is_copy_of(next),
-            // The target still names a source that was removed and created again, so the source's own fence takes precedence.
-            None if self.live_fence.is_some_and(|fence| !fence.is_read_only()) => return Ok(None),
-            // This route is an unfinished target, which may reuse the name of an earlier source. Only the fingerprint tells them apart.
-            None if self.live_fence.is_some() || self.is_unfinished => has_fingerprint,
-            None => has_fingerprint || is_copy_of(source),
+        let Some(fence) = fences.get(shard) else {
+            if live_target == Some(other) {
+                return Err(copied_error(keyspace, other));
+            }
+            return Ok(Some(format!("{other} is unavailable; if it is a copy of {keyspace}, both will accept writes")));
         };
 
-        match fence.map(|fence| &fence.state) {
-            Some(FenceState::Importing(copy)) if is_target => {
-                Err(Error::failed(format!("its copy to {target} may still finish; first run `concur keyspace copy {copy} --cancel`")))
+        let is_copy_of = |source: &str| copy_target(&fence.state, source) == Some(other);
+        let is_named = is_copy_of(keyspace) || copy_target(&self.saved.state, other) == Some(keyspace);
+        let warning =
+            is_in_use(fence, fences).then(|| format!("{keyspace} and {other} may be copies of the same keys, and both will accept writes"));
+
+        let own_origins = Vec::from_iter(saved_origin.into_iter().chain(live_origin.filter(|_| live_target.is_some())));
+        let origin = origin_of(shard, fence);
+        if origin.is_some_and(|origin| own_origins.iter().all(|own| own.is_unrelated_to(origin))) {
+            // An earlier release's random token can look like an origin.
+            return Ok(warning.filter(|_| is_named));
+        }
+
+        let has_same_origin = origin.is_some_and(|origin| own_origins.contains(&origin));
+        let is_target = match live_target {
+            Some(next) => next == other || is_copy_of(next),
+            // An existing keyspace may reuse the name of an earlier source.
+            None => is_copy_of(keyspace) && (self.live.is_none() || has_same_origin),
+        };
+
+        match &fence.state {
+            FenceState::Importing(copy) if is_target => {
+                Err(Error::failed(format!("its copy to {other} may still finish; first run `concur keyspace copy {copy} --cancel`")))
             }
-            _ if is_target => Err(Error::failed(format!(
-                "{source} was copied to {target} after the backup, and both would accept writes. To go back, first remove {target}; to \
-                 read the saved keys, restore a shard with --as"
+            _ if is_target => Err(copied_error(keyspace, other)),
+            _ if !is_in_use(fence, fences) => Ok(None),
+            _ if has_same_origin && !self.accepts_both => Err(Error::failed(format!(
+                "{keyspace} and {other} are copies of the same keys, and both would accept writes. First remove {other}, or restore it \
+                 from a backup in which it is read-only; --allow-mixed-cuts accepts both"
             ))),
-            // A fence names only the last copy of a chain.
-            _ if fence.is_some_and(may_be_writable_copy) => {
-                Ok(Some(format!("{target} may be a copy; if its keys came from {source}, both will accept writes")))
-            }
-            Some(_) => Ok(None),
-            None => Ok(Some(format!("{target} is unavailable; if it is a copy of {source}, both will accept writes"))),
+            _ => Ok(warning.filter(|_| has_same_origin || is_named || may_be_copy(shard, fence))),
         }
     }
 }
@@ -194,6 +184,13 @@ impl Admin {
         };
         plans.sort_by_key(|plan| plan.writable_shard().map(|_| rank(fences.get(plan.name))));
     }
+}
+
+fn copied_error(source: &str, target: &str) -> Error {
+    Error::failed(format!(
+        "{source} was copied to {target} after the backup, and both would accept writes. To go back, first remove {target}; to read the \
+         saved keys, restore a shard with --as"
+    ))
 }
 
 /// The shards of the cluster's other keyspaces whose route has the same prefix, as the two ends of a copy do.
