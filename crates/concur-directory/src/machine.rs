@@ -7,7 +7,7 @@ use concur_core::{ApplyContext, Change, Corrupt, Footprint, StateMachine, Wire};
 
 /// The key of the state without the audit log. Its number is the version of the encoding.
 const STATE_KEY: Bytes = Bytes::from_static(b"directory/2");
-/// The key of the dropped voters. It exists only while there are any.
+/// The key of the dropped voters. It exists only while a group has a record, which may be empty.
 const DROPPED_VOTERS_KEY: Bytes = Bytes::from_static(b"dropped-voters/1");
 /// The key of the keyspaces. It exists only while there are any.
 const KEYSPACES_KEY: Bytes = Bytes::from_static(b"keyspaces/1");

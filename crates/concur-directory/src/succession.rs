@@ -111,7 +111,7 @@ impl Directory {
     pub(crate) fn advance_succession(&mut self, id: GroupId, step: SuccessionStep, author: &Author) -> Result<(), DirectoryError> {
         match (step, self.successions.pending.get_mut(&id)) {
             (SuccessionStep::Begin(succession), _) => self.begin_succession(id, *succession, author)?,
-            (SuccessionStep::BeginWithout { succession, dropped_voters }, _) => {
+            (SuccessionStep::BeginWithDroppedVoters { succession, dropped_voters }, _) => {
                 if !self.is_id_used(id) {
                     self.begin_succession(id, *succession, author)?;
                     self.dropped_voters.insert(id, dropped_voters);

@@ -13,7 +13,7 @@ const DROPPED_VOTERS_LEVEL: u32 = 6;
 impl Directory {
     pub(super) fn begin_command(&self, id: GroupId, succession: Succession, environment: &Environment) -> Command {
         let step = match self.voters_dropped_by(&succession).filter(|_| environment.feature_level >= DROPPED_VOTERS_LEVEL) {
-            Some(dropped_voters) => SuccessionStep::BeginWithout { succession: Box::new(succession), dropped_voters },
+            Some(dropped_voters) => SuccessionStep::BeginWithDroppedVoters { succession: Box::new(succession), dropped_voters },
             None => SuccessionStep::Begin(Box::new(succession)),
         };
         Command::Succession(id, step)

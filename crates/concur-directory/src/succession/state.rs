@@ -125,7 +125,7 @@ pub enum SuccessionStep {
     /// Ends the succession, and lets the predecessor run again.
     Withdraw,
     /// Like `Begin`, and records the pinned voters whose places stay vacant. It needs feature level 6.
-    BeginWithout { succession: Box<Succession>, dropped_voters: BTreeSet<String> },
+    BeginWithDroppedVoters { succession: Box<Succession>, dropped_voters: BTreeSet<String> },
 }
 
 /// An order to restore a namespace from a snapshot file that a node has received.
@@ -181,6 +181,6 @@ wire_enum!(SuccessionStep {
     3 => Complete,
     4 => ReportError(reason),
     5 => Withdraw,
-    6 => BeginWithout { succession, dropped_voters },
+    6 => BeginWithDroppedVoters { succession, dropped_voters },
 });
 wire_struct!(RestoreRequest { id, name, replaces, node, configuration, is_per_key, spec, members, revision_min, wall_ms });

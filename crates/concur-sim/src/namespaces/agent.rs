@@ -394,7 +394,10 @@ impl World<'_> {
                 Command::Update { id, spec, target } | Command::ChangePlacement { id, spec, target } => {
                     format!("sets {} to {} in {}, with the target {target:?}", self.describe(*id), spec.placement, spec.regions)
                 }
-                Command::Succession(id, SuccessionStep::Begin(order) | SuccessionStep::BeginWithout { succession: order, .. }) => {
+                Command::Succession(
+                    id,
+                    SuccessionStep::Begin(order) | SuccessionStep::BeginWithDroppedVoters { succession: order, .. },
+                ) => {
                     format!(
                         "orders {}#{} from {:?} on {:?}, once {:?} have sealed",
                         order.name, id.0, order.source, order.voters, order.awaited

@@ -2,8 +2,8 @@
 //! removal or a restore, so an ordinary copy reads no other keyspace.
 
 use super::shard::Shard;
+use crate::admin::copy_fences::{copy_target, is_in_use, may_be_copy, origin_of};
 use crate::admin::error::{Error, Result};
-use crate::admin::fences::{copy_target, is_in_use, may_be_copy, origin_of};
 use crate::admin::handle::Admin;
 use crate::directory::ClusterView;
 use concur_directory::keyspace_of_shard;

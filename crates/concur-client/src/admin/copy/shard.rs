@@ -1,6 +1,6 @@
 //! A copy's requests to single shards. All are idempotent, and are retried through short outages.
 
-use crate::admin::fences::origin_of;
+use crate::admin::copy_fences::origin_of;
 use crate::directory::RouteView;
 use crate::keyspace::router::{name_shard, refused, try_join_all};
 use crate::store::MISMATCHED_REPLY;

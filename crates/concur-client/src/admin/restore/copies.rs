@@ -5,8 +5,8 @@
 
 use super::plan::RestorePlan;
 use super::report::RestoreReport;
+use crate::admin::copy_fences::{copy_target, is_in_use, may_be_copy, origin_of};
 use crate::admin::error::{Error, Result};
-use crate::admin::fences::{copy_target, is_in_use, may_be_copy, origin_of};
 use crate::admin::handle::Admin;
 use crate::admin::shard_messages::fold_shard_messages;
 use concur::offline::Summary;
