@@ -120,3 +120,17 @@ fn matrix_source_does_not_return_beside_its_unavailable_target() {
     let is_refused = |output: &std::process::Output| String::from_utf8_lossy(&output.stderr).contains("a was copied to b");
     cluster.cli().retry_until(&restore("a", "before"), is_refused);
 }
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_copy_of_unknown_origin_warns_of_a_writable_original() {
+    let cluster = start(&["keyspace copy a b --finish", "keyspace copy b c", "keyspace remove b --yes", "keyspace copy a b --cancel"]);
+    let assert_warns = |line: &str| {
+        let output = cluster.cli().command(line).output().unwrap();
+        assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains("c and a may be copies"), "{output:?}");
+    };
+    assert_warns("keyspace copy b c --cancel");
+
+    run_without_warning(&cluster, &["backup save opened", "keyspace remove c --yes"]);
+    assert_warns(&restore("c", "opened"));
+}

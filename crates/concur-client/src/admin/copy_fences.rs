@@ -39,11 +39,6 @@ pub(super) fn origin_of(shard: &str, fence: &Fence) -> Option<RouteOrigin> {
     RouteOrigin::of_shard(shard, fence.token).filter(|_| !matches!(fence.state, FenceState::Importing(_)))
 }
 
-/// Whether a shard's keys may have come from another route.
-pub(super) fn may_be_copy(shard: &str, fence: &Fence) -> bool {
-    origin_of(shard, fence) != RouteOrigin::of_original(shard)
-}
-
 /// Whether a shard accepts writes, or is only paused for its copy to one of the others.
 pub(super) fn is_in_use(fence: &Fence, others: &BTreeMap<String, Fence>) -> bool {
     match &fence.state {

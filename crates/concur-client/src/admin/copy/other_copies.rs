@@ -2,7 +2,7 @@
 //! removal or a restore, so an ordinary copy reads no other keyspace.
 
 use super::shard::Shard;
-use crate::admin::copy_fences::{copy_target, is_in_use, may_be_copy, origin_of};
+use crate::admin::copy_fences::{copy_target, is_in_use, origin_of};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::directory::ClusterView;
@@ -56,9 +56,7 @@ impl Admin {
                          back and lose its writes, first remove it"
                     )));
                 }
-                if may_be_copy(shard, fence) {
-                    warnings.insert(format!("{keyspace} and {other} may be copies of the same keys, and both will accept writes"));
-                }
+                warnings.insert(format!("{keyspace} and {other} may be copies of the same keys, and both will accept writes"));
             }
         }
         warnings.iter().for_each(|warning| self.connector.warn(warning));

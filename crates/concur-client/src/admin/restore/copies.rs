@@ -5,7 +5,7 @@
 
 use super::plan::RestorePlan;
 use super::report::RestoreReport;
-use crate::admin::copy_fences::{copy_target, is_in_use, may_be_copy, origin_of};
+use crate::admin::copy_fences::{copy_target, is_in_use, origin_of};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::admin::shard_messages::fold_shard_messages;
@@ -141,7 +141,7 @@ impl RestoredRoute<'_> {
                 "{keyspace} and {other} are copies of the same keys, and both would accept writes. First remove {other}, or restore it \
                  from a backup in which it is read-only; --allow-mixed-cuts accepts both"
             ))),
-            _ => Ok(warning.filter(|_| has_same_origin || is_named || may_be_copy(shard, fence))),
+            _ => Ok(warning),
         }
     }
 }
