@@ -33,10 +33,19 @@ impl RouteOrigin {
         }
     }
 
-    /// Whether the two routes are known not to be copies of the same keys. One in 256 of an earlier release's tokens has the marker by
-    /// chance.
+    /// Reads the form that `Display` writes.
+    pub fn parse(text: &str) -> Option<Self> {
+        u64::from_str_radix(text, 16).ok().map(Self)
+    }
+
+    /// Whether it identifies the first route. One in 256 of an earlier release's tokens has the marker by chance.
+    pub fn is_known(self) -> bool {
+        self.0 >> 32 == MARKER
+    }
+
+    /// Whether the two routes are known not to be copies of the same keys.
     pub fn is_unrelated_to(self, other: Self) -> bool {
-        self != other && self.0 >> 32 == MARKER && other.0 >> 32 == MARKER
+        self != other && self.is_known() && other.is_known()
     }
 
     /// The lowest token with this origin.

@@ -133,4 +133,11 @@ fn matrix_copy_of_unknown_origin_warns_of_a_writable_original() {
 
     run_without_warning(&cluster, &["backup save opened", "keyspace remove c --yes"]);
     assert_warns(&restore("c", "opened"));
+
+    cluster.cli().run("backup save original --keyspace a");
+    for (backups, expects_warning) in [("--from opened", false), ("--from opened --from original", true)] {
+        let output = cluster.cli().command(&format!("namespace restore --all {backups} --yes")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("a, c, d may include copies"), expects_warning, "{output:?}");
+    }
 }

@@ -3,7 +3,7 @@
 use super::merge::MergedBackup;
 use super::{Manifest, ManifestEntry, SavedBackup, invalid};
 use concur_directory::{RestoreGap, RestoreGapKind, RouteOrigin, keyspace_of_shard};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 type Snapshot<'a> = (&'a SavedBackup, &'a ManifestEntry);
 
@@ -44,14 +44,8 @@ impl MergedBackup<'_> {
     /// One gap for each keyspace that was saved before the end of its copy, while the target was saved after it. `is_relevant` gets the
     /// snapshots of the source and of the target.
     pub(super) fn writable_copy_sources(&self, is_relevant: fn(Snapshot<'_>, Snapshot<'_>) -> bool) -> Vec<RestoreGap> {
-        let mut writable_routes = BTreeMap::<_, BTreeMap<&str, Snapshot<'_>>>::new();
-        for (backup, entry) in self.snapshots().filter(|(_, entry)| !entry.read_only) {
-            let Some((keyspace, (prefix, _))) = keyspace_of_shard(&entry.name).zip(entry.route.as_ref()) else { continue };
-            writable_routes.entry(prefix).or_default().insert(keyspace, (backup, entry));
-        }
-
         let mut gaps = BTreeMap::new();
-        for routes in writable_routes.values() {
+        for routes in &self.writable_routes() {
             for (&source, &(backup, entry)) in routes {
                 let origin = entry.effective_origin();
                 let copy = routes.iter().find(|&(&target, &snapshot @ (_, other))| {
@@ -69,6 +63,34 @@ impl MergedBackup<'_> {
         }
         gaps.into_values().collect()
     }
+
+    /// One warning for each set of keyspaces that share a prefix, if their origins do not show whether they are copies.
+    pub(super) fn possible_copies(&self) -> BTreeSet<String> {
+        let mut warnings = BTreeSet::new();
+        for routes in self.writable_routes().iter().filter(|routes| routes.len() > 1) {
+            let lacks_fences = routes.values().any(|(_, entry)| entry.read_only.is_none());
+            // The routes of a single backup were already writable together.
+            let backups = BTreeSet::from_iter(routes.values().map(|&(backup, _)| std::ptr::from_ref(backup)));
+
+            if lacks_fences || (backups.len() > 1 && routes.values().any(|(_, entry)| entry.has_unknown_origin())) {
+                let names = Vec::from_iter(routes.keys().copied()).join(", ");
+                warnings.insert(format!(
+                    "the keyspaces {names} may include copies of the same keys; if two copies return writable, clients must use only one"
+                ));
+            }
+        }
+        warnings
+    }
+
+    /// For each prefix, the keyspaces that have a writable shard with it, and one such shard's snapshot.
+    fn writable_routes(&self) -> Vec<BTreeMap<&str, Snapshot<'_>>> {
+        let mut writable_routes = BTreeMap::<_, BTreeMap<&str, Snapshot<'_>>>::new();
+        for (backup, entry) in self.snapshots().filter(|(_, entry)| entry.read_only != Some(true)) {
+            let Some((keyspace, (prefix, _))) = keyspace_of_shard(&entry.name).zip(entry.route.as_ref()) else { continue };
+            writable_routes.entry(prefix).or_default().insert(keyspace, (backup, entry));
+        }
+        writable_routes.into_values().collect()
+    }
 }
 
 impl Manifest {
@@ -80,7 +102,7 @@ impl Manifest {
             .filter_map(|entry| Some(((entry.copied_from.as_deref()?, &entry.route.as_ref()?.0, entry.origin.clone()?), entry)));
         let targets: BTreeMap<_, &ManifestEntry> = targets.collect();
 
-        self.namespaces.iter().filter(|entry| !entry.read_only).find_map(|entry| {
+        self.namespaces.iter().filter(|entry| entry.read_only != Some(true)).find_map(|entry| {
             let source = keyspace_of_shard(&entry.name)?;
             let target = targets.get(&(source, &entry.route.as_ref()?.0, entry.effective_origin()?))?;
             Some((source, keyspace_of_shard(&target.name)?))
@@ -89,7 +111,50 @@ impl Manifest {
 }
 
 impl ManifestEntry {
+    fn has_unknown_origin(&self) -> bool {
+        self.origin.as_deref().is_some_and(|origin| !RouteOrigin::parse(origin).is_some_and(RouteOrigin::is_known))
+    }
+
     fn effective_origin(&self) -> Option<String> {
         self.origin.clone().or_else(|| Some(RouteOrigin::of_original(&self.name)?.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    /// A backup with one shard for each keyspace, which has these further fields.
+    fn backup(keyspaces: &[(&str, Value)]) -> SavedBackup {
+        let entries = keyspaces.iter().map(|(keyspace, fields)| {
+            let mut entry = json!({ "name": format!("{keyspace}.00000001.000"), "file": keyspace, "hash": "1", "route": [[], 1] });
+            entry.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+            entry
+        });
+
+        let (directory, manifest) = (tempfile::tempdir().unwrap(), json!({ "version": 1, "namespaces": Vec::from_iter(entries) }));
+        std::fs::write(directory.path().join("manifest.json"), manifest.to_string()).unwrap();
+        SavedBackup::open(directory.path()).unwrap()
+    }
+
+    fn warns(backups: &[SavedBackup]) -> bool {
+        MergedBackup::new(backups).unwrap().warnings(None).unwrap().concat().contains("a, b may include copies")
+    }
+
+    #[test]
+    fn keyspaces_with_one_prefix_warn_unless_the_backups_tell_them_apart() {
+        for (fields, in_one_backup, in_two_backups) in [
+            (json!({ "read_only": false }), false, false),
+            (json!({ "read_only": true }), false, false),
+            (json!({ "read_only": false, "origin": "c000000001" }), false, false),
+            (json!({ "read_only": false, "origin": "1700000001" }), false, true),
+            (json!({}), true, true),
+            (json!({ "route": [[1], 1] }), false, false),
+        ] {
+            let keyspaces = [("a", json!({ "read_only": false })), ("b", fields)];
+            assert_eq!(warns(&[backup(&keyspaces)]), in_one_backup, "{keyspaces:?}");
+            assert_eq!(warns(&[backup(&keyspaces[..1]), backup(&keyspaces[1..])]), in_two_backups, "{keyspaces:?}");
+        }
     }
 }

@@ -3,6 +3,7 @@
 use concur_core::GroupId;
 use concur_directory::{
     ClusterIdentity, ClusterView, NamespaceSettings, NamespaceView, OperatorRole, Placement, RegionRule, RouteOrigin, Survival,
+    keyspace_of_shard,
 };
 use concur_kv::cross_txn::FenceState;
 use concur_server::offline::{Backup, NamespaceBackup, SavedPlacement, SnapshotOutline, Summary};
@@ -106,9 +107,9 @@ pub struct ManifestEntry {
     /// The prefix of its route and the number of shards there, if it is a keyspace's shard.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub route: Option<(Vec<u8>, u32)>,
-    /// Whether a copy of its keyspace has made it read-only.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(super) read_only: bool,
+    /// Whether a copy of its keyspace has made it read-only. Only a shard has this, and not in an earlier release's backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) read_only: Option<bool>,
     /// The keyspace whose writes it has taken over in a copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) copied_from: Option<String>,
@@ -180,7 +181,7 @@ impl Manifest {
     pub(super) fn omits(&self, name: &str) -> bool {
         let is_listed =
             self.namespaces.iter().any(|entry| entry.name == name) || self.skipped.contains_key(name) || self.failed.contains_key(name);
-        !is_listed && self.keyspace.as_deref().is_none_or(|keyspace| concur_directory::keyspace_of_shard(name) == Some(keyspace))
+        !is_listed && self.keyspace.as_deref().is_none_or(|keyspace| keyspace_of_shard(name) == Some(keyspace))
     }
 
     /// Whether it shows that a namespace of an earlier backup has been removed.
@@ -314,7 +315,7 @@ impl ManifestEntry {
             disks: BTreeSet::new(),
             txn_scope: namespace.txn_scope.clone(),
             cut: None,
-            read_only: summary.fence().is_read_only(),
+            read_only: keyspace_of_shard(&namespace.name).map(|_| summary.fence().is_read_only()),
             copied_from: if let FenceState::Imported(copy) = summary.fence() { copy.split(' ').next().map(String::from) } else { None },
             origin: origin.filter(|_| is_writable_copy).map(|origin| origin.to_string()),
             route: routes

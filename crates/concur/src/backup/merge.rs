@@ -148,6 +148,7 @@ impl<'a> MergedBackup<'a> {
         let Some(SavedBackup { name: newest_name, manifest: newest, .. }) = self.backups.last() else { return Ok(warnings) };
         let removed = self.removed.iter().map(|name| (*name, format!("{name} is not restored: a later backup shows that it was removed")));
         warnings.extend(fold_shard_messages(removed));
+        warnings.extend(self.possible_copies());
         warnings.extend(self.backups.iter().filter_map(|backup| Some(backup.check_manifest().err()?.to_string())));
         if newest.stale_listing || !newest.unreachable_nodes.is_empty() {
             warnings.push(format!("{newest_name} may lack namespaces that it does not name, because the cluster could not list them all"));

@@ -125,6 +125,7 @@ impl RestoredRoute<'_> {
         }
 
         let has_same_origin = origin.is_some_and(|origin| own_origins.contains(&origin));
+        let is_unrelated = saved_origin.zip(origin).is_some_and(|(own, other)| own.is_unrelated_to(other));
         let is_target = match live_target {
             Some(next) => next == other || is_copy_of(next),
             // An existing keyspace may reuse the name of an earlier source.
@@ -141,7 +142,7 @@ impl RestoredRoute<'_> {
                 "{keyspace} and {other} are copies of the same keys, and both would accept writes. First remove {other}, or restore it \
                  from a backup in which it is read-only; --allow-mixed-cuts accepts both"
             ))),
-            _ => Ok(warning),
+            _ => Ok(warning.filter(|_| has_same_origin || is_named || !is_unrelated)),
         }
     }
 }
@@ -197,4 +198,33 @@ fn copied_error(source: &str, target: &str) -> Error {
 fn shards_with_same_prefix<'a>(plan: &'a RestorePlan<'_>) -> impl Iterator<Item = &'a str> {
     let other_keyspaces = plan.cluster.keyspaces.iter().filter(|other| keyspace_of_shard(plan.name) != Some(&other.name));
     other_keyspaces.filter_map(|other| other.route(&plan.entry.route.as_ref()?.0)).flat_map(|route| &route.shards).map(String::as_str)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RANDOM_TOKEN: u64 = 0x17 << 56;
+    const TOKEN_WITH_MARKER: u64 = 0xc0 << 56;
+
+    /// Restores the original `a` beside the keyspace `c`.
+    fn warns(live: Option<Fence>, token: u64, state: FenceState) -> bool {
+        let saved = Fence { token: 0, state: FenceState::Open };
+        let route = RestoredRoute { keyspace: "a", shard: "a.00000001.000", saved, live, accepts_both: false };
+        let other = "c.00000002.000";
+        route.check(other, &[(other.into(), Fence { token, state })].into()).unwrap().is_some()
+    }
+
+    #[test]
+    fn source_of_an_earlier_release_warns_only_of_possible_copies() {
+        let live = Some(Fence { token: RANDOM_TOKEN, state: FenceState::Frozen("a b".into()) });
+        assert!(!warns(live.clone(), 0, FenceState::Open));
+        assert!(warns(live, RANDOM_TOKEN * 2, FenceState::Imported("d c".into())));
+    }
+
+    #[test]
+    fn name_reveals_a_copy_whose_random_token_looks_like_an_origin() {
+        assert!(warns(None, TOKEN_WITH_MARKER, FenceState::Imported("a c".into())));
+        assert!(!warns(None, TOKEN_WITH_MARKER, FenceState::Imported("d c".into())));
+    }
 }
