@@ -71,6 +71,18 @@
 {{- fail (printf "podLabels cannot set %s, by which the chart selects its Pods" $label) }}
 {{- end }}
 {{- end }}
+{{- $ports := dict "2379" "client" "2380" "peer" "2381" "metrics" }}
+{{- range $portName, $port := .Values.extraPorts }}
+{{- $number := toString (int $port) }}
+{{- if not (regexMatch "^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$" $portName) }}
+{{- fail (printf "the name %q in extraPorts must be a DNS label: lowercase letters, digits and hyphens" $portName) }}
+{{- else if has $portName (values $ports) }}
+{{- fail (printf "the chart has its own port %q; choose another name in extraPorts" $portName) }}
+{{- else if hasKey $ports $number }}
+{{- fail (printf "%s is already the port %q; choose another number for extraPorts.%s" $number (get $ports $number) $portName) }}
+{{- end }}
+{{- $_ := set $ports $number $portName }}
+{{- end }}
 {{- range .Values.extraVolumes }}
 {{- if has .name (list "data" "tmp" "config" "peer" "server" "root" "backups") }}
 {{- fail (printf "the chart has its own volume %q; choose another name in extraVolumes" .name) }}
