@@ -45,9 +45,14 @@ fn two_leader_cases() -> impl Iterator<Item = (String, SearchCase<Raft>)> {
 }
 
 #[test]
-#[ignore = "visits 6.6 million states; `cargo xtask full search` runs it"]
+#[ignore = "visits 6.5 million states; `cargo xtask full search` runs it"]
 fn exhaustive_two_leaders_and_crash() {
-    two_leader_cases().for_each(|(name, case)| case.check_exhaustively("raft", &name));
+    // With a thread each, one case's failure does not hide the others.
+    std::thread::scope(|scope| {
+        for (name, case) in two_leader_cases() {
+            scope.spawn(move || case.check_exhaustively("raft", &name));
+        }
+    });
 }
 
 #[test]
