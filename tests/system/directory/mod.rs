@@ -28,6 +28,7 @@ mod pending_orders;
 mod permissions;
 mod pipelined_writes;
 mod protection;
+mod recovered_copies;
 mod recovery;
 mod restore_policy;
 mod returning_nodes;

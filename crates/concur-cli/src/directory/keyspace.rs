@@ -283,6 +283,9 @@ impl ConfirmedArgs {
         for &(name, id) in &recoveries {
             view = progress.follow(&admin, view, Goal::NamespaceReplaced { name, id }).await?;
         }
+        if progress.waits() {
+            admin.warn_of_undone_copies(&view).await;
+        }
         let value = json!({ "name": name, "recovered": Vec::from_iter(recoveries.iter().map(|(shard, _)| shard)) });
         progress.request.print(
             &view,

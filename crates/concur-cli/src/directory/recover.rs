@@ -73,6 +73,9 @@ impl RecoverArgs {
         let id = id.ok_or_else(missing)?;
         let view = progress.follow(&admin, view, Goal::NamespaceReplaced { name: &name, id }).await?;
         let recovered = view.namespace(&name).filter(|namespace| namespace.id == id);
+        if recovered.is_some() && concur::shard_names::keyspace_of_shard(&name).is_some() {
+            admin.warn_of_undone_copies(&view).await;
+        }
         let text = recovered.map_or(format!("{name} is being recovered"), |namespace| {
             format!(
                 "{name} is recovered from {}   epoch {}   voters {}\nits former copies stay on {} until `concur namespace release {name}`",

@@ -6,11 +6,13 @@
 //! 2. The [`Mirror`] copies, follows and verifies.
 //! 3. The run freezes the source, and the mirror catches up. After a failure, the run thaws the source.
 //! 4. The run marks the source as moved, so that no read of it can miss a write to the target.
-//! 5. The run opens the target. Once any shard is open, no claim can succeed, and later runs only open the others.
+//! 5. The run opens the target. Once any shard is open, no claim can succeed, and later runs only repair and open the others.
 
 mod mirror;
 mod other_copies;
 mod shard;
+mod target_repair;
+mod undone_copies;
 
 use super::error::{Error, Result};
 use super::handle::Admin;
@@ -128,10 +130,12 @@ impl Admin {
             }
         }
         let mut run = Run::open(self, &view, from, to, route.as_ref()).await?;
+        run.check_source_closed(from, to)?;
         let was_paused = run.sources.iter().any(Shard::is_frozen);
         if was_paused && !run.targets.iter().all(Shard::is_importing) {
+            let target = if route.is_some() { format!("this route from {to}") } else { to.into() };
             return Err(Error::failed(format!(
-                "the copy has finished, and {to} may have newer data; to return to {from} and lose that, remove {to} first"
+                "the copy has finished, and {to} may have newer data; to return to {from} and lose that, remove {target} first"
             )));
         }
         run.targets.retain(Shard::is_importing);
@@ -157,20 +161,12 @@ impl Admin {
         self.check_reopened_sources(view, to, &run.sources, &run.targets).await?;
         if run.is_committed() {
             if options.dry_run {
-                return Ok(CopyReport::default());
+                return run.check_source_closed(from, to).map(|()| CopyReport::default());
             }
-            let unopened = join_namespaces(run.targets.iter().filter(|shard| shard.is_importing()).map(|shard| shard.name.as_str()));
-            if run.targets.iter().any(Shard::is_importing) {
-                self.connector
-                    .warn(&format!("the copy has finished except in {unopened}; a shard that was restored from a backup may lack keys"));
-            }
-            run.open_target().await?;
+            Box::pin(self.repair_and_open(run, view, from, to)).await?;
             return Ok(CopyReport { key_count: shard::count_keys(&run.targets).await?, is_finished: true, ..CopyReport::default() });
         }
-        for source in &run.routes {
-            let target = select_routes(view, to, Some(&source.prefix))?;
-            target.iter().try_for_each(|target| check_regions(view, source, target))?;
-        }
+        run.routes.iter().try_for_each(|route| check_route(view, route, to))?;
         run.check_target().await?;
         if options.dry_run {
             return Ok(CopyReport::default());
@@ -237,17 +233,31 @@ impl Run {
         }
         let target_routes = Vec::from_iter(routes.iter().filter_map(|route| view.keyspace(to)?.route(&route.prefix).cloned()));
         let (sources, targets) = (Shard::open_all(&source, &routes).await?, Shard::open_all(&target, &target_routes).await?);
-        for (shard, is_source) in sources.iter().map(|shard| (shard, true)).chain(targets.iter().map(|shard| (shard, false))) {
+        let mut run = Self { id, routes, source, target, sources, targets };
+        if run.is_committed() && route.is_none() {
+            // A route that was added later has a copy of its own.
+            let is_separate = |shard: &&Shard| shard.fence.state == FenceState::Imported(copy_id(from, to, Some(&shard.prefix)));
+            let separate = Vec::from_iter(run.targets.iter().filter(is_separate).map(|shard| shard.prefix.clone()));
+            run.retain_routes(|prefix| !separate.contains(prefix));
+        }
+
+        for (shard, is_source) in run.sources.iter().map(|shard| (shard, true)).chain(run.targets.iter().map(|shard| (shard, false))) {
             if let FenceState::Frozen(other) | FenceState::Moved(other) | FenceState::Importing(other) = &shard.fence.state
-                && *other != id
+                && *other != run.id
             {
                 return Err(Error::failed(format!(
-                    "{} is read-only because of `concur keyspace copy {other}`",
+                    "{} is read-only because of `concur keyspace copy {other}`, which continues only with those arguments",
                     if is_source { from } else { to }
                 )));
             }
         }
-        Ok(Self { id, routes, source, target, sources, targets })
+        Ok(run)
+    }
+
+    fn retain_routes(&mut self, is_kept: impl Fn(&Bytes) -> bool) {
+        self.routes.retain(|route| is_kept(&route.prefix));
+        self.sources.retain(|shard| is_kept(&shard.prefix));
+        self.targets.retain(|shard| is_kept(&shard.prefix));
     }
 
     /// Every other run changes these first, even if it only cancels.
@@ -257,6 +267,17 @@ impl Run {
 
     fn is_committed(&self) -> bool {
         self.targets.iter().any(|shard| shard.fence.state == FenceState::Imported(self.id.clone()))
+    }
+
+    fn check_source_closed(&self, from: &str, to: &str) -> Result {
+        let open = join_namespaces(self.sources.iter().filter(|source| !source.is_frozen()).map(|source| source.name.as_str()));
+        if open.is_empty() || !self.is_committed() {
+            return Ok(());
+        }
+        Err(Error::failed(format!(
+            "the copy has finished, but {from} accepts writes too, in {open}. If that route is new, copy it with --route. After a \
+             restore or a recovery, move every client to {to}, and keep {from} until you have checked it for writes that {to} lacks"
+        )))
     }
 
     async fn check_target(&self) -> Result {
@@ -315,12 +336,6 @@ impl Run {
     }
 
     async fn open_target(&mut self) -> Result {
-        if self.is_committed() && !self.sources.iter().all(Shard::is_frozen) {
-            return Err(Error::failed(
-                "the copy has finished, but the source has since gained a route or been restored; select a route with --route",
-            ));
-        }
-
         let result = update_all(&mut self.sources, |shard| shard.mark_moved(self.id.clone())).await;
         result.map_err(|error| Error::from(error).with_context("some keys may stay unavailable until the copy is repeated"))?;
 
@@ -346,6 +361,10 @@ fn select_routes(view: &ClusterView, name: &str, prefix: Option<&Bytes>) -> Resu
         return Err(Error::invalid(format!("the keyspace {name} has no route{prefix}; see `concur keyspace add-route`")));
     }
     Ok(routes)
+}
+
+fn check_route(view: &ClusterView, source: &RouteView, to: &str) -> Result {
+    select_routes(view, to, Some(&source.prefix))?.iter().try_for_each(|target| check_regions(view, source, target))
 }
 
 /// The target's rule must also imply the source's for regions that are added later.

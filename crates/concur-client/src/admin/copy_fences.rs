@@ -2,10 +2,14 @@
 
 use super::handle::Admin;
 use crate::Keyspace;
+use crate::directory::ClusterView;
 use concur_directory::{RouteOrigin, keyspace_of_shard};
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
 use std::collections::BTreeMap;
 use tokio::task::JoinSet;
+
+/// Every restore and recovery raises the epoch at least this far.
+const RESTORED_EPOCH_MIN: u64 = 1000;
 
 impl Admin {
     /// The fences of those shards that are available. They are read together, so that all others cost one timeout.
@@ -45,4 +49,14 @@ pub(super) fn is_in_use(fence: &Fence, others: &BTreeMap<String, Fence>) -> bool
         FenceState::Frozen(copy) => others.values().any(|other| matches!(&other.state, FenceState::Importing(id) if id == copy)),
         state => !state.is_read_only(),
     }
+}
+
+/// Whether a shard accepts writes, and has received no copy.
+pub(super) fn is_original(shard: &str, fence: &Fence) -> bool {
+    fence.state == FenceState::Open && origin_of(shard, fence) == RouteOrigin::of_original(shard)
+}
+
+/// Whether a restore or a recovery may have taken a shard back to an earlier fence.
+pub(super) fn may_be_restored(view: &ClusterView, shard: &str) -> bool {
+    view.namespace(shard).is_some_and(|namespace| namespace.epoch >= RESTORED_EPOCH_MIN)
 }

@@ -49,6 +49,9 @@ impl Admin {
                  recovered cluster is open to all clients until you repeat it",
             );
         }
+        if plan.namespaces.iter().all(|namespace| namespace.action == NamespaceAction::Keep) {
+            self.warn_of_undone_copies(&survey.view).await;
+        }
         Ok(plan)
     }
 
@@ -78,7 +81,12 @@ impl Admin {
                 coordinator.await_nodes(&plan, &survey, wait_time).await?;
             }
         }
-        Ok(self.plan_when_settled(SETTLING_TIME_MAX).await?.0)
+
+        let (rest, Observation { survey, .. }) = self.plan_when_settled(SETTLING_TIME_MAX).await?;
+        if confirmed.namespaces.iter().any(|namespace| namespace.action != NamespaceAction::Keep) {
+            self.warn_of_undone_copies(&survey.view).await;
+        }
+        Ok(rest)
     }
 
     /// The parts of transactions that stay locked until an operator resolves them, each with its namespace. It first gives the parts

@@ -3,25 +3,24 @@
 //! A watch names the keys that change, and the mirror reads them again, because an event does not show a lease. It compares the other
 //! keys window by window, and catches up after each. It therefore needs only seconds of history, however large the source is.
 
-use super::shard::{OUTAGE_TIME_MAX, Shard, retry, update_all};
+use super::shard::{BATCH_KEYS_MIN, OUTAGE_TIME_MAX, Shard, retry, update_all};
 use crate::keyspace::router::{refused, try_join_all};
 use crate::watch::prefix_range;
 use crate::{ClientError, Keyspace, KeyspaceWatcher, Level, ShardChange, Watch};
 use bytes::Bytes;
 use concur_kv::keyspace::KeyspaceMap;
-use concur_kv::{KeyValue, LeaseId, RangeQuery};
+use concur_kv::{KeyValue, LeaseId, RangeAnswer, RangeQuery};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The limits of a window, and of a batch of changes. Windows grow from the minimum while their values are small.
-const BATCH_KEYS_MIN: usize = 16;
 const BATCH_KEYS_MAX: usize = 8192;
 const BATCH_BYTES_MAX: usize = 16 << 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The new value of each key; `None` deletes it.
-type Writes = BTreeMap<Bytes, Option<Bytes>>;
+pub(super) type Writes = BTreeMap<Bytes, Option<Bytes>>;
 
 pub(super) struct Mirror {
     source: Keyspace,
@@ -55,16 +54,14 @@ impl Mirror {
         let mut window = RangeQuery { limit: BATCH_KEYS_MIN as i64, ..prefix_range(prefix) };
         let (mut key_count, mut correction_count, mut reported_at) = (0, 0, Instant::now());
         loop {
-            let pages = tokio::try_join!(
-                retry(|| self.source.range(Level::Strong, window.clone())),
-                retry(|| self.target.range(Level::Strong, window.clone()))
-            );
-            // The values may be much larger than those of the previous window.
-            if matches!(pages, Err(ClientError::Refused(_))) && window.limit > BATCH_KEYS_MIN as i64 {
-                window.limit = BATCH_KEYS_MIN as i64;
-                continue;
-            }
-            let (mut source, mut target) = pages?;
+            let (mut source, mut target) = match read_both(&self.source, &self.target, &window).await {
+                Ok(pages) => pages,
+                // The values may be much larger than those of the previous window, so that it is refused or times out.
+                Err(_) => {
+                    window.limit = BATCH_KEYS_MIN as i64;
+                    retry(|| read_both(&self.source, &self.target, &window)).await?
+                }
+            };
             let last_key = [&source, &target].iter().filter(|page| page.more).filter_map(|page| Some(page.kvs.last()?.key.clone())).min();
             let size_bytes: usize = source.kvs.iter().chain(&target.kvs).map(|entry| entry.key.len() + entry.value.len()).sum();
             for page in [&mut source, &mut target] {
@@ -86,8 +83,7 @@ impl Mirror {
                 reported_at = Instant::now();
             }
             let Some(last_key) = last_key else { return Ok(correction_count) };
-            let limit = window.limit as usize * BATCH_BYTES_MAX / size_bytes.max(BATCH_BYTES_MAX / 4);
-            (window.key, window.limit) = ([&last_key[..], &[0]].concat().into(), limit.clamp(BATCH_KEYS_MIN, BATCH_KEYS_MAX) as i64);
+            window = next_window(window, &last_key, size_bytes);
         }
     }
 
@@ -140,7 +136,17 @@ impl Mirror {
     }
 }
 
-async fn write(map: &KeyspaceMap, targets: &mut Vec<Shard>, writes: Writes) -> Result<(), ClientError> {
+async fn read_both(source: &Keyspace, target: &Keyspace, window: &RangeQuery) -> Result<(RangeAnswer, RangeAnswer), ClientError> {
+    tokio::try_join!(source.range(Level::Strong, window.clone()), target.range(Level::Strong, window.clone()))
+}
+
+/// The window that follows one with this last key and size.
+pub(super) fn next_window(window: RangeQuery, last_key: &[u8], size_bytes: usize) -> RangeQuery {
+    let limit = window.limit as usize * BATCH_BYTES_MAX / size_bytes.max(BATCH_BYTES_MAX / 4);
+    RangeQuery { key: [last_key, &[0]].concat().into(), limit: limit.clamp(BATCH_KEYS_MIN, BATCH_KEYS_MAX) as i64, ..window }
+}
+
+pub(super) async fn write(map: &KeyspaceMap, targets: &mut Vec<Shard>, writes: Writes) -> Result<(), ClientError> {
     let mut by_shard = BTreeMap::from_iter(targets.iter().map(|shard| (shard.name.clone(), Vec::new())));
     for (key, value) in writes {
         let batch = map.shard_of(&key).and_then(|shard| by_shard.get_mut(shard));

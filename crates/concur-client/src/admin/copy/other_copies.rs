@@ -2,16 +2,13 @@
 //! removal or a restore, so an ordinary copy reads no other keyspace.
 
 use super::shard::Shard;
-use crate::admin::copy_fences::{copy_target, is_in_use, origin_of};
+use crate::admin::copy_fences::{copy_target, is_in_use, may_be_restored, origin_of};
 use crate::admin::error::{Error, Result};
 use crate::admin::handle::Admin;
 use crate::directory::ClusterView;
 use concur_directory::keyspace_of_shard;
 use concur_kv::cross_txn::FenceState;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Every restore and recovery raises the epoch at least this far.
-const RESTORED_EPOCH_MIN: u64 = 1000;
 
 impl Admin {
     /// Checks the read-only sources that a claim would make writable again.
@@ -21,7 +18,8 @@ impl Admin {
             // An open target of a read-only source may have been created again.
             targets.clone().all(|target| target.fence.state == FenceState::Open)
                 || targets.any(|target| {
-                    target.is_importing() && (source.is_moved() || may_be_restored(view, target) || may_be_restored(view, source))
+                    target.is_importing()
+                        && (source.is_moved() || may_be_restored(view, &target.name) || may_be_restored(view, &source.name))
                 })
         };
         let reopened = Vec::from_iter(sources.iter().filter(|source| source.is_frozen()).filter(may_be_outdated));
@@ -53,7 +51,7 @@ impl Admin {
                 if origins.map_or(copy_target(&fence.state, keyspace) == Some(other), |(own, other)| own == other) {
                     return Err(Error::failed(format!(
                         "{keyspace} and {other} are copies of the same keys, and both would accept writes. Keep using {other}; to go \
-                         back and lose its writes, first remove it"
+                         back and lose its writes, first remove that route from it"
                     )));
                 }
                 warnings.insert(format!("{keyspace} and {other} may be copies of the same keys, and both will accept writes"));
@@ -62,8 +60,4 @@ impl Admin {
         warnings.iter().for_each(|warning| self.connector.warn(warning));
         Ok(())
     }
-}
-
-fn may_be_restored(view: &ClusterView, shard: &Shard) -> bool {
-    view.namespace(&shard.name).is_some_and(|namespace| namespace.epoch >= RESTORED_EPOCH_MIN)
 }

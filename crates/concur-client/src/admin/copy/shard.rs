@@ -17,6 +17,8 @@ use tokio::task::JoinSet;
 
 pub(super) const NOT_EMPTY: &str = "the target already has keys that this copy did not write; copy to empty routes";
 pub(super) const OUTAGE_TIME_MAX: Duration = Duration::from_secs(60);
+/// So many keys fit in one response, even with the largest values.
+pub(super) const BATCH_KEYS_MIN: usize = 16;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The size of a command with more than one write.
 const WRITE_BYTES_MAX: usize = 256 << 10;
@@ -70,14 +72,32 @@ impl Shard {
 
     /// Reads those of the keys that exist.
     pub(super) async fn read(self, keys: Vec<Bytes>) -> Result<Vec<KeyValue>, ClientError> {
-        let mut entries = Vec::new();
-        for keys in keys.chunks(TXN_OPS_MAX) {
+        let (mut entries, mut batches) = (Vec::new(), Vec::from_iter(keys.chunks(TXN_OPS_MAX)));
+        while let Some(keys) = batches.pop() {
             let success = keys.iter().map(|key| Op::Range(RangeQuery { key: key.clone(), ..RangeQuery::default() })).collect();
-            let Answer::Txn(reply) = self.query(Query::Txn(Txn { success, ..Txn::default() })).await? else { return Err(MISMATCHED_REPLY) };
+            let result = self.query(Query::Txn(Txn { success, ..Txn::default() })).await;
+            if matches!(result, Err(ClientError::Refused(_))) && keys.len() > BATCH_KEYS_MIN {
+                batches.extend(keys.chunks(BATCH_KEYS_MIN));
+                continue;
+            }
+
+            let Answer::Txn(reply) = result? else { return Err(MISMATCHED_REPLY) };
             entries
                 .extend(reply.replies.into_iter().flat_map(|reply| if let OpReply::Range(read) = reply { read.kvs } else { Vec::new() }));
         }
         Ok(entries)
+    }
+
+    /// Reads current keys by their revision, which even a moved source allows. A page that is too large or slow is shortened.
+    pub(super) async fn read_page(self, mut range: RangeQuery) -> Result<RangeAnswer, ClientError> {
+        let Answer::Txn(reply) = self.query(Query::Txn(Txn::default())).await? else { return Err(MISMATCHED_REPLY) };
+        range.revision = reply.revision;
+
+        let answer = match self.store.query(Level::Strong, Query::Range(range.clone())).await {
+            Ok(answer) => answer.value,
+            Err(_) => self.query(Query::Range(RangeQuery { limit: BATCH_KEYS_MIN as i64, ..range })).await?,
+        };
+        if let Answer::Range(answer) = answer { Ok(answer) } else { Err(MISMATCHED_REPLY) }
     }
 
     /// Writes the keys, and deletes those without a value.

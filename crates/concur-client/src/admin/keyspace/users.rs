@@ -184,6 +184,26 @@ impl KeyspaceAdmin {
         Ok(())
     }
 
+    /// Gives the damaged shards of a finished copy the users of their route's other shards. If there are none, only a shard without
+    /// authentication gets those of `source`, because they may have been revoked since.
+    pub(crate) async fn repair_users(&self, source: &Self, prefix: &[u8], damaged: &[String]) -> Result {
+        let mut intact = self.users_of_route(prefix).await?;
+        let mut targets = Vec::from_iter(damaged.iter().filter_map(|shard| intact.shards.succeeded.remove_entry(shard)));
+        if intact.shards.succeeded.is_empty() {
+            targets.retain(|(_, entries)| !entries.contains(&AuthEntry::Enabled));
+            intact = source.users_of_route(prefix).await?;
+        }
+
+        let wanted = BTreeSet::from_iter(intact.shards.succeeded.values().flatten());
+        for (shard, mut entries) in targets {
+            intact.check().map_err(|error| Error::failed(format!("cannot copy the users to {shard}: {error}")))?;
+            let mut commands = Vec::from_iter(take_revoked(&wanted, &mut entries).into_iter().map(|(_, command)| command));
+            commands.extend(missing_commands(&wanted, &entries));
+            self.execute(&shard, commands).await?;
+        }
+        Ok(())
+    }
+
     /// Asks no other route, whose users may have to stay in another jurisdiction.
     async fn users_of_route(&self, prefix: &[u8]) -> Result<KeyspaceUsers> {
         let route = self.map.routes().iter().find(|route| route.prefix == prefix).ok_or_else(|| self.no_route_error())?;

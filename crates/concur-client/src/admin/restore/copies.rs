@@ -139,8 +139,8 @@ impl RestoredRoute<'_> {
             _ if is_target => Err(copied_error(keyspace, other)),
             _ if !is_in_use(fence, fences) => Ok(None),
             _ if has_same_origin && !self.accepts_both => Err(Error::failed(format!(
-                "{keyspace} and {other} are copies of the same keys, and both would accept writes. First remove {other}, or restore it \
-                 from a backup in which it is read-only; --allow-mixed-cuts accepts both"
+                "{keyspace} and {other} are copies of the same keys, and both would accept writes. First remove that route from {other}, \
+                 or restore it from a backup in which it is read-only; --allow-mixed-cuts accepts both"
             ))),
             _ => Ok(warning.filter(|_| has_same_origin || is_named || !is_unrelated)),
         }
@@ -189,8 +189,8 @@ impl Admin {
 
 fn copied_error(source: &str, target: &str) -> Error {
     Error::failed(format!(
-        "{source} was copied to {target} after the backup, and both would accept writes. To go back, first remove {target}; to read the \
-         saved keys, restore a shard with --as"
+        "{source} was copied to {target} after the backup, and both would accept writes. To go back, first remove the copied routes \
+         from {target}; to read the saved keys, restore a shard with --as"
     ))
 }
 

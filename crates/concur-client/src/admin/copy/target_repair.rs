@@ -1,0 +1,145 @@
+//! Copies the keys again to those shards of a finished copy's target that have lost them in a restore or a recovery.
+//!
+//! The other shards already accept writes, so the source must stay closed. It no longer changes, and serves reads at a given revision.
+
+use super::mirror::{Writes, next_window, write};
+use super::shard::{BATCH_KEYS_MIN, Shard, count_keys, retry, update_all};
+use super::{Run, check_route};
+use crate::ClientError;
+use crate::admin::copy_fences::{is_original, may_be_restored};
+use crate::admin::error::Error;
+use crate::admin::handle::Admin;
+use crate::admin::shard_messages::join_namespaces;
+use crate::directory::ClusterView;
+use crate::keyspace::router::try_join_all;
+use crate::retry::random_nonzero;
+use crate::watch::prefix_range;
+use concur_kv::cross_txn::FenceState;
+use concur_kv::keyspace::KeyspaceMap;
+use concur_kv::{KeyValue, LeaseId, RangeQuery};
+
+/// Set in the tokens of a repair, so that the next run repeats an interrupted one. The next bit is clear, unlike in an origin.
+const REPAIR_TOKEN_BIT: u64 = 1 << 63;
+/// The number of keys that are looked up in the source at once.
+const LOOKUPS_MAX: i64 = 64;
+
+/// Whether a shard of a committed copy's target may lack keys. One that an interrupted run has merely not opened is complete.
+fn needs_repair(view: &ClusterView, target: &Shard) -> bool {
+    let may_be_incomplete = may_be_restored(view, &target.name) || target.fence.token & REPAIR_TOKEN_BIT != 0;
+    (target.is_importing() && may_be_incomplete) || is_original(&target.name, &target.fence)
+}
+
+impl Admin {
+    /// Completes a committed copy as far as it can, and fails if anything is left for the operator.
+    pub(super) async fn repair_and_open(&self, run: &mut Run, view: &ClusterView, from: &str, to: &str) -> Result<(), Error> {
+        // A source's shard that accepts writes may be older than the target, so its keys are left as they are.
+        let source_check = run.check_source_closed(from, to);
+        run.sources.retain(Shard::is_frozen);
+        let closed = Vec::from_iter(run.sources.iter().map(|source| source.prefix.clone()));
+        run.retain_routes(|prefix| closed.contains(prefix));
+
+        let damaged = Vec::from_iter(run.targets.extract_if(.., |target| needs_repair(view, target)));
+        let names = Vec::from_iter(damaged.iter().map(|target| target.name.clone()));
+        for route in &run.routes {
+            if damaged.iter().any(|target| target.prefix == route.prefix) {
+                check_route(view, route, to)?;
+                self.keyspace_admin(to).await?.repair_users(&self.keyspace_admin(from).await?, &route.prefix, &names).await?;
+            }
+        }
+
+        let (mut repairable, mut written) = (Vec::new(), Vec::new());
+        for target in damaged {
+            if target.is_importing() || target.clone().count().await?.count == 0 { repairable.push(target) } else { written.push(target) }
+        }
+        if !repairable.is_empty() {
+            let names = join_names(&repairable);
+            self.connector.warn(&format!("the copy has finished except in {names}, which gets the keys that {from} had at its end"));
+            Box::pin(run.repair_targets(repairable)).await?;
+        }
+        run.open_target().await?;
+
+        if written.is_empty() {
+            return source_check;
+        }
+        Err(Error::failed(format!(
+            "the copied keys are missing from {}, to which clients have written since. Keep {from}. Save and delete those new keys with \
+             --namespace, repeat the copy, and write them again",
+            join_names(&written)
+        )))
+    }
+}
+
+fn join_names(shards: &[Shard]) -> String {
+    join_namespaces(shards.iter().map(|shard| shard.name.as_str()))
+}
+
+impl Run {
+    async fn repair_targets(&mut self, mut targets: Vec<Shard>) -> Result<(), ClientError> {
+        let token = REPAIR_TOKEN_BIT | (random_nonzero() >> 3);
+        update_all(&mut targets, |shard| shard.claim_target(token, FenceState::Importing(self.id.clone()))).await?;
+
+        let (target_map, mut key_count) = (retry(|| self.target.router.refresh()).await?, 0);
+        for source in &self.sources {
+            if targets.iter().any(|target| target.prefix == source.prefix) {
+                key_count += copy_keys(source, &target_map, &mut targets).await?;
+            }
+        }
+
+        let has_surplus = count_keys(&targets).await? != key_count;
+        for target in targets {
+            let target = if has_surplus { self.delete_surplus_keys(target).await? } else { target };
+            self.targets.push(target);
+        }
+        Ok(())
+    }
+
+    /// Deletes the keys that the source has lost or leased since an earlier run copied them.
+    async fn delete_surplus_keys(&self, mut target: Shard) -> Result<Shard, ClientError> {
+        let source_map = retry(|| self.source.router.refresh()).await?;
+        let mut window = RangeQuery { limit: LOOKUPS_MAX, keys_only: true, ..prefix_range(&target.prefix) };
+        loop {
+            let (entries, mut lookups) = (target.clone().read_page(window.clone()).await?.kvs, Vec::new());
+            let Some(last) = entries.last() else { return Ok(target) };
+            window.key = [&last.key[..], &[0]].concat().into();
+
+            for KeyValue { key, .. } in entries {
+                if let Some(source) = source_map.shard_of(&key).and_then(|name| self.sources.iter().find(|source| source.name == name)) {
+                    let lookup = source.clone().read_page(RangeQuery { key: key.clone(), ..RangeQuery::default() });
+                    lookups.push(async move { Ok((!lookup.await?.kvs.iter().any(is_copied)).then_some((key, None))) });
+                }
+            }
+
+            let deletions = Vec::from_iter(try_join_all(lookups).await?.into_iter().flatten());
+            target = target.write(deletions).await?;
+        }
+    }
+}
+
+/// Writes those of a source's keys that belong to one of `targets` and differ there. Returns how many belong to them.
+async fn copy_keys(source: &Shard, target_map: &KeyspaceMap, targets: &mut Vec<Shard>) -> Result<u64, ClientError> {
+    let (mut window, mut key_count) = (RangeQuery { limit: BATCH_KEYS_MIN as i64, ..prefix_range(&source.prefix) }, 0);
+    loop {
+        let entries = source.clone().read_page(window.clone()).await?.kvs;
+        let Some(last) = entries.last() else { return Ok(key_count) };
+        window = next_window(window, &last.key, entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum());
+
+        let mut writes = Writes::new();
+        for target in targets.iter() {
+            let belongs = |entry: &&KeyValue| is_copied(entry) && target_map.shard_of(&entry.key) == Some(&target.name);
+            let mut wanted = Writes::from_iter(entries.iter().filter(belongs).map(|entry| (entry.key.clone(), Some(entry.value.clone()))));
+            key_count += wanted.len() as u64;
+
+            for present in target.clone().read(wanted.keys().cloned().collect()).await? {
+                if wanted.get(&present.key) == Some(&Some(present.value)) {
+                    wanted.remove(&present.key);
+                }
+            }
+            writes.extend(wanted);
+        }
+        write(target_map, targets, writes).await?;
+    }
+}
+
+fn is_copied(entry: &KeyValue) -> bool {
+    entry.lease == LeaseId::NONE
+}

@@ -1,0 +1,110 @@
+//! A shard is recovered from a survivor that has missed the end of a keyspace's copy.
+
+use super::restore_policy::listed_nodes;
+use concur_testkit::{Cluster, CommandExt, text};
+
+/// Two keyspaces on n1. Only the first shard of `lagging` runs on n0 instead, and has n2 as its observer.
+fn start(lagging: &str) -> (Cluster, String) {
+    let cluster = listed_nodes(&["paris"; 3]).start_all();
+    cluster.cli().retry("node list --settled");
+    for name in ["a", "b"] {
+        cluster.cli().retry(&format!("keyspace create {name}"));
+        cluster.cli().run(&format!("keyspace add-route {name} k --shards 2 --replicas 1"));
+    }
+
+    let listing = ["a", "b"].map(|name| cluster.cli().run(&format!("keyspace describe {name}"))).concat();
+    let shards = Vec::from_iter(listing.split_whitespace().filter(|word| concur_directory::keyspace_of_shard(word).is_some()));
+    let lagging = shards.iter().find(|shard| shard.starts_with(lagging)).unwrap();
+    for shard in &shards {
+        cluster.cli().retry(&format!("namespace set {shard} --members {}", if shard == lagging { "n0" } else { "n1" }));
+    }
+    cluster.cli().retry(&format!("namespace set {lagging} --members n0 --observers n2"));
+    (cluster, lagging.to_string())
+}
+
+fn put_keys(cluster: &Cluster, prefix: &str, value: &str) {
+    (0..12).for_each(|i| drop(cluster.cli().retry(&format!("put --keyspace a {prefix}{i} {value}"))));
+}
+
+fn stop_observer(cluster: &mut Cluster, shard: &str) {
+    cluster.cli_at(&[2]).retry(&format!("get k --prefix --count-only -n {shard}"));
+    cluster.process(2).terminate();
+    cluster.kill_if_running(2);
+}
+
+/// Loses n0, and returns the warnings of this recovery command.
+fn recover(cluster: &mut Cluster, line: &str) -> String {
+    cluster.kill(0);
+    cluster.start(2);
+    let is_recovered = |output: &std::process::Output| output.status.success() && !text(&output.stdout).contains("0 shards");
+    text(&cluster.cli_at(&[1, 2]).retry_until(line, is_recovered).stderr)
+}
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_recovery_warns_of_a_source_that_accepts_writes_again() {
+    for line in ["recover --lost n0 --yes", "keyspace recover a --yes", "namespace recover SHARD --yes"] {
+        let (mut cluster, shard) = start("a");
+        stop_observer(&mut cluster, &shard);
+        cluster.cli().retry("keyspace copy a b --finish");
+
+        let warnings = recover(&mut cluster, &line.replace("SHARD", &shard));
+        assert!(warnings.contains("a and b are copies of the same keys"), "{line}: {warnings}");
+        for flag in ["--cancel", "--finish"] {
+            cluster.cli().command(&format!("keyspace copy a b {flag}")).assert_fails_with(1, &["a accepts writes too"]);
+        }
+    }
+}
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_repeated_copy_repairs_a_recovered_shard_of_the_target() {
+    for has_seen_first_run in [true, false] {
+        let (mut cluster, shard) = start("b");
+        ["kept", "k-changed", "k-deleted"].iter().for_each(|prefix| put_keys(&cluster, prefix, "old"));
+        if has_seen_first_run {
+            cluster.cli().run("keyspace copy a b");
+        }
+        stop_observer(&mut cluster, &shard);
+
+        ["k-changed", "k-added"].iter().for_each(|prefix| put_keys(&cluster, prefix, "new"));
+        cluster.cli().retry("del --keyspace a --prefix k-deleted");
+        cluster.cli().retry("keyspace copy a b --finish");
+        cluster.cli().run(&format!("del --prefix kept -n {}", shard.strip_suffix("0").unwrap().to_owned() + "1"));
+        cluster.cli().run("role add later --keyspace b");
+        let expected = cluster.cli().run("get --keyspace b --prefix k");
+
+        let warnings = recover(&mut cluster, "recover --lost n0 --yes");
+        assert!(warnings.contains("b may lack keys of a"), "{warnings}");
+        assert_ne!(cluster.cli().retry("get --keyspace b --prefix k"), expected);
+
+        cluster.cli().run("keyspace copy a b --finish");
+        assert_eq!(cluster.cli().run("get --keyspace b --prefix k"), expected);
+        assert!(cluster.cli().run(&format!("role list -n {shard}")).contains("later"));
+        cluster.cli().run("del --keyspace b --prefix k");
+        cluster.cli().command("put --keyspace a k 1").assert_fails_with(3, &["read-only"]);
+    }
+}
+
+#[test]
+fn repeated_copy_fills_a_route_that_was_created_again() {
+    let cluster = listed_nodes(&["paris"]).start_all();
+    let add_route = |route: &str| cluster.cli().run(&format!("keyspace add-route {route} --shards 1 --replicas 1"));
+    ["a", "b"].iter().for_each(|name| drop(cluster.cli().retry(&format!("keyspace create {name}"))));
+    ["a k", "a x", "b k", "b x"].iter().for_each(|route| drop(add_route(route)));
+    cluster.cli().run("put --keyspace a key saved");
+    cluster.cli().run("keyspace copy a b --finish");
+
+    cluster.cli().run("keyspace remove-route b k --yes");
+    ["b k", "a new", "b new"].iter().for_each(|route| drop(add_route(route)));
+    cluster.cli().run("put --keyspace b key newer");
+    cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["clients have written since"]);
+    assert!(cluster.cli().run("get --keyspace b key").contains("newer"));
+
+    // The source's open route neither prevents the repair nor counts as copied.
+    cluster.cli().run("del --keyspace b key");
+    cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["a accepts writes too"]);
+    assert!(cluster.cli().run("get --keyspace b key").contains("saved"));
+    cluster.cli().run("keyspace copy a b --finish --route new");
+    assert_eq!(cluster.cli().json("keyspace copy a b --finish")["writes"], 0);
+}
