@@ -87,6 +87,26 @@ fn matrix_repeated_copy_repairs_a_recovered_shard_of_the_target() {
 }
 
 #[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_repair_takes_missing_keys_from_a_recovered_source() {
+    let (mut cluster, source) = start("a");
+    let listing = cluster.cli().run("keyspace describe b");
+    let target = listing.split_whitespace().find(|word| word.starts_with("b.")).unwrap();
+    for members in ["n0", "n0 --observers n2"] {
+        cluster.cli().retry(&format!("namespace set {target} --members {members}"));
+    }
+    put_keys(&cluster, "k", "saved");
+    let expected = cluster.cli().run("get --keyspace a --prefix k");
+    stop_observer(&mut cluster, &source);
+    cluster.cli().retry("keyspace copy a b --finish");
+
+    recover(&mut cluster, "recover --lost n0 --yes");
+    assert_ne!(cluster.cli().retry("get --keyspace b --prefix k"), expected);
+    cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["a accepts writes too"]);
+    assert_eq!(cluster.cli().run("get --keyspace b --prefix k"), expected);
+}
+
+#[test]
 fn repeated_copy_fills_a_route_that_was_created_again() {
     let cluster = listed_nodes(&["paris"]).start_all();
     let add_route = |route: &str| cluster.cli().run(&format!("keyspace add-route {route} --shards 1 --replicas 1"));
@@ -96,6 +116,7 @@ fn repeated_copy_fills_a_route_that_was_created_again() {
     cluster.cli().run("keyspace copy a b --finish");
 
     cluster.cli().run("keyspace remove-route b k --yes");
+    assert!(text(&cluster.cli().command("keyspace copy a b --finish").assert_success().stderr).contains("b lacks the route `k`"));
     ["b k", "a new", "b new"].iter().for_each(|route| drop(add_route(route)));
     cluster.cli().run("put --keyspace b key newer");
     cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["clients have written since"]);

@@ -1,10 +1,11 @@
 //! Copies the keys again to those shards of a finished copy's target that have lost them in a restore or a recovery.
 //!
 //! The other shards already accept writes, so the source must stay closed. It no longer changes, and serves reads at a given revision.
+//! If one of its shards has lost its fence too, that shard may be older than the target, and supplies only the keys that are missing.
 
 use super::mirror::{Writes, next_window, write};
 use super::shard::{BATCH_KEYS_MIN, Shard, count_keys, retry, update_all};
-use super::{Run, check_route};
+use super::{Run, check_route, select_routes};
 use crate::ClientError;
 use crate::admin::copy_fences::{is_original, may_be_restored};
 use crate::admin::error::Error;
@@ -32,16 +33,18 @@ fn needs_repair(view: &ClusterView, target: &Shard) -> bool {
 impl Admin {
     /// Completes a committed copy as far as it can, and fails if anything is left for the operator.
     pub(super) async fn repair_and_open(&self, run: &mut Run, view: &ClusterView, from: &str, to: &str) -> Result<(), Error> {
-        // A source's shard that accepts writes may be older than the target, so its keys are left as they are.
         let source_check = run.check_source_closed(from, to);
-        run.sources.retain(Shard::is_frozen);
-        let closed = Vec::from_iter(run.sources.iter().map(|source| source.prefix.clone()));
+        let closed = Vec::from_iter(run.sources.iter().filter(|source| source.is_frozen()).map(|source| source.prefix.clone()));
         run.retain_routes(|prefix| closed.contains(prefix));
 
         let damaged = Vec::from_iter(run.targets.extract_if(.., |target| needs_repair(view, target)));
         let names = Vec::from_iter(damaged.iter().map(|target| target.name.clone()));
         for route in &run.routes {
-            if damaged.iter().any(|target| target.prefix == route.prefix) {
+            if select_routes(view, to, Some(&route.prefix)).is_err() {
+                let prefix = route.prefix.escape_ascii();
+                self.connector
+                    .warn(&format!("{to} lacks the route `{prefix}`, whose keys are only in {from}; add it, and repeat the copy"));
+            } else if damaged.iter().any(|target| target.prefix == route.prefix) {
                 check_route(view, route, to)?;
                 self.keyspace_admin(to).await?.repair_users(&self.keyspace_admin(from).await?, &route.prefix, &names).await?;
             }
@@ -56,6 +59,7 @@ impl Admin {
             self.connector.warn(&format!("the copy has finished except in {names}, which gets the keys that {from} had at its end"));
             Box::pin(run.repair_targets(repairable)).await?;
         }
+        run.sources.retain(Shard::is_frozen);
         run.open_target().await?;
 
         if written.is_empty() {
@@ -103,7 +107,8 @@ impl Run {
             window.key = [&last.key[..], &[0]].concat().into();
 
             for KeyValue { key, .. } in entries {
-                if let Some(source) = source_map.shard_of(&key).and_then(|name| self.sources.iter().find(|source| source.name == name)) {
+                let source = source_map.shard_of(&key).and_then(|name| self.sources.iter().find(|source| source.name == name));
+                if let Some(source) = source.filter(|source| source.is_frozen()) {
                     let lookup = source.clone().read_page(RangeQuery { key: key.clone(), ..RangeQuery::default() });
                     lookups.push(async move { Ok((!lookup.await?.kvs.iter().any(is_copied)).then_some((key, None))) });
                 }
@@ -130,7 +135,7 @@ async fn copy_keys(source: &Shard, target_map: &KeyspaceMap, targets: &mut Vec<S
             key_count += wanted.len() as u64;
 
             for present in target.clone().read(wanted.keys().cloned().collect()).await? {
-                if wanted.get(&present.key) == Some(&Some(present.value)) {
+                if !source.is_frozen() || wanted.get(&present.key) == Some(&Some(present.value)) {
                     wanted.remove(&present.key);
                 }
             }

@@ -190,7 +190,11 @@ impl KeyspaceAdmin {
         let mut intact = self.users_of_route(prefix).await?;
         let mut targets = Vec::from_iter(damaged.iter().filter_map(|shard| intact.shards.succeeded.remove_entry(shard)));
         if intact.shards.succeeded.is_empty() {
-            targets.retain(|(_, entries)| !entries.contains(&AuthEntry::Enabled));
+            let skipped = Vec::from_iter(targets.extract_if(.., |(_, entries)| entries.contains(&AuthEntry::Enabled)));
+            if !skipped.is_empty() {
+                let (shards, keyspace) = (join_namespaces(skipped.iter().map(|(shard, _)| shard.as_str())), &self.name);
+                self.admin.connector.warn(&format!("no users are copied to {shards}; check `concur user list --keyspace {keyspace}`"));
+            }
             intact = source.users_of_route(prefix).await?;
         }
 
@@ -280,6 +284,8 @@ impl KeyspaceUsers {
             let names = join_namespaces(if is_rare { &having } else { &lacking }.iter().map(|(shard, _)| *shard));
             match (entry, namesake) {
                 _ if lacking.is_empty() => None,
+                // This role has its effect whether or not it was added.
+                (AuthEntry::Role(name), _) if name == ROOT => None,
                 (_, Some(name)) => is_rare.then(|| format!("the user {} has another password in {names}", name.escape_debug())),
                 (AuthEntry::Enabled, _) => {
                     Some(format!("authentication is {} in {names}", if is_rare { "enabled only" } else { "disabled" }))
