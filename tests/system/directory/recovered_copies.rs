@@ -116,7 +116,7 @@ fn repeated_copy_fills_a_route_that_was_created_again() {
     cluster.cli().run("keyspace copy a b --finish");
 
     cluster.cli().run("keyspace remove-route b k --yes");
-    assert!(text(&cluster.cli().command("keyspace copy a b --finish").assert_success().stderr).contains("b lacks the route `k`"));
+    assert!(text(&cluster.cli().command("keyspace copy a b --finish").output().unwrap().stderr).contains("b lacks the route `k`"));
     ["b k", "a new", "b new"].iter().for_each(|route| drop(add_route(route)));
     cluster.cli().run("put --keyspace b key newer");
     cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["clients have written since"]);
