@@ -102,7 +102,7 @@ fn matrix_repair_takes_missing_keys_from_a_recovered_source() {
 
     recover(&mut cluster, "recover --lost n0 --yes");
     assert_ne!(cluster.cli().retry("get --keyspace b --prefix k"), expected);
-    cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["a accepts writes too"]);
+    cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["a accepts writes too", "may be outdated or deleted"]);
     assert_eq!(cluster.cli().run("get --keyspace b --prefix k"), expected);
 }
 

@@ -56,7 +56,13 @@ impl Admin {
         }
         if !repairable.is_empty() {
             let names = join_names(&repairable);
-            self.connector.warn(&format!("the copy has finished except in {names}, which gets the keys that {from} had at its end"));
+            self.connector.warn(&format!("the copy has finished except in {names}, which gets the keys of {from} again"));
+
+            let is_used = |source: &&Shard| repairable.iter().any(|target| target.prefix == source.prefix);
+            let open = join_names(run.sources.iter().filter(|source| !source.is_frozen()).filter(is_used));
+            if !open.is_empty() {
+                self.connector.warn(&format!("keys that come from {open} may be outdated or deleted since, because it missed the copy"));
+            }
             Box::pin(run.repair_targets(repairable)).await?;
         }
         run.sources.retain(Shard::is_frozen);
@@ -73,8 +79,8 @@ impl Admin {
     }
 }
 
-fn join_names(shards: &[Shard]) -> String {
-    join_namespaces(shards.iter().map(|shard| shard.name.as_str()))
+fn join_names<'a>(shards: impl IntoIterator<Item = &'a Shard>) -> String {
+    join_namespaces(shards.into_iter().map(|shard| shard.name.as_str()))
 }
 
 impl Run {
