@@ -75,7 +75,9 @@ pub(crate) fn fence_warning(kv: &Kv) -> Option<Finding> {
         FenceState::Frozen(copy) | FenceState::Moved(copy) => {
             ("source", copy, "if the target is read-only too, run that with --finish or --cancel")
         }
-        FenceState::Importing(copy) => ("unfinished target", copy, "run that with --finish, or remove the target"),
+        FenceState::Importing(copy) => {
+            ("unfinished target", copy, "run that with --finish, or remove the target if it has never accepted writes")
+        }
         _ => return None,
     };
     // A client has chosen this text.
