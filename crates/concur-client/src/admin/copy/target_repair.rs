@@ -1,6 +1,6 @@
 //! Copies the keys again to those shards of a finished copy's target that have lost them in a restore or a recovery.
 //!
-//! The other shards already accept writes, so the source must stay closed. It no longer changes, and serves reads at a given revision.
+//! The other shards already accept writes, so the source must stay fenced. The repair reads it at an explicit revision.
 //! If one of its shards has lost its fence too, that shard may be older than the target, and supplies only the keys that are missing.
 
 use super::mirror::{Writes, next_window, write};
@@ -24,14 +24,14 @@ const REPAIR_TOKEN_BIT: u64 = 1 << 63;
 /// The number of keys that are looked up in the source at once.
 const LOOKUPS_MAX: i64 = 64;
 
-/// Whether a shard of a committed copy's target may lack keys. One that an interrupted run has merely not opened is complete.
+/// Whether a target shard may lack keys after the cutover. An interrupted cutover alone leaves it read-only, but complete.
 fn needs_repair(view: &ClusterView, target: &Shard) -> bool {
     let may_be_incomplete = may_be_restored(view, &target.name) || target.fence.token & REPAIR_TOKEN_BIT != 0;
     (target.is_importing() && may_be_incomplete) || is_original(&target.name, &target.fence)
 }
 
 impl Admin {
-    /// Completes a committed copy as far as it can, and fails if anything is left for the operator.
+    /// Completes a committed copy as far as it can, and fails if a source shard or a damaged target shard still accepts writes.
     pub(super) async fn repair_and_open(&self, run: &mut Run, view: &ClusterView, from: &str, to: &str) -> Result<(), Error> {
         let source_check = run.check_source_closed(from, to);
         let closed = Vec::from_iter(run.sources.iter().filter(|source| source.is_frozen()).map(|source| source.prefix.clone()));
@@ -103,7 +103,7 @@ impl Run {
         Ok(())
     }
 
-    /// Deletes the keys that the source has lost or leased since an earlier run copied them.
+    /// Deletes the keys that were deleted or given a lease in the source since an earlier run copied them.
     async fn delete_surplus_keys(&self, mut target: Shard) -> Result<Shard, ClientError> {
         let source_map = retry(|| self.source.router.refresh()).await?;
         let mut window = RangeQuery { limit: LOOKUPS_MAX, keys_only: true, ..prefix_range(&target.prefix) };
