@@ -42,18 +42,42 @@ fn recover(cluster: &mut Cluster, line: &str) -> String {
 
 #[test]
 #[ignore = "run by `cargo xtask full matrix`"]
-fn matrix_recovery_warns_of_a_source_that_accepts_writes_again() {
+fn matrix_recovery_closes_a_source_that_missed_the_cutover() {
     for line in ["recover --lost n0 --yes", "keyspace recover a --yes", "namespace recover SHARD --yes"] {
         let (mut cluster, shard) = start("a");
         stop_observer(&mut cluster, &shard);
         cluster.cli().retry("keyspace copy a b --finish");
 
         let warnings = recover(&mut cluster, &line.replace("SHARD", &shard));
-        assert!(warnings.contains("a and b are copies of the same keys"), "{line}: {warnings}");
-        for flag in ["--cancel", "--finish"] {
-            cluster.cli().command(&format!("keyspace copy a b {flag}")).assert_fails_with(1, &["a accepts writes too"]);
-        }
+        assert!(warnings.contains("is closed again") && !warnings.contains("both accept writes"), "{line}: {warnings}");
+        cluster.cli().command(&format!("get k --prefix -n {shard}")).assert_fails_with(3, &["moved"]);
+        (0..12).for_each(|i| cluster.cli().command(&format!("put --keyspace a k{i} late")).assert_fails_with(3, &["read-only"]));
+        cluster.cli().command("keyspace copy a b --cancel").assert_fails_with(1, &["the copy has finished"]);
     }
+}
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_repeated_copy_closes_a_recovered_source_and_keeps_its_late_writes_readable() {
+    let (mut cluster, shard) = start("a");
+    put_keys(&cluster, "k", "old");
+    let listing = cluster.cli().run(&format!("get k --prefix --keys-only -n {shard}"));
+    let put = format!("put --keyspace a {} late", listing.lines().last().unwrap());
+    stop_observer(&mut cluster, &shard);
+    cluster.cli().retry("keyspace copy a b --finish");
+
+    recover(&mut cluster, &format!("namespace recover {shard} --yes --wait=false"));
+    cluster.cli().retry(&put);
+    cluster.cli().retry_until("recover", |output| text(&output.stderr).contains("close it with `concur keyspace copy a b --finish`"));
+
+    let warnings = text(&cluster.cli().retry_until("keyspace copy a b --finish", |output| output.status.success()).stderr);
+    cluster.cli().command(&put).assert_fails_with(3, &["read-only"]);
+    let flags = warnings.lines().find_map(|line| line.split_once("concur get '' ")).expect(&warnings).1;
+    assert!(text(&cluster.cli().command(&format!("get {flags}")).arg("").output().unwrap().stdout).contains("late"));
+
+    cluster.cli().retry("keyspace remove b --yes --force");
+    cluster.cli().retry("keyspace copy a b --cancel");
+    cluster.cli().run(&put);
 }
 
 #[test]
@@ -102,7 +126,8 @@ fn matrix_repair_takes_missing_keys_from_a_recovered_source() {
 
     recover(&mut cluster, "recover --lost n0 --yes");
     assert_ne!(cluster.cli().retry("get --keyspace b --prefix k"), expected);
-    cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["a accepts writes too", "may be outdated or deleted"]);
+    let output = cluster.cli().command("keyspace copy a b --finish").output().unwrap();
+    assert!(output.status.success() && text(&output.stderr).contains("may be outdated or deleted"), "{output:?}");
     assert_eq!(cluster.cli().run("get --keyspace b --prefix k"), expected);
 }
 
@@ -126,6 +151,10 @@ fn repeated_copy_fills_a_route_that_was_created_again() {
     cluster.cli().run("del --keyspace b key");
     cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["a accepts writes too"]);
     assert!(cluster.cli().run("get --keyspace b key").contains("saved"));
-    cluster.cli().run("keyspace copy a b --finish --route new");
+    ["a other", "b other"].iter().for_each(|route| drop(add_route(route)));
+    let copy_route =
+        |prefix| text(&cluster.cli().command(&format!("keyspace copy a b --finish --route {prefix}")).output().unwrap().stderr);
+    assert!(copy_route("new").contains("keep using a for `other` until"));
+    assert!(!copy_route("other").contains("keep using"));
     assert_eq!(cluster.cli().json("keyspace copy a b --finish")["writes"], 0);
 }

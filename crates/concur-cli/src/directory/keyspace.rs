@@ -284,7 +284,7 @@ impl ConfirmedArgs {
             view = progress.follow(&admin, view, Goal::NamespaceReplaced { name, id }).await?;
         }
         if progress.waits() {
-            admin.warn_of_undone_copies(&view).await;
+            admin.restore_copy_fences(&view).await;
         }
         let value = json!({ "name": name, "recovered": Vec::from_iter(recoveries.iter().map(|(shard, _)| shard)) });
         progress.request.print(

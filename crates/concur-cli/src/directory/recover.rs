@@ -74,7 +74,7 @@ impl RecoverArgs {
         let view = progress.follow(&admin, view, Goal::NamespaceReplaced { name: &name, id }).await?;
         let recovered = view.namespace(&name).filter(|namespace| namespace.id == id);
         if recovered.is_some() && concur::shard_names::keyspace_of_shard(&name).is_some() {
-            admin.warn_of_undone_copies(&view).await;
+            admin.restore_copy_fences(&view).await;
         }
         let text = recovered.map_or(format!("{name} is being recovered"), |namespace| {
             format!(

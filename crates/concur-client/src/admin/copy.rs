@@ -11,6 +11,7 @@
 mod mirror;
 mod other_copies;
 mod shard;
+mod source_repair;
 mod target_repair;
 mod undone_copies;
 
@@ -102,6 +103,9 @@ impl Admin {
                     if report.is_finished && !run.sources.iter().all(Shard::is_moved) {
                         self.connector.warn(&format!("{from} serves outdated reads; remove it, or upgrade every node and repeat the copy"));
                     }
+                    if report.is_finished && options.route.is_some() {
+                        self.warn_of_remaining_routes(&view, from, to).await;
+                    }
                     return Ok(CopyReport { write_count, ..report });
                 }
                 Err(error) => return Err(error),
@@ -144,6 +148,20 @@ impl Admin {
         run.claim().await?;
         // During a pause, clients may be trying the target.
         if was_paused { Ok(()) } else { Ok(update_all(&mut run.targets, Shard::open_if_empty).await?) }
+    }
+
+    /// Warns of the routes that both keyspaces have, and that have not moved. A client that switched as a whole would miss their keys.
+    async fn warn_of_remaining_routes(&self, view: &ClusterView, from: &str, to: &str) {
+        let mut routes = select_routes(view, from, None).unwrap_or_default();
+        routes.retain(|route| view.keyspace(to).is_some_and(|target| target.route(&route.prefix).is_some()));
+        let fences = self.read_fences(routes.iter().filter_map(|route| route.shards.first()).map(String::as_str).collect()).await;
+        routes.retain(|route| route.shards.first().and_then(|shard| fences.get(shard)).is_none_or(|fence| !fence.state.is_read_only()));
+
+        if !routes.is_empty() {
+            let prefixes = Vec::from_iter(routes.iter().map(|route| format!("`{}`", route.prefix.escape_ascii()))).join(", ");
+            self.connector
+                .warn(&format!("clients must keep using {from} for {prefixes} until those keys are copied too; {to} would not find them"));
+        }
     }
 
     /// Opens the unfinished routes whose source no longer exists, and returns whether there were any.

@@ -62,6 +62,7 @@ impl Admin {
     ///
     /// Fails if the user is not an `admin`, or a step fails or takes longer than `wait_time`. A new plan continues from there.
     pub async fn apply_recovery(&self, confirmed: &RecoveryPlan, wait_time: Option<Duration>) -> Result<RecoveryPlan> {
+        let mut has_checked_copies = false;
         // A recovered directory may learn of further changes from its nodes, so the other steps are planned after it.
         for is_for_directory in [true, false] {
             if !confirmed.steps.iter().any(|step| step.is_for_directory() == is_for_directory) {
@@ -73,9 +74,18 @@ impl Admin {
             }
 
             let coordinator = self.coordinator(endpoint);
+            let last_recovery =
+                plan.steps.iter().rfind(|step| matches!(step, RecoveryStep::RecoverNamespace { .. } | RecoveryStep::AwaitOrder { .. }));
             for step in plan.steps.iter().filter(|step| step.is_for_directory() == is_for_directory) {
                 self.connector.note(&format!("step: {step}"));
                 coordinator.perform_patiently(step, &survey.view, wait_time).await?;
+                // The remaining steps may take minutes, during which a copy's source must not accept writes.
+                if Some(step) == last_recovery
+                    && let Ok(view) = coordinator.send(DirectoryRequest::list()).await
+                {
+                    self.restore_copy_fences(&view).await;
+                    has_checked_copies = true;
+                }
             }
             if !is_for_directory {
                 coordinator.await_nodes(&plan, &survey, wait_time).await?;
@@ -83,8 +93,8 @@ impl Admin {
         }
 
         let (rest, Observation { survey, .. }) = self.plan_when_settled(SETTLING_TIME_MAX).await?;
-        if confirmed.namespaces.iter().any(|namespace| namespace.action != NamespaceAction::Keep) {
-            self.warn_of_undone_copies(&survey.view).await;
+        if !has_checked_copies && confirmed.namespaces.iter().any(|namespace| namespace.action != NamespaceAction::Keep) {
+            self.restore_copy_fences(&survey.view).await;
         }
         Ok(rest)
     }

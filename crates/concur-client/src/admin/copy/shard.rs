@@ -10,7 +10,8 @@ use bytes::Bytes;
 use concur_directory::RouteOrigin;
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
 use concur_kv::{
-    Answer, Compare, DeleteRange, KeyValue, KvError, Op, OpReply, Put, Query, RangeAnswer, RangeQuery, Relation, TXN_OPS_MAX, Target, Txn,
+    Answer, Compare, DeleteRange, KeyValue, KvError, Op, OpReply, Put, Query, RangeAnswer, RangeQuery, Relation, Revision, TXN_OPS_MAX,
+    Target, Txn,
 };
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -24,6 +25,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const WRITE_BYTES_MAX: usize = 256 << 10;
 /// A run claims, freezes and may thaw its source.
 const SOURCE_TOKENS_PER_RUN: u64 = 3;
+/// The counter of a source that was fenced again after a recovery. No run counts this far.
+const LATE_FENCE_COUNTER: u64 = RouteOrigin::COUNTER_MASK;
 
 /// A shard, and its fence as this run last saw it.
 #[derive(Clone)]
@@ -46,6 +49,17 @@ impl Shard {
         let read_fence = |shard: Self| async move { Ok(Self { fence: shard.send(CrossCommand::ReadFence).await?, ..shard }) };
         update_all(&mut shards, read_fence).await?;
         Ok(shards)
+    }
+
+    /// Opens a shard whose fence has been read.
+    pub(super) async fn open(keyspace: &Keyspace, name: String, prefix: Bytes, fence: Fence) -> Result<Self, ClientError> {
+        let store = keyspace.router.stores(vec![name.clone()]).await?.pop().ok_or(MISMATCHED_REPLY)?;
+        Ok(Self { name, prefix, fence, write_count: 0, store })
+    }
+
+    /// Whether the keys of a finished copy's source may differ from those that were copied.
+    pub(super) fn has_missed_cutover(&self) -> bool {
+        !self.is_frozen() || self.fence.token & RouteOrigin::COUNTER_MASK == LATE_FENCE_COUNTER
     }
 
     pub(super) fn is_frozen(&self) -> bool {
@@ -88,10 +102,13 @@ impl Shard {
         Ok(entries)
     }
 
+    pub(super) async fn revision(&self) -> Result<Revision, ClientError> {
+        if let Answer::Txn(reply) = self.query(Query::Txn(Txn::default())).await? { Ok(reply.revision) } else { Err(MISMATCHED_REPLY) }
+    }
+
     /// Reads current keys by their revision, which even a moved source allows. A page that is too large or slow is shortened.
     pub(super) async fn read_page(self, mut range: RangeQuery) -> Result<RangeAnswer, ClientError> {
-        let Answer::Txn(reply) = self.query(Query::Txn(Txn::default())).await? else { return Err(MISMATCHED_REPLY) };
-        range.revision = reply.revision;
+        range.revision = self.revision().await?;
 
         let answer = match self.store.query(Level::Strong, Query::Range(range.clone())).await {
             Ok(answer) => answer.value,
@@ -145,6 +162,15 @@ impl Shard {
             Err(ClientError::Refused(_)) => Ok(self),
             result => self.with_fence(result?, token),
         }
+    }
+
+    /// Repeats the cutover in a source that has missed all or a part of it.
+    pub(super) async fn close_again(mut self, copy: String) -> Result<Self, ClientError> {
+        if !self.is_frozen() {
+            let token = self.origin().map_or(0, RouteOrigin::first_token) | LATE_FENCE_COUNTER;
+            self = self.advance(token, Some(FenceState::Frozen(copy.clone())), Txn::default()).await?;
+        }
+        self.mark_moved(copy).await
     }
 
     /// Makes a target writable. It inherits the source's origin.

@@ -33,6 +33,8 @@ fn needs_repair(view: &ClusterView, target: &Shard) -> bool {
 impl Admin {
     /// Completes a committed copy as far as it can, and fails if a source shard or a damaged target shard still accepts writes.
     pub(super) async fn repair_and_open(&self, run: &mut Run, view: &ClusterView, from: &str, to: &str) -> Result<(), Error> {
+        run.close_recovered_sources(view).await?;
+        self.warn_of_late_fences(&run.sources).await;
         let source_check = run.check_source_closed(from, to);
         let closed = Vec::from_iter(run.sources.iter().filter(|source| source.is_frozen()).map(|source| source.prefix.clone()));
         run.retain_routes(|prefix| closed.contains(prefix));
@@ -59,7 +61,7 @@ impl Admin {
             self.connector.warn(&format!("the copy has finished except in {names}, which gets the keys of {from} again"));
 
             let is_used = |source: &&Shard| repairable.iter().any(|target| target.prefix == source.prefix);
-            let open = join_names(run.sources.iter().filter(|source| !source.is_frozen()).filter(is_used));
+            let open = join_names(run.sources.iter().filter(|source| source.has_missed_cutover()).filter(is_used));
             if !open.is_empty() {
                 self.connector.warn(&format!("keys that come from {open} may be outdated or deleted since, because it missed the copy"));
             }
@@ -114,7 +116,7 @@ impl Run {
 
             for KeyValue { key, .. } in entries {
                 let source = source_map.shard_of(&key).and_then(|name| self.sources.iter().find(|source| source.name == name));
-                if let Some(source) = source.filter(|source| source.is_frozen()) {
+                if let Some(source) = source.filter(|source| !source.has_missed_cutover()) {
                     let lookup = source.clone().read_page(RangeQuery { key: key.clone(), ..RangeQuery::default() });
                     lookups.push(async move { Ok((!lookup.await?.kvs.iter().any(is_copied)).then_some((key, None))) });
                 }
@@ -141,7 +143,7 @@ async fn copy_keys(source: &Shard, target_map: &KeyspaceMap, targets: &mut Vec<S
             key_count += wanted.len() as u64;
 
             for present in target.clone().read(wanted.keys().cloned().collect()).await? {
-                if !source.is_frozen() || wanted.get(&present.key) == Some(&Some(present.value)) {
+                if source.has_missed_cutover() || wanted.get(&present.key) == Some(&Some(present.value)) {
                     wanted.remove(&present.key);
                 }
             }

@@ -1,17 +1,54 @@
 //! The check after a recovery, whose survivor may have missed a copy's fence like any other write.
 
+use super::shard::Shard;
+use super::source_repair::find_missed_copy;
 use crate::admin::copy_fences::{copy_target, is_in_use, is_original, may_be_restored, origin_of};
 use crate::admin::handle::Admin;
 use crate::admin::shard_messages::join_namespaces;
 use crate::directory::ClusterView;
+use bytes::Bytes;
 use concur_directory::keyspace_of_shard;
 use concur_kv::cross_txn::{Fence, FenceState};
 use std::collections::{BTreeMap, BTreeSet};
+use tokio::task::JoinSet;
+
+type FencesByPrefix = BTreeMap<Bytes, BTreeMap<String, Fence>>;
 
 impl Admin {
-    /// Warns if a recovered shard has missed a keyspace's copy, and is a writable source or an incomplete target. It reads only the
-    /// routes that share a prefix with a recovered or restored one. [`apply_recovery`](Self::apply_recovery) does this by itself.
-    pub async fn warn_of_undone_copies(&self, view: &ClusterView) {
+    /// Closes the recovered shards of a finished copy's source again, and warns of the damage that is left. It reads only the routes
+    /// that share a prefix with a recovered or restored one. [`apply_recovery`](Self::apply_recovery) does this by itself.
+    pub async fn restore_copy_fences(&self, view: &ClusterView) {
+        let (mut routes, mut closings) = (self.read_recovered_routes(view).await, JoinSet::new());
+        for (prefix, fences) in &routes {
+            for (shard, fence) in fences {
+                let Some(copy) = find_missed_copy(shard, fences, |shard| may_be_restored(view, shard)) else { continue };
+                let Some(Ok(keyspace)) = keyspace_of_shard(shard).map(|name| self.keyspace(name)) else { continue };
+                let (shard, prefix, fence) = (shard.clone(), prefix.clone(), fence.clone());
+                closings.spawn(async move { Shard::open(&keyspace, shard, prefix, fence).await?.close_again(copy).await });
+            }
+        }
+
+        let mut closed = Vec::new();
+        for result in closings.join_all().await {
+            match result {
+                Ok(source) => {
+                    routes.entry(source.prefix.clone()).or_default().insert(source.name.clone(), source.fence.clone());
+                    closed.push(source);
+                }
+                Err(error) => self.connector.warn(&format!("cannot close the source of a finished copy; repeat that copy: {error}")),
+            }
+        }
+        closed.sort_by_key(|source| source.name.clone());
+        self.warn_of_late_fences(&closed).await;
+        self.warn_of_conflicts(view, &routes);
+    }
+
+    /// Like [`restore_copy_fences`](Self::restore_copy_fences), but changes nothing.
+    pub(crate) async fn warn_of_undone_copies(&self, view: &ClusterView) {
+        self.warn_of_conflicts(view, &self.read_recovered_routes(view).await);
+    }
+
+    async fn read_recovered_routes(&self, view: &ClusterView) -> FencesByPrefix {
         let mut routes = BTreeMap::<_, Vec<_>>::new();
         for route in view.keyspaces.iter().flat_map(|keyspace| &keyspace.routes) {
             if route.shards.first().and_then(|shard| view.namespace(shard)).is_some_and(|shard| shard.kind.is_empty()) {
@@ -27,9 +64,14 @@ impl Admin {
             self.connector.warn(&format!("cannot read {unread}; if you have copied a keyspace, check it later with `concur recover`"));
         }
 
-        for (prefix, routes) in routes {
-            let fences = BTreeMap::from_iter(routes.into_iter().flatten().filter_map(|shard| fences.remove_entry(shard)));
-            for conflict in find_conflicts(&fences, |shard| may_be_restored(view, shard)) {
+        let mut take_fences =
+            |routes: Vec<&Vec<String>>| routes.into_iter().flatten().filter_map(|shard| fences.remove_entry(shard)).collect();
+        routes.into_iter().map(|(prefix, routes)| (prefix.clone(), take_fences(routes))).collect()
+    }
+
+    fn warn_of_conflicts(&self, view: &ClusterView, routes: &FencesByPrefix) {
+        for (prefix, fences) in routes {
+            for conflict in find_conflicts(fences, |shard| may_be_restored(view, shard)) {
                 self.connector.warn(&format!("route `{}`: {conflict}", prefix.escape_ascii()));
             }
         }
@@ -45,12 +87,17 @@ fn find_conflicts(fences: &BTreeMap<String, Fence>, is_recovered: impl Fn(&str) 
     let (shards, mut conflicts) = (Vec::from_iter(shards), BTreeSet::new());
 
     for &(shard, keyspace, fence, origin) in shards.iter().filter(|(name, ..)| is_recovered(name)) {
+        if let Some(copy) = find_missed_copy(shard, fences, &is_recovered).filter(|_| !fence.state.is_read_only()) {
+            conflicts.insert(format!("{keyspace} accepts writes although it has been copied; close it with `{}`", finish_command(&copy)));
+            continue;
+        }
         let is_incomplete = matches!(fence.state, FenceState::Importing(_)) || is_original(shard, fence);
         for &(_, other, other_fence, other_origin) in shards.iter().filter(|(_, other, ..)| *other != keyspace) {
             let is_source = copy_target(&other_fence.state, keyspace) == Some(other);
             if let Some((own, theirs)) = origin.zip(other_origin).filter(|(own, theirs)| is_source || !own.is_unrelated_to(*theirs)) {
                 let (first, second, verb) = (keyspace.min(other), keyspace.max(other), if own == theirs { "are" } else { "may be" });
-                let target = if is_source { other } else { "the copy's target" };
+                let is_mutual = copy_target(&fence.state, other) == Some(keyspace);
+                let target = if is_source && !is_mutual { other } else { "the last copy's target" };
                 conflicts.insert(format!(
                     "{first} and {second} {verb} copies of the same keys, and both accept writes. Of two copies, clients must use only \
                      {target}; keep the source until you have checked it for writes that the target lacks"
@@ -59,10 +106,14 @@ fn find_conflicts(fences: &BTreeMap<String, Fence>, is_recovered: impl Fn(&str) 
                 && is_incomplete
                 && copy_target(&other_fence.state, other) == Some(keyspace)
             {
-                let command = format!("concur keyspace copy {} --finish", copy.replace(char::is_control, " "));
+                let command = finish_command(copy);
                 conflicts.insert(format!("{keyspace} may lack keys of {other}; keep both, and run `{command}` before clients use it"));
             }
         }
     }
     conflicts
+}
+
+fn finish_command(copy: &str) -> String {
+    format!("concur keyspace copy {} --finish", copy.replace(char::is_control, " "))
 }
