@@ -5,7 +5,10 @@ use concur_testkit::{Cluster, CommandExt, text};
 
 /// Two keyspaces on n1. Only the first shard of `lagging` runs on n0 instead, and has n2 as its observer.
 fn start(lagging: &str) -> (Cluster, String) {
-    let cluster = listed_nodes(&["paris"; 3]).start_all();
+    add_keyspaces(listed_nodes(&["paris"; 3]).start_all(), lagging)
+}
+
+fn add_keyspaces(cluster: Cluster, lagging: &str) -> (Cluster, String) {
     cluster.cli().retry("node list --settled");
     for name in ["a", "b"] {
         cluster.cli().retry(&format!("keyspace create {name}"));
@@ -22,12 +25,26 @@ fn start(lagging: &str) -> (Cluster, String) {
     (cluster, lagging.to_string())
 }
 
+/// Adds the route `x` to both keyspaces. Its only shard runs like the lagging one in those of `lagging`, and on n1 in any other.
+fn add_second_route(cluster: &Cluster, lagging: &[&str]) -> [String; 2] {
+    ["a", "b"].map(|name| {
+        let before = cluster.cli().run(&format!("keyspace describe {name}"));
+        cluster.cli().run(&format!("keyspace add-route {name} x --shards 1 --replicas 1"));
+        let listing = cluster.cli().run(&format!("keyspace describe {name}"));
+        let shard = listing.split_whitespace().find(|word| word.ends_with(".000") && !before.contains(word)).unwrap();
+        for members in if lagging.contains(&name) { &["n0", "n0 --observers n2"][..] } else { &["n1"] } {
+            cluster.cli().retry(&format!("namespace set {shard} --members {members}"));
+        }
+        shard.to_owned()
+    })
+}
+
 fn put_keys(cluster: &Cluster, prefix: &str, value: &str) {
     (0..12).for_each(|i| drop(cluster.cli().retry(&format!("put --keyspace a {prefix}{i} {value}"))));
 }
 
-fn stop_observer(cluster: &mut Cluster, shard: &str) {
-    cluster.cli_at(&[2]).retry(&format!("get k --prefix --count-only -n {shard}"));
+fn stop_observer(cluster: &mut Cluster, shard: &str, prefix: &str) {
+    cluster.cli_at(&[2]).retry(&format!("get --prefix --count-only -n {shard} {prefix}"));
     cluster.process(2).terminate();
     cluster.kill_if_running(2);
 }
@@ -45,14 +62,14 @@ fn recover(cluster: &mut Cluster, line: &str) -> String {
 fn matrix_recovery_closes_a_source_that_missed_the_cutover() {
     for line in ["recover --lost n0 --yes", "keyspace recover a --yes", "namespace recover SHARD --yes"] {
         let (mut cluster, shard) = start("a");
-        stop_observer(&mut cluster, &shard);
+        stop_observer(&mut cluster, &shard, "k");
         cluster.cli().retry("keyspace copy a b --finish");
 
         let warnings = recover(&mut cluster, &line.replace("SHARD", &shard));
         assert!(warnings.contains("is closed again") && !warnings.contains("both accept writes"), "{line}: {warnings}");
         cluster.cli().command(&format!("get k --prefix -n {shard}")).assert_fails_with(3, &["moved"]);
         (0..12).for_each(|i| cluster.cli().command(&format!("put --keyspace a k{i} late")).assert_fails_with(3, &["read-only"]));
-        cluster.cli().command("keyspace copy a b --cancel").assert_fails_with(1, &["the copy has finished"]);
+        cluster.cli().command("keyspace copy a b --cancel").assert_fails_with(1, &["the copy has finished", "changes from before"]);
     }
 }
 
@@ -63,12 +80,15 @@ fn matrix_repeated_copy_closes_a_recovered_source_and_keeps_its_late_writes_read
     put_keys(&cluster, "k", "old");
     let listing = cluster.cli().run(&format!("get k --prefix --keys-only -n {shard}"));
     let put = format!("put --keyspace a {} late", listing.lines().last().unwrap());
-    stop_observer(&mut cluster, &shard);
+    stop_observer(&mut cluster, &shard, "k");
     cluster.cli().retry("keyspace copy a b --finish");
 
     recover(&mut cluster, &format!("namespace recover {shard} --yes --wait=false"));
     cluster.cli().retry(&put);
     cluster.cli().retry_until("recover", |output| text(&output.stderr).contains("close it with `concur keyspace copy a b --finish`"));
+
+    cluster.cli().run("keyspace copy a b --dry-run");
+    cluster.cli().run(&put);
 
     let warnings = text(&cluster.cli().retry_until("keyspace copy a b --finish", |output| output.status.success()).stderr);
     cluster.cli().command(&put).assert_fails_with(3, &["read-only"]);
@@ -89,7 +109,7 @@ fn matrix_repeated_copy_repairs_a_recovered_shard_of_the_target() {
         if has_seen_first_run {
             cluster.cli().run("keyspace copy a b");
         }
-        stop_observer(&mut cluster, &shard);
+        stop_observer(&mut cluster, &shard, "k");
 
         ["k-changed", "k-added"].iter().for_each(|prefix| put_keys(&cluster, prefix, "new"));
         cluster.cli().retry("del --keyspace a --prefix k-deleted");
@@ -121,7 +141,7 @@ fn matrix_repair_takes_missing_keys_from_a_recovered_source() {
     }
     put_keys(&cluster, "k", "saved");
     let expected = cluster.cli().run("get --keyspace a --prefix k");
-    stop_observer(&mut cluster, &source);
+    stop_observer(&mut cluster, &source, "k");
     cluster.cli().retry("keyspace copy a b --finish");
 
     recover(&mut cluster, "recover --lost n0 --yes");
@@ -129,6 +149,53 @@ fn matrix_repair_takes_missing_keys_from_a_recovered_source() {
     let output = cluster.cli().command("keyspace copy a b --finish").output().unwrap();
     assert!(output.status.success() && text(&output.stderr).contains("may be outdated or deleted"), "{output:?}");
     assert_eq!(cluster.cli().run("get --keyspace b --prefix k"), expected);
+}
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_route_that_was_rolled_back_at_both_ends_moves_by_itself() {
+    for has_seen_first_run in [true, false] {
+        let (mut cluster, _) = start("a");
+        let [source, target] = add_second_route(&cluster, &["a", "b"]);
+        cluster.cli().retry("put --keyspace a x old");
+        let copy_route = "keyspace copy a b --route x --finish";
+        if has_seen_first_run {
+            cluster.cli().run("keyspace copy a b");
+            cluster.cli().command(copy_route).assert_fails_with(1, &["only with those arguments"]);
+        }
+        cluster.cli_at(&[2]).retry(&format!("get x -n {source}"));
+        stop_observer(&mut cluster, &target, "x");
+        cluster.cli().retry("keyspace copy a b --finish");
+
+        let (warnings, advice) = (recover(&mut cluster, "recover --lost n0 --yes"), "concur keyspace copy a b --route 'x' --finish");
+        assert!(warnings.contains(advice), "{warnings}");
+        cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &[advice]);
+
+        cluster.cli().run("put --keyspace a x new");
+        cluster.cli().run(copy_route);
+        assert!(cluster.cli().run("get --keyspace b x").contains("new"));
+        cluster.cli().command("put --keyspace a x late").assert_fails_with(3, &["read-only"]);
+        cluster.cli().run("keyspace copy a b --finish");
+    }
+}
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_repair_of_a_whole_route_removes_revoked_users() {
+    let (mut cluster, _) = add_keyspaces(listed_nodes(&["paris"; 3]).with_root_password().start_all(), "b");
+    let [_, target] = add_second_route(&cluster, &["b"]);
+    for line in ["user add alice:pw --keyspace a", "user add bob:pw --keyspace a", "keyspace copy a b"] {
+        cluster.cli().retry(line);
+    }
+    stop_observer(&mut cluster, &target, "x");
+    cluster.cli().retry("user remove bob --keyspace a");
+    cluster.cli().retry("keyspace copy a b --finish");
+
+    recover(&mut cluster, "recover --lost n0 --yes");
+    assert!(cluster.cli().retry(&format!("user list -n {target}")).contains("bob"));
+    cluster.cli().run("keyspace copy a b --finish");
+    let users = cluster.cli().run(&format!("user list -n {target}"));
+    assert!(users.contains("alice") && !users.contains("bob"), "{users}");
 }
 
 #[test]
@@ -152,9 +219,11 @@ fn repeated_copy_fills_a_route_that_was_created_again() {
     cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["a accepts writes too"]);
     assert!(cluster.cli().run("get --keyspace b key").contains("saved"));
     ["a other", "b other"].iter().for_each(|route| drop(add_route(route)));
+    cluster.cli().run("put --keyspace a other 1");
     let copy_route =
         |prefix| text(&cluster.cli().command(&format!("keyspace copy a b --finish --route {prefix}")).output().unwrap().stderr);
-    assert!(copy_route("new").contains("keep using a for `other` until"));
-    assert!(!copy_route("other").contains("keep using"));
-    assert_eq!(cluster.cli().json("keyspace copy a b --finish")["writes"], 0);
+    assert!(copy_route("new").contains("must use a for `other`"));
+    assert!(!copy_route("other").contains("must use"));
+    let report = cluster.cli().json("keyspace copy a b --finish");
+    assert_eq!([&report["writes"], &report["keys"]], [0, 2]);
 }

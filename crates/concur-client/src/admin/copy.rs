@@ -10,6 +10,7 @@
 
 mod mirror;
 mod other_copies;
+mod remaining_routes;
 mod shard;
 mod source_repair;
 mod target_repair;
@@ -24,6 +25,7 @@ use crate::{ClientError, Keyspace};
 use bytes::Bytes;
 use concur_kv::cross_txn::FenceState;
 use mirror::Mirror;
+use remaining_routes::describe_remaining_route;
 use shard::{Shard, update_all};
 use std::time::{Duration, Instant};
 
@@ -136,6 +138,9 @@ impl Admin {
         let mut run = Run::open(self, &view, from, to, route.as_ref()).await?;
         run.check_source_closed(from, to)?;
         let was_paused = run.sources.iter().any(Shard::is_frozen);
+        if run.sources.iter().any(Shard::is_fenced_late) {
+            self.connector.warn(&format!("a recovery has rolled {from} back, so it may also lack changes from before the copy's pause"));
+        }
         if was_paused && !run.targets.iter().all(Shard::is_importing) {
             let target = if route.is_some() { format!("this route from {to}") } else { to.into() };
             return Err(Error::failed(format!(
@@ -148,20 +153,6 @@ impl Admin {
         run.claim().await?;
         // During a pause, clients may be trying the target.
         if was_paused { Ok(()) } else { Ok(update_all(&mut run.targets, Shard::open_if_empty).await?) }
-    }
-
-    /// Warns of the routes that both keyspaces have, and that have not moved. A client that switched as a whole would miss their keys.
-    async fn warn_of_remaining_routes(&self, view: &ClusterView, from: &str, to: &str) {
-        let mut routes = select_routes(view, from, None).unwrap_or_default();
-        routes.retain(|route| view.keyspace(to).is_some_and(|target| target.route(&route.prefix).is_some()));
-        let fences = self.read_fences(routes.iter().filter_map(|route| route.shards.first()).map(String::as_str).collect()).await;
-        routes.retain(|route| route.shards.first().and_then(|shard| fences.get(shard)).is_none_or(|fence| !fence.state.is_read_only()));
-
-        if !routes.is_empty() {
-            let prefixes = Vec::from_iter(routes.iter().map(|route| format!("`{}`", route.prefix.escape_ascii()))).join(", ");
-            self.connector
-                .warn(&format!("clients must keep using {from} for {prefixes} until those keys are copied too; {to} would not find them"));
-        }
     }
 
     /// Opens the unfinished routes whose source no longer exists, and returns whether there were any.
@@ -179,10 +170,16 @@ impl Admin {
         self.check_reopened_sources(view, to, &run.sources, &run.targets).await?;
         if run.is_committed() {
             if options.dry_run {
+                let closable = run.recovered_sources(view);
+                run.sources.retain(|source| !closable.contains_key(&source.name));
                 return run.check_source_closed(from, to).map(|()| CopyReport::default());
             }
             Box::pin(self.repair_and_open(run, view, from, to)).await?;
-            return Ok(CopyReport { key_count: shard::count_keys(&run.targets).await?, is_finished: true, ..CopyReport::default() });
+            // The run leaves out the routes with a copy of their own.
+            let (copied, mut routes) = (select_routes(view, from, options.route.as_ref())?, select_routes(view, to, None)?);
+            routes.retain(|route| copied.iter().any(|source| source.prefix == route.prefix));
+            let key_count = shard::count_keys(&Shard::open_all(&run.target, &routes).await?).await?;
+            return Ok(CopyReport { key_count, is_finished: true, ..CopyReport::default() });
         }
         run.routes.iter().try_for_each(|route| check_route(view, route, to))?;
         run.check_target().await?;
@@ -253,15 +250,23 @@ impl Run {
         let (sources, targets) = (Shard::open_all(&source, &routes).await?, Shard::open_all(&target, &target_routes).await?);
         let mut run = Self { id, routes, source, target, sources, targets };
         if run.is_committed() && route.is_none() {
-            // A route that was added later has a copy of its own.
+            // A route that was added or rolled back later has a copy of its own.
             let is_separate = |shard: &&Shard| shard.fence.state == FenceState::Imported(copy_id(from, to, Some(&shard.prefix)));
             let separate = Vec::from_iter(run.targets.iter().filter(is_separate).map(|shard| shard.prefix.clone()));
             run.retain_routes(|prefix| !separate.contains(prefix));
         }
 
+        // The copy of one route takes over what a recovery has left of the whole copy.
+        let whole_copy = FenceState::Importing(copy_id(from, to, None));
+        let takes_over = route.is_some()
+            && run.targets.iter().any(|target| target.fence.state == whole_copy)
+            && !run.remaining_routes(from).is_empty()
+            && admin.is_whole_copy_committed(view, from, to).await;
+
         for (shard, is_source) in run.sources.iter().map(|shard| (shard, true)).chain(run.targets.iter().map(|shard| (shard, false))) {
             if let FenceState::Frozen(other) | FenceState::Moved(other) | FenceState::Importing(other) = &shard.fence.state
                 && *other != run.id
+                && !(takes_over && shard.fence.state == whole_copy)
             {
                 return Err(Error::failed(format!(
                     "{} is read-only because of `concur keyspace copy {other}`, which continues only with those arguments",
@@ -292,10 +297,11 @@ impl Run {
         if open.is_empty() || !self.is_committed() {
             return Ok(());
         }
-        Err(Error::failed(format!(
-            "the copy has finished, but {from} accepts writes too, in {open}. If that route is new, copy it with --route. After a \
-             restore or a recovery, move every client to {to}, and keep {from} until you have checked it for writes that {to} lacks"
-        )))
+        let advice = match self.remaining_routes(from).first() {
+            Some(prefix) => describe_remaining_route(from, to, prefix),
+            None => "keep both keyspaces. After a restore or a recovery, `concur recover` names the next step".into(),
+        };
+        Err(Error::failed(format!("the copy has finished, but {from} accepts writes too, in {open}; {advice}")))
     }
 
     async fn check_target(&self) -> Result {

@@ -62,7 +62,6 @@ impl Admin {
     ///
     /// Fails if the user is not an `admin`, or a step fails or takes longer than `wait_time`. A new plan continues from there.
     pub async fn apply_recovery(&self, confirmed: &RecoveryPlan, wait_time: Option<Duration>) -> Result<RecoveryPlan> {
-        let mut has_checked_copies = false;
         // A recovered directory may learn of further changes from its nodes, so the other steps are planned after it.
         for is_for_directory in [true, false] {
             if !confirmed.steps.iter().any(|step| step.is_for_directory() == is_for_directory) {
@@ -83,8 +82,7 @@ impl Admin {
                 if Some(step) == last_recovery
                     && let Ok(view) = coordinator.send(DirectoryRequest::list()).await
                 {
-                    self.restore_copy_fences(&view).await;
-                    has_checked_copies = true;
+                    self.close_confirmed_sources(&view).await;
                 }
             }
             if !is_for_directory {
@@ -93,7 +91,7 @@ impl Admin {
         }
 
         let (rest, Observation { survey, .. }) = self.plan_when_settled(SETTLING_TIME_MAX).await?;
-        if !has_checked_copies && confirmed.namespaces.iter().any(|namespace| namespace.action != NamespaceAction::Keep) {
+        if confirmed.namespaces.iter().any(|namespace| namespace.action != NamespaceAction::Keep) {
             self.restore_copy_fences(&survey.view).await;
         }
         Ok(rest)

@@ -16,7 +16,7 @@ use concur_kv::{
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-pub(super) const NOT_EMPTY: &str = "the target already has keys that this copy did not write; copy to empty routes";
+pub(super) const NOT_EMPTY: &str = "the target already has keys that this copy did not write; copy to empty routes, or save those keys, remove their route, and add it again";
 pub(super) const OUTAGE_TIME_MAX: Duration = Duration::from_secs(60);
 /// So many keys fit in one response, even with the largest values.
 pub(super) const BATCH_KEYS_MIN: usize = 16;
@@ -59,7 +59,11 @@ impl Shard {
 
     /// Whether the keys of a finished copy's source may differ from those that were copied.
     pub(super) fn has_missed_cutover(&self) -> bool {
-        !self.is_frozen() || self.fence.token & RouteOrigin::COUNTER_MASK == LATE_FENCE_COUNTER
+        !self.is_frozen() || self.is_fenced_late()
+    }
+
+    pub(super) fn is_fenced_late(&self) -> bool {
+        self.is_frozen() && self.fence.token & RouteOrigin::COUNTER_MASK == LATE_FENCE_COUNTER
     }
 
     pub(super) fn is_frozen(&self) -> bool {
@@ -137,7 +141,7 @@ impl Shard {
     }
 
     pub(super) async fn claim_target(self, token: u64, state: FenceState) -> Result<Self, ClientError> {
-        let condition = if self.fence.state == state { Txn::default() } else { self.if_empty() };
+        let condition = if self.is_importing() { Txn::default() } else { self.if_empty() };
         self.advance(token, Some(state), condition).await
     }
 
@@ -165,9 +169,9 @@ impl Shard {
     }
 
     /// Repeats the cutover in a source that has missed all or a part of it.
-    pub(super) async fn close_again(mut self, copy: String) -> Result<Self, ClientError> {
+    pub(super) async fn close_again(mut self, copy: String, origin: RouteOrigin) -> Result<Self, ClientError> {
         if !self.is_frozen() {
-            let token = self.origin().map_or(0, RouteOrigin::first_token) | LATE_FENCE_COUNTER;
+            let token = origin.first_token() | LATE_FENCE_COUNTER;
             self = self.advance(token, Some(FenceState::Frozen(copy.clone())), Txn::default()).await?;
         }
         self.mark_moved(copy).await

@@ -3,17 +3,24 @@
 use super::Run;
 use super::shard::{Shard, update_all};
 use crate::ClientError;
-use crate::admin::copy_fences::{copy_target, is_original, may_be_restored, origin_of};
+use crate::admin::copy_fences::{copy_target, may_be_restored, origin_of};
 use crate::admin::handle::Admin;
 use crate::directory::ClusterView;
-use concur_directory::keyspace_of_shard;
+use concur_directory::{RouteOrigin, keyspace_of_shard};
 use concur_kv::cross_txn::{Fence, FenceState};
 use std::collections::BTreeMap;
 
-/// The finished copy whose cutover a source shard has provably missed. `fences` are those of shards with its prefix.
-///
-/// The target's fence alone is no proof, because it only names the source, and a later keyspace may have that name too.
-pub(super) fn find_missed_copy(shard: &str, fences: &BTreeMap<String, Fence>, is_recovered: impl Fn(&str) -> bool) -> Option<String> {
+/// A finished copy whose cutover a shard of its source has missed.
+pub(super) struct MissedCopy {
+    pub(super) id: String,
+    /// The target's origin. The source may have lost its own.
+    pub(super) origin: RouteOrigin,
+    /// Whether a fence of the source confirms the copy. Otherwise an operator must, because the target's owner can write any fence.
+    pub(super) is_confirmed: bool,
+}
+
+/// `fences` are those of shards with this shard's prefix.
+pub(super) fn find_missed_copy(shard: &str, fences: &BTreeMap<String, Fence>, is_recovered: impl Fn(&str) -> bool) -> Option<MissedCopy> {
     let (keyspace, own) = (keyspace_of_shard(shard)?, fences.get(shard)?);
     let route = Vec::from_iter(fences.iter().filter(|(name, _)| keyspace_of_shard(name) == Some(keyspace)));
     if !is_recovered(shard) || route.iter().any(|(name, fence)| !fence.state.is_read_only() && !is_recovered(name)) {
@@ -25,23 +32,31 @@ pub(super) fn find_missed_copy(shard: &str, fences: &BTreeMap<String, Fence>, is
         let is_direct = copy_target(&fence.state, keyspace) == Some(keyspace_of_shard(target)?);
         let serves_reads = !own.state.is_read_only() || matches!(&own.state, FenceState::Frozen(id) if id == copy);
 
-        let has_witness =
+        let is_confirmed =
             route.iter().any(|(_, other)| matches!(&other.state, FenceState::Frozen(id) | FenceState::Moved(id) if id == copy));
-        // A recovered target may have missed a later copy of the keys back to this name.
-        let is_older = origin_of(shard, own) == origin_of(target, fence) && (is_original(shard, own) || !is_recovered(target));
-        (is_direct && serves_reads && (has_witness || is_older)).then(|| copy.clone())
+        // The source's name may have been reused, and a restored target may have been abandoned.
+        let origin = origin_of(target, fence)?;
+        let is_target_current = origin_of(shard, own) == Some(origin) && !is_recovered(target);
+        (is_direct && serves_reads && (is_confirmed || is_target_current)).then(|| MissedCopy { id: copy.clone(), origin, is_confirmed })
     })
 }
 
 impl Run {
-    pub(super) async fn close_recovered_sources(&mut self, view: &ClusterView) -> Result<(), ClientError> {
+    /// The sources that have missed this copy's cutover, by name.
+    pub(super) fn recovered_sources(&self, view: &ClusterView) -> BTreeMap<String, MissedCopy> {
         let mut routes = BTreeMap::<_, BTreeMap<_, _>>::new();
         for shard in self.sources.iter().chain(&self.targets) {
-            routes.entry(shard.prefix.clone()).or_default().insert(shard.name.clone(), shard.fence.clone());
+            routes.entry(&shard.prefix).or_default().insert(shard.name.clone(), shard.fence.clone());
         }
+        let find = |source: &Shard| find_missed_copy(&source.name, routes.get(&source.prefix)?, |shard| may_be_restored(view, shard));
+        self.sources.iter().filter_map(|source| Some((source.name.clone(), find(source)?))).collect()
+    }
+
+    pub(super) async fn close_recovered_sources(&mut self, view: &ClusterView) -> Result<(), ClientError> {
+        let mut copies = self.recovered_sources(view);
         update_all(&mut self.sources, |source| {
-            let copy = find_missed_copy(&source.name, &routes[&source.prefix], |shard| may_be_restored(view, shard));
-            async move { if let Some(copy) = copy { source.close_again(copy).await } else { Ok(source) } }
+            let copy = copies.remove(&source.name);
+            async move { if let Some(copy) = copy { source.close_again(copy.id, copy.origin).await } else { Ok(source) } }
         })
         .await
     }
@@ -51,7 +66,7 @@ impl Admin {
     /// Says how to read the sources that were fenced late, because clients may have written to them in between.
     pub(super) async fn warn_of_late_fences(&self, sources: &[Shard]) {
         let mut reads = String::new();
-        for source in sources.iter().filter(|source| source.is_frozen() && source.has_missed_cutover()) {
+        for source in sources.iter().filter(|source| source.is_fenced_late()) {
             reads += &match source.revision().await {
                 Ok(revision) => format!("\n  concur get '' --prefix --namespace {} --revision {revision} --output json", source.name),
                 Err(error) => format!("\n  {error}; repeat the copy to get this command"),
@@ -70,7 +85,6 @@ impl Admin {
 mod tests {
     use super::*;
     use FenceState::{Frozen, Imported, Importing, Moved, Open};
-    use concur_directory::RouteOrigin;
 
     const SHARDS: [&str; 3] = ["a.00000001.000", "a.00000001.001", "b.00000002.000"];
     const ALL: &[usize] = &[0, 1, 2];
@@ -79,35 +93,35 @@ mod tests {
         RouteOrigin::of_original(shard).unwrap().first_token()
     }
 
-    /// Whether the first shard is fenced again, given the tokens of the two keyspaces and the indexes of the recovered shards.
-    fn is_closed(states: [FenceState; 3], [source, target]: [u64; 2], recovered: &[usize]) -> bool {
-        let fences = states.into_iter().zip([source, source, target]).map(|(state, token)| Fence { token, state });
+    /// What the first shard has missed, given the target's token and the indexes of the recovered shards.
+    fn find(states: [FenceState; 3], token: u64, recovered: &[usize]) -> Option<MissedCopy> {
+        let fences = states.into_iter().zip([0, 0, token]).map(|(state, token)| Fence { token, state });
         let fences = SHARDS.map(String::from).into_iter().zip(fences).collect();
-        find_missed_copy(SHARDS[0], &fences, |name| recovered.iter().any(|&index| SHARDS[index] == name)).is_some()
+        find_missed_copy(SHARDS[0], &fences, |name| recovered.iter().any(|&index| SHARDS[index] == name))
     }
 
     #[test]
-    fn source_is_closed_only_after_a_finished_copy() {
-        let (copy, tokens) = (|| "a b".to_owned(), [0, origin(SHARDS[0])]);
-        assert!(is_closed([Open, Open, Imported(copy())], tokens, ALL));
-        assert!(is_closed([Frozen(copy()), Moved(copy()), Imported(copy())], tokens, &[0]));
-        assert!(!is_closed([Open, Frozen(copy()), Importing(copy())], tokens, ALL));
-        assert!(!is_closed([Moved(copy()), Moved(copy()), Imported(copy())], tokens, ALL));
-        // The second shard's fence is current, so the copy was cancelled.
-        assert!(!is_closed([Open, Open, Imported(copy())], tokens, &[0, 2]));
+    fn fence_of_the_source_confirms_only_a_finished_copy() {
+        let (copy, token) = (|| "a b".to_owned(), origin(SHARDS[0]));
+        assert!(find([Open, Moved(copy()), Imported(copy())], token, ALL).unwrap().is_confirmed);
+        assert!(find([Frozen(copy()), Moved(copy()), Imported(copy())], token, &[0]).unwrap().is_confirmed);
+        assert!(find([Open, Frozen(copy()), Importing(copy())], token, ALL).is_none());
+        assert!(find([Moved(copy()), Moved(copy()), Imported(copy())], token, ALL).is_none());
     }
 
     #[test]
-    fn source_with_another_origin_needs_a_fenced_shard_as_proof() {
-        let (copy, tokens) = (|| "a b".to_owned(), [0, origin("a.00000009.000")]);
-        assert!(!is_closed([Open, Open, Imported(copy())], tokens, &[0, 1]));
-        assert!(is_closed([Open, Frozen(copy()), Imported(copy())], tokens, &[0]));
+    fn target_alone_counts_only_if_it_is_current_and_has_the_same_origin() {
+        let (states, token) = (|| [Open, Open, Imported("a b".into())], origin(SHARDS[0]));
+        assert!(!find(states(), token, &[0, 1]).unwrap().is_confirmed);
+        assert!(find(states(), token, ALL).is_none());
+        assert!(find(states(), token, &[0]).is_none());
+        assert!(find(states(), origin("a.00000009.000"), &[0, 1]).is_none());
     }
 
     #[test]
-    fn copies_in_both_directions_are_ordered_only_by_a_current_fence() {
-        let (states, tokens) = (["b a", "b a", "a b"].map(|copy| Imported(copy.into())), [origin("a.00000009.000"); 2]);
-        assert!(is_closed(states.clone(), tokens, &[0, 1]));
-        assert!(!is_closed(states, tokens, ALL));
+    fn source_that_missed_its_own_import_gets_the_origin_of_the_target() {
+        let token = origin("x.00000009.000");
+        let missed = find([Open, Moved("a b".into()), Imported("a b".into())], token, &[0]).unwrap();
+        assert_eq!(missed.origin.first_token(), token);
     }
 }

@@ -48,7 +48,7 @@ impl Admin {
                     .warn(&format!("{to} lacks the route `{prefix}`, whose keys are only in {from}; add it, and repeat the copy"));
             } else if damaged.iter().any(|target| target.prefix == route.prefix) {
                 check_route(view, route, to)?;
-                self.keyspace_admin(to).await?.repair_users(&self.keyspace_admin(from).await?, &route.prefix, &names).await?;
+                self.keyspace_admin(to).await?.repair_users(view, &self.keyspace_admin(from).await?, &route.prefix, &names).await?;
             }
         }
 

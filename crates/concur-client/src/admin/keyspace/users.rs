@@ -5,9 +5,11 @@
 use super::{KeyspaceAdmin, ShardResults, run_all};
 use crate::admin::connection::{RequestKind, client};
 use crate::admin::connector::Purpose;
+use crate::admin::copy_fences::may_be_restored;
 use crate::admin::error::{Error, ErrorKind, Result};
 use crate::admin::routing::Target;
 use crate::admin::shard_messages::join_namespaces;
+use crate::directory::ClusterView;
 use crate::scope::Scope;
 use crate::{ClientError, Store};
 use bytes::Bytes;
@@ -185,20 +187,35 @@ impl KeyspaceAdmin {
     }
 
     /// Gives the damaged shards of a finished copy the users of their route's other shards. If there are none, only a shard without
-    /// authentication gets those of `source`, because they may have been revoked since.
-    pub(crate) async fn repair_users(&self, source: &Self, prefix: &[u8], damaged: &[String]) -> Result {
+    /// authentication gets those of `source`, because they may have been revoked since. A recovered one loses what `source` lacks.
+    pub(crate) async fn repair_users(&self, view: &ClusterView, source: &Self, prefix: &[u8], damaged: &[String]) -> Result {
         let mut intact = self.users_of_route(prefix).await?;
         let mut targets = Vec::from_iter(damaged.iter().filter_map(|shard| intact.shards.succeeded.remove_entry(shard)));
+        let mut protected = Vec::new();
         if intact.shards.succeeded.is_empty() {
-            let skipped = Vec::from_iter(targets.extract_if(.., |(_, entries)| entries.contains(&AuthEntry::Enabled)));
-            if !skipped.is_empty() {
-                let (shards, keyspace) = (join_namespaces(skipped.iter().map(|(shard, _)| shard.as_str())), &self.name);
-                self.admin.connector.warn(&format!("no users are copied to {shards}; check `concur user list --keyspace {keyspace}`"));
-            }
+            protected.extend(targets.extract_if(.., |(_, entries)| entries.contains(&AuthEntry::Enabled)));
             intact = source.users_of_route(prefix).await?;
+        }
+        if !protected.is_empty() {
+            let (shards, keyspace) = (join_namespaces(protected.iter().map(|(shard, _)| shard.as_str())), &self.name);
+            self.admin
+                .connector
+                .warn(&format!("no users or passwords are copied to {shards}; check `concur auth status --keyspace {keyspace}`"));
         }
 
         let wanted = BTreeSet::from_iter(intact.shards.succeeded.values().flatten());
+        let mut removed = BTreeSet::new();
+        for (shard, mut entries) in protected.into_iter().filter(|(shard, _)| may_be_restored(view, shard)) {
+            let mut revoked = take_revoked(&wanted, &mut entries);
+            revoked.retain(|(_, command)| !matches!(command, AuthCommand::UserChangePassword { .. }));
+            removed.extend(revoked.iter().map(|(entry, _)| entry.to_string()));
+            self.execute(&shard, revoked.into_iter().map(|(_, command)| command).collect()).await?;
+        }
+        for entry in removed {
+            let (prefix, source) = (prefix.escape_ascii(), &source.name);
+            self.admin.connector.warn(&format!("route `{prefix}`: {entry} was removed, because it is missing or different in {source}"));
+        }
+
         for (shard, mut entries) in targets {
             intact.check().map_err(|error| Error::failed(format!("cannot copy the users to {shard}: {error}")))?;
             let mut commands = Vec::from_iter(take_revoked(&wanted, &mut entries).into_iter().map(|(_, command)| command));
