@@ -25,15 +25,23 @@ fn add_keyspaces(cluster: Cluster, lagging: &str) -> (Cluster, String) {
     (cluster, lagging.to_string())
 }
 
-/// Adds the route `x` to both keyspaces. Its only shard runs like the lagging one in those of `lagging`, and on n1 in any other.
-fn add_second_route(cluster: &Cluster, lagging: &[&str]) -> [String; 2] {
+fn place_lagging(cluster: &Cluster, shard: &str) {
+    for members in ["n0", "n0 --observers n2"] {
+        cluster.cli().retry(&format!("namespace set {shard} --members {members}"));
+    }
+}
+
+/// Adds the route `x` to both keyspaces. Returns its only shard in each.
+fn add_second_route(cluster: &Cluster, is_lagging: bool) -> [String; 2] {
     ["a", "b"].map(|name| {
         let before = cluster.cli().run(&format!("keyspace describe {name}"));
         cluster.cli().run(&format!("keyspace add-route {name} x --shards 1 --replicas 1"));
         let listing = cluster.cli().run(&format!("keyspace describe {name}"));
         let shard = listing.split_whitespace().find(|word| word.ends_with(".000") && !before.contains(word)).unwrap();
-        for members in if lagging.contains(&name) { &["n0", "n0 --observers n2"][..] } else { &["n1"] } {
-            cluster.cli().retry(&format!("namespace set {shard} --members {members}"));
+        if is_lagging {
+            place_lagging(cluster, shard)
+        } else {
+            drop(cluster.cli().retry(&format!("namespace set {shard} --members n1")))
         }
         shard.to_owned()
     })
@@ -136,9 +144,7 @@ fn matrix_repair_takes_missing_keys_from_a_recovered_source() {
     let (mut cluster, source) = start("a");
     let listing = cluster.cli().run("keyspace describe b");
     let target = listing.split_whitespace().find(|word| word.starts_with("b.")).unwrap();
-    for members in ["n0", "n0 --observers n2"] {
-        cluster.cli().retry(&format!("namespace set {target} --members {members}"));
-    }
+    place_lagging(&cluster, target);
     put_keys(&cluster, "k", "saved");
     let expected = cluster.cli().run("get --keyspace a --prefix k");
     stop_observer(&mut cluster, &source, "k");
@@ -156,7 +162,7 @@ fn matrix_repair_takes_missing_keys_from_a_recovered_source() {
 fn matrix_route_that_was_rolled_back_at_both_ends_moves_by_itself() {
     for has_seen_first_run in [true, false] {
         let (mut cluster, _) = start("a");
-        let [source, target] = add_second_route(&cluster, &["a", "b"]);
+        let [source, target] = add_second_route(&cluster, true);
         cluster.cli().retry("put --keyspace a x old");
         let copy_route = "keyspace copy a b --route x --finish";
         if has_seen_first_run {
@@ -169,7 +175,7 @@ fn matrix_route_that_was_rolled_back_at_both_ends_moves_by_itself() {
 
         let (warnings, advice) = (recover(&mut cluster, "recover --lost n0 --yes"), "concur keyspace copy a b --route 'x' --finish");
         assert!(warnings.contains(advice), "{warnings}");
-        cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &[advice]);
+        cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &[advice, "first save"]);
 
         cluster.cli().run("put --keyspace a x new");
         cluster.cli().run(copy_route);
@@ -182,12 +188,17 @@ fn matrix_route_that_was_rolled_back_at_both_ends_moves_by_itself() {
 #[test]
 #[ignore = "run by `cargo xtask full matrix`"]
 fn matrix_repair_of_a_whole_route_removes_revoked_users() {
-    let (mut cluster, _) = add_keyspaces(listed_nodes(&["paris"; 3]).with_root_password().start_all(), "b");
-    let [_, target] = add_second_route(&cluster, &["b"]);
+    let (mut cluster, source) = add_keyspaces(listed_nodes(&["paris"; 3]).with_root_password().start_all(), "a");
+    let listing = cluster.cli().run("keyspace describe b");
+    let targets = Vec::from_iter(listing.split_whitespace().filter(|word| word.starts_with("b.")));
+    targets.iter().for_each(|target| place_lagging(&cluster, target));
+    let target = targets[0];
+    add_second_route(&cluster, false);
     for line in ["user add alice:pw --keyspace a", "user add bob:pw --keyspace a", "keyspace copy a b"] {
         cluster.cli().retry(line);
     }
-    stop_observer(&mut cluster, &target, "x");
+    cluster.cli_at(&[2]).retry(&format!("get k --prefix -n {source}"));
+    stop_observer(&mut cluster, target, "k");
     cluster.cli().retry("user remove bob --keyspace a");
     cluster.cli().retry("keyspace copy a b --finish");
 

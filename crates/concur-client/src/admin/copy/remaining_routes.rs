@@ -4,7 +4,6 @@
 
 use super::shard::Shard;
 use super::{Run, copy_id};
-use crate::admin::copy_fences::may_be_restored;
 use crate::admin::handle::Admin;
 use crate::directory::{ClusterView, RouteView};
 use bytes::Bytes;
@@ -20,11 +19,7 @@ impl Admin {
         let states = |route: &RouteView| Option::<Vec<_>>::from_iter(route.shards.iter().map(|shard| Some(&fences.get(shard)?.state)));
         for [source, target] in shared {
             if states(source).zip(states(target)).is_some_and(|(sources, targets)| is_remaining(from, &sources, &targets)) {
-                let mut warning = describe_remaining_route(from, to, &source.prefix);
-                if source.shards.iter().any(|shard| may_be_restored(view, shard)) {
-                    warning += &format!(". That replaces its keys and users in {to}; first save any that {from} has lost in a recovery");
-                }
-                self.connector.warn(&warning);
+                self.connector.warn(&describe_remaining_route(from, to, &source.prefix));
             }
         }
     }
@@ -59,7 +54,10 @@ fn is_remaining(from: &str, sources: &[&FenceState], targets: &[&FenceState]) ->
 
 pub(super) fn describe_remaining_route(from: &str, to: &str, prefix: &Bytes) -> String {
     let (copy, prefix) = (copy_id(from, to, Some(prefix)), prefix.escape_ascii());
-    format!("clients must use {from} for `{prefix}`, and not {to}, until `concur keyspace copy {copy} --finish` has moved that route")
+    format!(
+        "clients must use {from} for `{prefix}`, and not {to}, until `concur keyspace copy {copy} --finish` has moved that route. \
+         That may replace its keys and users in {to}, so after a recovery, first save any that {from} has lost"
+    )
 }
 
 pub(super) fn shard_names<'a>(routes: impl IntoIterator<Item = &'a RouteView>) -> Vec<&'a str> {

@@ -48,8 +48,22 @@ impl Run {
         for shard in self.sources.iter().chain(&self.targets) {
             routes.entry(&shard.prefix).or_default().insert(shard.name.clone(), shard.fence.clone());
         }
-        let find = |source: &Shard| find_missed_copy(&source.name, routes.get(&source.prefix)?, |shard| may_be_restored(view, shard));
+        let find = |source: &Shard| {
+            let copy = find_missed_copy(&source.name, routes.get(&source.prefix)?, |shard| may_be_restored(view, shard));
+            copy.or_else(|| self.confirm_by_route(view, source))
+        };
         self.sources.iter().filter_map(|source| Some((source.name.clone(), find(source)?))).collect()
+    }
+
+    /// If a route's whole target was rolled back, a fenced shard of its source confirms the copy, because another route has finished.
+    fn confirm_by_route(&self, view: &ClusterView, source: &Shard) -> Option<MissedCopy> {
+        let fenced = self.sources.iter().find(|other| other.prefix == source.prefix && other.is_frozen())?;
+        let (id, origin) = (self.id.clone(), fenced.origin()?);
+        (self.is_committed() && !source.is_frozen() && may_be_restored(view, &source.name)).then_some(MissedCopy {
+            id,
+            origin,
+            is_confirmed: true,
+        })
     }
 
     pub(super) async fn close_recovered_sources(&mut self, view: &ClusterView) -> Result<(), ClientError> {

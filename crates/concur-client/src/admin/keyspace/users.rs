@@ -203,10 +203,12 @@ impl KeyspaceAdmin {
                 .warn(&format!("no users or passwords are copied to {shards}; check `concur auth status --keyspace {keyspace}`"));
         }
 
-        let wanted = BTreeSet::from_iter(intact.shards.succeeded.values().flatten());
+        // A recovered source shard may have missed a revocation too. If all are recovered, one that lacks an entry is enough.
+        let (recovered, current): (Vec<_>, Vec<_>) = intact.shards.succeeded.iter().partition(|(shard, _)| may_be_restored(view, shard));
+        let references = if current.is_empty() { recovered } else { current };
         let mut removed = BTreeSet::new();
         for (shard, mut entries) in protected.into_iter().filter(|(shard, _)| may_be_restored(view, shard)) {
-            let mut revoked = take_revoked(&wanted, &mut entries);
+            let mut revoked = Vec::from_iter(references.iter().flat_map(|(_, kept)| take_revoked(&kept.iter().collect(), &mut entries)));
             revoked.retain(|(_, command)| !matches!(command, AuthCommand::UserChangePassword { .. }));
             removed.extend(revoked.iter().map(|(entry, _)| entry.to_string()));
             self.execute(&shard, revoked.into_iter().map(|(_, command)| command).collect()).await?;
@@ -216,6 +218,7 @@ impl KeyspaceAdmin {
             self.admin.connector.warn(&format!("route `{prefix}`: {entry} was removed, because it is missing or different in {source}"));
         }
 
+        let wanted = BTreeSet::from_iter(intact.shards.succeeded.values().flatten());
         for (shard, mut entries) in targets {
             intact.check().map_err(|error| Error::failed(format!("cannot copy the users to {shard}: {error}")))?;
             let mut commands = Vec::from_iter(take_revoked(&wanted, &mut entries).into_iter().map(|(_, command)| command));
