@@ -210,6 +210,25 @@ fn matrix_repair_of_a_whole_route_removes_revoked_users() {
 }
 
 #[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_outdated_source_does_not_overwrite_a_rolled_back_target() {
+    let (mut cluster, source) = start("a");
+    let listing = cluster.cli().run("keyspace describe b");
+    listing.split_whitespace().filter(|word| word.starts_with("b.")).for_each(|target| place_lagging(&cluster, target));
+    cluster.cli().retry("keyspace copy a b");
+    for target in listing.split_whitespace().filter(|word| word.starts_with("b.")) {
+        cluster.cli_at(&[2]).retry(&format!("get k --prefix -n {target}"));
+    }
+    stop_observer(&mut cluster, &source, "k");
+    cluster.cli().retry("keyspace copy a b --finish");
+
+    recover(&mut cluster, "recover --lost n0 --yes");
+    cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["b may have newer keys", "--cancel"]);
+    cluster.cli().run("keyspace copy a b --cancel");
+    cluster.cli().run("keyspace copy a b --finish");
+}
+
+#[test]
 fn repeated_copy_fills_a_route_that_was_created_again() {
     let cluster = listed_nodes(&["paris"]).start_all();
     let add_route = |route: &str| cluster.cli().run(&format!("keyspace add-route {route} --shards 1 --replicas 1"));

@@ -182,6 +182,7 @@ impl Admin {
             return Ok(CopyReport { key_count, is_finished: true, ..CopyReport::default() });
         }
         run.routes.iter().try_for_each(|route| check_route(view, route, to))?;
+        run.check_sources_current(view, to)?;
         run.check_target().await?;
         if options.dry_run {
             return Ok(CopyReport::default());

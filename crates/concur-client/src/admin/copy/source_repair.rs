@@ -4,6 +4,7 @@ use super::Run;
 use super::shard::{Shard, update_all};
 use crate::ClientError;
 use crate::admin::copy_fences::{copy_target, may_be_restored, origin_of};
+use crate::admin::error::Error;
 use crate::admin::handle::Admin;
 use crate::directory::ClusterView;
 use concur_directory::{RouteOrigin, keyspace_of_shard};
@@ -64,6 +65,19 @@ impl Run {
             origin,
             is_confirmed: true,
         })
+    }
+
+    /// Fails if an uncommitted run would overwrite the target from a source shard that has missed the cutover of the others.
+    pub(super) fn check_sources_current(&self, view: &ClusterView, to: &str) -> Result<(), Error> {
+        let is_at_risk = self.sources.iter().any(Shard::is_moved) && self.targets.iter().all(Shard::is_importing);
+        match self.sources.iter().find(|source| is_at_risk && source.has_missed_cutover() && may_be_restored(view, &source.name)) {
+            Some(source) => Err(Error::failed(format!(
+                "a recovery may have rolled {} back, so {to} may have newer keys and users. Run this copy with --cancel, make those \
+                 changes in the source, and then repeat it",
+                source.name
+            ))),
+            None => Ok(()),
+        }
     }
 
     pub(super) async fn close_recovered_sources(&mut self, view: &ClusterView) -> Result<(), ClientError> {

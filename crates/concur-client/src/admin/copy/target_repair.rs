@@ -41,6 +41,7 @@ impl Admin {
 
         let damaged = Vec::from_iter(run.targets.extract_if(.., |target| needs_repair(view, target)));
         let names = Vec::from_iter(damaged.iter().map(|target| target.name.clone()));
+        let outdated = Vec::from_iter(run.sources.iter().filter(|source| source.has_missed_cutover()).map(|source| source.name.clone()));
         for route in &run.routes {
             if select_routes(view, to, Some(&route.prefix)).is_err() {
                 let prefix = route.prefix.escape_ascii();
@@ -48,7 +49,10 @@ impl Admin {
                     .warn(&format!("{to} lacks the route `{prefix}`, whose keys are only in {from}; add it, and repeat the copy"));
             } else if damaged.iter().any(|target| target.prefix == route.prefix) {
                 check_route(view, route, to)?;
-                self.keyspace_admin(to).await?.repair_users(view, &self.keyspace_admin(from).await?, &route.prefix, &names).await?;
+                self.keyspace_admin(to)
+                    .await?
+                    .repair_users(view, &self.keyspace_admin(from).await?, &route.prefix, &names, &outdated)
+                    .await?;
             }
         }
 

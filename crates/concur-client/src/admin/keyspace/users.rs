@@ -188,13 +188,24 @@ impl KeyspaceAdmin {
 
     /// Gives the damaged shards of a finished copy the users of their route's other shards. If there are none, only a shard without
     /// authentication gets those of `source`, because they may have been revoked since. A recovered one loses what `source` lacks.
-    pub(crate) async fn repair_users(&self, view: &ClusterView, source: &Self, prefix: &[u8], damaged: &[String]) -> Result {
+    /// The `outdated` source shards count only if there are no others.
+    pub(crate) async fn repair_users(
+        &self,
+        view: &ClusterView,
+        source: &Self,
+        prefix: &[u8],
+        damaged: &[String],
+        outdated: &[String],
+    ) -> Result {
         let mut intact = self.users_of_route(prefix).await?;
         let mut targets = Vec::from_iter(damaged.iter().filter_map(|shard| intact.shards.succeeded.remove_entry(shard)));
         let mut protected = Vec::new();
         if intact.shards.succeeded.is_empty() {
             protected.extend(targets.extract_if(.., |(_, entries)| entries.contains(&AuthEntry::Enabled)));
             intact = source.users_of_route(prefix).await?;
+            if !intact.shards.succeeded.keys().all(|shard| outdated.contains(shard)) {
+                intact.shards.succeeded.retain(|shard, _| !outdated.contains(shard));
+            }
         }
         if !protected.is_empty() {
             let (shards, keyspace) = (join_namespaces(protected.iter().map(|(shard, _)| shard.as_str())), &self.name);
@@ -203,12 +214,10 @@ impl KeyspaceAdmin {
                 .warn(&format!("no users or passwords are copied to {shards}; check `concur auth status --keyspace {keyspace}`"));
         }
 
-        // A recovered source shard may have missed a revocation too. If all are recovered, one that lacks an entry is enough.
-        let (recovered, current): (Vec<_>, Vec<_>) = intact.shards.succeeded.iter().partition(|(shard, _)| may_be_restored(view, shard));
-        let references = if current.is_empty() { recovered } else { current };
         let mut removed = BTreeSet::new();
         for (shard, mut entries) in protected.into_iter().filter(|(shard, _)| may_be_restored(view, shard)) {
-            let mut revoked = Vec::from_iter(references.iter().flat_map(|(_, kept)| take_revoked(&kept.iter().collect(), &mut entries)));
+            let mut revoked =
+                Vec::from_iter(intact.shards.succeeded.values().flat_map(|kept| take_revoked(&kept.iter().collect(), &mut entries)));
             revoked.retain(|(_, command)| !matches!(command, AuthCommand::UserChangePassword { .. }));
             removed.extend(revoked.iter().map(|(entry, _)| entry.to_string()));
             self.execute(&shard, revoked.into_iter().map(|(_, command)| command).collect()).await?;
