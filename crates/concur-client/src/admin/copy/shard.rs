@@ -16,7 +16,8 @@ use concur_kv::{
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-pub(super) const NOT_EMPTY: &str = "the target already has keys that may not come from this source; copy to empty routes, or save those keys, remove their route, and add it again";
+pub(super) const NOT_EMPTY: &str = "the target already has keys that may not come from this source; copy to empty routes. If no \
+     client uses the target, you can back it up, remove that route, and add it again";
 pub(super) const OUTAGE_TIME_MAX: Duration = Duration::from_secs(60);
 /// So many keys fit in one response, even with the largest values.
 pub(super) const BATCH_KEYS_MIN: usize = 16;

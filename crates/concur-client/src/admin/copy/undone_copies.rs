@@ -123,8 +123,8 @@ fn find_conflicts(fences: &BTreeMap<String, Fence>, is_recovered: impl Fn(&str) 
             if let Some((own, theirs)) = origin.zip(other_origin).filter(|(own, theirs)| is_source || !own.is_unrelated_to(*theirs)) {
                 let (first, second, verb) = (keyspace.min(other), keyspace.max(other), if own == theirs { "are" } else { "may be" });
                 conflicts.insert(format!(
-                    "{first} and {second} {verb} copies of the same keys, and both accept writes. Move every client to the one that was in \
-                     use last, and keep the other until you have checked it for newer writes"
+                    "{first} and {second} {verb} copies of the same keys, and both accept writes. Move every client to the one that was \
+                     active before the recovery or restore, and keep the other until you have checked it for newer writes"
                 ));
             } else if let FenceState::Frozen(copy) | FenceState::Moved(copy) = &other_fence.state
                 && is_incomplete
