@@ -19,6 +19,8 @@ const TOLERANCE: f64 = 0.15;
 const LOCAL_READ_TOLERANCE_MS: f64 = 2.0;
 /// A member's share of one core. Five members and the load generator must fit on two cores.
 const CPU_PERCENT: u32 = 15;
+/// The ratio of two single measurements varies by about as much as the tolerance.
+const CAPACITY_ROUNDS: usize = 10;
 const WARM_UP_WRITES: usize = 10;
 const MEASURED_WRITES: usize = 41;
 
@@ -277,16 +279,17 @@ async fn measure_capacity(replicas: usize) -> f64 {
 #[tokio::test]
 #[ignore = "measures throughput, as root: cargo xtask full lab"]
 async fn capacity_by_replica_count_matches_equal_cpu_quotas() {
-    for replicas in [3, 5] {
-        let mut ratios = Vec::new();
-        for _ in 0..3 {
-            ratios.push(measure_capacity(replicas).await / measure_capacity(1).await);
-        }
-        ratios.sort_by(f64::total_cmp);
+    let mut rounds = Vec::new();
+    for _ in 0..CAPACITY_ROUNDS {
+        rounds.push([measure_capacity(3).await, measure_capacity(1).await, measure_capacity(5).await]);
+    }
+    println!("writes/s of 3, 1 and 5 replicas: {rounds:.0?}");
 
+    let total = |column: usize| rounds.iter().map(|round| round[column]).sum::<f64>();
+    for (replicas, measured) in [(3, total(0) / total(1)), (5, total(2) / total(1))] {
         let predicted = predict_capacity(replicas) / predict_capacity(1);
-        println!("{replicas} replicas against one: predicted {predicted:.2}, measured {ratios:.2?}");
-        assert!((ratios[1] / predicted - 1.0).abs() <= TOLERANCE);
+        println!("{replicas} replicas against one: predicted {predicted:.2}, measured {measured:.2}");
+        assert!((measured / predicted - 1.0).abs() <= TOLERANCE);
     }
 }
 

@@ -84,7 +84,7 @@ fn report_begins_with_three_answers_and_the_map() {
 /// The ratios to one replica are those of real processes, from the simulator's README.
 #[test]
 fn capacity_by_replica_count_matches_the_measurements() {
-    for (value_bytes, measured) in [(256, [1.48, 1.85]), (4096, [0.92, 0.87])] {
+    for (value_bytes, measured) in [(256, [1.63, 1.83]), (4096, [0.92, 0.87])] {
         let [one, three, five] = [1, 3, 5].map(|replicas| {
             let candidates = format!("regions = [\"ohio\"], strategies = \"raft\", objective = \"throughput\", replicas = {replicas}");
             let text = format!("clients = {{ ohio = 1 }}\nworkload = {{ value_bytes = {value_bytes} }}\ncandidates = {{ {candidates} }}");
