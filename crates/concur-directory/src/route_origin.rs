@@ -2,7 +2,7 @@
 //! most one should accept writes.
 //!
 //! A fence's token holds the origin in its upper 40 bits: a marker of 8 bits, and a hash of the first route. They are zero before any
-//! copy. They are random in an unfinished target, and after a copy by an earlier release. Fences and backups store this layout.
+//! copy. They mean no origin in an unfinished target, or after a copy by an earlier release. Fences and backups store this layout.
 
 use crate::route::ShardName;
 use std::fmt;

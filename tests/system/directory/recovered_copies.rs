@@ -175,9 +175,13 @@ fn matrix_route_that_was_rolled_back_at_both_ends_moves_by_itself() {
 
         let (warnings, advice) = (recover(&mut cluster, "recover --lost n0 --yes"), "concur keyspace copy a b --route 'x' --finish");
         assert!(warnings.contains(advice), "{warnings}");
-        cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &[advice, "first save"]);
+        cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &[advice]);
 
         cluster.cli().run("put --keyspace a x new");
+        if has_seen_first_run {
+            cluster.cli().command(copy_route).assert_fails_with(1, &["b may have newer keys", "a b --route 'x' --cancel"]);
+            cluster.cli().run("keyspace copy a b --route x --cancel");
+        }
         cluster.cli().run(copy_route);
         assert!(cluster.cli().run("get --keyspace b x").contains("new"));
         cluster.cli().command("put --keyspace a x late").assert_fails_with(3, &["read-only"]);
@@ -226,6 +230,94 @@ fn matrix_outdated_source_does_not_overwrite_a_rolled_back_target() {
     cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["b may have newer keys", "--cancel"]);
     cluster.cli().run("keyspace copy a b --cancel");
     cluster.cli().run("keyspace copy a b --finish");
+}
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_recovered_source_does_not_overwrite_the_keys_that_it_has_lost() {
+    let (mut cluster, source) = start("a");
+    put_keys(&cluster, "k", "old");
+    cluster.cli().retry("keyspace copy a b");
+    stop_observer(&mut cluster, &source, "k");
+    put_keys(&cluster, "k", "new");
+    cluster.cli().retry("keyspace copy a b");
+
+    recover(&mut cluster, "recover --lost n0 --yes");
+    assert!(cluster.cli().retry("get --keyspace a --prefix k").contains("old"));
+    cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["b may have newer keys"]);
+    assert!(!cluster.cli().run("get --keyspace b --prefix k").contains("old"));
+}
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_recovery_closes_a_source_whose_target_was_copied_on() {
+    for is_awaited in [true, false] {
+        let (mut cluster, source) = start("a");
+        cluster.cli().run("keyspace create c");
+        cluster.cli().run("keyspace add-route c k --shards 1 --replicas 1");
+        let listing = cluster.cli().run("keyspace describe c");
+        let last = listing.split_whitespace().find(|word| word.starts_with("c.")).unwrap();
+        cluster.cli().retry(&format!("namespace set {last} --members n1"));
+        stop_observer(&mut cluster, &source, "k");
+        cluster.cli().retry("keyspace copy a b --finish");
+        cluster.cli().retry("keyspace copy b c --finish");
+
+        recover(&mut cluster, &format!("namespace recover {source} --yes --wait={is_awaited}"));
+        if !is_awaited {
+            cluster.cli().retry_until("recover", |output| text(&output.stderr).contains("close it with `concur recover --yes`"));
+            cluster.cli().retry_until("recover --yes", |output| text(&output.stderr).contains("is closed again"));
+        }
+        (0..12).for_each(|i| cluster.cli().command(&format!("put --keyspace a k{i} late")).assert_fails_with(3, &["read-only"]));
+        cluster.cli().run("put --keyspace c k 1");
+    }
+}
+
+#[test]
+#[ignore = "run by `cargo xtask full matrix`"]
+fn matrix_target_without_authentication_gets_no_user_of_an_outdated_source_shard() {
+    let (mut cluster, source) = start("a");
+    add_second_route(&cluster, false);
+    for line in ["user add alice:pw --keyspace a", "user add bob:pw --keyspace a"] {
+        cluster.cli().retry(line);
+    }
+    stop_observer(&mut cluster, &source, "k");
+    cluster.cli().retry("user remove bob --keyspace a");
+    cluster.cli().retry("keyspace copy a b --finish");
+    recover(&mut cluster, "recover --lost n0 --yes");
+    assert!(cluster.cli().retry(&format!("user list -n {source}")).contains("bob"));
+
+    for line in ["keyspace remove-route b k --yes", "keyspace add-route b k --shards 1 --replicas 1", "keyspace copy a b --finish"] {
+        cluster.cli().retry(line);
+    }
+    let users = cluster.cli().run("user list --keyspace b");
+    assert!(users.contains("alice") && !users.contains("bob"), "{users}");
+}
+
+#[test]
+fn copy_from_a_restored_source_continues_only_after_a_cancellation() {
+    let cluster = listed_nodes(&["paris"]).start_all();
+    for name in ["a", "b"] {
+        cluster.cli().retry(&format!("keyspace create {name}"));
+        cluster.cli().run(&format!("keyspace add-route {name} k --shards 1 --replicas 1"));
+    }
+    ["put --keyspace a k old", "keyspace copy a b", "backup save saved"].iter().for_each(|line| drop(cluster.cli().run(line)));
+
+    // Two restores of one backup have different histories.
+    for _ in 0..2 {
+        for line in ["put --keyspace a k new", "keyspace copy a b", "namespace restore --keyspace a --from saved --yes"] {
+            cluster.cli().run(line);
+        }
+        for flag in ["--dry-run", "--finish"] {
+            cluster.cli().command(&format!("keyspace copy a b {flag}")).assert_fails_with(1, &["b may have newer keys", "`k`"]);
+        }
+        let output = cluster.cli().command("keyspace copy a b --cancel").output().unwrap();
+        assert!(output.status.success() && text(&output.stderr).contains("The next copy replaces them"), "{output:?}");
+        assert!(cluster.cli().run("get --keyspace b k").contains("new"));
+    }
+
+    cluster.cli().run("keyspace copy a b");
+    cluster.cli().run("keyspace copy a b --finish");
+    assert!(cluster.cli().run("get --keyspace b k").contains("old"));
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod mirror;
 mod other_copies;
 mod remaining_routes;
 mod shard;
+mod source_history;
 mod source_repair;
 mod target_repair;
 mod undone_copies;
@@ -27,6 +28,7 @@ use concur_kv::cross_txn::FenceState;
 use mirror::Mirror;
 use remaining_routes::describe_remaining_route;
 use shard::{Shard, update_all};
+use source_history::SourceHistories;
 use std::time::{Duration, Instant};
 
 /// How often a run starts again because a compaction has overtaken its watch.
@@ -82,7 +84,8 @@ impl Admin {
     ///
     /// Fails if the target lacks a route of the source, allows more regions, has keys of its own, or is in another copy. Also fails
     /// if a shard is unavailable for a minute, the pause would be too long, another call takes over, or a read-only source's keys are in
-    /// use in a third keyspace.
+    /// use in a third keyspace. If the source was restored or recovered since an earlier call, the target may have newer keys, so it fails
+    /// until [`cancel_keyspace_copy`](Self::cancel_keyspace_copy) has accepted their loss.
     pub async fn copy_keyspace(&self, from: &str, to: &str, options: &CopyOptions) -> Result<CopyReport> {
         let (mut restart_count, mut write_count, mut own_tokens) = (0, 0, None);
         loop {
@@ -141,7 +144,12 @@ impl Admin {
         if run.sources.iter().any(Shard::is_fenced_late) {
             self.connector.warn(&format!("a recovery has rolled {from} back, so it may also lack changes from before the copy's pause"));
         }
-        if was_paused && !run.targets.iter().all(Shard::is_importing) {
+        let histories = run.read_source_histories().await?;
+        let rollback = histories.describe_rollback(&run.targets, from, to).filter(|_| !run.is_committed());
+        if was_paused && rollback.is_some() {
+            // Some target shards may have been rolled back to before their claim, and clients may have written to them.
+            run.check_target().await?;
+        } else if was_paused && !run.targets.iter().all(Shard::is_importing) {
             let target = if route.is_some() { format!("this route from {to}") } else { to.into() };
             return Err(Error::failed(format!(
                 "the copy has finished, and {to} may have newer data; to return to {from} and lose that, remove {target} first"
@@ -150,7 +158,10 @@ impl Admin {
         run.targets.retain(Shard::is_importing);
         run.check_target().await?;
         self.check_reopened_sources(&view, to, &run.sources, &run.targets).await?;
-        run.claim().await?;
+        run.claim(&histories).await?;
+        if let Some(rollback) = rollback {
+            self.connector.warn(&format!("{rollback}. The next copy replaces them"));
+        }
         // During a pause, clients may be trying the target.
         if was_paused { Ok(()) } else { Ok(update_all(&mut run.targets, Shard::open_if_empty).await?) }
     }
@@ -182,12 +193,19 @@ impl Admin {
             return Ok(CopyReport { key_count, is_finished: true, ..CopyReport::default() });
         }
         run.routes.iter().try_for_each(|route| check_route(view, route, to))?;
-        run.check_sources_current(view, to)?;
         run.check_target().await?;
+        let histories = run.read_source_histories().await?;
+        if let Some(rollback) = histories.describe_rollback(&run.targets, from, to) {
+            return Err(Error::failed(format!(
+                "{rollback}. Run `concur keyspace copy {} --cancel`, which leaves them readable. Then write what you want to keep to \
+                 {from}, and repeat the copy",
+                run.id
+            )));
+        }
         if options.dry_run {
             return Ok(CopyReport::default());
         }
-        run.claim().await?;
+        run.claim(&histories).await?;
         let (source, target) = (self.keyspace_admin(from).await?, self.keyspace_admin(to).await?);
         let copy_users = || Box::pin(target.copy_users_from(&source, options.route.as_ref()));
         copy_users().await?;
@@ -316,11 +334,14 @@ impl Run {
         Ok(())
     }
 
-    async fn claim(&mut self) -> Result {
-        // Without its highest bit, the token lacks the marker of an origin.
-        let (importing, token) = (FenceState::Importing(self.id.clone()), (random_nonzero() >> 1) | 1);
-        update_all(&mut self.targets, |shard| shard.claim_target(token, importing.clone())).await?;
-        Ok(update_all(&mut self.sources, |shard| shard.claim_source(token)).await?)
+    async fn claim(&mut self, histories: &SourceHistories) -> Result {
+        let random = random_nonzero();
+        let claim_target = |shard: Shard| {
+            let token = histories.target_token(&shard.prefix, random);
+            shard.claim_target(token, FenceState::Importing(self.id.clone()))
+        };
+        update_all(&mut self.targets, claim_target).await?;
+        Ok(update_all(&mut self.sources, |shard| shard.claim_source(random)).await?)
     }
 
     /// Moves the writes to the target, and returns the length of the pause.

@@ -38,7 +38,7 @@ pub(super) fn copy_target<'a>(fence: &'a FenceState, source: &str) -> Option<&'a
     if names.next() == Some(source) { names.next() } else { None }
 }
 
-/// An unfinished target has no origin yet, because its whole token must be random.
+/// An unfinished target has no origin yet, because its token holds its source's history instead.
 pub(super) fn origin_of(shard: &str, fence: &Fence) -> Option<RouteOrigin> {
     RouteOrigin::of_shard(shard, fence.token).filter(|_| !matches!(fence.state, FenceState::Importing(_)))
 }

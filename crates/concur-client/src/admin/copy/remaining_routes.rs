@@ -54,10 +54,7 @@ fn is_remaining(from: &str, sources: &[&FenceState], targets: &[&FenceState]) ->
 
 pub(super) fn describe_remaining_route(from: &str, to: &str, prefix: &Bytes) -> String {
     let (copy, prefix) = (copy_id(from, to, Some(prefix)), prefix.escape_ascii());
-    format!(
-        "clients must use {from} for `{prefix}`, and not {to}, until `concur keyspace copy {copy} --finish` has moved that route. \
-         That may replace its keys and users in {to}, so after a recovery, first save any that {from} has lost"
-    )
+    format!("clients must use {from} for `{prefix}`, and not {to}, until `concur keyspace copy {copy} --finish` has moved that route")
 }
 
 pub(super) fn shard_names<'a>(routes: impl IntoIterator<Item = &'a RouteView>) -> Vec<&'a str> {

@@ -7,6 +7,7 @@ use crate::store::MISMATCHED_REPLY;
 use crate::watch::prefix_range;
 use crate::{ClientError, Keyspace, Level, Store};
 use bytes::Bytes;
+use concur_core::Epoch;
 use concur_directory::RouteOrigin;
 use concur_kv::cross_txn::{CrossCommand, CrossReply, Fence, FenceState};
 use concur_kv::{
@@ -111,12 +112,18 @@ impl Shard {
         if let Answer::Txn(reply) = self.query(Query::Txn(Txn::default())).await? { Ok(reply.revision) } else { Err(MISMATCHED_REPLY) }
     }
 
+    /// The epoch of its last restore or recovery, or zero. Later reads fail if it has changed.
+    pub(super) async fn history(self) -> Result<Epoch, ClientError> {
+        self.revision().await?;
+        Ok(self.store.client().inner.token_tracker.latest_history().unwrap_or_default())
+    }
+
     /// Reads current keys by their revision, which even a moved source allows. A page that is too large or slow is shortened.
     pub(super) async fn read_page(self, mut range: RangeQuery) -> Result<RangeAnswer, ClientError> {
         range.revision = self.revision().await?;
 
         let answer = match self.store.query(Level::Strong, Query::Range(range.clone())).await {
-            Ok(answer) => answer.value,
+            Ok(answer) => self.check_history().map(|()| answer.value)?,
             Err(_) => self.query(Query::Range(RangeQuery { limit: BATCH_KEYS_MIN as i64, ..range })).await?,
         };
         if let Answer::Range(answer) = answer { Ok(answer) } else { Err(MISMATCHED_REPLY) }
@@ -244,7 +251,15 @@ impl Shard {
     }
 
     async fn query(&self, query: Query) -> Result<Answer, ClientError> {
-        Ok(retry(|| self.store.query(Level::Strong, query.clone())).await.map_err(|error| name_shard(&self.name, error))?.value)
+        let answer = retry(|| self.store.query(Level::Strong, query.clone())).await.map_err(|error| name_shard(&self.name, error))?;
+        self.check_history().map(|()| answer.value)
+    }
+
+    fn check_history(&self) -> Result<(), ClientError> {
+        if self.store.client().inner.token_tracker.is_invalid() {
+            return Err(refused(format!("the shard {} was restored or recovered during the copy; run it again", self.name)));
+        }
+        Ok(())
     }
 }
 

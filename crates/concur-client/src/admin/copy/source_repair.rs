@@ -4,80 +4,66 @@ use super::Run;
 use super::shard::{Shard, update_all};
 use crate::ClientError;
 use crate::admin::copy_fences::{copy_target, may_be_restored, origin_of};
-use crate::admin::error::Error;
 use crate::admin::handle::Admin;
 use crate::directory::ClusterView;
+use bytes::Bytes;
 use concur_directory::{RouteOrigin, keyspace_of_shard};
 use concur_kv::cross_txn::{Fence, FenceState};
 use std::collections::BTreeMap;
 
-/// A finished copy whose cutover a shard of its source has missed.
+pub(super) type FencesByPrefix = BTreeMap<Bytes, BTreeMap<String, Fence>>;
+
+/// A copy whose cutover a shard of its source has missed.
 pub(super) struct MissedCopy {
     pub(super) id: String,
-    /// The target's origin. The source may have lost its own.
+    /// The route's origin, which the shard may have lost.
     pub(super) origin: RouteOrigin,
     /// Whether a fence of the source confirms the copy. Otherwise an operator must, because the target's owner can write any fence.
     pub(super) is_confirmed: bool,
 }
 
-/// `fences` are those of shards with this shard's prefix.
-pub(super) fn find_missed_copy(shard: &str, fences: &BTreeMap<String, Fence>, is_recovered: impl Fn(&str) -> bool) -> Option<MissedCopy> {
-    let (keyspace, own) = (keyspace_of_shard(shard)?, fences.get(shard)?);
+pub(super) fn find_missed_copy(shard: &str, routes: &FencesByPrefix, is_recovered: impl Fn(&str) -> bool) -> Option<MissedCopy> {
+    let (fences, own) = routes.values().find_map(|fences| Some((fences, fences.get(shard)?)))?;
+    let keyspace = keyspace_of_shard(shard)?;
     let route = Vec::from_iter(fences.iter().filter(|(name, _)| keyspace_of_shard(name) == Some(keyspace)));
     if !is_recovered(shard) || route.iter().any(|(name, fence)| !fence.state.is_read_only() && !is_recovered(name)) {
         return None;
     }
 
-    fences.iter().find_map(|(target, fence)| {
+    // A moved shard needs no witness in the target, which may have been copied on: its route is unusable until a cancellation anyway.
+    let from_source = route.iter().filter_map(|(name, fence)| {
+        let copy = match &fence.state {
+            FenceState::Moved(copy) => copy,
+            FenceState::Frozen(copy) if is_imported(routes, copy) => copy,
+            _ => return None,
+        };
+        Some(MissedCopy { id: copy.clone(), origin: origin_of(name, fence)?, is_confirmed: true })
+    });
+    // The source's name may have been reused, and a restored target may have been abandoned.
+    let from_target = fences.iter().filter(|(target, _)| !is_recovered(target)).filter_map(|(target, fence)| {
         let FenceState::Imported(copy) = &fence.state else { return None };
+        let origin = origin_of(target, fence).filter(|origin| origin_of(shard, own) == Some(*origin))?;
         let is_direct = copy_target(&fence.state, keyspace) == Some(keyspace_of_shard(target)?);
-        let serves_reads = !own.state.is_read_only() || matches!(&own.state, FenceState::Frozen(id) if id == copy);
+        is_direct.then(|| MissedCopy { id: copy.clone(), origin, is_confirmed: false })
+    });
+    from_source.chain(from_target).find(|copy| !own.state.is_read_only() || matches!(&own.state, FenceState::Frozen(id) if *id == copy.id))
+}
 
-        let is_confirmed =
-            route.iter().any(|(_, other)| matches!(&other.state, FenceState::Frozen(id) | FenceState::Moved(id) if id == copy));
-        // The source's name may have been reused, and a restored target may have been abandoned.
-        let origin = origin_of(target, fence)?;
-        let is_target_current = origin_of(shard, own) == Some(origin) && !is_recovered(target);
-        (is_direct && serves_reads && (is_confirmed || is_target_current)).then(|| MissedCopy { id: copy.clone(), origin, is_confirmed })
-    })
+/// Whether a shard in any route of a copy's target shows that it has finished.
+pub(super) fn is_imported(routes: &FencesByPrefix, copy: &str) -> bool {
+    let mut targets = routes.values().flatten().filter(|(shard, _)| keyspace_of_shard(shard) == copy.split(' ').nth(1));
+    targets.any(|(_, fence)| matches!(&fence.state, FenceState::Imported(id) if id == copy))
 }
 
 impl Run {
     /// The sources that have missed this copy's cutover, by name.
     pub(super) fn recovered_sources(&self, view: &ClusterView) -> BTreeMap<String, MissedCopy> {
-        let mut routes = BTreeMap::<_, BTreeMap<_, _>>::new();
+        let mut routes = FencesByPrefix::new();
         for shard in self.sources.iter().chain(&self.targets) {
-            routes.entry(&shard.prefix).or_default().insert(shard.name.clone(), shard.fence.clone());
+            routes.entry(shard.prefix.clone()).or_default().insert(shard.name.clone(), shard.fence.clone());
         }
-        let find = |source: &Shard| {
-            let copy = find_missed_copy(&source.name, routes.get(&source.prefix)?, |shard| may_be_restored(view, shard));
-            copy.or_else(|| self.confirm_by_route(view, source))
-        };
+        let find = |source: &Shard| find_missed_copy(&source.name, &routes, |shard| may_be_restored(view, shard));
         self.sources.iter().filter_map(|source| Some((source.name.clone(), find(source)?))).collect()
-    }
-
-    /// If a route's whole target was rolled back, a fenced shard of its source confirms the copy, because another route has finished.
-    fn confirm_by_route(&self, view: &ClusterView, source: &Shard) -> Option<MissedCopy> {
-        let fenced = self.sources.iter().find(|other| other.prefix == source.prefix && other.is_frozen())?;
-        let (id, origin) = (self.id.clone(), fenced.origin()?);
-        (self.is_committed() && !source.is_frozen() && may_be_restored(view, &source.name)).then_some(MissedCopy {
-            id,
-            origin,
-            is_confirmed: true,
-        })
-    }
-
-    /// Fails if an uncommitted run would overwrite the target from a source shard that has missed the cutover of the others.
-    pub(super) fn check_sources_current(&self, view: &ClusterView, to: &str) -> Result<(), Error> {
-        let is_at_risk = self.sources.iter().any(Shard::is_moved) && self.targets.iter().all(Shard::is_importing);
-        match self.sources.iter().find(|source| is_at_risk && source.has_missed_cutover() && may_be_restored(view, &source.name)) {
-            Some(source) => Err(Error::failed(format!(
-                "a recovery may have rolled {} back, so {to} may have newer keys and users. Run this copy with --cancel, make those \
-                 changes in the source, and then repeat it",
-                source.name
-            ))),
-            None => Ok(()),
-        }
     }
 
     pub(super) async fn close_recovered_sources(&mut self, view: &ClusterView) -> Result<(), ClientError> {
@@ -102,8 +88,8 @@ impl Admin {
         }
         if !reads.is_empty() {
             self.connector.warn(&format!(
-                "the source of a finished copy was writable after its recovery, and is closed again. If clients still used it, look \
-                 for writes that the target lacks before you remove it:{reads}"
+                "the source of a copy was writable after its recovery, and is closed again. If you had cancelled that copy, cancel it \
+                 again. If clients still used the source, look for writes that the target lacks before you remove it:{reads}"
             ));
         }
     }
@@ -121,18 +107,20 @@ mod tests {
         RouteOrigin::of_original(shard).unwrap().first_token()
     }
 
-    /// What the first shard has missed, given the target's token and the indexes of the recovered shards.
+    /// What the first shard has missed, given the others' token and the indexes of the recovered shards.
     fn find(states: [FenceState; 3], token: u64, recovered: &[usize]) -> Option<MissedCopy> {
-        let fences = states.into_iter().zip([0, 0, token]).map(|(state, token)| Fence { token, state });
+        let fences = states.into_iter().zip([0, token, token]).map(|(state, token)| Fence { token, state });
         let fences = SHARDS.map(String::from).into_iter().zip(fences).collect();
-        find_missed_copy(SHARDS[0], &fences, |name| recovered.iter().any(|&index| SHARDS[index] == name))
+        find_missed_copy(SHARDS[0], &[("k".into(), fences)].into(), |name| recovered.iter().any(|&index| SHARDS[index] == name))
     }
 
     #[test]
-    fn fence_of_the_source_confirms_only_a_finished_copy() {
+    fn fence_of_the_source_confirms_only_a_cutover() {
         let (copy, token) = (|| "a b".to_owned(), origin(SHARDS[0]));
         assert!(find([Open, Moved(copy()), Imported(copy())], token, ALL).unwrap().is_confirmed);
         assert!(find([Frozen(copy()), Moved(copy()), Imported(copy())], token, &[0]).unwrap().is_confirmed);
+        assert!(find([Open, Frozen(copy()), Imported(copy())], token, ALL).unwrap().is_confirmed);
+        assert!(find([Open, Moved(copy()), Moved("b c".into())], token, ALL).unwrap().is_confirmed);
         assert!(find([Open, Frozen(copy()), Importing(copy())], token, ALL).is_none());
         assert!(find([Moved(copy()), Moved(copy()), Imported(copy())], token, ALL).is_none());
     }
@@ -147,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn source_that_missed_its_own_import_gets_the_origin_of_the_target() {
+    fn source_that_missed_its_own_import_gets_the_origin_of_its_route() {
         let token = origin("x.00000009.000");
         let missed = find([Open, Moved("a b".into()), Imported("a b".into())], token, &[0]).unwrap();
         assert_eq!(missed.origin.first_token(), token);

@@ -2,18 +2,15 @@
 
 use super::remaining_routes::shard_names;
 use super::shard::Shard;
-use super::source_repair::find_missed_copy;
+use super::source_repair::{FencesByPrefix, find_missed_copy, is_imported};
 use crate::admin::copy_fences::{copy_target, is_in_use, is_original, may_be_restored, origin_of};
 use crate::admin::handle::Admin;
 use crate::admin::shard_messages::join_namespaces;
 use crate::directory::ClusterView;
-use bytes::Bytes;
 use concur_directory::keyspace_of_shard;
 use concur_kv::cross_txn::{Fence, FenceState};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::JoinSet;
-
-type FencesByPrefix = BTreeMap<Bytes, BTreeMap<String, Fence>>;
 
 impl Admin {
     /// Closes the recovered shards of a finished copy's source whose other shards confirm the copy, and warns of the damage that is left.
@@ -23,12 +20,21 @@ impl Admin {
         self.warn_of_conflicts(view, &self.close_confirmed_sources(view).await).await;
     }
 
+    /// Only closes those sources, after a recovery that was interrupted or not awaited. [`plan_recovery`](Self::plan_recovery) names them.
+    /// A failure causes only a warning, so that it stops no recovery.
+    pub async fn close_copied_sources(&self) {
+        match self.list().await {
+            Ok(view) => drop(self.close_confirmed_sources(&view).await),
+            Err(error) => self.connector.warn(&format!("cannot check the sources of keyspace copies: {error}")),
+        }
+    }
+
     /// Returns the resulting fences.
     pub(crate) async fn close_confirmed_sources(&self, view: &ClusterView) -> FencesByPrefix {
         let (mut routes, mut closings) = (self.read_recovered_routes(view).await, JoinSet::new());
         for (prefix, fences) in &routes {
             for (shard, fence) in fences {
-                let copy = find_missed_copy(shard, fences, |shard| may_be_restored(view, shard));
+                let copy = find_missed_copy(shard, &routes, |shard| may_be_restored(view, shard));
                 let Some(copy) = copy.filter(|copy| copy.is_confirmed) else { continue };
                 let Some(Ok(keyspace)) = keyspace_of_shard(shard).map(|name| self.keyspace(name)) else { continue };
                 let (shard, prefix, fence) = (shard.clone(), prefix.clone(), fence.clone());
@@ -43,7 +49,7 @@ impl Admin {
                     routes.entry(source.prefix.clone()).or_default().insert(source.name.clone(), source.fence.clone());
                     closed.push(source);
                 }
-                Err(error) => self.connector.warn(&format!("cannot close the source of a finished copy; repeat that copy: {error}")),
+                Err(error) => self.connector.warn(&format!("cannot close the source of a copy; run `concur recover --yes`: {error}")),
             }
         }
         closed.sort_by_key(|source| source.name.clone());
@@ -56,44 +62,42 @@ impl Admin {
         self.warn_of_conflicts(view, &self.read_recovered_routes(view).await).await;
     }
 
+    /// If both ends of a route were rolled back, only the other routes show the copy, so this reads whole keyspaces.
     async fn read_recovered_routes(&self, view: &ClusterView) -> FencesByPrefix {
-        let mut routes = BTreeMap::<_, Vec<_>>::new();
-        for route in view.keyspaces.iter().flat_map(|keyspace| &keyspace.routes) {
-            if route.shards.first().and_then(|shard| view.namespace(shard)).is_some_and(|shard| shard.kind.is_empty()) {
-                routes.entry(&route.prefix).or_default().push(&route.shards);
+        let mut routes = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for keyspace in &view.keyspaces {
+            for route in &keyspace.routes {
+                if route.shards.first().and_then(|shard| view.namespace(shard)).is_some_and(|shard| shard.kind.is_empty()) {
+                    routes.entry(&route.prefix).or_default().insert(&keyspace.name, route);
+                }
             }
         }
-        routes.retain(|_, routes| routes.len() > 1 && routes.iter().copied().flatten().any(|shard| may_be_restored(view, shard)));
+        routes.retain(|_, routes| routes.len() > 1);
+        let recovered = routes.values().filter(|routes| shard_names(routes.values().copied()).iter().any(|it| may_be_restored(view, it)));
+        let keyspaces = BTreeSet::from_iter(recovered.flat_map(|routes| routes.keys().copied()));
+        routes.values_mut().for_each(|routes| routes.retain(|keyspace, _| keyspaces.contains(keyspace)));
 
-        let shards = Vec::from_iter(routes.values().flatten().copied().flatten().map(String::as_str));
+        let shards = shard_names(routes.values().flat_map(|routes| routes.values().copied()));
         let mut fences = self.read_fences(shards.clone()).await;
         let unread = join_namespaces(shards.into_iter().filter(|shard| !fences.contains_key(*shard)));
         if !unread.is_empty() {
             self.connector.warn(&format!("cannot read {unread}; if you have copied a keyspace, check it later with `concur recover`"));
         }
 
-        let mut take_fences =
-            |routes: Vec<&Vec<String>>| routes.into_iter().flatten().filter_map(|shard| fences.remove_entry(shard)).collect();
-        routes.into_iter().map(|(prefix, routes)| (prefix.clone(), take_fences(routes))).collect()
+        let mut take_fences = |shards: Vec<&str>| shards.into_iter().filter_map(|shard| fences.remove_entry(shard)).collect();
+        routes.into_iter().map(|(prefix, routes)| (prefix.clone(), take_fences(shard_names(routes.into_values())))).collect()
     }
 
     async fn warn_of_conflicts(&self, view: &ClusterView, routes: &FencesByPrefix) {
         for (prefix, fences) in routes {
-            for conflict in find_conflicts(fences, |shard| may_be_restored(view, shard)) {
+            for conflict in find_conflicts(routes, fences, |shard| may_be_restored(view, shard)) {
                 self.connector.warn(&format!("route `{}`: {conflict}", prefix.escape_ascii()));
             }
         }
 
-        // If both ends of a route were rolled back, only the other routes show the copy.
-        let keyspaces = BTreeSet::from_iter(routes.values().flat_map(BTreeMap::keys).filter_map(|shard| keyspace_of_shard(shard)));
-        let their_routes = keyspaces.iter().filter_map(|name| view.keyspace(name)).flat_map(|keyspace| &keyspace.routes);
-        let other_shards = shard_names(their_routes.filter(|route| !routes.contains_key(&route.prefix)));
-        let other_fences = self.read_fences(other_shards).await;
-        let fences = Vec::from_iter(routes.values().flatten().chain(&other_fences));
-        let finished_copies = fences.iter().filter_map(|(shard, fence)| {
+        let finished_copies = routes.values().flatten().filter_map(|(shard, fence)| {
             let (FenceState::Frozen(copy) | FenceState::Moved(copy)) = &fence.state else { return None };
-            let is_finished = fences.iter().any(|(_, other)| matches!(&other.state, FenceState::Imported(id) if id == copy));
-            let from = keyspace_of_shard(shard).filter(|_| is_finished)?;
+            let from = keyspace_of_shard(shard).filter(|_| is_imported(routes, copy))?;
             Some((from, copy_target(&fence.state, from)?))
         });
         let finished_copies = BTreeSet::from_iter(finished_copies);
@@ -104,7 +108,7 @@ impl Admin {
 }
 
 /// `fences` are those of all shards with one prefix.
-fn find_conflicts(fences: &BTreeMap<String, Fence>, is_recovered: impl Fn(&str) -> bool) -> BTreeSet<String> {
+fn find_conflicts(routes: &FencesByPrefix, fences: &BTreeMap<String, Fence>, is_recovered: impl Fn(&str) -> bool) -> BTreeSet<String> {
     let shards = fences.iter().filter_map(|(name, fence)| {
         let origin_in_use = origin_of(name, fence).filter(|_| is_in_use(fence, fences));
         Some((name, keyspace_of_shard(name)?, fence, origin_in_use))
@@ -112,9 +116,9 @@ fn find_conflicts(fences: &BTreeMap<String, Fence>, is_recovered: impl Fn(&str) 
     let (shards, mut conflicts) = (Vec::from_iter(shards), BTreeSet::new());
 
     for &(shard, keyspace, fence, origin) in shards.iter().filter(|(name, ..)| is_recovered(name)) {
-        if let Some(copy) = find_missed_copy(shard, fences, &is_recovered).filter(|_| !fence.state.is_read_only()) {
-            conflicts
-                .insert(format!("{keyspace} accepts writes although it has been copied; close it with `{}`", finish_command(&copy.id)));
+        if let Some(copy) = find_missed_copy(shard, routes, &is_recovered).filter(|_| !fence.state.is_read_only()) {
+            let command = if is_imported(routes, &copy.id) { finish_command(&copy.id) } else { "concur recover --yes".into() };
+            conflicts.insert(format!("{keyspace} accepts writes although it has been copied; close it with `{command}`"));
             continue;
         }
         let is_incomplete = matches!(fence.state, FenceState::Importing(_)) || is_original(shard, fence);
