@@ -239,6 +239,9 @@ fn matrix_restore_of_both_ends_of_a_copy_replaces_the_read_only_one_first() {
     restore("second").assert_success();
     restore("first").assert_fails_with(1, &["concur keyspace copy first second --cancel"]);
 
+    // The two ends come from different backups, and no fence shows which is newer.
+    cluster.cli().command("keyspace copy first second --finish").assert_fails_with(1, &["second may have newer keys"]);
+    cluster.cli().run("keyspace copy first second --cancel");
     for line in ["keyspace copy first second --finish", "keyspace copy second third --finish", "keyspace remove second --yes"] {
         cluster.cli().retry(line);
     }
