@@ -73,7 +73,7 @@ impl RecoverArgs {
         }
         self.warn_of_unknown_nodes(&report.plan);
         let is_confirmed = report.plan.confirm_lost(&self.lost) && self.yes;
-        if self.yes && report.plan.refusal.is_none() && report.plan.namespaces.iter().all(|it| it.action == NamespaceAction::Keep) {
+        if is_confirmed && report.plan.namespaces.iter().all(|it| it.action == NamespaceAction::Keep) {
             admin.close_copied_sources().await;
         }
         if is_confirmed && !report.plan.steps.is_empty() {

@@ -254,21 +254,25 @@ fn matrix_recovery_closes_a_source_whose_target_was_copied_on() {
     for is_awaited in [true, false] {
         let (mut cluster, source) = start("a");
         cluster.cli().run("keyspace create c");
-        cluster.cli().run("keyspace add-route c k --shards 1 --replicas 1");
-        let listing = cluster.cli().run("keyspace describe c");
-        let last = listing.split_whitespace().find(|word| word.starts_with("c.")).unwrap();
-        cluster.cli().retry(&format!("namespace set {last} --members n1"));
+        add_second_route(&cluster, false);
+        ["k", "x"].iter().for_each(|prefix| drop(cluster.cli().run(&format!("keyspace add-route c {prefix} --shards 1 --replicas 1"))));
+        for shard in cluster.cli().run("keyspace describe c").split_whitespace().filter(|word| word.starts_with("c.")) {
+            cluster.cli().retry(&format!("namespace set {shard} --members n1"));
+        }
         stop_observer(&mut cluster, &source, "k");
         cluster.cli().retry("keyspace copy a b --finish");
-        cluster.cli().retry("keyspace copy b c --finish");
+        cluster.cli().retry("keyspace copy b c --route x --finish");
+        if is_awaited {
+            cluster.cli().retry("keyspace copy b c --route k --finish");
+        }
 
         recover(&mut cluster, &format!("namespace recover {source} --yes --wait={is_awaited}"));
         if !is_awaited {
             cluster.cli().retry_until("recover", |output| text(&output.stderr).contains("close it with `concur recover --yes`"));
-            cluster.cli().retry_until("recover --yes", |output| text(&output.stderr).contains("is closed again"));
+            cluster.cli().retry_until("recover --lost n0 --yes", |output| text(&output.stderr).contains("is closed again"));
         }
         (0..12).for_each(|i| cluster.cli().command(&format!("put --keyspace a k{i} late")).assert_fails_with(3, &["read-only"]));
-        cluster.cli().run("put --keyspace c k 1");
+        cluster.cli().run("put --keyspace c x 1");
     }
 }
 
@@ -300,7 +304,7 @@ fn copy_from_a_restored_source_continues_only_after_a_cancellation() {
         cluster.cli().retry(&format!("keyspace create {name}"));
         cluster.cli().run(&format!("keyspace add-route {name} k --shards 1 --replicas 1"));
     }
-    ["put --keyspace a k old", "keyspace copy a b", "backup save saved"].iter().for_each(|line| drop(cluster.cli().run(line)));
+    ["put --keyspace a k old", "backup save saved"].iter().for_each(|line| drop(cluster.cli().run(line)));
 
     // Two restores of one backup have different histories.
     for _ in 0..2 {
@@ -318,6 +322,22 @@ fn copy_from_a_restored_source_continues_only_after_a_cancellation() {
     cluster.cli().run("keyspace copy a b");
     cluster.cli().run("keyspace copy a b --finish");
     assert!(cluster.cli().run("get --keyspace b k").contains("old"));
+}
+
+#[test]
+fn source_that_was_created_again_does_not_erase_the_target() {
+    let cluster = listed_nodes(&["paris"]).start_all();
+    let create = |name: &str| {
+        cluster.cli().retry(&format!("keyspace create {name}"));
+        cluster.cli().run(&format!("keyspace add-route {name} k --shards 1 --replicas 1"));
+    };
+    ["a", "b", "other"].into_iter().for_each(create);
+    ["put --keyspace a k saved", "keyspace copy a b", "keyspace remove a --yes"].iter().for_each(|line| drop(cluster.cli().run(line)));
+    create("a");
+    cluster.cli().run("keyspace copy other a --finish");
+
+    cluster.cli().command("keyspace copy a b").assert_fails_with(3, &["route `k`", "already has keys"]);
+    assert!(cluster.cli().run("get --keyspace b k").contains("saved"));
 }
 
 #[test]

@@ -148,20 +148,21 @@ impl Admin {
         let rollback = histories.describe_rollback(&run.targets, from, to).filter(|_| !run.is_committed());
         if was_paused && rollback.is_some() {
             // Some target shards may have been rolled back to before their claim, and clients may have written to them.
-            run.check_target().await?;
+            run.check_target(&histories).await?;
         } else if was_paused && !run.targets.iter().all(Shard::is_importing) {
             let target = if route.is_some() { format!("this route from {to}") } else { to.into() };
             return Err(Error::failed(format!(
-                "the copy has finished, and {to} may have newer data; to return to {from} and lose that, remove {target} first"
+                "the copy has finished, and {to} may have newer data; to return to {from} and lose that, remove {target} first. \
+                 To keep {to}, repeat the copy with --finish"
             )));
         }
         run.targets.retain(Shard::is_importing);
-        run.check_target().await?;
+        run.check_target(&histories).await?;
         self.check_reopened_sources(&view, to, &run.sources, &run.targets).await?;
-        run.claim(&histories).await?;
         if let Some(rollback) = rollback {
             self.connector.warn(&format!("{rollback}. The next copy replaces them"));
         }
+        run.claim(&histories).await?;
         // During a pause, clients may be trying the target.
         if was_paused { Ok(()) } else { Ok(update_all(&mut run.targets, Shard::open_if_empty).await?) }
     }
@@ -193,8 +194,8 @@ impl Admin {
             return Ok(CopyReport { key_count, is_finished: true, ..CopyReport::default() });
         }
         run.routes.iter().try_for_each(|route| check_route(view, route, to))?;
-        run.check_target().await?;
         let histories = run.read_source_histories().await?;
+        run.check_target(&histories).await?;
         if let Some(rollback) = histories.describe_rollback(&run.targets, from, to) {
             return Err(Error::failed(format!(
                 "{rollback}. Run `concur keyspace copy {} --cancel`, which leaves them readable. Then write what you want to keep to \
@@ -323,13 +324,15 @@ impl Run {
         Err(Error::failed(format!("the copy has finished, but {from} accepts writes too, in {open}; {advice}")))
     }
 
-    async fn check_target(&self) -> Result {
-        // A source that no run has claimed was created again, and did not supply the target's keys.
-        let has_source = |target: &Shard| self.sources.iter().any(|source| source.prefix == target.prefix && source.fence.token != 0);
-        // Each claim checks this too, but would leave the empty shards of a wrong target read-only.
-        let unclaimed = Vec::from_iter(self.targets.iter().filter(|shard| !shard.is_importing() || !has_source(shard)).cloned());
-        if shard::count_keys(&unclaimed).await? > 0 {
-            return Err(Error::invalid(shard::NOT_EMPTY));
+    /// Each claim checks this too, but would leave the empty shards of a wrong target read-only.
+    async fn check_target(&self, histories: &SourceHistories) -> Result {
+        let has_source = |target: &Shard| self.sources.iter().any(|source| histories.may_have_supplied(source, target));
+        for route in &self.routes {
+            let targets = self.targets.iter().filter(|shard| shard.prefix == route.prefix);
+            let unclaimed = Vec::from_iter(targets.filter(|shard| !shard.is_importing() || !has_source(shard)).cloned());
+            if shard::count_keys(&unclaimed).await? > 0 {
+                return Err(Error::invalid(format!("route `{}`: {}", route.prefix.escape_ascii(), shard::NOT_EMPTY)));
+            }
         }
         Ok(())
     }

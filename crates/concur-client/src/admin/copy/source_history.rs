@@ -1,7 +1,7 @@
 //! Keeps a source that was restored or recovered from overwriting newer keys in its unfinished target.
 //!
-//! The token of a claimed target begins with a *fingerprint* of its source route's histories. A run continues only if that still
-//! matches. A cancellation claims the target too, and thereby accepts the source as it is.
+//! The token of a claimed target begins with a *fingerprint* of its source shards and their histories. A run continues only if that
+//! still matches. A cancellation claims the target too, and thereby accepts the source as it is.
 
 use super::Run;
 use super::shard::Shard;
@@ -12,7 +12,10 @@ use concur_core::Epoch;
 use std::collections::BTreeMap;
 
 /// A token's lower bits count up from a random number.
-const COUNTER_BITS: u32 = 40;
+const COUNTER_BITS: u32 = 32;
+const HASH_BITS: u32 = 20;
+/// Distinguishes a fingerprint from an earlier release's random token. The highest bit is clear, unlike in an origin or a repair.
+const MARKER: u64 = 0x5a3;
 
 /// The history of each source shard, by route.
 #[derive(Default)]
@@ -35,15 +38,25 @@ impl SourceHistories {
         })
     }
 
-    /// An earlier release's token has no fingerprint, which matters only if the source has ever been restored.
-    fn is_rolled_back(&self, prefix: &Bytes, target_token: u64) -> bool {
-        self.shards(prefix).any(|(_, history)| history.0 > 0) && target_token >> COUNTER_BITS != self.fingerprint(prefix)
+    /// Whether a target's keys may come from this source, and not from a removed one with the same name.
+    pub(super) fn may_have_supplied(&self, source: &Shard, target: &Shard) -> bool {
+        let recorded = target.fence.token >> COUNTER_BITS;
+        let is_foreign = recorded >> HASH_BITS == MARKER && recorded != self.fingerprint(&target.prefix);
+        // Every run claims its source, but a restore can undo that.
+        source.prefix == target.prefix && (self.is_restored(&source.prefix) || (source.fence.token != 0 && !is_foreign))
     }
 
-    /// It leaves a token's highest bit clear, which marks an origin or a repair.
+    fn is_rolled_back(&self, prefix: &Bytes, target_token: u64) -> bool {
+        self.is_restored(prefix) && target_token >> COUNTER_BITS != self.fingerprint(prefix)
+    }
+
+    fn is_restored(&self, prefix: &Bytes) -> bool {
+        self.shards(prefix).any(|(_, history)| history.0 > 0)
+    }
+
     fn fingerprint(&self, prefix: &Bytes) -> u64 {
         let bytes = self.shards(prefix).flat_map(|(name, history)| history.0.to_le_bytes().into_iter().chain(name.bytes()));
-        concur_core::internal::fnv1a(bytes) >> (COUNTER_BITS + 1)
+        (MARKER << HASH_BITS) | (concur_core::internal::fnv1a(bytes) >> (u64::BITS - HASH_BITS))
     }
 
     fn shards(&self, prefix: &Bytes) -> impl Iterator<Item = (&String, &Epoch)> {
@@ -74,7 +87,7 @@ mod tests {
     #[test]
     fn token_matches_only_the_history_of_its_route() {
         let prefix = Bytes::from("k");
-        let token = histories(1000, 0).target_token(&prefix, u64::MAX) + u64::from(u32::MAX);
+        let token = histories(1000, 0).target_token(&prefix, u64::MAX) + (1 << 31);
         assert_eq!(token >> 63, 0);
         assert!(!histories(1000, 2000).is_rolled_back(&prefix, token));
         assert!((1001..2000).all(|history| histories(history, 0).is_rolled_back(&prefix, token)));

@@ -2,7 +2,7 @@
 
 use super::remaining_routes::shard_names;
 use super::shard::Shard;
-use super::source_repair::{FencesByPrefix, find_missed_copy, is_imported};
+use super::source_repair::{FencesByPrefix, MissedCopy, find_missed_copy, is_imported};
 use crate::admin::copy_fences::{copy_target, is_in_use, is_original, may_be_restored, origin_of};
 use crate::admin::handle::Admin;
 use crate::admin::shard_messages::join_namespaces;
@@ -116,8 +116,8 @@ fn find_conflicts(routes: &FencesByPrefix, fences: &BTreeMap<String, Fence>, is_
     let (shards, mut conflicts) = (Vec::from_iter(shards), BTreeSet::new());
 
     for &(shard, keyspace, fence, origin) in shards.iter().filter(|(name, ..)| is_recovered(name)) {
-        if let Some(copy) = find_missed_copy(shard, routes, &is_recovered).filter(|_| !fence.state.is_read_only()) {
-            let command = if is_imported(routes, &copy.id) { finish_command(&copy.id) } else { "concur recover --yes".into() };
+        let missed = find_missed_copy(shard, routes, &is_recovered).filter(|_| !fence.state.is_read_only());
+        if let Some(command) = missed.and_then(|copy| closing_command(routes, &copy)) {
             conflicts.insert(format!("{keyspace} accepts writes although it has been copied; close it with `{command}`"));
             continue;
         }
@@ -140,6 +140,17 @@ fn find_conflicts(routes: &FencesByPrefix, fences: &BTreeMap<String, Fence>, is_
         }
     }
     conflicts
+}
+
+/// A copy cannot be repeated once its target has been copied on.
+fn closing_command(routes: &FencesByPrefix, copy: &MissedCopy) -> Option<String> {
+    let target = copy.id.split(' ').nth(1)?;
+    let mut target_fences = routes.values().flatten().filter(|(shard, _)| keyspace_of_shard(shard) == Some(target));
+    let is_copied_on = target_fences.any(|(_, fence)| copy_target(&fence.state, target).is_some());
+    if is_imported(routes, &copy.id) && !is_copied_on {
+        return Some(finish_command(&copy.id));
+    }
+    copy.is_confirmed.then(|| "concur recover --yes".into())
 }
 
 fn finish_command(copy: &str) -> String {
