@@ -268,7 +268,7 @@ fn matrix_recovery_closes_a_source_whose_target_was_copied_on() {
 
         recover(&mut cluster, &format!("namespace recover {source} --yes --wait={is_awaited}"));
         if !is_awaited {
-            cluster.cli().retry_until("recover", |output| text(&output.stderr).contains("close it with `concur recover --yes`"));
+            cluster.cli().retry_until("recover", |output| text(&output.stderr).contains("`concur recover --yes`, and name any lost"));
             cluster.cli().retry_until("recover --lost n0 --yes", |output| text(&output.stderr).contains("is closed again"));
         }
         (0..12).for_each(|i| cluster.cli().command(&format!("put --keyspace a k{i} late")).assert_fails_with(3, &["read-only"]));

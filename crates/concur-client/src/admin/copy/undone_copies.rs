@@ -1,5 +1,6 @@
 //! The check after a recovery, whose survivor may have missed a copy's fence like any other write.
 
+use super::copy_id;
 use super::remaining_routes::shard_names;
 use super::shard::Shard;
 use super::source_repair::{FencesByPrefix, MissedCopy, find_missed_copy, is_imported};
@@ -11,6 +12,8 @@ use concur_directory::keyspace_of_shard;
 use concur_kv::cross_txn::{Fence, FenceState};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::JoinSet;
+
+const RECOVERY_ADVICE: &str = "close it with `concur recover --yes`, and name any lost nodes with --lost";
 
 impl Admin {
     /// Closes the recovered shards of a finished copy's source whose other shards confirm the copy, and warns of the damage that is left.
@@ -49,7 +52,7 @@ impl Admin {
                     routes.entry(source.prefix.clone()).or_default().insert(source.name.clone(), source.fence.clone());
                     closed.push(source);
                 }
-                Err(error) => self.connector.warn(&format!("cannot close the source of a copy; run `concur recover --yes`: {error}")),
+                Err(error) => self.connector.warn(&format!("the source of a copy may accept writes ({error}); {RECOVERY_ADVICE}")),
             }
         }
         closed.sort_by_key(|source| source.name.clone());
@@ -117,8 +120,8 @@ fn find_conflicts(routes: &FencesByPrefix, fences: &BTreeMap<String, Fence>, is_
 
     for &(shard, keyspace, fence, origin) in shards.iter().filter(|(name, ..)| is_recovered(name)) {
         let missed = find_missed_copy(shard, routes, &is_recovered).filter(|_| !fence.state.is_read_only());
-        if let Some(command) = missed.and_then(|copy| closing_command(routes, &copy)) {
-            conflicts.insert(format!("{keyspace} accepts writes although it has been copied; close it with `{command}`"));
+        if let Some(advice) = missed.and_then(|copy| closing_advice(routes, keyspace, &copy)) {
+            conflicts.insert(format!("{keyspace} accepts writes although it has been copied; {advice}"));
             continue;
         }
         let is_incomplete = matches!(fence.state, FenceState::Importing(_)) || is_original(shard, fence);
@@ -142,17 +145,39 @@ fn find_conflicts(routes: &FencesByPrefix, fences: &BTreeMap<String, Fence>, is_
     conflicts
 }
 
-/// A copy cannot be repeated once its target has been copied on.
-fn closing_command(routes: &FencesByPrefix, copy: &MissedCopy) -> Option<String> {
-    let target = copy.id.split(' ').nth(1)?;
-    let mut target_fences = routes.values().flatten().filter(|(shard, _)| keyspace_of_shard(shard) == Some(target));
-    let is_copied_on = target_fences.any(|(_, fence)| copy_target(&fence.state, target).is_some());
-    if is_imported(routes, &copy.id) && !is_copied_on {
-        return Some(finish_command(&copy.id));
+/// A copy cannot be repeated once one of its routes has been copied on.
+fn closing_advice(routes: &FencesByPrefix, from: &str, copy: &MissedCopy) -> Option<String> {
+    let to = copy.id.split(' ').nth(1)?;
+    let copied_routes = routes.iter().filter(|(prefix, fences)| {
+        let is_selected = [None, Some(*prefix)].into_iter().any(|route| copy.id == copy_id(from, to, route));
+        is_selected && fences.keys().any(|shard| keyspace_of_shard(shard) == Some(from))
+    });
+    let mut targets = copied_routes.flat_map(|(_, fences)| fences).filter(|(shard, _)| keyspace_of_shard(shard) == Some(to));
+    if is_imported(routes, &copy.id) && targets.all(|(_, fence)| copy_target(&fence.state, to).is_none()) {
+        return Some(format!("close it with `{}`", finish_command(&copy.id)));
     }
-    copy.is_confirmed.then(|| "concur recover --yes".into())
+    copy.is_confirmed.then(|| RECOVERY_ADVICE.into())
 }
 
 fn finish_command(copy: &str) -> String {
     format!("concur keyspace copy {} --finish", copy.replace(char::is_control, " "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use concur_directory::RouteOrigin;
+
+    #[test]
+    fn only_a_route_of_the_copy_prevents_its_repetition() {
+        for (id, neighbour, is_repeatable) in [("a b", "a", false), ("a b", "c", true), ("a b --route 'k'", "a", true)] {
+            let shard = |keyspace: &str, route: u32, state| (format!("{keyspace}.{route:08}.000"), Fence { token: 0, state });
+            let own = [shard("a", 1, FenceState::Open), shard("b", 2, FenceState::Imported(id.into()))];
+            let other = [shard(neighbour, 3, FenceState::Open), shard("b", 4, FenceState::Moved("b c --route 'x'".into()))];
+            let copy = MissedCopy { id: id.into(), origin: RouteOrigin::of_original(&own[0].0).unwrap(), is_confirmed: true };
+
+            let advice = closing_advice(&[("k".into(), own.into()), ("x".into(), other.into())].into(), "a", &copy).unwrap();
+            assert_eq!(advice.contains("--finish"), is_repeatable, "{id}, {neighbour}");
+        }
+    }
 }
