@@ -112,6 +112,7 @@ func (c *Cluster) withoutCertificateUser(ctx context.Context) context.Context {
 // mayDial reports whether a URL that the cluster has named is usable. A client with TLS never falls back to plaintext.
 func (c *Cluster) mayDial(url string) bool {
 	usesTLS := func(endpoint string) bool {
+		endpoint = strings.ToLower(endpoint)
 		return strings.HasPrefix(endpoint, "https://") || c.config.TLS != nil && !strings.HasPrefix(endpoint, "http://")
 	}
 	return url != "" && (usesTLS(url) || !usesTLS(c.config.Endpoints[0]))
