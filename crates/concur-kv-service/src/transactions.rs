@@ -75,9 +75,11 @@ pub(crate) fn fence_warning(kv: &Kv) -> Option<Finding> {
         FenceState::Frozen(copy) | FenceState::Moved(copy) => {
             ("source", copy, "if the target is read-only too, run that with --finish or --cancel")
         }
-        FenceState::Importing(copy) => {
-            ("unfinished target", copy, "run that with --finish, or remove the target if it has never accepted writes")
-        }
+        FenceState::Importing(copy) => (
+            "unfinished target",
+            copy,
+            "run that with --finish, or remove the target if it has never accepted writes and the source was not restored or recovered",
+        ),
         _ => return None,
     };
     // A client has chosen this text.

@@ -242,7 +242,7 @@ fn matrix_recovered_source_does_not_overwrite_the_keys_that_it_has_lost() {
     put_keys(&cluster, "k", "new");
     cluster.cli().retry("keyspace copy a b");
 
-    recover(&mut cluster, "recover --lost n0 --yes");
+    assert!(recover(&mut cluster, "recover --lost n0 --yes").contains("may have keys that a has lost"));
     assert!(cluster.cli().retry("get --keyspace a --prefix k").contains("old"));
     cluster.cli().command("keyspace copy a b --finish").assert_fails_with(1, &["b may have newer keys"]);
     assert!(!cluster.cli().run("get --keyspace b --prefix k").contains("old"));

@@ -117,6 +117,7 @@ fn find_conflicts(routes: &FencesByPrefix, fences: &BTreeMap<String, Fence>, is_
         Some((name, keyspace_of_shard(name)?, fence, origin_in_use))
     });
     let (shards, mut conflicts) = (Vec::from_iter(shards), BTreeSet::new());
+    let is_incomplete = |shard: &str, fence: &Fence| matches!(fence.state, FenceState::Importing(_)) || is_original(shard, fence);
 
     for &(shard, keyspace, fence, origin) in shards.iter().filter(|(name, ..)| is_recovered(name)) {
         let missed = find_missed_copy(shard, routes, &is_recovered).filter(|_| !fence.state.is_read_only());
@@ -124,8 +125,7 @@ fn find_conflicts(routes: &FencesByPrefix, fences: &BTreeMap<String, Fence>, is_
             conflicts.insert(format!("{keyspace} accepts writes although it has been copied; {advice}"));
             continue;
         }
-        let is_incomplete = matches!(fence.state, FenceState::Importing(_)) || is_original(shard, fence);
-        for &(_, other, other_fence, other_origin) in shards.iter().filter(|(_, other, ..)| *other != keyspace) {
+        for &(other_shard, other, other_fence, other_origin) in shards.iter().filter(|(_, other, ..)| *other != keyspace) {
             let is_source = copy_target(&other_fence.state, keyspace) == Some(other);
             if let Some((own, theirs)) = origin.zip(other_origin).filter(|(own, theirs)| is_source || !own.is_unrelated_to(*theirs)) {
                 let (first, second, verb) = (keyspace.min(other), keyspace.max(other), if own == theirs { "are" } else { "may be" });
@@ -134,11 +134,31 @@ fn find_conflicts(routes: &FencesByPrefix, fences: &BTreeMap<String, Fence>, is_
                      active before the recovery or restore, and keep the other until you have checked it for newer writes"
                 ));
             } else if let FenceState::Frozen(copy) | FenceState::Moved(copy) = &other_fence.state
-                && is_incomplete
+                && is_incomplete(shard, fence)
                 && copy_target(&other_fence.state, other) == Some(keyspace)
             {
-                let command = finish_command(copy);
-                conflicts.insert(format!("{keyspace} may lack keys of {other}; keep both, and run `{command}` before clients use it"));
+                // A recovered keyspace with that origin may be an earlier source, unless its fence names this one.
+                let successor = shards.iter().find(|&&(name, third, fence, origin)| {
+                    let is_later = copy_target(&fence.state, keyspace) == Some(third) || !is_recovered(name);
+                    ![keyspace, other].contains(&third) && is_later && origin == origin_of(other_shard, other_fence)
+                });
+                conflicts.insert(match successor {
+                    Some((_, third, ..)) if shards.iter().any(|(name, owner, fence, _)| owner == third && is_incomplete(name, fence)) => {
+                        format!("{keyspace} and its copy {third} may both lack keys; keep them and {other}, and compare all three")
+                    }
+                    Some((_, third, ..)) => format!(
+                        "{keyspace} serves outdated keys, and {third} has the current ones. Move every client to {third}, and remove this \
+                         route from {keyspace} once you have checked both"
+                    ),
+                    None => {
+                        format!("{keyspace} may lack keys of {other}; keep both, and run `{}` before clients use it", finish_command(copy))
+                    }
+                });
+            } else if let FenceState::Importing(copy) = &other_fence.state
+                && !fence.state.is_read_only()
+                && copy.split(' ').take(2).eq([keyspace, other])
+            {
+                conflicts.insert(format!("{other} is incomplete, but may have keys that {keyspace} has lost; keep both"));
             }
         }
     }
@@ -178,6 +198,26 @@ mod tests {
 
             let advice = closing_advice(&[("k".into(), own.into()), ("x".into(), other.into())].into(), "a", &copy).unwrap();
             assert_eq!(advice.contains("--finish"), is_repeatable, "{id}, {neighbour}");
+        }
+    }
+
+    #[test]
+    fn rolled_back_middle_of_a_chain_refers_to_its_successor() {
+        let origin = |shard| RouteOrigin::of_original(shard).unwrap().first_token();
+        for (last_origin, last_state, expected) in [
+            ("a.00000001.000", FenceState::Imported("b c".into()), "c has the current ones"),
+            ("a.00000001.000", FenceState::Importing("b c".into()), "may both lack keys"),
+            ("z.00000001.000", FenceState::Imported("b c".into()), "copy a b --finish"),
+        ] {
+            let fences = [
+                ("a.00000001.000", origin("a.00000001.000"), FenceState::Moved("a b".into())),
+                ("b.00000002.000", 1, FenceState::Importing("a b".into())),
+                ("c.00000003.000", origin(last_origin), FenceState::Imported("b c".into())),
+                ("c.00000003.001", origin(last_origin), last_state),
+            ];
+            let fences = BTreeMap::from(fences.map(|(name, token, state)| (name.to_owned(), Fence { token, state })));
+            let conflicts = Vec::from_iter(find_conflicts(&[("k".into(), fences.clone())].into(), &fences, |_| true));
+            assert!(matches!(&conflicts[..], [only] if only.contains(expected)), "{conflicts:?}");
         }
     }
 }
