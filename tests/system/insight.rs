@@ -89,7 +89,8 @@ fn requests_follow_new_shards_and_report_outages() {
 
     cluster.start(0);
     cluster.wait_for("the gap's end", || requests.log().lines().find(|it| it.contains("at n0") && it.contains("subscribed now")).map(drop));
-    cluster.cli().run("keyspace remove-route app b/ --yes");
+    // The directory may not have heard from n0 yet.
+    cluster.cli().retry("keyspace remove-route app b/ --yes");
     requests.wait_for_log("no longer a member");
 
     let mut without_reader = cluster.cli().command("requests").stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
