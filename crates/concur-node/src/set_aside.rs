@@ -6,6 +6,7 @@
 use crate::enrolment_record::{EnrolmentRecord, EnrolmentStage, is_node_file};
 use crate::error::{NodeError, io};
 use crate::metadata_files::{ENROLMENT_FILE, SET_ASIDE_PREFIX};
+use concur_store::FileLock;
 use std::fs::{self, File};
 use std::path::Path;
 use std::time::SystemTime;
@@ -53,7 +54,7 @@ fn move_data(data_dir: &Path, destination: &Path) -> std::io::Result<()> {
     let staging = data_dir.join(STAGING_DIR);
     let sync = |directory: &Path| File::open(directory)?.sync_all();
     let lock = File::options().append(true).create(true).open(data_dir.join("lock"))?;
-    lock.try_lock()?;
+    let _lock = FileLock::try_new(lock)?;
     sync(data_dir)?;
 
     let mut entries = fs::read_dir(data_dir)?.collect::<Result<Vec<_>, _>>()?;

@@ -22,8 +22,9 @@
 //!
 //! The lock does not work across machines that share a network file system, so keep the data directory on a local disk.
 
+use crate::FileLock;
 use std::collections::BTreeMap;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -178,8 +179,7 @@ pub struct DataDir {
     identity: Identity,
     /// The markers, by name.
     markers: BTreeMap<&'static str, String>,
-    /// Holds the lock.
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl DataDir {
@@ -217,7 +217,7 @@ impl DataDir {
         root: PathBuf,
         mut identity: Identity,
         mut markers: BTreeMap<&'static str, String>,
-        lock: File,
+        lock: FileLock,
     ) -> Result<DataDir, DirError> {
         if markers.insert(NEWEST_SEGMENT_MARKER, "kept".into()).is_none() {
             // An older release may have created newer segments since the newest one was recorded.
@@ -402,12 +402,12 @@ fn create_directory(path: &Path) -> Result<(), DirError> {
     sync_directory(parent).map_err(io_error("sync", parent))
 }
 
-fn lock_directory(root: &Path) -> Result<File, DirError> {
+fn lock_directory(root: &Path) -> Result<FileLock, DirError> {
     let path = root.join("lock");
     let open_result = private_options().create(true).truncate(false).write(true).open(&path);
     let file = open_result.map_err(io_error("open", &path))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
+    match FileLock::try_new(file) {
+        Ok(lock) => Ok(lock),
         Err(TryLockError::WouldBlock) => Err(DirError::Locked { path: root.to_owned() }),
         Err(TryLockError::Error(error)) => Err(io_error("lock", &path)(error)),
     }

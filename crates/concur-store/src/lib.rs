@@ -12,6 +12,7 @@
 
 #[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
 mod btrfs;
+mod file_lock;
 mod files;
 
 pub mod dir;
@@ -20,5 +21,6 @@ pub mod log;
 mod reserve;
 pub mod snapshot;
 
+pub use file_lock::FileLock;
 pub use files::{create_private_directory, create_private_file, is_out_of_space};
 pub use reserve::free_bytes_in;

@@ -6,7 +6,7 @@
 use concur_node::NodeError;
 use concur_node::io;
 use concur_node::metadata_files::{RESTORE_STAGING_DIR, precedes_data};
-use concur_store::create_private_directory;
+use concur_store::{FileLock, create_private_directory};
 use std::fs;
 use std::io::{ErrorKind, Result as IoResult};
 use std::path::{Path, PathBuf};
@@ -16,8 +16,8 @@ const IDENTITY: &str = "identity";
 pub(super) struct Staging {
     root: PathBuf,
     path: PathBuf,
-    /// Keeps another restore from taking these files for leftovers.
-    _lock: fs::File,
+    /// Keeps another restore from taking these files for leftovers. Not every file system can lock a directory.
+    _lock: Option<FileLock>,
 }
 
 impl Staging {
@@ -34,10 +34,10 @@ impl Staging {
     /// Starts staging in a directory that [is available](Self::is_available).
     pub(super) fn begin(root: &Path) -> Result<Self, NodeError> {
         let path = root.join(RESTORE_STAGING_DIR);
-        let prepare = || -> IoResult<fs::File> {
+        let prepare = || -> IoResult<Option<FileLock>> {
             create_private_directory(root)?;
-            let lock = fs::File::open(root)?;
-            if matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock)) || root.join(IDENTITY).exists() {
+            let lock = FileLock::try_new(fs::File::open(root)?);
+            if matches!(lock, Err(fs::TryLockError::WouldBlock)) || root.join(IDENTITY).exists() {
                 return Err(std::io::Error::other("another restore or a node is using it"));
             }
 
@@ -45,7 +45,7 @@ impl Staging {
             let mut leftovers = list_entries(root)?;
             leftovers.sort_by_key(|entry| *entry == path);
             leftovers.iter().try_for_each(|entry| if entry.is_dir() { fs::remove_dir_all(entry) } else { fs::remove_file(entry) })?;
-            Ok(lock)
+            Ok(lock.ok())
         };
         let lock = prepare().map_err(io(format!("cannot prepare {}", root.display())))?;
         Ok(Self { root: root.to_owned(), path, _lock: lock })
