@@ -12,6 +12,7 @@
 //! A state machine that reports its full state instead of changes is read only when the engine is idle, and rarely enough that the scan
 //! takes a small share of the node's time. At most two copies of its state are queued here.
 
+use crate::ids::is_directory_id;
 use bytes::Bytes;
 use concur_core::{Change, GroupId, StateMachine, Wire};
 use concur_peers::PACKED_FORMAT_LEVEL;
@@ -152,6 +153,9 @@ impl WriteBehindQueue {
         if batch.is_urgent {
             self.engine.expedite_sync();
         }
+        // A node that restarts without the directory's quorum locates its own namespaces in its stored copy.
+        self.is_sync_requested |= is_directory_id(group);
+
         let group_changes = self.buffered_changes.entry(group).or_default();
         if batch.is_full_state {
             // Each unsynced state occupies the file.
@@ -378,4 +382,21 @@ impl WriteBehindQueue {
 pub(crate) fn full_state_batch<M: StateMachine>(replica: &Replica<M>) -> WriteBatch {
     let changes = replica.snapshot().1.into_iter().map(|(key, value)| Change { key, value: Some(value) }).collect();
     WriteBatch { changes, mark: replica.mark(), is_urgent: true, is_full_state: true }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use concur_core::{Epoch, Mark};
+
+    #[test]
+    fn only_a_change_of_the_directory_requests_the_next_sync() {
+        let dir = concur_testkit::TempDir::new("write-behind");
+        let (mut queue, _events) = WriteBehindQueue::start(RedbEngine::open(&dir.join("state"), 1 << 20).unwrap()).unwrap();
+        for (group, is_requested) in [(GroupId(7), false), (crate::ids::directory_id(), true)] {
+            let changes = vec![Change { key: "k".into(), value: None }];
+            queue.write(group, WriteBatch { changes, mark: Mark::start(Epoch(0)), is_urgent: false, is_full_state: false }).unwrap();
+            assert_eq!(queue.is_sync_requested, is_requested);
+        }
+    }
 }
