@@ -1,5 +1,6 @@
 //! `concur lock` and `concur elect`: run a command while holding a lock.
 
+mod direct_exec;
 mod job_control;
 mod list;
 mod supervisor;

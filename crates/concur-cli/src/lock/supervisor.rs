@@ -4,9 +4,11 @@ use super::job_control::JobControl;
 use super::watchdog::{self, KILL_MARGIN, POLL_INTERVAL};
 use crate::signals::{JOB_CONTROL, Signals};
 use concur_client::Lock;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, getpid, kill_process_group};
 use std::ffi::OsString;
+use std::fs::File;
 use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -45,10 +47,28 @@ impl ProcessGroup {
     }
 
     fn set_deadlines(&mut self, lost_at: Duration, lock_delay: Duration, command: Option<Pid>) -> io::Result<()> {
-        let [terminate_ms, kill_ms] = [lock_delay, KILL_MARGIN].map(|margin| lost_at.saturating_sub(margin).as_millis());
-        let line = format!("{terminate_ms} {kill_ms} {}\n", Pid::as_raw(command));
-        self.0.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(line.as_bytes())
+        write_deadlines(self.0.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?, lost_at, lock_delay, command)
     }
+
+    /// Starts a command that reports its id before it runs, because it may leave the group just as this process is killed.
+    fn spawn(&self, command: &mut Command, lost_at: Duration, lock_delay: Duration) -> io::Result<Child> {
+        let mut pipe = File::from(self.0.stdin.as_ref().ok_or(io::ErrorKind::BrokenPipe)?.as_fd().try_clone_to_owned()?);
+        // SAFETY: the closure neither allocates nor locks, and its system calls are async-signal-safe.
+        #[allow(unsafe_code)]
+        let command = unsafe { command.pre_exec(move || write_deadlines(&mut pipe, lost_at, lock_delay, Some(getpid()))) };
+        if cfg!(target_os = "linux") {
+            super::direct_exec::disable_shell_fallback(command)?;
+        }
+        command.process_group(self.id().as_raw_nonzero().get()).spawn()
+    }
+}
+
+/// Writes one line at once. It must not allocate, because it also runs between `fork` and `exec`.
+fn write_deadlines(pipe: &mut impl Write, lost_at: Duration, lock_delay: Duration, command: Option<Pid>) -> io::Result<()> {
+    let [terminate_ms, kill_ms] = [lock_delay, KILL_MARGIN].map(|margin| lost_at.saturating_sub(margin).as_millis());
+    let mut line = io::Cursor::new([0; 128]);
+    writeln!(line, "{terminate_ms} {kill_ms} {}", Pid::as_raw(command))?;
+    pipe.write_all(&line.get_ref()[..line.position() as usize])
 }
 
 impl Drop for ProcessGroup {
@@ -71,15 +91,9 @@ pub(super) async fn run(command: &[OsString], lock: &Lock, lock_delay: Duration,
     if !is_held() {
         return Ok(None);
     }
-    let mut child = Command::new(program)
-        .args(arguments)
-        .env("CONCUR_LOCK_TOKEN", lock.token().to_string())
-        .env("CONCUR_LOCK_SEQUENCER", lock.sequencer().to_string())
-        .process_group(group.id().as_raw_nonzero().get())
-        .spawn()?;
+    let environment = [("CONCUR_LOCK_TOKEN", lock.token().to_string()), ("CONCUR_LOCK_SEQUENCER", lock.sequencer().to_string())];
+    let mut child = group.spawn(Command::new(program).args(arguments).envs(environment), reported, lock_delay)?;
     let command_id = Pid::from_child(&child);
-    // If the watchdog is dead, the next renewal ends the command.
-    let _ = group.set_deadlines(reported, lock_delay, Some(command_id));
     let (mut was_always_held, mut was_signalled) = (true, false);
     loop {
         if let Some(signal) = group.received_signal() {
@@ -124,5 +138,22 @@ pub(super) async fn run(command: &[OsString], lock: &Lock, lock_delay: Duration,
             _ = child_exits.recv() => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::BufRead;
+
+    #[test]
+    fn command_reports_its_own_id_to_the_watchdog() {
+        let mut group = ProcessGroup(Command::new("cat").process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+        let mut child = group.spawn(&mut Command::new("true"), Duration::from_secs(3), Duration::from_secs(1)).unwrap();
+        child.wait().unwrap();
+
+        drop(group.0.stdin.take());
+        let line = io::BufReader::new(group.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        assert_eq!(line, format!("2000 2800 {}", child.id()));
     }
 }
