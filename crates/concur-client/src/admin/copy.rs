@@ -28,7 +28,7 @@ use concur_kv::cross_txn::FenceState;
 use mirror::Mirror;
 use remaining_routes::describe_remaining_route;
 use shard::{Shard, update_all};
-use source_history::SourceHistories;
+use source_history::{SourceHistories, has_fingerprint};
 use std::time::{Duration, Instant};
 
 /// How often a run starts again because a compaction has overtaken its watch.
@@ -202,6 +202,9 @@ impl Admin {
                  {from}, and repeat the copy",
                 run.id
             )));
+        }
+        if run.targets.iter().any(|target| target.is_importing() && !has_fingerprint(target.fence.token)) {
+            self.connector.warn(&format!("{to} has no record of its source, so its keys are replaced even if {from} was created again"));
         }
         if options.dry_run {
             return Ok(CopyReport::default());

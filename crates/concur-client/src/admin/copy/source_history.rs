@@ -41,7 +41,7 @@ impl SourceHistories {
     /// Whether a target's keys may come from this source, and not from a removed one with the same name.
     pub(super) fn may_have_supplied(&self, source: &Shard, target: &Shard) -> bool {
         let recorded = target.fence.token >> COUNTER_BITS;
-        let is_foreign = recorded >> HASH_BITS == MARKER && recorded != self.fingerprint(&target.prefix);
+        let is_foreign = has_fingerprint(target.fence.token) && recorded != self.fingerprint(&target.prefix);
         // Every run claims its source, but a restore can undo that.
         source.prefix == target.prefix && (self.is_restored(&source.prefix) || (source.fence.token != 0 && !is_foreign))
     }
@@ -62,6 +62,10 @@ impl SourceHistories {
     fn shards(&self, prefix: &Bytes) -> impl Iterator<Item = (&String, &Epoch)> {
         self.0.get(prefix).into_iter().flatten()
     }
+}
+
+pub(super) fn has_fingerprint(token: u64) -> bool {
+    token >> (COUNTER_BITS + HASH_BITS) == MARKER
 }
 
 impl Run {
@@ -89,6 +93,7 @@ mod tests {
         let prefix = Bytes::from("k");
         let token = histories(1000, 0).target_token(&prefix, u64::MAX) + (1 << 31);
         assert_eq!(token >> 63, 0);
+        assert!(has_fingerprint(token) && !has_fingerprint(u64::MAX));
         assert!(!histories(1000, 2000).is_rolled_back(&prefix, token));
         assert!((1001..2000).all(|history| histories(history, 0).is_rolled_back(&prefix, token)));
     }
