@@ -2,7 +2,8 @@
 //! most one should accept writes.
 //!
 //! A fence's token holds the origin in its upper 40 bits: a marker of 8 bits, and a hash of the first route. They are zero before any
-//! copy. They mean no origin in an unfinished target, or after a copy by an earlier release. Fences and backups store this layout.
+//! copy. In an unfinished target, they identify its source's history instead. After a copy by an earlier release, they are random.
+//! Fences and backups store this layout.
 
 use crate::route::ShardName;
 use std::fmt;

@@ -23,7 +23,7 @@ impl Admin {
         self.warn_of_conflicts(view, &self.close_confirmed_sources(view).await).await;
     }
 
-    /// Only closes those sources, after a recovery that was interrupted or not awaited. [`plan_recovery`](Self::plan_recovery) names them.
+    /// Closes the recovered source shards that have missed a copy's cutover. Call it after a recovery that was interrupted or not awaited.
     /// A failure causes only a warning, so that it stops no recovery.
     pub async fn close_copied_sources(&self) {
         match self.list().await {
@@ -165,7 +165,7 @@ fn find_conflicts(routes: &FencesByPrefix, fences: &BTreeMap<String, Fence>, is_
     conflicts
 }
 
-/// A copy cannot be repeated once one of its routes has been copied on.
+/// A copy cannot be repeated once one of its routes has moved to a third keyspace.
 fn closing_advice(routes: &FencesByPrefix, from: &str, copy: &MissedCopy) -> Option<String> {
     let to = copy.id.split(' ').nth(1)?;
     let copied_routes = routes.iter().filter(|(prefix, fences)| {
