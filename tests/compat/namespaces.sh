@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the Python and Go examples of docs/etcd-reference.md, Go's mutex in a namespace of each order, and curl with a
+# Runs the Python and Go examples of docs/reference/etcd.md, Go's mutex in a namespace of each order, and curl with a
 # namespace's header and with its port over TLS.
 set -euo pipefail
 [ $# = 1 ] || { echo "usage: $0 CONCUR" >&2; exit 64; }
@@ -17,7 +17,7 @@ export CONCUR_ENDPOINTS=127.0.0.1:${client[1]} CONCUR_TIMEOUT=60s
 
 # example LANGUAGE: prints the page's block in that language, with the port of this cluster.
 example() {
-  awk -v fence="\`\`\`$1" '/^```/ { inside = $0 == fence; next } inside' "$here/../../docs/etcd-reference.md" | sed "s/2379/${client[1]}/"
+  awk -v fence="\`\`\`$1" '/^```/ { inside = $0 == fence; next } inside' "$here/../../docs/reference/etcd.md" | sed "s/2379/${client[1]}/"
 }
 # run_go FILE ARGUMENT...: runs a program with the dependencies of the Go client's suite.
 run_go() { (cd "$here/clients/go" && go build -o "$dir/program" "$1") && timeout 60 "$dir/program" "${@:2}" 2>&1; }

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the commands of docs/kubernetes.md against a real control plane, and checks after each step that no acknowledged write is lost.
+"""Runs the commands of docs/operate/kubernetes.md against a real control plane, and checks after each step that no acknowledged write is lost.
 
 usage: chart.py CONCUR TOOLS     (TOOLS is a directory with helm, kubectl and Kubernetes' servers)
 """
@@ -23,7 +23,7 @@ from sandbox import attempt, run
 from testkit import wait_for
 
 UPGRADE = "helm upgrade db packaging/helm/concur --wait --reuse-values --set "
-COMMANDS = re.findall(r"(?m)^(?:helm|kubectl) .*", "".join(sandbox.manual_blocks("kubernetes.md")))
+COMMANDS = re.findall(r"(?m)^(?:helm|kubectl) .*", "".join(sandbox.manual_blocks("operate/kubernetes.md")))
 unused_commands = set(COMMANDS)
 
 

@@ -26,14 +26,14 @@ def stop(processes):
 
 def check_first_cluster():
     """Types the README and then Getting started in one directory. Each page must stop the servers that it starts."""
-    for page in (REPOSITORY / "README.md", REPOSITORY / "docs/getting-started.md"):
+    for page in (REPOSITORY / "README.md", REPOSITORY / "docs/start/getting-started.md"):
         commands = "".join(re.findall(r"(?m)^\$ (?!cargo|concur demo --global)(.*\n)", page.read_text()))
         script = re.sub(r"(.* &\n)+", r"\g<0>until concur status; do sleep 0.1; done\n", commands) + "wait"
         run(f"timeout {testkit.TIMEOUT_SECONDS} bash -exc {shlex.quote(script)} > logs/{page.stem} 2>&1")
 
 
 def check_protected_cluster():
-    certificates, serve, client = sandbox.manual_blocks("operations.md")[:3]
+    certificates, serve, client = sandbox.manual_blocks("operate/deployment.md")[:3]
     names = ["db1", "db2", "db3"]
     run(certificates)
     for name in names:

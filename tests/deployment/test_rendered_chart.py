@@ -390,7 +390,7 @@ def storage():
 
 @pytest.mark.parametrize("layout", ["bucket", "buckets", "claim"])
 def test_pods_return_from_encrypted_backups(layout, storage, tmp_path):
-    manual = re.findall(r"```yaml\n(.*?)```", (REPOSITORY / "docs/kubernetes.md").read_text(), re.DOTALL)
+    manual = re.findall(r"```yaml\n(.*?)```", (REPOSITORY / "docs/operate/kubernetes.md").read_text(), re.DOTALL)
     claim = ["backup: {claim: backups, recipients: [EU_PUBLIC_KEY]}", "restore: {claim: backups, path: EU_BACKUP, identitySecret: identity-eu}"]
     backup_values, restore_values = {"bucket": manual[:2], "buckets": manual[2:], "claim": claim}[layout]
     secrets, placeholders = {}, {}

@@ -58,7 +58,7 @@ async fn healthy_custom_machine() {
 
 #[test]
 fn manual_lists_every_cause_with_its_severity() {
-    let manual = std::fs::read_to_string(repository_path("docs/monitoring-reference.md")).unwrap();
+    let manual = std::fs::read_to_string(repository_path("docs/reference/monitoring.md")).unwrap();
     for cause in Cause::ALL {
         let (name, severity) = (format!("`{}`", cause.as_str()), format!("| {:?} |", cause.severity()).to_lowercase());
         assert!(manual.lines().any(|line| line.contains(&name) && line.contains(&severity)), "no row has {name} and {severity}");

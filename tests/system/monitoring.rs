@@ -62,7 +62,7 @@ async fn released_and_documented_metrics_are_exported() {
     assert_released_series_remain(&descriptions);
 
     let exported_names: BTreeSet<&str> = descriptions.iter().filter_map(|line| line.split(' ').next()).collect();
-    for file in ["packaging/monitoring/alerts.yml", "packaging/monitoring/dashboard.json", "docs/monitoring-reference.md"] {
+    for file in ["packaging/monitoring/alerts.yml", "packaging/monitoring/dashboard.json", "docs/reference/monitoring.md"] {
         let text = std::fs::read_to_string(repository_path(file)).unwrap();
         let referenced_names = metric_names(&text);
         assert!(referenced_names.len() >= 8, "{file} names only {referenced_names:?}");

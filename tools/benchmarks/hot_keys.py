@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures transfers among four hot keys on three members of Concur and of etcd, for docs/benchmarks.md. Needs Go and etcdctl."""
+"""Measures transfers among four hot keys on three members of Concur and of etcd, for docs/reference/benchmarks.md. Needs Go and etcdctl."""
 
 import argparse
 import json

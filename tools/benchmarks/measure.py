@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the sections of docs/benchmarks.md that have no data yet, or the named ones, and then renders the page.
+"""Measures the sections of docs/reference/benchmarks.md that have no data yet, or the named ones, and then renders the page.
 
 `cargo xtask benchmarks` supplies the programs. The clusters' data goes to TMPDIR, which must be on a disk.
 """

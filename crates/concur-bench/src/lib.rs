@@ -7,7 +7,7 @@
 //! A run is either a closed loop (a fixed number of clients, each with one operation in flight) or an open loop (a fixed rate, with latency
 //! measured from each operation's scheduled time). It reports throughput, latency percentiles and failures by kind. Given the servers'
 //! process IDs, it also reports their CPU time per operation and their memory. [`BenchCommand`] lists the suites, which start clusters of
-//! Concur and etcd and measure the figures of `docs/benchmarks.md`.
+//! Concur and etcd and measure the figures of `docs/reference/benchmarks.md`.
 //!
 //! Responses are not checked for correctness. That is the job of the simulator and the checkers.
 

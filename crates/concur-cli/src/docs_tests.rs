@@ -27,8 +27,10 @@ fn repository_path(path: &str) -> PathBuf {
 
 /// Returns the path and text of each page, except the generated reference, whose commands would satisfy any minimum count.
 fn read_pages() -> Vec<(String, String)> {
-    let docs = std::fs::read_dir(repository_path("docs")).unwrap().map(|entry| entry.unwrap().path());
-    let paths = docs.filter(|path| path.is_file() && !path.ends_with("commands.md")).chain(OTHER_PAGES.map(repository_path));
+    let list = |dir: PathBuf| std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let files = list(repository_path("docs")).flat_map(|path| if path.is_dir() { list(path).collect() } else { vec![path] });
+    let pages = files.filter(|path| path.extension() == Some("md".as_ref()) && !path.ends_with("commands.md"));
+    let paths = pages.chain(OTHER_PAGES.map(repository_path));
     paths.map(|path| (path.display().to_string(), std::fs::read_to_string(&path).unwrap())).collect()
 }
 
@@ -152,7 +154,7 @@ fn documented_keys(page: &str) -> Vec<(String, Option<&str>)> {
 
 #[test]
 fn every_key_and_default_is_documented() {
-    let text = std::fs::read_to_string(repository_path("docs/configuration.md")).unwrap();
+    let text = std::fs::read_to_string(repository_path("docs/reference/configuration.md")).unwrap();
     let keys = documented_keys(&text);
     // This example uses every kind of list entry.
     let example = split_fenced_blocks(&text).0.into_iter().find(|(_, block)| block.starts_with("# regions.toml")).unwrap().1;
@@ -162,7 +164,7 @@ fn every_key_and_default_is_documented() {
         if let Some(rest) = field.strip_prefix("regions.") {
             field = format!("regions.NAME.{}", rest.split_once('.').unwrap().1);
         }
-        assert!(keys.iter().any(|(key, _)| *key == field), "docs/configuration.md lacks {field}: {}", setting.description);
+        assert!(keys.iter().any(|(key, _)| *key == field), "docs/reference/configuration.md lacks {field}: {}", setting.description);
     }
     let mut tables = BTreeMap::<&str, BTreeSet<String>>::new();
     for (key, default) in keys.iter().filter(|(key, _)| !["members.", "namespace.", "regions."].iter().any(|list| key.starts_with(list))) {
@@ -176,5 +178,5 @@ fn every_key_and_default_is_documented() {
 
 #[test]
 fn golden_reference_describes_every_command_and_flag() {
-    golden::assert_all([golden::check(&repository_path("docs/commands.md"), &command_reference::render(syntax::definition()))]);
+    golden::assert_all([golden::check(&repository_path("docs/reference/commands.md"), &command_reference::render(syntax::definition()))]);
 }

@@ -1,4 +1,4 @@
-//! Measures the rate of each recipe, and prints the table of `docs/recipes.md#rates`.
+//! Measures the rate of each recipe, and prints the table of `docs/build/recipes.md#rates`.
 //!
 //! `cargo run --release --example recipe_rates [ENDPOINT...]`
 //!

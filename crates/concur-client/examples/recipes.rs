@@ -1,4 +1,4 @@
-//! The examples of `docs/recipes.md`: the library's recipes, and a queue and a log that are built from transactions.
+//! The examples of `docs/build/recipes.md`: the library's recipes, and a queue and a log that are built from transactions.
 //!
 //! `cargo run --example recipes`
 //!

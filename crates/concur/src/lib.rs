@@ -193,6 +193,6 @@ pub mod watch {
 pub struct Readme;
 
 /// Runs the example of the embedding guide as a doctest.
-#[doc = include_str!("../../../docs/embedding.md")]
+#[doc = include_str!("../../../docs/build/embedding.md")]
 #[cfg(doctest)]
 pub struct Embedding;

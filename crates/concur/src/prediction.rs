@@ -13,7 +13,7 @@ use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The figure is from docs/benchmarks.md.
+/// The figure is from docs/reference/benchmarks.md.
 const GRPC_NOTE: &str = "`protocol = \"grpc\"` selects gRPC between members; earlier releases used framed TCP for it. Remove the key \
                          unless a proxy needs HTTP/2";
 /// Direct votes are suggested if they save this much of a member's write, and at least a tenth.

@@ -1,4 +1,4 @@
-# Prometheus alerting rules for a Concur cluster. docs/monitoring.md lists the action for each alert.
+# Prometheus alerting rules for a Concur cluster. docs/operate/monitoring.md lists the action for each alert.
 # The scrape job must be named `concur`. `cargo xtask ci alerts` runs the tests in alerts.test.yml.
 # Edit them in packaging/monitoring: `cargo xtask bless` copies them into the Helm chart.
 #
@@ -177,7 +177,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} rejects {{ $value | humanize }} writes per second in namespace {{ or $labels.exported_namespace $labels.namespace }} ({{ $labels.cause }})"
-          description: The member is overloaded, or its disk is slow or full. docs/overload.md explains each cause. `concur requests --writes --top client` shows who writes most.
+          description: The member is overloaded, or its disk is slow or full. docs/operate/overload.md explains each cause. `concur requests --writes --top client` shows who writes most.
 
       # The queue of a member that is cut off says nothing about an idle namespace.
       - alert: ConcurNoGoodput

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains how to install, scale, back up and restore.
+# docs/operate/kubernetes.md explains how to install, scale, back up and restore.
 
 # Required. No image is published, so build your own.
 image: ""
@@ -32,7 +32,7 @@ tls:
 
 # A Secret whose key `password` becomes root's password in a new cluster. Without it, authentication is off.
 rootPasswordSecret: ""
-# Founds the cluster with strict access (docs/auth.md), and this grace period, such as 5m.
+# Founds the cluster with strict access (docs/operate/users.md), and this grace period, such as 5m.
 strictAccess: ""
 
 # A node's region is `region` if that is set, and otherwise this label of its Pod.

@@ -1,4 +1,4 @@
-"""Measures three durable servers of Concur and of ZooKeeper, for docs/benchmarks.md.
+"""Measures three durable servers of Concur and of ZooKeeper, for docs/reference/benchmarks.md.
 
 The data goes to TMPDIR, which must be on a disk. Progress goes to standard error.
 """

@@ -15,8 +15,8 @@ fn manual_grows_three_nodes_to_nine_and_drains_the_first_three() {
     }
 
     // The guide to namespaces runs while the cluster has nine nodes.
-    let guide = std::fs::read_to_string(repository_path("docs/namespaces.md")).unwrap();
-    let reference = std::fs::read_to_string(repository_path("docs/members-by-hand.md")).unwrap();
+    let guide = std::fs::read_to_string(repository_path("docs/operate/namespaces.md")).unwrap();
+    let reference = std::fs::read_to_string(repository_path("docs/reference/members-by-hand.md")).unwrap();
     let (_, node_changes) = reference.split_once("## Add nodes").unwrap();
     let page = node_changes.replace("## Retire nodes", &guide);
 

@@ -105,7 +105,7 @@ async fn manuals_procedure_moves_to_more_shards_without_losing_a_write() {
     let writers = Vec::from_iter(keys.chunks(40).map(|keys| tokio::spawn(write_until_switched([old.clone(), new.clone()], keys.into()))));
 
     let mut watcher = old.watch(Watch::prefix("us/idle")).await.unwrap();
-    let procedure = include_str!("../../../docs/keyspaces.md").split_once("## Move to more shards").unwrap().1;
+    let procedure = include_str!("../../../docs/build/keyspaces.md").split_once("## Move to more shards").unwrap().1;
     for command in procedure.split("```").nth(1).unwrap().lines().filter_map(|line| line.strip_prefix("$ concur ")) {
         if command.ends_with("--finish") {
             assert!(new.put("eu/early", "").await.unwrap_err().is_read_only());

@@ -31,7 +31,7 @@ async fn log_in(address: &str, logins: &[&'static str]) -> (Client, i32) {
 
 #[test]
 fn certificates_grant_the_rights_in_the_manual() {
-    let page = std::fs::read_to_string(repository_path("docs/permissions.md")).unwrap();
+    let page = std::fs::read_to_string(repository_path("docs/reference/permissions.md")).unwrap();
     let lines = page.lines().skip_while(|line| !line.starts_with("| common name")).skip(2).take_while(|line| line.starts_with('|'));
     let rows = Vec::from_iter(lines.map(|line| Vec::from_iter(line.split('|').skip(1).map(|cell| cell.trim_matches([' ', '`'])))));
     assert!(!rows.is_empty());

@@ -1,4 +1,4 @@
-//! Every command against every kind of namespace. The table in `docs/kinds.md` says which cells work, and `commands.txt` runs them.
+//! Every command against every kind of namespace. The table in `docs/reference/commands-by-kind.md` says which cells work, and `commands.txt` runs them.
 
 use crate::divergence::Counter;
 use crate::{BINARY, cluster, concur, registry, repository_path};
@@ -34,7 +34,7 @@ struct Table(BTreeMap<String, Vec<bool>>);
 impl Table {
     fn read() -> Self {
         let mut rows = BTreeMap::new();
-        for row in read_file("docs/kinds.md").lines().filter(|line| line.starts_with("| `")) {
+        for row in read_file("docs/reference/commands-by-kind.md").lines().filter(|line| line.starts_with("| `")) {
             let cells: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
             assert_eq!(cells.len(), 1 + KINDS.len(), "{row}");
             assert!(cells[1..].iter().all(|cell| cell.starts_with("yes") || cell.starts_with("no")), "{row}");
@@ -47,7 +47,7 @@ impl Table {
     /// The cell in the row with the longest matching command.
     fn is_supported(&self, line: &str, column: usize) -> bool {
         let row = self.0.iter().rev().find(|(command, _)| starts_with_command(line, command));
-        row.unwrap_or_else(|| panic!("docs/kinds.md has no row for `{line}`")).1[column]
+        row.unwrap_or_else(|| panic!("docs/reference/commands-by-kind.md has no row for `{line}`")).1[column]
     }
 }
 
@@ -64,7 +64,7 @@ fn script_for(kind: &str) -> Vec<String> {
 #[test]
 fn every_command_and_kind_has_its_cells() {
     // Another test compares the reference with the program.
-    let (reference, table) = (read_file("docs/commands.md"), Table::read());
+    let (reference, table) = (read_file("docs/reference/commands.md"), Table::read());
     let commands: Vec<&str> = reference.lines().filter_map(|line| Some(line.split_once("## concur ")?.1)).collect();
     assert!(commands.len() > 100, "{commands:?}");
     for (column, (kind, _)) in KINDS.iter().enumerate() {

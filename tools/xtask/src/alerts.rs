@@ -14,10 +14,10 @@ pub(crate) fn check() -> Result<()> {
     let is_copy_current = read_file(&repository_root().join(CHART_ALERTS))? == read_file(&alerts)?;
     ensure!(is_copy_current, "{CHART_ALERTS} differs from {}; run `cargo xtask bless`", alerts.display());
 
-    let (test_text, manual) = (read_file(&tests)?, read_file(&repository_root().join("docs/monitoring.md"))?);
+    let (test_text, manual) = (read_file(&tests)?, read_file(&repository_root().join("docs/operate/monitoring.md"))?);
     for name in read_file(&alerts)?.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
         ensure!(test_text.contains(&format!("alertname=\"{name}\"")), "no test in {} fires {name}", tests.display());
-        ensure!(manual.contains(&format!("`{name}`")), "docs/monitoring.md does not list {name}");
+        ensure!(manual.contains(&format!("`{name}`")), "docs/operate/monitoring.md does not list {name}");
     }
     let (promtool, dashboard_rules) = (tools::promtool()?, target_path("tmp/dashboard-rules.json"));
     write_if_changed(&dashboard_rules, recording_rules(&read_file(&dashboard)?)?.to_string().as_bytes())?;

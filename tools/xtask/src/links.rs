@@ -1,10 +1,10 @@
 //! Tests that the links between Markdown files resolve, as do the mentions of such files in sources, and that the manual's index is complete.
 
-use crate::shell::repository_root;
+use crate::shell::{files_below, repository_root};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const SOURCE_DIRS: [&str; 6] = ["crates", "docs", "examples", "packaging", "tests", "tools"];
+const SOURCE_DIRS: [&str; 7] = ["crates", "docs", "examples", "packaging", "sdk", "tests", "tools"];
 
 #[derive(Default)]
 struct Page {
@@ -87,7 +87,7 @@ fn links_and_mentions_resolve() {
 fn index_lists_every_page_of_the_manual() {
     let docs = repository_root().join("docs");
     let index = Page::parse(&std::fs::read_to_string(docs.join("README.md")).unwrap());
-    for path in std::fs::read_dir(&docs).unwrap().map(|entry| entry.unwrap().path()).filter(|path| is_markdown(path)) {
+    for path in files_below(&docs).unwrap().into_iter().filter(|path| is_markdown(path)) {
         assert!(
             path.ends_with("README.md") || index.links.iter().any(|link| docs.join(link) == path),
             "the index lacks {}",

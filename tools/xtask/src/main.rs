@@ -37,7 +37,7 @@ usage: cargo xtask COMMAND
       --only TEXT          defects: run only those whose name contains TEXT; separate alternatives with commas
                            overload: run only a STRATEGY, a LIMIT (cpu, disk, link), a STRATEGY/LIMIT, or the `tests`
   status [PART[=COUNT]...] the commit at which each part last passed; takes the flags of `full`
-  benchmarks [SECTION...]  measure the shipped build and generate docs/benchmarks.md; takes the flags of tools/benchmarks/measure.py
+  benchmarks [SECTION...]  measure the shipped build and generate docs/reference/benchmarks.md; takes the flags of tools/benchmarks/measure.py
   bless                    rewrite golden files and generated code
   api-listing COMMIT       record the public API of a released commit in tests/released/api
 ";

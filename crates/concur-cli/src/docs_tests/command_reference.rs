@@ -1,4 +1,4 @@
-//! Generates `docs/commands.md` from the definitions of the commands.
+//! Generates `docs/reference/commands.md` from the definitions of the commands.
 //!
 //! Most commands share ten flags, which a general-purpose generator would repeat for each. This one describes shared flags once.
 

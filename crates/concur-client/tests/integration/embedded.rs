@@ -70,7 +70,7 @@ fn guide_quotes_the_scheduler() {
         include_str!("../../../../examples/scheduler/tests/replication.rs"),
     ));
 
-    let (guide, _) = include_str!("../../../../docs/embedding.md").split_once("### Run three processes").unwrap();
+    let (guide, _) = include_str!("../../../../docs/build/embedding.md").split_once("### Run three processes").unwrap();
     for block in guide.split("```rust,ignore\n").skip(1) {
         let (quotation, _) = block.split_once("```").unwrap();
         assert!(example.contains(&unindent(quotation)), "the example lacks:\n{quotation}");

@@ -1,4 +1,4 @@
-//! Exceeds every client-facing limit, and checks the error and that the server keeps serving. `docs/limits.md` lists the limits.
+//! Exceeds every client-facing limit, and checks the error and that the server keeps serving. `docs/reference/limits.md` lists the limits.
 //!
 //! With `CONCUR_TEST_ETCD=PATH`, the limits that etcd shares are tested against a real etcd.
 
@@ -473,7 +473,8 @@ async fn watches_are_bounded() {
 
 #[test]
 fn docs_state_the_limits() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/limits.md")).expect("docs/limits.md is readable");
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/limits.md"))
+        .expect("docs/reference/limits.md is readable");
     let (etcd_limits, serve_limits, watch_limits) = (EtcdLimits::default(), ServeLimits::default(), WatchLimits::default());
     let with_thousands_separators = |n: u64| {
         let digits = n.to_string();

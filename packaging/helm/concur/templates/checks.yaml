@@ -4,7 +4,7 @@
 {{- $pods := add $size .Values.retiring }}
 {{- $backups := include "concur.backups" . | fromJsonArray }}
 {{- $restoreForms := pick .Values.restore "claim" "url" "sources" | values | compact }}
-{{- $_ := required "set image: none is published, and docs/kubernetes.md shows how to build one" .Values.image }}
+{{- $_ := required "set image: none is published, and docs/operate/kubernetes.md shows how to build one" .Values.image }}
 {{- $_ = required "set tls.mode to certManager, secrets or none" .Values.tls.mode }}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,43}[a-z0-9])?$" $name) }}
 {{- fail (printf "the name %q must be a DNS label of at most 45 characters; set fullnameOverride" $name) }}

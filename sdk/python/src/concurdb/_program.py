@@ -1,4 +1,4 @@
-"""Finds the `concur` program, and calls its JSON interface (docs/notebooks.md)."""
+"""Finds the `concur` program, and calls its JSON interface (docs/choose/notebooks.md)."""
 
 import json
 import math

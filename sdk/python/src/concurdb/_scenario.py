@@ -29,7 +29,7 @@ class Zipf:
 
 @dataclass(repr=False, eq=False)
 class Scenario(Params):
-    """The environment of a system. A parameter that is None has the default of a scenario file (docs/lab-reference.md).
+    """The environment of a system. A parameter that is None has the default of a scenario file (docs/reference/lab.md).
 
     Args:
         clients: The weight of the clients in each city, country or cloud region, or a list of them with equal weights.

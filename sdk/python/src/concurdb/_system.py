@@ -36,7 +36,7 @@ class System(Params):
         lead: The preferred leaders in order, instead of `leader`.
         members: Members with names and addresses. `observers` and `lead` then name members, and `regions` is a table of regions.
 
-    The other parameters are also fields of Rust's `System`. They take the values of a configuration file (docs/configuration.md), such as
+    The other parameters are also fields of Rust's `System`. They take the values of a configuration file (docs/reference/configuration.md), such as
     `timeouts={"election": "2s"}`, and override the scenario's `settings`.
     """
 

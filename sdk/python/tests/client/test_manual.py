@@ -12,7 +12,7 @@ from client_support import BINARY, ROOT, run, running_cluster
 
 from testkit import TIMEOUT_SECONDS
 
-PAGES = ["clients.md", "client-reference.md", "consistency.md", "locks.md"]
+PAGES = ["build/clients.md", "reference/clients.md", "concepts/consistency.md", "build/locks.md"]
 GO_PROGRAM = """package main
 import ("concur"; "concur/adminpb"; "context"; "fmt"; "os"; clientv3 "go.etcd.io/etcd/client/v3"; "go.etcd.io/etcd/client/v3/concurrency")
 func check(err error) { if err != nil { panic(err) } }
@@ -23,7 +23,7 @@ ctx, endpoints := context.Background(), os.Args[1:]
 
 
 def read_program(language):
-    pages = [page for page in PAGES if (page, language) != ("client-reference.md", "rust")]
+    pages = [page for page in PAGES if (page, language) != ("reference/clients.md", "rust")]
     blocks = [re.findall(rf"(?ms)^```{language}\n(.*?)^```", (ROOT / "docs" / page).read_text()) for page in pages]
     assert all(blocks), f"a page has no example in {language}"
     return "\n".join(block for page in blocks for block in page)
@@ -66,7 +66,7 @@ def shorten(actual, shown):
 
 
 def test_json_examples_get_their_responses(node):
-    calls = re.findall(r"(?m)^\$ (curl .*)\n(.*)", (ROOT / "docs/json-api.md").read_text().replace("127.0.0.1:2379", node.address))
+    calls = re.findall(r"(?m)^\$ (curl .*)\n(.*)", (ROOT / "docs/build/json-api.md").read_text().replace("127.0.0.1:2379", node.address))
     assert calls
     for command, shown in calls:
         assert shorten(json.loads(run(*shlex.split(command), "--noproxy", "*")), json.loads(shown)) == json.loads(shown)

@@ -34,7 +34,7 @@ pub(super) struct Case {
 /// The cases for a store and the tree. Panics unless the table lists exactly the calls that the server has.
 pub(super) fn cases(store: &'static str, variables: &[(&str, String)]) -> Vec<Case> {
     let (rows, payloads, mut cases) = (read_rows(), payloads(), Vec::new());
-    let row_of = |call: &str| *rows.get(call).unwrap_or_else(|| panic!("docs/permissions.md has no row for {call}"));
+    let row_of = |call: &str| *rows.get(call).unwrap_or_else(|| panic!("docs/reference/permissions.md has no row for {call}"));
     let mut text = std::fs::read_to_string(repository_path("tests/system/directory/permissions/requests.txt")).unwrap();
     text = variables.iter().fold(text.replace(STORE, store), |text, (name, value)| text.replace(name, value));
     let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(|line| Vec::from_iter(line.split(" | ")));
@@ -69,7 +69,7 @@ pub(super) fn cases(store: &'static str, variables: &[(&str, String)]) -> Vec<Ca
         }
     }
     for call in rows.keys() {
-        assert!(cases.iter().any(|case| case.call == *call), "docs/permissions.md lists {call}, which the server does not have");
+        assert!(cases.iter().any(|case| case.call == *call), "docs/reference/permissions.md lists {call}, which the server does not have");
     }
     cases
 }

@@ -1,4 +1,4 @@
-//! Calls every route as every kind of caller, and compares the results with the table in `docs/permissions.md`.
+//! Calls every route as every kind of caller, and compares the results with the table in `docs/reference/permissions.md`.
 //!
 //! A new call needs its name in that table, and a line in `requests.txt` unless the empty message is valid.
 //!

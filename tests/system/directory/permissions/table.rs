@@ -1,4 +1,4 @@
-//! Parses the table in `docs/permissions.md`.
+//! Parses the table in `docs/reference/permissions.md`.
 
 use crate::repository_path;
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ impl Row {
 
 /// The row of each call.
 pub(super) fn read_rows() -> BTreeMap<String, Row> {
-    let (page, mut rows) = (std::fs::read_to_string(repository_path("docs/permissions.md")).unwrap(), BTreeMap::new());
+    let (page, mut rows) = (std::fs::read_to_string(repository_path("docs/reference/permissions.md")).unwrap(), BTreeMap::new());
     for line in page.lines().skip_while(|line| *line != HEADER).skip(2).take_while(|line| line.starts_with('|')) {
         let cells: Vec<_> = line.trim_matches('|').split('|').map(str::trim).collect();
         let right_at = |i: usize| match cells[i] {
