@@ -32,6 +32,11 @@ def enter(concur, tools):
     set_names([])
 
 
+def use_cgroup_v2():
+    """Gives the sandbox the usual layout of cgroups, even on a machine that mixes versions 1 and 2."""
+    run("mount --bind $(findmnt --noheadings --types cgroup2 --output TARGET | tail -n 1) /sys/fs/cgroup")
+
+
 def attempt(script, stdin=""):
     return subprocess.run(["bash", "-ec", script], input=stdin, text=True, capture_output=True, timeout=900)
 

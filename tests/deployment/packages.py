@@ -1,0 +1,228 @@
+#!/usr/bin/env python3
+"""Installs the Debian package on three hosts under systemd, and follows the deployment guide. Then builds and runs the container image.
+
+usage: packages.py DIST_DIR CACHE_DIR     (DIST_DIR is the output of packaging/build; CACHE_DIR keeps a Debian root between runs)
+
+It needs root and Debian's debootstrap, systemd-container, podman and crun. It uses the network only to fill CACHE_DIR.
+"""
+
+import html
+import os
+import re
+import shlex
+import shutil
+import sys
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+import systemd_hosts
+
+import sandbox
+import testkit
+from sandbox import REPOSITORY, WORK_DIR, attempt, run
+
+GUIDE = "operate/deployment.md"
+LOGIN = '--cacert ca.pem --user "root:$(cat root-password)"'
+SETTINGS = "cat /etc/default/concur /etc/concur/*.toml"
+
+
+def main():
+    if len(sys.argv) != 3 or os.geteuid() != 0 or not all(map(shutil.which, ["debootstrap", "systemd-nspawn", "podman", "crun"])):
+        sys.exit(__doc__)
+    dist = Path(sys.argv[1]).resolve()
+    if len(list(dist.glob("concur_*.deb"))) != 1:
+        sys.exit(f"{dist} must contain exactly one Debian package: run packaging/build")
+    root = systemd_hosts.bootstrap(sys.argv[2])
+    sandbox.enter(dist / "container/concur", dist / "container")
+    Path("dist").symlink_to(dist)
+
+    try:
+        run_check(check_archive)
+        with systemd_hosts.boot_hosts(root, ["db1", "db2", "db3"]) as hosts:
+            for check in (check_install, check_protected_cluster, check_rolling_restart, check_crash, check_reboot, check_reinstall, check_removal):
+                run_check(check, hosts)
+        run_check(check_image, root)
+    except BaseException:
+        sandbox.print_logs()
+        raise
+
+
+def run_check(check, *arguments):
+    check(*arguments)
+    print("passed:", check.__name__)
+
+
+def check_archive():
+    run("mkdir archive; tar -C archive --strip-components 1 -xf dist/concur-*.tar.gz")
+    assert os.readlink("archive/bin/etcd") == "concur"
+    assert "etcd Version" in run("archive/bin/etcd --version")
+    verify_manual(WORK_DIR / "archive")
+
+
+def check_install(hosts):
+    for host in hosts:
+        run(f"cp dist/concur_*.deb {host.root}/root")
+        install(host)
+        assert read_property(host, "ActiveState") == "inactive"
+        host.run("! command -v etcd")
+    verify_manual(hosts[0].root / "usr/share/doc/concur")
+
+
+def check_protected_cluster(hosts):
+    run(find_block("openssl req"))
+    for host in hosts:
+        run(f"cp {host.name}/* {host.root}/etc/concur")
+        host.run(find_block("systemctl enable"))
+    wait_until_succeeds(find_block("concur status"))
+    # The guide's own key cannot show that data survives, because each health check writes it again.
+    run(f"concur put written-once kept --endpoints db1.internal:2379 {LOGIN}")
+    wait_until_healthy(hosts)
+
+    anonymous = attempt("concur get hello --endpoints db1.internal:2379 --cacert ca.pem")
+    assert anonymous.returncode != 0 and "user" in anonymous.stderr, anonymous
+    for host in hosts:
+        assert host.run(f"stat -c %U /proc/{read_property(host, 'MainPID')}") == "concur\n"
+
+
+def check_rolling_restart(hosts):
+    for host in hosts:
+        host.run("systemctl restart concur")
+        wait_until_succeeds(f"curl --fail --cacert ca.pem https://{host.name}.internal:2379/readyz/node")
+        run(f"concur put restarted {host.name} --endpoints {host.name}.internal:2379 {LOGIN}")
+        assert "Failed with result" not in host.run("journalctl -u concur"), f"{host.name} did not stop cleanly"
+    wait_until_healthy(hosts)
+
+
+def check_crash(hosts):
+    hosts[0].run(f"kill -9 {read_property(hosts[0], 'MainPID')}")
+    testkit.wait_for("systemd to restart the node", lambda: read_property(hosts[0], "NRestarts") == "1", 0.5)
+    wait_until_healthy(hosts)
+
+
+def check_reboot(hosts):
+    """All hosts are down at once, so the data can come only from their disks."""
+    for host in hosts:
+        host.shut_down()
+    for host in hosts:
+        host.boot()
+    wait_until_healthy(hosts)
+
+
+def check_reinstall(hosts):
+    host = hosts[0]
+    host.run("echo '# edited' >> /etc/concur/tls.toml")
+    settings = host.run(SETTINGS)
+    process = read_property(host, "MainPID")
+
+    assert "Setting up concur" in install(host, "--reinstall")
+    assert read_property(host, "MainPID") == process, "the package restarted the node"
+    assert host.run(SETTINGS) == settings, "the package changed the settings"
+    wait_until_healthy(hosts)
+
+
+def check_removal(hosts):
+    for host in hosts:
+        host.run("dpkg --remove concur; test ! -e /usr/bin/concur")
+        assert read_property(host, "ActiveState") == "inactive"
+        assert read_property(host, "LoadState") == "not-found"
+    for host in hosts:
+        install(host)
+        assert read_property(host, "UnitFileState") == "enabled"
+        host.run("systemctl start --no-block concur")
+    wait_until_healthy(hosts)
+
+    host = hosts[0]
+    checksums = "find /var/lib/concur -type f -exec cksum {} +"
+    data = host.run(f"systemctl stop concur; {checksums}")
+    host.run("dpkg --purge concur; test ! -e /etc/default/concur")
+    assert data and host.run(checksums) == data, "purging changed the data"
+    assert not host.run("find /etc/systemd -name concur.service"), "a later installation would start at boot without being enabled"
+
+
+def check_image(root):
+    print("note: the image's base is the bootstrapped Debian root, which already has age and ca-certificates; no base image is pulled")
+    sandbox.use_cgroup_v2()
+    # Podman keeps its files in these directories. Its default limits may exceed the machine's.
+    run("for directory in /var/lib/containers /dev/shm; do mount --mkdir -t tmpfs tmpfs $directory; done")
+    podman = "TMPDIR=/run podman --runtime crun --storage-driver overlay --cgroup-manager cgroupfs --events-backend none --network-config-dir /run/networks"
+    limits = "--ulimit nofile=4096:4096 --ulimit nproc=4096:4096"
+    run(f"tar -C {shlex.quote(str(root))} -c . | {podman} import --change ENV=PATH=/usr/local/bin:/usr/sbin:/usr/bin - base")
+    run(f"{podman} build {limits} --pull=never --from base --isolation chroot --layers=false --tag concur dist/container/")
+
+    host = sandbox.Host("container", {})
+    start = f"{podman} run {limits} --pull=never --detach --name node --cgroups=disabled --network ns:/run/netns/{host.link} --log-driver k8s-file"
+    start += f" --log-opt path={host.log} --read-only --read-only-tmpfs=false --cap-drop all --volume data:/var/lib/concur"
+    flags = f"--name n1 --data-dir n1 --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://{host.address}:2379"
+    endpoint = f"--endpoints {host.address}:2379"
+
+    # The second container must find the first one's data in the volume.
+    for command, client in [
+        (f"concur serve --insecure {flags}", f"concur put hello world {endpoint}"),
+        (f"--entrypoint etcd concur {flags}", f"concur get hello {endpoint} | grep world"),
+    ]:
+        run(f"{start} {command}")
+        wait_until_succeeds(client)
+        assert run(f"{podman} exec node id -u") == "2379\n"
+        assert run(f"{podman} exec node readlink /usr/local/bin/etcd") == "concur\n"
+        assert "Read-only file system" in attempt(f"{podman} exec node touch /tmp/file").stderr
+
+        run(f"{podman} kill --signal TERM node")
+        assert run(f"{podman} wait node") == "0\n", "the node did not stop cleanly"
+        run(f"{podman} rm node")
+
+
+def verify_manual(directory):
+    """Every page is at the path that messages cite, and every local link of the site reaches its file and heading."""
+    site = directory / "manual"
+    assert list(site.glob("searchindex*.js")), f"{site} has no site: run packaging/build with mdbook on PATH"
+    pages = {page: page.read_text() for page in site.rglob("*.html")}
+    for source in (REPOSITORY / "docs").rglob("*.md"):
+        path = source.relative_to(REPOSITORY)
+        assert (directory / path).is_file() and site / path.with_suffix(".html") in pages, f"{path} is missing from {directory}"
+
+    dead_links = []
+    for page, text in pages.items():
+        for link in re.findall(r'<\w[^<>]* (?:href|src)="([^"]*)"', text):
+            url = urlsplit(unquote(html.unescape(link)))
+            if url.scheme:
+                continue
+            target = (page.parent / url.path).resolve() if url.path else page
+            has_file = target.is_file() and target.is_relative_to(site)
+            has_heading = not url.fragment or f'id="{url.fragment}"' in pages.get(target, "")
+            if not (has_file and has_heading):
+                dead_links.append(f"{page.relative_to(site)}: {link}")
+    assert not dead_links, "dead links:\n" + "\n".join(dead_links)
+
+
+def find_block(command):
+    [block] = [block for block in sandbox.manual_blocks(GUIDE) if command in block]
+    return block
+
+
+def install(host, flags=""):
+    [command] = re.findall(r"`(apt-get install .*?)`", (REPOSITORY / "docs" / GUIDE).read_text())
+    return host.run(f"{command} --yes {flags}")
+
+
+def read_property(host, name):
+    return host.run(f"systemctl show concur --value --property {name}").strip()
+
+
+def wait_until_healthy(hosts):
+    for host in hosts:
+        wait_until_succeeds(host.script(["systemctl", "is-active", "concur"], {}))
+        wait_until_succeeds(f"concur get written-once --endpoints {host.name}.internal:2379 {LOGIN} | grep kept")
+    status = wait_until_succeeds(find_block("concur status"))
+    for host in hosts:
+        assert re.search(rf"{host.name}.*\bhealthy", status), status
+
+
+def wait_until_succeeds(script):
+    """Returns the script's output. After a timeout, the logs show its last attempt."""
+    log = WORK_DIR / "logs/last-attempt"
+    testkit.wait_for(script, lambda: attempt(f"exec &> {log}\n{script}").returncode == 0, 1)
+    return log.read_text()
+
+
+if __name__ == "__main__":
+    main()
