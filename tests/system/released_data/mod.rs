@@ -1,34 +1,76 @@
 //! Backward compatibility with the data directories and snapshots of released commits, in `tests/released`.
 //!
-//! The data directories contain their members' addresses, so these tests use fixed ports and run one at a time.
+//! The data directories contain their members' addresses, so the tests that open them lock fixed ports. Restores use free ports.
+
+mod strict_access;
+mod typed_machine;
 
 use crate::{cluster, repository_path};
 use concur_proto::concur::v1::{StatusRequest, concur_client::ConcurClient};
 use concur_proto::etcdserverpb as pb;
 use concur_testkit::grpc::{channel, kv_client};
-use concur_testkit::{Cli, Cluster, CommandExt, StartMode, text, wait_for, wait_until};
+use concur_testkit::{Cli, Cluster, CommandExt, POLL_INTERVAL, StartMode, text, wait_until};
 use std::fmt::Write;
 use std::fs;
+use std::io::ErrorKind;
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 const MEMBERS: [usize; 3] = [1, 2, 3];
-/// The client addresses in each release's `cluster.toml`.
-const CLIENT_ADDRESSES: [&str; 3] = ["127.0.0.1:19371", "127.0.0.1:19372", "127.0.0.1:19373"];
+/// The addresses in each release's `cluster.toml`, `directory/` and `node-list/`.
+const COMMON_PORTS: FixedPorts = FixedPorts { base: 19370 };
+/// A test may have to wait for all the others that share its ports.
+const PORT_LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The expected files omit longer lines, which hold the value of the key `big`.
 const LINE_BYTES_MAX: usize = 2000;
 
-/// Excludes other tests and other checkouts from the fixed ports, as the testkit does for a block of ports.
-fn lock_fixed_ports() -> UdpSocket {
-    wait_for(|| "another test to release the fixed ports".into(), || UdpSocket::bind(CLIENT_ADDRESSES[0]).ok())
+/// The ports that an archive's data directories contain.
+struct FixedPorts {
+    base: usize,
 }
 
-/// The nodes n1 to n6 at the released addresses, of which three are initial members. There was no n0.
-fn released_cluster() -> Cluster {
-    let mut cluster = cluster("released", 7).with_args(&["--log-segment-bytes", "32MiB"]);
-    (1..=6).for_each(|i| cluster.set_addresses(i, &format!("127.0.0.1:1937{i}"), &format!("127.0.0.1:1938{i}")));
+impl FixedPorts {
+    /// Excludes other threads and processes from these ports, as the testkit does for a block of ports.
+    fn lock(&self) -> UdpSocket {
+        let address = self.client_address(1);
+        let deadline = Instant::now() + PORT_LOCK_TIMEOUT;
+        loop {
+            match UdpSocket::bind(&address) {
+                Ok(lock) => return lock,
+                Err(error) if error.kind() == ErrorKind::AddrInUse && Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
+                Err(error) => panic!("cannot lock the fixed ports by binding {address} for UDP: {error}"),
+            }
+        }
+    }
+
+    /// Like [`cluster_on_free_ports`], on these ports.
+    fn cluster(&self) -> Cluster {
+        let mut cluster = cluster_on_free_ports();
+        for i in 1..cluster.size() {
+            cluster.set_addresses(i, &self.client_address(i), &self.peer_address(i));
+        }
+        cluster
+    }
+
+    fn client_address(&self, i: usize) -> String {
+        format!("127.0.0.1:{}", self.base + i)
+    }
+
+    fn peer_address(&self, i: usize) -> String {
+        format!("127.0.0.1:{}", self.base + 10 + i)
+    }
+}
+
+/// The nodes n1 to n6, of which three are initial members. No release had an n0.
+fn cluster_on_free_ports() -> Cluster {
+    let mut cluster = cluster("released", 7);
     cluster.set_initial_members(MEMBERS);
     cluster
+}
+
+fn released_cluster() -> Cluster {
+    COMMON_PORTS.cluster().with_args(&["--log-segment-bytes", "32MiB"])
 }
 
 /// Moves the contents of an archive's only directory into the cluster's.
@@ -48,6 +90,16 @@ fn start_from_archive(stem: &str) -> Cluster {
     start_members(cluster)
 }
 
+/// Gives the cluster a released configuration file, with the cluster's own addresses.
+fn copy_config(cluster: &Cluster, path: &Path) {
+    let mut config = fs::read_to_string(path).unwrap();
+    for i in MEMBERS {
+        config = config.replace(&COMMON_PORTS.client_address(i), cluster.client_address(i));
+        config = config.replace(&COMMON_PORTS.peer_address(i), cluster.peer_address(i));
+    }
+    fs::write(cluster.config_path(), config).unwrap();
+}
+
 fn start_members(cluster: Cluster) -> Cluster {
     let mut cluster = cluster.start_all();
     cluster.wait_until_ready(MEMBERS);
@@ -57,7 +109,7 @@ fn start_members(cluster: Cluster) -> Cluster {
 #[tokio::test]
 #[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
 async fn data_directories_open_and_accept_writes() {
-    let _ports = lock_fixed_ports();
+    let _ports = COMMON_PORTS.lock();
     for release in releases() {
         let archives = sorted_dir_entries(&release).into_iter().filter_map(|path| Some(path.to_str()?.strip_suffix(".tar.xz")?.to_owned()));
         let archives: Vec<String> = archives.collect();
@@ -65,11 +117,11 @@ async fn data_directories_open_and_accept_writes() {
         for stem in archives {
             println!("{stem}");
             let cluster = start_from_archive(&stem);
-            assert_keys(Path::new(&format!("{stem}.expected"))).await;
+            assert_keys(&cluster, Path::new(&format!("{stem}.expected"))).await;
             let orders = cluster.cli().run("get --namespace orders --prefix order/");
             assert_eq!(orders, fs::read_to_string(format!("{stem}.orders.expected")).unwrap());
             let put = pb::PutRequest { key: "new".into(), value: "write".into(), ..Default::default() };
-            let revision = kv_client(CLIENT_ADDRESSES[0]).put(put).await.unwrap().into_inner().header.unwrap().revision;
+            let revision = kv_client(cluster.client_address(1)).put(put).await.unwrap().into_inner().header.unwrap().revision;
             wait_for_raised_feature_level(&cluster).await;
             cluster.common_hash(revision).await;
         }
@@ -77,19 +129,18 @@ async fn data_directories_open_and_accept_writes() {
 }
 
 #[tokio::test]
-#[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
+#[ignore = "run by `cargo xtask ci released`"]
 async fn released_snapshots_are_restored() {
-    let _ports = lock_fixed_ports();
     for release in releases() {
         for snapshot in ["native.snapshot", "etcd.db"].map(|name| release.join(name)) {
             println!("{}", snapshot.display());
-            let cluster = released_cluster().with_config("");
-            fs::copy(release.join("cluster.toml"), cluster.config_path()).unwrap();
+            let cluster = cluster_on_free_ports().with_config("");
+            copy_config(&cluster, &release.join("cluster.toml"));
             for i in MEMBERS {
                 cluster.assert_success(cluster.restore_command(i, "snapshot restore").arg(&snapshot));
             }
-            let _cluster = start_members(cluster);
-            assert_keys(&release.join("raft.expected")).await;
+            let cluster = start_members(cluster);
+            assert_keys(&cluster, &release.join("raft.expected")).await;
         }
     }
 }
@@ -97,7 +148,7 @@ async fn released_snapshots_are_restored() {
 #[tokio::test]
 #[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
 async fn released_clusters_found_a_directory_and_keep_their_namespaces() {
-    let _ports = lock_fixed_ports();
+    let _ports = COMMON_PORTS.lock();
     for (release, strategy) in releases().into_iter().zip(["epaxos", "raft"].into_iter().cycle()) {
         let stem = release.join(strategy).display().to_string();
         let mut cluster = start_from_archive(&stem);
@@ -109,7 +160,7 @@ async fn released_clusters_found_a_directory_and_keep_their_namespaces() {
 
         let cluster = start_members(cluster);
         let cli = cluster.cli();
-        assert_keys(Path::new(&format!("{stem}.expected"))).await;
+        assert_keys(&cluster, Path::new(&format!("{stem}.expected"))).await;
         assert_eq!(cli.retry("get --namespace orders --prefix order/"), fs::read_to_string(format!("{stem}.orders.expected")).unwrap());
         assert_eq!(cli.retry("get key --value-only --namespace fresh").trim(), "value");
         cli.retry("namespace set orders --members n1,n2,n3");
@@ -120,8 +171,8 @@ async fn released_clusters_found_a_directory_and_keep_their_namespaces() {
 #[test]
 #[ignore = "needs the ports 19371 to 19386; `cargo xtask ci` runs it"]
 fn released_directory_keeps_its_namespaces_and_audit_log() {
-    let _ports = lock_fixed_ports();
-    for data in release_subdirs("directory", 2) {
+    let _ports = COMMON_PORTS.lock();
+    for data in release_subdirs("directory", 3) {
         let mut cluster = released_cluster().with_regions(&["", "virginia", "virginia", "virginia", "frankfurt", "paris", "ireland"]);
         unpack_into(&cluster, &data.join("nodes.txz"));
         MEMBERS.into_iter().for_each(|i| cluster.start(i));
@@ -139,11 +190,10 @@ fn released_directory_keeps_its_namespaces_and_audit_log() {
 }
 
 #[test]
-#[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
+#[ignore = "run by `cargo xtask ci released`"]
 fn released_backup_is_restored() {
-    let _ports = lock_fixed_ports();
-    for data in release_subdirs("directory", 2) {
-        let cluster = released_cluster().with_config("").with_regions(&["", "frankfurt", "paris", "ireland"]);
+    for data in release_subdirs("directory", 3) {
+        let cluster = cluster_on_free_ports().with_config("").with_regions(&["", "frankfurt", "paris", "ireland"]);
         unpack(data.join("backup.txz").to_str().unwrap(), cluster.dir());
         for i in MEMBERS {
             cluster.restore(i, "backup restore backup");
@@ -155,8 +205,8 @@ fn released_backup_is_restored() {
 #[test]
 #[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
 fn released_node_list_keeps_its_data_users_and_transaction_scope() {
-    let _ports = lock_fixed_ports();
-    for data in release_subdirs("node-list", 1) {
+    let _ports = COMMON_PORTS.lock();
+    for data in release_subdirs("node-list", 2) {
         let cluster = released_cluster().with_start_mode(StartMode::NodeList).with_root_password();
         unpack_into(&cluster, &data.join("nodes.txz"));
         let cluster = start_members(cluster);
@@ -169,11 +219,10 @@ fn released_node_list_keeps_its_data_users_and_transaction_scope() {
 }
 
 #[test]
-#[ignore = "needs the ports 19371 to 19383; `cargo xtask ci` runs it"]
+#[ignore = "run by `cargo xtask ci released`"]
 fn released_backup_stream_is_restored_online() {
-    let _ports = lock_fixed_ports();
-    for data in release_subdirs("node-list", 1) {
-        let cluster = start_members(released_cluster().with_start_mode(StartMode::NodeList).with_root_password());
+    for data in release_subdirs("node-list", 2) {
+        let cluster = start_members(cluster_on_free_ports().with_start_mode(StartMode::NodeList).with_root_password());
         fs::write(cluster.dir().join("backup.tar"), decompress(&data.join("backup.txz"))).unwrap();
         cluster.cli().retry("namespace restore --all --from backup.tar --yes");
         assert_protected_contents(&cluster, &data);
@@ -207,7 +256,7 @@ fn list_stores(cli: &Cli, names: [&str; 4]) -> String {
 
 fn releases() -> Vec<PathBuf> {
     let releases = sorted_dir_entries(&repository_path("tests/released/data"));
-    assert!(releases.len() >= 4, "{releases:?}");
+    assert!(releases.len() >= 5, "{releases:?}");
     releases
 }
 
@@ -235,8 +284,8 @@ fn decompress(path: &Path) -> Vec<u8> {
 }
 
 /// Compares each member's keys with the file, which has the format of `etcdctl get --write-out=fields`.
-async fn assert_keys(expected_path: &Path) {
-    for client in CLIENT_ADDRESSES {
+async fn assert_keys(cluster: &Cluster, expected_path: &Path) {
+    for client in MEMBERS.map(|i| cluster.client_address(i)) {
         let all_keys = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         let response = kv_client(client).range(all_keys).await.unwrap().into_inner();
         assert!(response.kvs.iter().any(|kv| kv.key == "big" && kv.value == "v".repeat(200_000)), "the value of `big` differs");
