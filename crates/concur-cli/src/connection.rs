@@ -205,6 +205,8 @@ pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
 
 /// Runs a command's future on a new single-threaded runtime.
 pub(crate) fn block_on(future: impl Future<Output = CliResult>) -> CliResult {
+    // With one type of future, Tokio's scheduler is compiled once instead of for every command.
+    let future: std::pin::Pin<&mut dyn Future<Output = CliResult>> = std::pin::pin!(future);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Failure::new(ExitStatus::Failure, format!("cannot start the async runtime: {error}")))?.block_on(future)
 }

@@ -27,12 +27,13 @@ const OPERATORS_HEADER: &str = "concur-operators";
 
 macro_rules! service {
     ($($method:ident $call:ident $request:ident $response:ident $handler:ident;)*) => {
-        #[tonic::async_trait]
-        impl Auth for Etcd {
-            $(async fn $method(&self, request: Request<pb::$request>) -> Result<Response<pb::$response>, Status> {
-                self.meter(Call::$call, &request).run(self.$handler(request)).await
-            })*
-        }
+        concur_kv_grpc::grpc_service!(
+            impl Auth for Etcd {
+                $(async fn $method(&self, request: Request<pb::$request>) -> Result<Response<pb::$response>, Status> {
+                    self.meter(Call::$call, &request).run(self.$handler(request)).await
+                })*
+            }
+        );
     };
 }
 

@@ -21,28 +21,29 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a change waits for a quorum. Live members can be unresponsive for a while after an epoch change or a disk stall.
 const QUORUM_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 
-#[tonic::async_trait]
-impl Cluster for Etcd {
-    async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Result<Response<pb::MemberAddResponse>, Status> {
-        self.meter(Call::MemberAdd, &request).run(self.handle_member_add(request)).await
-    }
+concur_kv_grpc::grpc_service!(
+    impl Cluster for Etcd {
+        async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Result<Response<pb::MemberAddResponse>, Status> {
+            self.meter(Call::MemberAdd, &request).run(self.handle_member_add(request)).await
+        }
 
-    async fn member_remove(&self, request: Request<pb::MemberRemoveRequest>) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        self.meter(Call::MemberRemove, &request).run(self.handle_member_remove(request)).await
-    }
+        async fn member_remove(&self, request: Request<pb::MemberRemoveRequest>) -> Result<Response<pb::MemberRemoveResponse>, Status> {
+            self.meter(Call::MemberRemove, &request).run(self.handle_member_remove(request)).await
+        }
 
-    async fn member_update(&self, request: Request<pb::MemberUpdateRequest>) -> Result<Response<pb::MemberUpdateResponse>, Status> {
-        self.meter(Call::MemberUpdate, &request).run(self.handle_member_update(request)).await
-    }
+        async fn member_update(&self, request: Request<pb::MemberUpdateRequest>) -> Result<Response<pb::MemberUpdateResponse>, Status> {
+            self.meter(Call::MemberUpdate, &request).run(self.handle_member_update(request)).await
+        }
 
-    async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Result<Response<pb::MemberListResponse>, Status> {
-        self.meter(Call::MemberList, &request).run(self.handle_member_list(request)).await
-    }
+        async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Result<Response<pb::MemberListResponse>, Status> {
+            self.meter(Call::MemberList, &request).run(self.handle_member_list(request)).await
+        }
 
-    async fn member_promote(&self, request: Request<pb::MemberPromoteRequest>) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        self.meter(Call::MemberPromote, &request).run(self.handle_member_promote(request)).await
+        async fn member_promote(&self, request: Request<pb::MemberPromoteRequest>) -> Result<Response<pb::MemberPromoteResponse>, Status> {
+            self.meter(Call::MemberPromote, &request).run(self.handle_member_promote(request)).await
+        }
     }
-}
+);
 
 impl Etcd {
     async fn handle_member_list(&self, request: Request<pb::MemberListRequest>) -> Result<Response<pb::MemberListResponse>, Status> {

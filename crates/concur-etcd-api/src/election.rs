@@ -22,83 +22,84 @@ const OBSERVE_QUEUE_MAX: usize = 4;
 
 type ObserveResult = Result<pb::LeaderResponse, Status>;
 
-#[tonic::async_trait]
-impl Election for Etcd {
-    type ObserveStream = ReceiverStream<ObserveResult>;
+concur_kv_grpc::grpc_service!(
+    impl Election for Etcd {
+        type ObserveStream = ReceiverStream<ObserveResult>;
 
-    async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Result<Response<pb::CampaignResponse>, Status> {
-        let meter = self.meter(Call::Campaign, &request);
-        let campaign = async {
-            let waiter = Waiter::new(self, Call::Campaign, &request).await?;
-            let _reservation = self.wait_budget.reserve(request.get_ref())?;
-            waiter.run_with_deadline(campaign(&waiter, request.into_inner())).await.map(Response::new)
-        };
-        meter.run(campaign).await
-    }
+        async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Result<Response<pb::CampaignResponse>, Status> {
+            let meter = self.meter(Call::Campaign, &request);
+            let campaign = async {
+                let waiter = Waiter::new(self, Call::Campaign, &request).await?;
+                let _reservation = self.wait_budget.reserve(request.get_ref())?;
+                waiter.run_with_deadline(campaign(&waiter, request.into_inner())).await.map(Response::new)
+            };
+            meter.run(campaign).await
+        }
 
-    async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Result<Response<pb::ProclaimResponse>, Status> {
-        let meter = self.meter(Call::Proclaim, &request);
-        let proclaim = async {
-            let waiter = Waiter::new(self, Call::Proclaim, &request).await?;
-            let pb::ProclaimRequest { leader, value } = request.into_inner();
-            let leader = leader.ok_or_else(missing_leader_field)?;
-            let header =
-                waiter.run_with_deadline(proclaim(&waiter, leader.key, Revision(leader.rev), value, LeaseId(leader.lease))).await?;
-            Ok(Response::new(pb::ProclaimResponse { header: Some(header) }))
-        };
-        meter.run(proclaim).await
-    }
+        async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Result<Response<pb::ProclaimResponse>, Status> {
+            let meter = self.meter(Call::Proclaim, &request);
+            let proclaim = async {
+                let waiter = Waiter::new(self, Call::Proclaim, &request).await?;
+                let pb::ProclaimRequest { leader, value } = request.into_inner();
+                let leader = leader.ok_or_else(missing_leader_field)?;
+                let header =
+                    waiter.run_with_deadline(proclaim(&waiter, leader.key, Revision(leader.rev), value, LeaseId(leader.lease))).await?;
+                Ok(Response::new(pb::ProclaimResponse { header: Some(header) }))
+            };
+            meter.run(proclaim).await
+        }
 
-    async fn leader(&self, request: Request<pb::LeaderRequest>) -> Result<Response<pb::LeaderResponse>, Status> {
-        let leader = async {
-            let waiter = Waiter::new(self, Call::Leader, &request).await?;
-            let (oldest_key, header) =
-                waiter.run_with_deadline(waiter.first_key(WaitQueue::new(&request.get_ref().name).oldest_key_query())).await?;
-            let oldest_key = oldest_key.ok_or_else(|| Status::unknown("election: no leader"))?;
-            Ok(Response::new(pb::LeaderResponse { header: Some(header), kv: Some(key_value(oldest_key)) }))
-        };
-        self.meter(Call::Leader, &request).run(leader).await
-    }
+        async fn leader(&self, request: Request<pb::LeaderRequest>) -> Result<Response<pb::LeaderResponse>, Status> {
+            let leader = async {
+                let waiter = Waiter::new(self, Call::Leader, &request).await?;
+                let (oldest_key, header) =
+                    waiter.run_with_deadline(waiter.first_key(WaitQueue::new(&request.get_ref().name).oldest_key_query())).await?;
+                let oldest_key = oldest_key.ok_or_else(|| Status::unknown("election: no leader"))?;
+                Ok(Response::new(pb::LeaderResponse { header: Some(header), kv: Some(key_value(oldest_key)) }))
+            };
+            self.meter(Call::Leader, &request).run(leader).await
+        }
 
-    async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let observe = async {
-            let waiter = Waiter::new(self, Call::Observe, &request).await?;
-            let queue = WaitQueue::new(&request.get_ref().name);
-            let (state, needs_leader) = (self.store.serving_state().clone(), requires_leader(request.metadata()));
-            let (leader_sender, stream) = mpsc::channel(OBSERVE_QUEUE_MAX);
-            let reservation = self.wait_budget.reserve(request.get_ref())?;
-            tokio::spawn(async move {
-                let _reservation = reservation;
-                // The task ends when the observer disconnects.
-                tokio::select! {
-                    () = leader_sender.closed() => {}
-                    () = state.leader_lost(), if needs_leader => {
-                        let _ = leader_sender.send(Err(ErrorCause::NoLeader.attach(errors::NO_LEADER.into()))).await;
+        async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<ReceiverStream<ObserveResult>>, Status> {
+            let observe = async {
+                let waiter = Waiter::new(self, Call::Observe, &request).await?;
+                let queue = WaitQueue::new(&request.get_ref().name);
+                let (state, needs_leader) = (self.store.serving_state().clone(), requires_leader(request.metadata()));
+                let (leader_sender, stream) = mpsc::channel(OBSERVE_QUEUE_MAX);
+                let reservation = self.wait_budget.reserve(request.get_ref())?;
+                tokio::spawn(async move {
+                    let _reservation = reservation;
+                    // The task ends when the observer disconnects.
+                    tokio::select! {
+                        () = leader_sender.closed() => {}
+                        () = state.leader_lost(), if needs_leader => {
+                            let _ = leader_sender.send(Err(ErrorCause::NoLeader.attach(errors::NO_LEADER.into()))).await;
+                        }
+                        result = waiter.run_with_deadline(observe(&waiter, &queue, &leader_sender)) => if let Err(status) = result {
+                            let _ = leader_sender.send(Err(status)).await;
+                        }
                     }
-                    result = waiter.run_with_deadline(observe(&waiter, &queue, &leader_sender)) => if let Err(status) = result {
-                        let _ = leader_sender.send(Err(status)).await;
-                    }
-                }
-            });
-            Ok(Response::new(ReceiverStream::new(stream)))
-        };
-        self.meter(Call::Observe, &request).run_unsized(observe).await
-    }
+                });
+                Ok(Response::new(ReceiverStream::new(stream)))
+            };
+            self.meter(Call::Observe, &request).run_unsized(observe).await
+        }
 
-    async fn resign(&self, request: Request<pb::ResignRequest>) -> Result<Response<pb::ResignResponse>, Status> {
-        let meter = self.meter(Call::Resign, &request);
-        let resign = async {
-            let waiter = Waiter::new(self, Call::Resign, &request).await?;
-            let leader = request.into_inner().leader.ok_or_else(missing_leader_field)?;
-            let delete = Op::DeleteRange(DeleteRange { key: leader.key.clone(), ..DeleteRange::default() });
-            let compare = vec![create_revision_equals(leader.key, Revision(leader.rev))];
-            let (_, _, header) =
-                waiter.run_with_deadline(waiter.execute_txn(Txn { compare, success: vec![delete], failure: vec![] })).await?;
-            Ok(Response::new(pb::ResignResponse { header: Some(header) }))
-        };
-        meter.run(resign).await
+        async fn resign(&self, request: Request<pb::ResignRequest>) -> Result<Response<pb::ResignResponse>, Status> {
+            let meter = self.meter(Call::Resign, &request);
+            let resign = async {
+                let waiter = Waiter::new(self, Call::Resign, &request).await?;
+                let leader = request.into_inner().leader.ok_or_else(missing_leader_field)?;
+                let delete = Op::DeleteRange(DeleteRange { key: leader.key.clone(), ..DeleteRange::default() });
+                let compare = vec![create_revision_equals(leader.key, Revision(leader.rev))];
+                let (_, _, header) =
+                    waiter.run_with_deadline(waiter.execute_txn(Txn { compare, success: vec![delete], failure: vec![] })).await?;
+                Ok(Response::new(pb::ResignResponse { header: Some(header) }))
+            };
+            meter.run(resign).await
+        }
     }
-}
+);
 
 fn missing_leader_field() -> Status {
     Status::unknown(r#""leader" field must be provided"#)

@@ -40,34 +40,35 @@ const COMPACTION_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_
 
 type RangeChunks = BoxStream<'static, Result<pb::RangeStreamResponse, Status>>;
 
-#[tonic::async_trait]
-impl Kv for Etcd {
-    type RangeStreamStream = RangeChunks;
+concur_kv_grpc::grpc_service!(
+    impl Kv for Etcd {
+        type RangeStreamStream = RangeChunks;
 
-    async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        serve_routed(self, request).await
-    }
+        async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
+            serve_routed(self, request).await
+        }
 
-    async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
-        serve_routed(self, request).await
-    }
+        async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
+            serve_routed(self, request).await
+        }
 
-    async fn delete_range(&self, request: Request<pb::DeleteRangeRequest>) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        serve_routed(self, request).await
-    }
+        async fn delete_range(&self, request: Request<pb::DeleteRangeRequest>) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+            serve_routed(self, request).await
+        }
 
-    async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        serve_routed(self, request).await
-    }
+        async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
+            serve_routed(self, request).await
+        }
 
-    async fn compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
-        self.meter(Call::Compact, &request).run(self.handle_compact(request)).await
-    }
+        async fn compact(&self, request: Request<pb::CompactionRequest>) -> Result<Response<pb::CompactionResponse>, Status> {
+            self.meter(Call::Compact, &request).run(self.handle_compact(request)).await
+        }
 
-    async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
-        self.meter(Call::RangeStream, &request).run_unsized(self.handle_range_stream(request)).await
+        async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Result<Response<RangeChunks>, Status> {
+            self.meter(Call::RangeStream, &request).run_unsized(self.handle_range_stream(request)).await
+        }
     }
-}
+);
 
 /// A request type that the fast path serves.
 pub(crate) trait Unary: Message + Default + 'static {

@@ -25,36 +25,37 @@ const ID_ATTEMPTS_MAX: usize = 4;
 /// The maximum number of leases renewed by one command.
 const RENEWALS_MAX: usize = 1024;
 
-#[tonic::async_trait]
-impl Lease for Etcd {
-    type LeaseKeepAliveStream = CountedStream<KeepAliveStream>;
+concur_kv_grpc::grpc_service!(
+    impl Lease for Etcd {
+        type LeaseKeepAliveStream = CountedStream<KeepAliveStream>;
 
-    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        self.meter(Call::LeaseGrant, &request).run(self.handle_grant(request)).await
-    }
+        async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+            self.meter(Call::LeaseGrant, &request).run(self.handle_grant(request)).await
+        }
 
-    async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        self.meter(Call::LeaseRevoke, &request).run(self.handle_revoke(request)).await
-    }
+        async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+            self.meter(Call::LeaseRevoke, &request).run(self.handle_revoke(request)).await
+        }
 
-    async fn lease_keep_alive(
-        &self,
-        request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        self.metrics.record_stream(Call::LeaseKeepAlive, self.handle_keep_alive(request)).await
-    }
+        async fn lease_keep_alive(
+            &self,
+            request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
+        ) -> Result<Response<CountedStream<KeepAliveStream>>, Status> {
+            self.metrics.record_stream(Call::LeaseKeepAlive, self.handle_keep_alive(request)).await
+        }
 
-    async fn lease_time_to_live(
-        &self,
-        request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        self.meter(Call::LeaseTimeToLive, &request).run(self.handle_time_to_live(request)).await
-    }
+        async fn lease_time_to_live(
+            &self,
+            request: Request<pb::LeaseTimeToLiveRequest>,
+        ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+            self.meter(Call::LeaseTimeToLive, &request).run(self.handle_time_to_live(request)).await
+        }
 
-    async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        self.meter(Call::LeaseLeases, &request).run(self.handle_leases(request)).await
+        async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+            self.meter(Call::LeaseLeases, &request).run(self.handle_leases(request)).await
+        }
     }
-}
+);
 
 impl Etcd {
     async fn handle_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Result<Response<pb::LeaseGrantResponse>, Status> {

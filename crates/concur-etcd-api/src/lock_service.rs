@@ -36,15 +36,16 @@ type LeaderStream = ReceiverStream<Result<pb::LeaderResponse, Status>>;
 /// Meters each method under its handler's name.
 macro_rules! service {
     ($($method:ident: $run:ident $handler:ident($request:ty) -> $response:ty;)*) => {
-        #[tonic::async_trait]
-        impl Locks for Etcd {
-            type ObserveStream = LeaderStream;
+        concur_kv_grpc::grpc_service!(
+            impl Locks for Etcd {
+                type ObserveStream = LeaderStream;
 
-            $(async fn $method(&self, request: Request<$request>) -> CallResult<$response> {
-                let meter = self.meter_named(stringify!($handler), request.metadata().as_ref(), request.get_ref().encoded_len());
-                meter.$run(self.$handler(request)).await
-            })*
-        }
+                $(async fn $method(&self, request: Request<$request>) -> CallResult<$response> {
+                    let meter = self.meter_named(stringify!($handler), request.metadata().as_ref(), request.get_ref().encoded_len());
+                    meter.$run(self.$handler(request)).await
+                })*
+            }
+        );
     };
 }
 

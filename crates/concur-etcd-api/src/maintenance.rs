@@ -18,85 +18,86 @@ use concur_node::handle::Level;
 const NONZERO_HASH_FEATURE_LEVEL: u32 = 4;
 const EMPTY_HASH: u32 = 1_084_519_789;
 
-#[tonic::async_trait]
-impl Maintenance for Etcd {
-    type SnapshotStream = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
+concur_kv_grpc::grpc_service!(
+    impl Maintenance for Etcd {
+        type SnapshotStream = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
 
-    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
-        self.meter(Call::Alarm, &request).run(self.handle_alarm(request)).await
-    }
+        async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
+            self.meter(Call::Alarm, &request).run(self.handle_alarm(request)).await
+        }
 
-    async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
-        self.meter(Call::Status, &request).run(self.handle_status(request)).await
-    }
+        async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
+            self.meter(Call::Status, &request).run(self.handle_status(request)).await
+        }
 
-    async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Result<Response<pb::DefragmentResponse>, Status> {
-        let response = async {
-            self.authorize_request(Call::Defragment, &request).await?;
-            self.store.defragment().await.map_err(|rejection| match rejection {
-                StoreRequestError::NoSpace if self.store.serving_state().is_disk_full() => Status::resource_exhausted(
-                    "concur: the disk has no space for a second copy of the state. Free space on the file system, or delete and compact \
-                     keys and then restart this member, which reuses the space in its file",
-                ),
-                rejection => rejection_status(rejection),
-            })?;
-            Ok(Response::new(pb::DefragmentResponse { header: None }))
-        };
-        self.meter(Call::Defragment, &request).run(response).await
-    }
-
-    async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
-        let response = async {
-            let (answer, hash) = self.hash_at(0, &self.authorize_request(Call::Hash, &request).await?).await?;
-            Ok(Response::new(pb::HashResponse { header: self.header(answer.revision), hash }))
-        };
-        self.meter(Call::Hash, &request).run(response).await
-    }
-
-    async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
-        let response = async {
-            let (answer, hash) = self.hash_at(request.get_ref().revision, &self.authorize_request(Call::HashKv, &request).await?).await?;
-            Ok(Response::new(pb::HashKvResponse {
-                header: self.header(answer.revision),
-                hash,
-                compact_revision: answer.compacted.0,
-                hash_revision: answer.hash_revision.0,
-            }))
-        };
-        self.meter(Call::HashKv, &request).run(response).await
-    }
-
-    async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        let snapshot = async {
-            let was_protected = self.store.serving_state().auth().is_enabled();
-            let mut caller = self.authorize_snapshot(&request).await?;
-            let destination = concur_kv_grpc::BackupDestination::from_metadata(request.metadata())?;
-            let admission = async {
-                // The member may have learnt only while it caught up that auth is enabled.
-                if !was_protected && self.store.serving_state().auth().is_enabled() {
-                    caller = self.authorize_snapshot(&request).await?;
-                }
-                let Some(hosting) = &self.hosting else { return Ok(None) };
-                hosting.access.admit_backup(&hosting.group, &destination, &caller).await.map(Some)
+        async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Result<Response<pb::DefragmentResponse>, Status> {
+            let response = async {
+                self.authorize_request(Call::Defragment, &request).await?;
+                self.store.defragment().await.map_err(|rejection| match rejection {
+                    StoreRequestError::NoSpace if self.store.serving_state().is_disk_full() => Status::resource_exhausted(
+                        "concur: the disk has no space for a second copy of the state. Free space on the file system, or delete and compact \
+                         keys and then restart this member, which reuses the space in its file",
+                    ),
+                    rejection => rejection_status(rejection),
+                })?;
+                Ok(Response::new(pb::DefragmentResponse { header: None }))
             };
-            self.handle_snapshot(request.metadata(), admission).await
-        };
-        self.meter(Call::Snapshot, &request).run_unsized(snapshot).await
-    }
+            self.meter(Call::Defragment, &request).run(response).await
+        }
 
-    async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        let transfer = async {
-            let context = self.authorize_request(Call::MoveLeader, &request).await?;
-            self.transfer_leadership(&context, request.get_ref().target_id).await?;
-            Ok(Response::new(pb::MoveLeaderResponse { header: None }))
-        };
-        self.meter(Call::MoveLeader, &request).run(transfer).await
-    }
+        async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
+            let response = async {
+                let (answer, hash) = self.hash_at(0, &self.authorize_request(Call::Hash, &request).await?).await?;
+                Ok(Response::new(pb::HashResponse { header: self.header(answer.revision), hash }))
+            };
+            self.meter(Call::Hash, &request).run(response).await
+        }
 
-    async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> Result<Response<pb::DowngradeResponse>, Status> {
-        self.meter(Call::Downgrade, &request).run(self.handle_downgrade(request)).await
+        async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
+            let response = async {
+                let (answer, hash) = self.hash_at(request.get_ref().revision, &self.authorize_request(Call::HashKv, &request).await?).await?;
+                Ok(Response::new(pb::HashKvResponse {
+                    header: self.header(answer.revision),
+                    hash,
+                    compact_revision: answer.compacted.0,
+                    hash_revision: answer.hash_revision.0,
+                }))
+            };
+            self.meter(Call::HashKv, &request).run(response).await
+        }
+
+        async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<ReceiverStream<Result<pb::SnapshotResponse, Status>>>, Status> {
+            let snapshot = async {
+                let was_protected = self.store.serving_state().auth().is_enabled();
+                let mut caller = self.authorize_snapshot(&request).await?;
+                let destination = concur_kv_grpc::BackupDestination::from_metadata(request.metadata())?;
+                let admission = async {
+                    // The member may have learnt only while it caught up that auth is enabled.
+                    if !was_protected && self.store.serving_state().auth().is_enabled() {
+                        caller = self.authorize_snapshot(&request).await?;
+                    }
+                    let Some(hosting) = &self.hosting else { return Ok(None) };
+                    hosting.access.admit_backup(&hosting.group, &destination, &caller).await.map(Some)
+                };
+                self.handle_snapshot(request.metadata(), admission).await
+            };
+            self.meter(Call::Snapshot, &request).run_unsized(snapshot).await
+        }
+
+        async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Result<Response<pb::MoveLeaderResponse>, Status> {
+            let transfer = async {
+                let context = self.authorize_request(Call::MoveLeader, &request).await?;
+                self.transfer_leadership(&context, request.get_ref().target_id).await?;
+                Ok(Response::new(pb::MoveLeaderResponse { header: None }))
+            };
+            self.meter(Call::MoveLeader, &request).run(transfer).await
+        }
+
+        async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> Result<Response<pb::DowngradeResponse>, Status> {
+            self.meter(Call::Downgrade, &request).run(self.handle_downgrade(request)).await
+        }
     }
-}
+);
 
 impl Etcd {
     async fn handle_alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {

@@ -34,15 +34,16 @@ type CallResult<T> = Result<Response<T>, Status>;
 /// Meters each method under its handler's name.
 macro_rules! service {
     ($($method:ident: $handler:ident($request:ty) -> $response:ty;)*) => {
-        #[tonic::async_trait]
-        impl Transactions for Etcd {
-            $(async fn $method(&self, request: Request<$request>) -> CallResult<$response> {
-                let mut meter = self.meter_named(stringify!($handler), request.metadata().as_ref(), request.get_ref().encoded_len());
-                let result = meter.request.scope(pin!(self.$handler(&meter.request, request))).await;
-                meter.finish(&result, response_bytes);
-                result
-            })*
-        }
+        concur_kv_grpc::grpc_service!(
+            impl Transactions for Etcd {
+                $(async fn $method(&self, request: Request<$request>) -> CallResult<$response> {
+                    let mut meter = self.meter_named(stringify!($handler), request.metadata().as_ref(), request.get_ref().encoded_len());
+                    let result = meter.request.scope(pin!(self.$handler(&meter.request, request))).await;
+                    meter.finish(&result, response_bytes);
+                    result
+                })*
+            }
+        );
     };
 }
 

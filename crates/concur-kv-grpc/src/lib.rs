@@ -24,6 +24,7 @@ mod range_reader;
 mod rescue_login;
 mod revocation;
 mod root_reset;
+mod service_macro;
 mod status;
 mod strict_access;
 mod transaction_duties;

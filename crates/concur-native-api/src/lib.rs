@@ -153,147 +153,148 @@ impl NativeFrontend {
     }
 }
 
-#[tonic::async_trait]
-impl Concur for NativeFrontend {
-    type WatchStream = ReceiverStream<Result<pb::WatchReply, Status>>;
-    type SnapshotStream = ReceiverStream<Result<pb::SnapshotPart, Status>>;
+concur_kv_grpc::grpc_service!(
+    impl Concur for NativeFrontend {
+        type WatchStream = ReceiverStream<Result<pb::WatchReply, Status>>;
+        type SnapshotStream = ReceiverStream<Result<pb::SnapshotPart, Status>>;
 
-    async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeReply>, Status> {
-        let credentials = access::credentials_of(&request);
-        let (metadata, _, request) = request.into_parts();
-        let group = self.find_group(&request.namespace)?;
-        check_namespace_header(&metadata, &group)?;
-        let change = Change::from_bytes(&request.change);
-        self.shared.access.authorize_admin(&group, &credentials, change.as_ref().map_or(AdminScope::Node, access::scope_of)).await?;
-        let change = change.map_err(|_| Status::invalid_argument("cannot decode the membership change"))?;
-        let (outcome, stamp) = propose_change(&group, change, request.epoch, self.timeout(request.deadline_ms)).await?;
-        let outcome = match Outcome::from_bytes(&outcome) {
-            Ok(Outcome::Done(configuration)) => Outcome::Done(configuration.for_clients()).to_bytes(),
-            _ => outcome,
-        };
-        Ok(namespace_response(group.id, pb::ChangeReply { outcome, stamp: self.strong_stamp(&group.name, stamp) }))
-    }
-
-    async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        let credentials = access::credentials_of(&request);
-        let destination = concur_kv_grpc::BackupDestination::from_metadata(request.metadata())?;
-        let (metadata, _, request) = request.into_parts();
-        let group = self.find_group(&request.namespace)?;
-        check_namespace_id(metadata.as_ref(), None, &group)?;
-        let (handle, was_protected) = (group.any_handle(), is_auth_enabled(&group));
-        let authorize = || self.shared.access.authorize_admin(&group, &credentials, AdminScope::Backup);
-        let mut caller = authorize().await?;
-        let status = handle.status().await.map_err(rejection_status)?;
-        let busy_status =
-            || Status::resource_exhausted("this node is sending another snapshot; retry when it has finished, or use another member");
-        let permit = self.shared.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy_status())?;
-        // A backup in an outage asks for each namespace in turn.
-        let timeout = if self.shared.directory.is_cut_off(&status) { CATCH_UP_TIMEOUT / 10 } else { CATCH_UP_TIMEOUT };
-        let source = match metadata.get(concur_proto::metadata::CUT) {
-            Some(cut) => {
-                // An erasure ends the cut.
-                self.shared.directory.catch_up().await;
-                snapshot::Source::Pinned(self.shared.pinned_views.get(group.id, cut.to_str().unwrap_or_default())?)
-            }
-            None => snapshot::Source::Current(handle.snapshot_source(timeout).await.map_err(rejection_status)?),
-        };
-        // The member may have learnt only while it caught up that auth is enabled.
-        if !was_protected && is_auth_enabled(&group) {
-            caller = authorize().await?;
+        async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeReply>, Status> {
+            let credentials = access::credentials_of(&request);
+            let (metadata, _, request) = request.into_parts();
+            let group = self.find_group(&request.namespace)?;
+            check_namespace_header(&metadata, &group)?;
+            let change = Change::from_bytes(&request.change);
+            self.shared.access.authorize_admin(&group, &credentials, change.as_ref().map_or(AdminScope::Node, access::scope_of)).await?;
+            let change = change.map_err(|_| Status::invalid_argument("cannot decode the membership change"))?;
+            let (outcome, stamp) = propose_change(&group, change, request.epoch, self.timeout(request.deadline_ms)).await?;
+            let outcome = match Outcome::from_bytes(&outcome) {
+                Ok(Outcome::Done(configuration)) => Outcome::Done(configuration.for_clients()).to_bytes(),
+                _ => outcome,
+            };
+            Ok(namespace_response(group.id, pb::ChangeReply { outcome, stamp: self.strong_stamp(&group.name, stamp) }))
         }
-        let recorder = self.shared.access.admit_backup(&group, &destination, &caller).await?;
-        let origin = snapshot::SnapshotOrigin {
-            cluster: self.identity().cluster,
-            node: self.identity().member,
-            group: status.group,
-            namespace: group.name.clone(),
-        };
-        let mut response = namespace_response(group.id, snapshot::stream(origin, source, permit, recorder.clone()));
-        recorder.add_headers(response.metadata_mut());
-        Ok(response)
-    }
 
-    async fn open_session(&self, request: Request<pb::OpenSessionRequest>) -> Result<Response<pb::OpenSessionReply>, Status> {
-        let credentials = access::credentials_of(&request);
-        let (metadata, _, request) = request.into_parts();
-        let group = self.find_group(&request.namespace)?;
-        check_namespace_id(metadata.as_ref(), None, &group)?;
-        let (name, handle) = (group.name.as_str(), group.any_handle());
-        self.authorize_session(&group, &credentials).await?;
-        if request.session == 0 {
-            return Err(Status::invalid_argument("the session id must not be 0"));
-        }
-        let timeout = self.timeout(request.deadline_ms);
-        let reply = handle.open_session(SessionId(request.session), timeout).await.map_err(rejection_status)?;
-        Ok(namespace_response(group.id, pb::OpenSessionReply { stamp: self.strong_stamp(name, reply.stamp) }))
-    }
-
-    async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::ExecuteReply>, Status> {
-        let (metadata, extensions, request) = request.into_parts();
-        let result = self.handle_execute(&CallContext::new(metadata, &extensions), request).await?;
-        Ok(large_reply::unary_response(result, |reply, stamp| pb::ExecuteReply { reply, stamp }))
-    }
-
-    async fn read(&self, request: Request<pb::ReadRequest>) -> Result<Response<pb::ReadReply>, Status> {
-        let (metadata, extensions, request) = request.into_parts();
-        let read = self.handle_read(&CallContext::new(metadata, &extensions), request).await?;
-        let ReadResult { mut result, large_range } = read.ok_or_else(|| Status::internal("a unary read was declined"))?;
-        let level = std::mem::take(&mut result.level);
-        let mut response = large_reply::unary_response(result, |answer, stamp| pb::ReadReply { answer, stamp });
-        if let Some(range) = large_range {
-            let reply = std::mem::take(response.get_mut());
-            response.extensions_mut().insert(large_range::StreamedRange { range: *range, reply });
-        }
-        if !level.is_empty()
-            && let Ok(text) = level.parse()
-        {
-            response.metadata_mut().insert(LEVEL_HEADER, text);
-        }
-        Ok(response)
-    }
-
-    async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
-        let credentials = access::credentials_of(&request);
-        Ok(watch::serve(self.clone(), credentials, request))
-    }
-
-    async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
-        let credentials = access::credentials_of(&request);
-        let (namespaces, (visible_groups, protection)) = (&self.shared.access.namespaces, self.visible_groups(&credentials).await?);
-        let mut groups = Vec::new();
-        for group in &visible_groups {
-            match group.any_handle().status().await {
-                Ok(mut status) => {
-                    let is_open = store_of(group).is_some_and(|store| store.serving_state().is_member()) && !is_auth_enabled(group);
-                    if is_open && !self.shared.access.is_strict() && matches!(protection, Protection::Local(_) | Protection::Remote) {
-                        status.add_warnings([open_namespace_warning(&group.name)]);
-                    }
-                    if is_auth_enabled(group) && matches!(protection, Protection::Open | Protection::Unconfirmed) {
-                        status.add_warnings([open_cluster_warning(&group.name)]);
-                    }
-                    groups.push(status);
+        async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<ReceiverStream<Result<pb::SnapshotPart, Status>>>, Status> {
+            let credentials = access::credentials_of(&request);
+            let destination = concur_kv_grpc::BackupDestination::from_metadata(request.metadata())?;
+            let (metadata, _, request) = request.into_parts();
+            let group = self.find_group(&request.namespace)?;
+            check_namespace_id(metadata.as_ref(), None, &group)?;
+            let (handle, was_protected) = (group.any_handle(), is_auth_enabled(&group));
+            let authorize = || self.shared.access.authorize_admin(&group, &credentials, AdminScope::Backup);
+            let mut caller = authorize().await?;
+            let status = handle.status().await.map_err(rejection_status)?;
+            let busy_status =
+                || Status::resource_exhausted("this node is sending another snapshot; retry when it has finished, or use another member");
+            let permit = self.shared.snapshot_permits.clone().try_acquire_owned().map_err(|_| busy_status())?;
+            // A backup in an outage asks for each namespace in turn.
+            let timeout = if self.shared.directory.is_cut_off(&status) { CATCH_UP_TIMEOUT / 10 } else { CATCH_UP_TIMEOUT };
+            let source = match metadata.get(concur_proto::metadata::CUT) {
+                Some(cut) => {
+                    // An erasure ends the cut.
+                    self.shared.directory.catch_up().await;
+                    snapshot::Source::Pinned(self.shared.pinned_views.get(group.id, cut.to_str().unwrap_or_default())?)
                 }
-                // The group was stopped since it was listed.
-                Err(_) if !namespaces.groups.get(&group.name).is_some_and(|current| Arc::ptr_eq(&current, group)) => {}
-                Err(rejection) => return Err(rejection_status(rejection)),
+                None => snapshot::Source::Current(handle.snapshot_source(timeout).await.map_err(rejection_status)?),
+            };
+            // The member may have learnt only while it caught up that auth is enabled.
+            if !was_protected && is_auth_enabled(&group) {
+                caller = authorize().await?;
             }
+            let recorder = self.shared.access.admit_backup(&group, &destination, &caller).await?;
+            let origin = snapshot::SnapshotOrigin {
+                cluster: self.identity().cluster,
+                node: self.identity().member,
+                group: status.group,
+                namespace: group.name.clone(),
+            };
+            let mut response = namespace_response(group.id, snapshot::stream(origin, source, permit, recorder.clone()));
+            recorder.add_headers(response.metadata_mut());
+            Ok(response)
         }
-        unify_member_ids(&mut groups, namespaces.primary().as_ref().map(|primary| primary.name.as_str()));
-        let errors = match groups.first() {
-            Some(group) => group.errors.clone(),
-            None => self.shared.directory.storage_errors().await,
-        };
-        let groups = groups.into_iter().map(|group| group_to_proto(group, &self.shared.unrestricted_namespaces)).collect();
-        Ok(Response::new(pb::StatusReply {
-            cluster: self.identity().cluster,
-            node: self.identity().member,
-            name: self.shared.name.clone(),
-            version: env!("CARGO_PKG_VERSION").into(),
-            groups,
-            errors,
-        }))
+
+        async fn open_session(&self, request: Request<pb::OpenSessionRequest>) -> Result<Response<pb::OpenSessionReply>, Status> {
+            let credentials = access::credentials_of(&request);
+            let (metadata, _, request) = request.into_parts();
+            let group = self.find_group(&request.namespace)?;
+            check_namespace_id(metadata.as_ref(), None, &group)?;
+            let (name, handle) = (group.name.as_str(), group.any_handle());
+            self.authorize_session(&group, &credentials).await?;
+            if request.session == 0 {
+                return Err(Status::invalid_argument("the session id must not be 0"));
+            }
+            let timeout = self.timeout(request.deadline_ms);
+            let reply = handle.open_session(SessionId(request.session), timeout).await.map_err(rejection_status)?;
+            Ok(namespace_response(group.id, pb::OpenSessionReply { stamp: self.strong_stamp(name, reply.stamp) }))
+        }
+
+        async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::ExecuteReply>, Status> {
+            let (metadata, extensions, request) = request.into_parts();
+            let result = self.handle_execute(&CallContext::new(metadata, &extensions), request).await?;
+            Ok(large_reply::unary_response(result, |reply, stamp| pb::ExecuteReply { reply, stamp }))
+        }
+
+        async fn read(&self, request: Request<pb::ReadRequest>) -> Result<Response<pb::ReadReply>, Status> {
+            let (metadata, extensions, request) = request.into_parts();
+            let read = self.handle_read(&CallContext::new(metadata, &extensions), request).await?;
+            let ReadResult { mut result, large_range } = read.ok_or_else(|| Status::internal("a unary read was declined"))?;
+            let level = std::mem::take(&mut result.level);
+            let mut response = large_reply::unary_response(result, |answer, stamp| pb::ReadReply { answer, stamp });
+            if let Some(range) = large_range {
+                let reply = std::mem::take(response.get_mut());
+                response.extensions_mut().insert(large_range::StreamedRange { range: *range, reply });
+            }
+            if !level.is_empty()
+                && let Ok(text) = level.parse()
+            {
+                response.metadata_mut().insert(LEVEL_HEADER, text);
+            }
+            Ok(response)
+        }
+
+        async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<ReceiverStream<Result<pb::WatchReply, Status>>>, Status> {
+            let credentials = access::credentials_of(&request);
+            Ok(watch::serve(self.clone(), credentials, request))
+        }
+
+        async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
+            let credentials = access::credentials_of(&request);
+            let (namespaces, (visible_groups, protection)) = (&self.shared.access.namespaces, self.visible_groups(&credentials).await?);
+            let mut groups = Vec::new();
+            for group in &visible_groups {
+                match group.any_handle().status().await {
+                    Ok(mut status) => {
+                        let is_open = store_of(group).is_some_and(|store| store.serving_state().is_member()) && !is_auth_enabled(group);
+                        if is_open && !self.shared.access.is_strict() && matches!(protection, Protection::Local(_) | Protection::Remote) {
+                            status.add_warnings([open_namespace_warning(&group.name)]);
+                        }
+                        if is_auth_enabled(group) && matches!(protection, Protection::Open | Protection::Unconfirmed) {
+                            status.add_warnings([open_cluster_warning(&group.name)]);
+                        }
+                        groups.push(status);
+                    }
+                    // The group was stopped since it was listed.
+                    Err(_) if !namespaces.groups.get(&group.name).is_some_and(|current| Arc::ptr_eq(&current, group)) => {}
+                    Err(rejection) => return Err(rejection_status(rejection)),
+                }
+            }
+            unify_member_ids(&mut groups, namespaces.primary().as_ref().map(|primary| primary.name.as_str()));
+            let errors = match groups.first() {
+                Some(group) => group.errors.clone(),
+                None => self.shared.directory.storage_errors().await,
+            };
+            let groups = groups.into_iter().map(|group| group_to_proto(group, &self.shared.unrestricted_namespaces)).collect();
+            Ok(Response::new(pb::StatusReply {
+                cluster: self.identity().cluster,
+                node: self.identity().member,
+                name: self.shared.name.clone(),
+                version: env!("CARGO_PKG_VERSION").into(),
+                groups,
+                errors,
+            }))
+        }
     }
-}
+);
 
 impl NativeFrontend {
     async fn handle_execute(&self, context: &CallContext, request: pb::ExecuteRequest) -> Result<pb::CallResult, Status> {
