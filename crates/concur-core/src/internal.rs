@@ -5,6 +5,20 @@ use std::collections::VecDeque;
 use std::error::Error;
 use std::fmt::Display;
 
+/// Whether `check_invariant!` evaluates its condition.
+pub const ARE_INVARIANTS_CHECKED: bool = cfg!(debug_assertions);
+
+/// Like `debug_assert!`, for the crates that the dev profile builds without debug assertions. It follows the setting of this crate.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! check_invariant {
+    ($($arguments:tt)*) => {
+        if $crate::internal::ARE_INVARIANTS_CHECKED {
+            assert!($($arguments)*);
+        }
+    };
+}
+
 /// The FNV-1a hash of no bytes.
 pub const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 

@@ -228,7 +228,7 @@ impl Store {
                     RecordView { is_tombstone: false, revision, sub_revision, create_revision, version, lease, key, value }
                 }
                 None => {
-                    debug_assert!(live_version.is_some(), "only live keys are deleted");
+                    concur_core::check_invariant!(live_version.is_some(), "only live keys are deleted");
                     self.live_key_count -= 1;
                     RecordView {
                         is_tombstone: true,

@@ -507,7 +507,7 @@ impl SnapshotCollector {
 
     /// Returns the write batch that stores the installed snapshot.
     pub fn into_write_batch(&mut self, snapshot: InstalledSnapshot) -> WriteBatch {
-        debug_assert_eq!(self.0.len(), snapshot.entry_count, "every chunk of the snapshot was collected");
+        concur_core::check_invariant!(self.0.len() == snapshot.entry_count, "every chunk of the snapshot was collected");
         let changes = std::mem::take(&mut self.0).into_iter().map(|(key, value)| Change { key, value: Some(value) }).collect();
         WriteBatch { changes, mark: snapshot.mark, is_urgent: true, is_full_state: true }
     }

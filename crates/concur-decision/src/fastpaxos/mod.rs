@@ -317,7 +317,7 @@ fn is_recovery_ballot(ballot: Ballot) -> bool {
 
 /// The recovery ballot of `main`.
 fn recovery_ballot(main: Ballot) -> Ballot {
-    debug_assert!(is_main_ballot(main), "only a main ballot has a recovery ballot");
+    concur_core::check_invariant!(is_main_ballot(main), "only a main ballot has a recovery ballot");
     Ballot { round: main.round + 1, ..main }
 }
 

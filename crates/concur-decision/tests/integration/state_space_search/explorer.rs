@@ -106,7 +106,8 @@ impl<P: Protocol> SearchCase<P> {
     pub(crate) fn check_exhaustively(self, protocol: &str, name: &str) {
         let state_count = self.search(&format!("{protocol}: {name}"), usize::MAX).visited_hashes.len();
         let row = format!("| {protocol} | {name} | {state_count} |");
-        let is_documented = include_str!("../../README.md").lines().any(|line| line == row);
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/README.md")).unwrap();
+        let is_documented = page.lines().any(|line| line == row);
         assert!(is_documented, "crates/concur-decision/tests/README.md should contain: {row}");
     }
 
@@ -649,5 +650,5 @@ pub(crate) fn reconfig_submission(origin: u8, number: u64) -> (ReplicaId, Value)
 /// keep the tests fast. An overnight run with `EXPLORE_STATES_MAX=20000000` covers nearly everything.
 pub(crate) fn state_budget() -> usize {
     let override_max = std::env::var("EXPLORE_STATES_MAX").ok().and_then(|max| max.parse().ok());
-    override_max.unwrap_or(if cfg!(debug_assertions) { 8_000 } else { 200_000 })
+    override_max.unwrap_or(if concur_core::internal::ARE_INVARIANTS_CHECKED { 8_000 } else { 200_000 })
 }
