@@ -6,7 +6,7 @@ use crate::serve::TransportArg;
 use concur::Strategy;
 use std::cell::RefCell;
 use std::fs::File;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -38,6 +38,8 @@ pub(crate) struct DemoNode {
     pub(crate) name: String,
     pub(crate) client_port: u16,
     peer_port: u16,
+    /// Keeps other demos off the preferred ports, which look free while this node starts or is stopped.
+    _port_claim: Option<UdpSocket>,
     /// The process, while it runs. Holding it keeps the node's standard input open.
     child: Option<Child>,
 }
@@ -268,11 +270,14 @@ fn allocate_node(node_index: usize, reserved_ports: &mut Vec<TcpListener>) -> st
         reserved_ports.push(TcpListener::bind(("127.0.0.1", 0))?);
         Ok(reserved_ports[reserved_ports.len() - 1].local_addr()?.port())
     };
+    let port_claim = UdpSocket::bind(("127.0.0.1", preferred_port)).ok();
     let (client_port, peer_port) = match preferred_port {
-        1.. if is_port_free(preferred_port) && is_port_free(preferred_port + 1) => (preferred_port, preferred_port + 1),
+        1.. if port_claim.is_some() && is_port_free(preferred_port) && is_port_free(preferred_port + 1) => {
+            (preferred_port, preferred_port + 1)
+        }
         _ => (free_port()?, free_port()?),
     };
-    Ok(DemoNode { name: format!("n{}", node_index + 1), client_port, peer_port, child: None })
+    Ok(DemoNode { name: format!("n{}", node_index + 1), client_port, peer_port, _port_claim: port_claim, child: None })
 }
 
 /// Returns a client port, ZooKeeper's usual one if that is free, and an election port.
@@ -286,4 +291,16 @@ fn allocate_zookeeper_ports(node_index: usize, reserved_ports: &mut Vec<TcpListe
 
 fn is_port_free(port: u16) -> bool {
     TcpListener::bind(("127.0.0.1", port)).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn demos_that_start_together_get_different_ports() {
+        let mut reserved_ports = Vec::new();
+        let [first, second] = [(); 2].map(|()| allocate_node(0, &mut reserved_ports).unwrap());
+        assert_ne!(first.client_port, second.client_port);
+    }
 }
