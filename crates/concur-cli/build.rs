@@ -1,4 +1,4 @@
-//! Records the commit that is being built, for `--version`, and the optimisation level.
+//! Records the last commit that changed the program, for `--version`, and the optimisation level.
 //!
 //! `CONCUR_BUILD_COMMIT` takes precedence, for a build from a source archive. Without it and without Git, the commit is `unknown`.
 
@@ -14,27 +14,44 @@ fn main() {
     println!("cargo::rustc-env=CONCUR_OPT_LEVEL={}", std::env::var("OPT_LEVEL").unwrap_or_default());
 }
 
-/// Returns the abbreviated hash of `HEAD`, followed by `.modified` if the binary's sources differ from it.
+/// Returns the abbreviated hash of the last commit that changed the program's sources, followed by `.modified` if they differ from it.
 fn describe_checkout() -> Option<String> {
     // A copy of the sources inside another repository must not report that repository's commit.
     if !run_git(&["rev-parse", "--show-prefix"])?.is_empty() {
         return None;
     }
-    let mut sources = Vec::new();
+    let sources = source_paths();
+    for path in &sources {
+        watch_path(path);
+    }
+    let ask_about_sources = |question: &str| run_git(&Vec::from_iter(question.split(' ').chain(sources.iter().map(String::as_str))));
+
+    let commit = ask_about_sources("rev-list -1 --abbrev-commit --abbrev=7 HEAD --").filter(|commit| !commit.is_empty())?;
+    if ask_about_sources("--no-optional-locks status --porcelain --")?.is_empty() {
+        return Some(commit);
+    }
+
+    // Committing the modified sources changes only the reflog. It is not watched otherwise, because every commit would cause a rebuild.
+    watch_path(&run_git(&["rev-parse", "--git-path", "logs/HEAD"])?);
+    Some(commit + ".modified")
+}
+
+fn source_paths() -> Vec<String> {
+    let is_source = |entry: &String| entry != "tests" && entry != "examples" && !entry.ends_with(".md");
+    let mut sources = vec!["Cargo.toml".to_owned(), "Cargo.lock".to_owned()];
     for package in entry_names("crates") {
-        let entries = entry_names(&format!("crates/{package}")).into_iter().filter(|entry| entry != "tests" && entry != "examples");
+        let entries = entry_names(&format!("crates/{package}")).into_iter().filter(is_source);
         sources.extend(entries.map(|entry| format!("crates/{package}/{entry}")));
     }
-    sources.extend(["Cargo.toml", "Cargo.lock"].map(str::to_owned));
-    // The reflog changes with every commit, checkout and reset.
-    let head_files = ["HEAD", "logs/HEAD"].into_iter().filter_map(|file| run_git(&["rev-parse", "--git-path", file]));
-    for path in head_files.chain(sources.clone()).map(|path| Path::new(WORKSPACE_ROOT).join(path)).filter(|path| path.exists()) {
+    sources
+}
+
+fn watch_path(path: &str) {
+    let path = Path::new(WORKSPACE_ROOT).join(path);
+    // Cargo would run the script in every build if a watched file were missing.
+    if path.exists() {
         println!("cargo::rerun-if-changed={}", path.display());
     }
-    let mut status_arguments = vec!["--no-optional-locks", "status", "--porcelain", "--"];
-    status_arguments.extend(sources.iter().map(String::as_str));
-    let suffix = if run_git(&status_arguments)?.is_empty() { "" } else { ".modified" };
-    Some(run_git(&["rev-parse", "--short=7", "HEAD"])? + suffix)
 }
 
 fn entry_names(dir: &str) -> Vec<String> {

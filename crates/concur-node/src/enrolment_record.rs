@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn every_documented_file_is_erased_and_no_other() {
-        let listing = include_str!("../../concur-store/FORMATS.md").split("```").nth(1).unwrap();
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../concur-store/FORMATS.md")).unwrap();
+        let listing = page.split("```").nth(1).unwrap();
         let names = listing.lines().filter_map(|line| line.strip_prefix("  ")?.split("  ").next()).flat_map(|names| names.split(", "));
         let kept = Vec::from_iter(names.filter(|name| !name.is_empty() && !is_node_file(name.as_ref())));
         assert_eq!(kept, ["log/0000000000000000.wal", "machine-files/", ENROLMENT_FILE, "zookeeper-import", "set-aside-TIME/"]);

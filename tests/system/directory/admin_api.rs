@@ -7,7 +7,7 @@ use serde_json::Value;
 #[test]
 fn requests_of_the_manual_get_its_responses() {
     let mut fleet = Fleet::start("admin-api", 5, [1, 2, 3]);
-    let mut page = include_str!("../../../docs/reference/admin-api.md").to_owned();
+    let mut page = std::fs::read_to_string(crate::repository_path("docs/reference/admin-api.md")).unwrap();
     for i in 1..=4 {
         page = page.replace(&format!("10.0.0.{i}:2379"), fleet.cluster.client_address(i));
         page = page.replace(&format!("10.0.0.{i}:2380"), fleet.cluster.peer_address(i));

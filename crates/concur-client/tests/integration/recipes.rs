@@ -338,7 +338,8 @@ async fn repeated_leave_revokes_the_lease_that_the_first_call_left() {
 fn page_quotes_the_examples() {
     let unindent = |text: &str| text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
     let sources = [include_str!("../../examples/recipes.rs"), include_str!("../../../concur/examples/own_state_machine.rs")].map(unindent);
-    let blocks: Vec<&str> = include_str!("../../../../docs/build/recipes.md").split("```rust\n").skip(1).collect();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/build/recipes.md")).unwrap();
+    let blocks: Vec<&str> = page.split("```rust\n").skip(1).collect();
     assert_eq!(blocks.len(), 9);
     for block in blocks {
         let code = block.split("```").next().unwrap();
