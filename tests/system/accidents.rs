@@ -1,6 +1,6 @@
 //! The ways back from a deletion and from a lost root password.
 
-use crate::{BINARY, SHORT_TIMEOUTS, cluster};
+use crate::{SHORT_TIMEOUTS, binary, cluster};
 use concur_testkit::{Cluster, CommandExt, clean_command};
 use std::process::Command;
 
@@ -8,7 +8,7 @@ use std::process::Command;
 fn at_terminal(line: &str) -> Command {
     let mut command = clean_command("script", "script");
     command.args(["-qec", &format!("concur() {{ \"$BINARY\" \"$@\"; }}; {line}"), "/dev/null"]);
-    command.env("SHELL", "/bin/bash").env("BINARY", BINARY);
+    command.env("SHELL", "/bin/bash").env("BINARY", binary());
     command
 }
 
@@ -73,8 +73,7 @@ async fn probable_mistakes_need_a_confirmation_at_a_terminal() {
 
 #[test]
 fn root_password_is_reset_through_a_data_directory_with_a_quorum() {
-    let config = "[timeouts]\nheartbeat = \"60 ms\"\nelection = \"500 ms\"\nrequest = \"2 s\"\n";
-    let mut cluster = cluster("root-reset", 2).with_config(config).start_all();
+    let mut cluster = cluster("root-reset", 2).with_args(&SHORT_TIMEOUTS).start_all();
     cluster.wait_until_ready(0..2);
     let reset = |password| format!("auth reset-root --root-password {password} --data-dir {}", cluster.data_dir(0).display());
     let (first_reset, second_reset, cli) = (reset("new"), reset("newer"), cluster.cli());

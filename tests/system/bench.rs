@@ -1,12 +1,12 @@
 //! Smoke tests of the benchmark suites, at tiny sizes and with this binary as the baseline. Performance is not asserted.
 
-use crate::{BINARY, concur};
+use crate::{binary, concur};
 use concur_testkit::{CommandExt, TempDir, text};
 use serde_json::Value;
 
 fn run_bench(arguments: &str) -> Value {
     let mut command = concur();
-    command.arg("bench").args(arguments.split(' ')).args(["--against", BINARY, "--dir", env!("CARGO_TARGET_TMPDIR")]);
+    command.arg("bench").args(arguments.split(' ')).args(["--against", binary(), "--dir", env!("CARGO_TARGET_TMPDIR")]);
     command.env("CONCUR_LOG_SEGMENT_BYTES", "4MiB").json_output()
 }
 

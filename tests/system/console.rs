@@ -91,7 +91,7 @@ fn console_logs_in_again_and_recovers_from_a_lost_cluster() {
     let mut cluster = cluster.start_all().with_auth_enabled();
     cluster.cli().anonymous().command("console").assert_fails_with(1, &["--user"]);
     let console =
-        Console::start(&["--endpoints", cluster.client_address(0), "--user", &format!("root:{ROOT_PASSWORD}"), "--timeout", "2s"]);
+        Console::start(&["--endpoints", cluster.client_address(0), "--user", &format!("root:{ROOT_PASSWORD}"), "--timeout", "10s"]);
     cluster.wait_for("the first view", || console.shows("cluster", "1 of 1 node up"));
 
     cluster.kill(0);

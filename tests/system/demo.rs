@@ -1,6 +1,6 @@
 //! `concur demo` prints commands that work, and cleans up after itself, even when it is killed.
 
-use crate::{BINARY, concur};
+use crate::{binary, concur};
 use concur_testkit::{CommandExt, TempDir, clean_command, wait_for};
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
@@ -33,7 +33,7 @@ fn replay_tour(flags: &[&str], temp_dir: &TempDir, command_count_min: usize) -> 
     let commands: Vec<&str> = columns.filter_map(|column| column.trim().strip_prefix("concur ")).collect();
     assert!(commands.len() >= command_count_min, "{output}");
     for arguments in commands {
-        clean_command("sh", "sh").args(["-c", &format!("\"$0\" {arguments}"), BINARY]).env("TMPDIR", &**temp_dir).assert_success();
+        clean_command("sh", "sh").args(["-c", &format!("\"$0\" {arguments}"), binary()]).env("TMPDIR", &**temp_dir).assert_success();
     }
     (demo, output)
 }

@@ -3,7 +3,7 @@
 //! `CONCUR_RELEASED_BINARY` is a release without either, and `CONCUR_KILL_ROUNDS` sets the number of faults in each phase.
 
 use crate::registers::{Api, Workload};
-use crate::{BINARY, cluster, concur};
+use crate::{binary, cluster, concur};
 use concur_testkit::{Cluster, Server, env_number};
 use tokio::task::LocalSet;
 
@@ -77,7 +77,7 @@ async fn check_upgrade(mut cluster: Cluster, protocol: &str) {
 
 fn upgrade(cluster: &mut Cluster, member: usize) {
     cluster.kill(member);
-    cluster.set_server(member, Server::Concur(BINARY.into()));
+    cluster.set_server(member, Server::Concur(binary().into()));
     cluster.start(member);
     cluster.wait_until_ready([member]);
 }

@@ -13,6 +13,7 @@ use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 /// All but the first are named after their strategy. With four threads, the node's main thread runs the first and the last.
@@ -75,16 +76,20 @@ fn extra_thread_count(cluster: &mut Cluster, member: usize) -> usize {
 struct Writers {
     tasks: JoinSet<()>,
     acknowledged_counts: Vec<(&'static str, usize, Arc<AtomicUsize>)>,
+    /// The count at which each writer pauses. While it is empty, none pauses.
+    count_limits: watch::Sender<Vec<usize>>,
 }
 
 impl Writers {
     fn spawn(cluster: &Cluster, namespaces: &[&'static str], member_count: usize) -> Self {
-        let mut writers = Self { tasks: JoinSet::new(), acknowledged_counts: Vec::new() };
+        let mut writers = Self { tasks: JoinSet::new(), acknowledged_counts: Vec::new(), count_limits: watch::channel(Vec::new()).0 };
         for (namespace, member) in namespaces.iter().flat_map(|&namespace| (0..member_count).map(move |member| (namespace, member))) {
             let (store, count) = (open_store(cluster, member, namespace), Arc::<AtomicUsize>::default());
+            let index = writers.acknowledged_counts.len();
+            let mut count_limits = writers.count_limits.subscribe();
             writers.acknowledged_counts.push((namespace, member, count.clone()));
             writers.tasks.spawn(async move {
-                loop {
+                while count_limits.wait_for(|limits| limits.get(index).is_none_or(|limit| count.load(Relaxed) < *limit)).await.is_ok() {
                     let (key, value) = Self::entry(namespace, member, count.load(Relaxed));
                     count.fetch_add(store.put(key, value).await.is_ok().into(), Relaxed);
                 }
@@ -99,8 +104,16 @@ impl Writers {
 
     /// Waits until every writer has 20 more acknowledged writes.
     async fn wait_for_progress(&self, cluster: &Cluster) {
-        let target_counts: Vec<_> = self.acknowledged_counts.iter().map(|(.., count)| (count, count.load(Relaxed) + 20)).collect();
-        wait_until!(cluster, target_counts.iter().all(|(count, target_count)| count.load(Relaxed) >= *target_count));
+        let counts = || self.acknowledged_counts.iter().map(|(.., count)| count.load(Relaxed));
+
+        // Fast writers pause, which leaves the processors to the slowest.
+        let targets: Vec<usize> = counts().map(|count| count + 17).collect();
+        self.count_limits.send_replace(targets.clone());
+        wait_until!(cluster, counts().zip(&targets).all(|(count, target)| count >= *target));
+
+        // All run freely for the last writes, so that the caller's next fault interrupts each of them.
+        self.count_limits.send_replace(Vec::new());
+        wait_until!(cluster, counts().zip(&targets).all(|(count, target)| count >= *target + 3));
     }
 
     async fn assert_stored_at(&self, cluster: &Cluster, checked_member: usize) {

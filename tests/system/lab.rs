@@ -1,16 +1,16 @@
 //! Checks the lab's predictions against real processes, with `--distance` injecting the delays between their regions.
 //!
-//! The lab's costs are those of an optimised build, which `CONCUR_LAB_BINARY` names. A step of the debug build takes several times as long.
+//! The lab's costs are those of an optimised build, which `CONCUR_TEST_BINARY` names. A step of the debug build takes several times as long.
 
+use crate::{binary, concur};
 use concur::{RoundTrips, Scenario, System};
 use concur_client::{Freshness, Options, Store};
 use concur_lab::Search;
 use concur_proto::etcdserverpb::PutRequest;
 use concur_sim::load::{self, Bench, Cost, Load};
 use concur_testkit::grpc::kv_client;
-use concur_testkit::{Cluster, CommandExt, Server, StartMode, TempDir, clean_command};
+use concur_testkit::{Cluster, CommandExt, Server, StartMode, TempDir};
 use serde_json::Value;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The largest allowed relative error of the measurement against the prediction.
@@ -23,14 +23,6 @@ const CPU_PERCENT: u32 = 15;
 const CAPACITY_ROUNDS: usize = 10;
 const WARM_UP_WRITES: usize = 10;
 const MEASURED_WRITES: usize = 41;
-
-fn binary() -> String {
-    std::env::var("CONCUR_LAB_BINARY").expect("`cargo xtask full lab` sets CONCUR_LAB_BINARY")
-}
-
-fn concur() -> Command {
-    clean_command(binary(), "concur")
-}
 
 fn cluster(size: usize) -> Cluster {
     Cluster::new(Server::Concur(binary().into()), TempDir::new("lab"), size)

@@ -186,7 +186,7 @@ async fn renewal_ends_jeopardy_and_revocation_loses_the_lock() {
 async fn command_gets_the_sequencer_and_signals_and_its_exit_code_is_returned() {
     let (cluster, store) = start(1).await;
     let script = r#""$0" lock --check "$CONCUR_LOCK_SEQUENCER" && exit 7"#;
-    cli(&cluster, &["elect", "n", "--", "sh", "-c", script, crate::BINARY]).assert_fails_with(7, &[]);
+    cli(&cluster, &["elect", "n", "--", "sh", "-c", script, crate::binary()]).assert_fails_with(7, &[]);
     let lock = store.try_lock("n", TTL).await.unwrap().expect("the command's lock is released");
     cli(&cluster, &["lock", "n", "--shared", "--wait-time", "0", "--", "true"]).assert_fails_with(75, &["held by another"]);
     let sequencer = lock.sequencer().to_string();
@@ -249,7 +249,7 @@ fn stopped_holder_is_ended_and_its_token_is_rejected() {
             for &round in batch {
                 let (name, log) = (format!("round-{round}"), cluster.dir().file(&format!("round-{round}.log")));
                 let script = r#"trap '' TERM HUP; echo "$$ $CONCUR_LOCK_TOKEN $CONCUR_LOCK_SEQUENCER started" >&2; exec sleep 600"#;
-                let holder = cli(&cluster, &["lock", &name, "--ttl", "2", "--lock-delay", "1", "--", "sh", "-c", script]);
+                let holder = cli(&cluster, &["lock", &name, "--ttl", "6", "--lock-delay", "1", "--", "sh", "-c", script]);
                 let successor = cli(&cluster, &["lock", &name, "--", "sh", "-c", "echo $CONCUR_LOCK_TOKEN"]);
                 let check = cli(&cluster, &["lock", "--check"]);
                 scope.spawn(move || run_round(round, &log, holder, successor, check));

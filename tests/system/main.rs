@@ -80,24 +80,29 @@ mod zookeeper_import;
 use concur_testkit::{Cluster, Server, TempDir, clean_command};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-
-const BINARY: &str = env!("CARGO_BIN_EXE_concur-under-test");
+use std::sync::LazyLock;
 
 /// Flags that make members detect a failure quickly.
-const SHORT_TIMEOUTS: [&str; 4] = ["--heartbeat-interval", "60", "--election-timeout", "500"];
+const SHORT_TIMEOUTS: [&str; 4] = ["--heartbeat-interval", "100", "--election-timeout", "500"];
+
+/// The program under test. The long checks set `CONCUR_TEST_BINARY` to the shipped build.
+fn binary() -> &'static str {
+    static CHOSEN: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("CONCUR_TEST_BINARY").ok());
+    CHOSEN.as_deref().unwrap_or(env!("CARGO_BIN_EXE_concur-under-test"))
+}
 
 fn concur() -> Command {
-    clean_command(BINARY, "concur")
+    clean_command(binary(), "concur")
 }
 
 /// Returns the binary invoked as `etcd`, which makes it accept etcd's flags.
 fn etcd() -> Command {
-    clean_command(BINARY, "etcd")
+    clean_command(binary(), "etcd")
 }
 
 /// A cluster of Concur members, not yet started.
 fn cluster(label: &str, size: usize) -> Cluster {
-    Cluster::new(Server::Concur(BINARY.into()), TempDir::new(label), size)
+    Cluster::new(Server::Concur(binary().into()), TempDir::new(label), size)
 }
 
 /// Like [`cluster`], with the binary invoked as `etcd`.
@@ -106,7 +111,7 @@ fn etcd_cluster(label: &str, size: usize) -> Cluster {
 }
 
 fn etcd_server() -> Server {
-    Server::Etcd(BINARY.into())
+    Server::Etcd(binary().into())
 }
 
 /// Configuration for tests that inject faults under load. The log is truncated often, so members also catch up from snapshots.
@@ -119,7 +124,7 @@ fn fault_config(strategy: &str) -> String {
 
 /// Whether a file, or any file below a directory, contains a text.
 fn files_contain(path: &Path, text: &str) -> bool {
-    Command::new("grep").args(["-rqsF", text]).arg(path).status().unwrap().success()
+    Command::new("grep").args(["-rqsF", text]).arg(path).env("LC_ALL", "C").status().unwrap().success()
 }
 
 /// Resolves a path relative to the repository root.

@@ -11,7 +11,7 @@ use concur_proto::etcdserverpb::kv_client::KvClient;
 use concur_proto::etcdserverpb::request_op::Request;
 use concur_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use concur_testkit::grpc::kv_client;
-use concur_testkit::{Cluster, wait_until};
+use concur_testkit::{Cluster, TIMEOUT, wait_until};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -43,12 +43,12 @@ pub(crate) struct Workload {
 impl Workload {
     /// Creates the registers through the first member, and starts clients of all members.
     pub(crate) async fn start(cluster: &Cluster, api: Api, value_bytes: usize) -> Self {
-        let mut first_client = Client::new(api, cluster.client_address(0));
+        let mut first_client = Client::new(api, cluster.client_address(0), CALL_TIMEOUT);
         for writer in 0..WRITER_COUNT {
             cluster.retry(async || first_client.put(register_key(writer), encode_number(0)).await).await;
         }
         let history = SharedHistory::default();
-        let clients = || cluster.client_addresses().iter().map(|address| Client::new(api, address)).collect();
+        let clients = || cluster.client_addresses().iter().map(|address| Client::new(api, address, CALL_TIMEOUT)).collect();
         let writers = (0..WRITER_COUNT).map(|writer| spawn_local(run_writer(writer, clients(), value_bytes, history.clone())));
         let readers = (0..READER_COUNT).map(|reader| spawn_local(run_reader(reader, clients(), history.clone())));
         let tasks = writers.chain(readers).collect();
@@ -74,7 +74,7 @@ impl Workload {
     /// Waits until each of the members holds every acknowledged write.
     pub(crate) async fn assert_no_lost_writes(&self, cluster: &Cluster, members: Range<usize>) {
         for i in members {
-            let mut client = Client::new(self.api, cluster.client_address(i));
+            let mut client = Client::new(self.api, cluster.client_address(i), TIMEOUT);
             let check = async || {
                 let stored_entries = client.read_unique_keys().await?;
                 match self.history.borrow().lost_writes(&stored_entries)[..] {
@@ -130,11 +130,11 @@ enum Client {
 }
 
 impl Client {
-    fn new(api: Api, address: &str) -> Self {
+    fn new(api: Api, address: &str, native_timeout: Duration) -> Self {
         if api == Api::NativePerKey {
             let options = Options {
                 namespace: PER_KEY_NAMESPACE.into(),
-                timeout: CALL_TIMEOUT,
+                timeout: native_timeout,
                 answer_bytes_max: 256 << 20,
                 ..Options::new([address])
             };
@@ -175,18 +175,19 @@ impl Client {
         })
     }
 
-    /// Returns the writers' unique keys from this member's local state.
+    /// Returns the writers' unique keys from this member's local state. The response is large, so [`CALL_TIMEOUT`] does not apply.
     async fn read_unique_keys(&mut self) -> CallResult<BTreeMap<Bytes, Bytes>> {
         let (key, range_end) = unique_key_range();
         match self {
             Self::Etcd(client) => {
                 let range = RangeRequest { key, range_end, serializable: true, ..RangeRequest::default() };
-                let reply = with_timeout(client.range(range)).await?.into_inner();
+                let result = tokio::time::timeout(TIMEOUT, client.range(range)).await.expect("the member responds");
+                let reply = result.map_err(|status| status.to_string())?.into_inner();
                 Ok(reply.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect())
             }
             Self::Native(store) => {
                 let range = kv::RangeQuery { key, range_end, ..kv::RangeQuery::default() };
-                let response = with_timeout(store.range(Level::Eventual, range)).await?.value;
+                let response = store.range(Level::Eventual, range).await.map_err(|error| error.to_string())?.value;
                 Ok(response.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect())
             }
         }

@@ -1,8 +1,8 @@
 //! Measures what a scrub costs a node that holds many keys of another namespace. No speed is asserted.
 //!
-//! `CONCUR_SCRUB_KEYS` is the number of keys. `CONCUR_SCRUB_BINARY` replaces the server's debug build.
+//! `CONCUR_SCRUB_KEYS` is the number of keys.
 
-use crate::BINARY;
+use crate::binary;
 use concur_client::kv::{Op, Put, RangeQuery, Txn};
 use concur_client::{Level, Options, Store};
 use concur_testkit::{Cluster, CommandExt, Server, TIMEOUT, TempDir, env_number};
@@ -75,9 +75,10 @@ async fn measure_writes(label: &str, store: &Store, key_count: u64, activity: im
 #[tokio::test]
 #[ignore = "takes minutes; `cargo xtask full scrub` runs it"]
 async fn scrub_under_writes_is_measured() {
-    let (key_count, binary) = (env_number("CONCUR_SCRUB_KEYS", 20_000), std::env::var("CONCUR_SCRUB_BINARY").unwrap_or(BINARY.into()));
-    let cluster =
-        Cluster::new(Server::Concur(binary.into()), TempDir::new("scrub-cost"), 1).with_args(&["--log-segment-bytes", "32MiB"]).start_all();
+    let key_count = env_number("CONCUR_SCRUB_KEYS", 20_000);
+    let cluster = Cluster::new(Server::Concur(binary().into()), TempDir::new("scrub-cost"), 1)
+        .with_args(&["--log-segment-bytes", "32MiB"])
+        .start_all();
     let open = |namespace: &str| {
         Store::open(Options {
             namespace: namespace.into(),

@@ -80,6 +80,8 @@ fn concur_arguments(mut words: Vec<String>) -> Option<Vec<String>> {
 
 #[test]
 fn documented_commands_parse() {
+    let mut definition = syntax::definition();
+    let mut parse = |words: &[String]| syntax::parse_with(&mut definition, words.iter().map(Into::into).collect());
     let (mut command_count, mut failures) = (0, Vec::new());
     for (name, text) in read_pages() {
         let (fenced_blocks, prose) = split_fenced_blocks(&text);
@@ -89,7 +91,7 @@ fn documented_commands_parse() {
                 lines.lines().filter_map(|line| line.strip_prefix("$ ")).flat_map(split_shell_commands).filter_map(concur_arguments)
             {
                 command_count += 1;
-                if let Err(error) = syntax::parse(&command) {
+                if let Err(error) = parse(&command) {
                     failures.push(format!("{name}: {}\n{error}", command.join(" ")));
                 }
             }
@@ -99,7 +101,7 @@ fn documented_commands_parse() {
         for span in spans.filter(|span| span.starts_with("concur ") && !span.contains('…')) {
             let command = split_shell_commands(span).swap_remove(0);
             command_count += 1;
-            if let Err(error) = syntax::parse(&command)
+            if let Err(error) = parse(&command)
                 && matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand)
             {
                 failures.push(format!("{name}: {span}\n{error}"));

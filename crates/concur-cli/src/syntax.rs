@@ -42,20 +42,26 @@ pub(crate) fn definition() -> Command {
 
 /// Parses the arguments, of which the first is the program's name.
 pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Result<ArgMatches, clap::Error> {
-    let (mut root, mut arguments) = (definition(), Vec::from_iter(arguments.into_iter().map(Into::into)));
+    parse_with(&mut definition(), arguments.into_iter().map(Into::into).collect())
+}
+
+/// Like [`parse`], with a [`definition`] that the caller reuses, because building it takes longer than parsing.
+pub(crate) fn parse_with(definition: &mut Command, mut arguments: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
     let is_command = |name: &str| arguments.get(1).is_some_and(|word| word == name);
     let has_word = |word: &str| arguments.iter().any(|argument| argument == word);
     // `concur lock list -- COMMAND` takes the lock named "list".
-    if is_command("lock") && has_word("--") {
-        root = root.mut_subcommand("lock", |_| lock::LockArgs::augment_args(Command::new("lock")));
-    }
+    let root = if is_command("lock") && has_word("--") {
+        &mut self::definition().mut_subcommand("lock", |_| lock::LockArgs::augment_args(Command::new("lock")))
+    } else {
+        definition
+    };
     let may_want_listing = (is_command("lock") || is_command("elect")) && !has_word("--");
-    respell(&root, &mut arguments);
+    respell(root, &mut arguments);
     let matches = root.try_get_matches_from_mut(&arguments).map_err(|mut error| {
         if error.kind() == ErrorKind::UnknownArgument
             && error.get(ContextKind::InvalidArg).is_some_and(|flag| flag.to_string() == "--keyspace")
         {
-            return keyspace_refusal(&root, &arguments, "this command does not take --keyspace");
+            return keyspace_refusal(root, &arguments, "this command does not take --keyspace");
         }
         if error.kind() == ErrorKind::ArgumentConflict && std::env::var_os(KEYSPACE_VARIABLE).is_some() {
             let tip = format!("{KEYSPACE_VARIABLE} is set, and counts as --keyspace");
@@ -72,7 +78,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) ->
         error
     })?;
     // The command would silently act on the primary namespace, or on all.
-    let (command, flags) = (find_command(&root, &arguments).1, std::iter::successors(Some(&matches), |it| Some(it.subcommand()?.1)).last());
+    let (command, flags) = (find_command(root, &arguments).1, std::iter::successors(Some(&matches), |it| Some(it.subcommand()?.1)).last());
     let namespace_source = find_variable(command, "CONCUR_NAMESPACE")
         .or(find_variable(command, "CONCUR_LEASE_NAMESPACE"))
         .zip(flags)
@@ -81,7 +87,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString>>) ->
         && find_variable(command, KEYSPACE_VARIABLE).is_none()
         && std::env::var_os(KEYSPACE_VARIABLE).is_some()
     {
-        return Err(keyspace_refusal(&root, &arguments, &format!("{KEYSPACE_VARIABLE} is set, but this command does not take a keyspace")));
+        return Err(keyspace_refusal(root, &arguments, &format!("{KEYSPACE_VARIABLE} is set, but this command does not take a keyspace")));
     }
     Ok(matches)
 }

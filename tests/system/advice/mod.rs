@@ -1,20 +1,16 @@
 //! Measurements and `concur advise`, on nodes whose distances `--distance` emulates.
-//!
-//! `CONCUR_ADVICE_BINARY` replaces the servers' debug build. The advisor remains that of this build.
 
 mod measurements;
 mod situations;
 
-use crate::{BINARY, cluster};
-use concur_testkit::{Cluster, Server};
+use crate::cluster;
+use concur_testkit::Cluster;
 
 /// Starts one member in each region. `round_trips_ms` has a row for each member, and `sections` completes the configuration file.
 fn start_cluster<const N: usize>(regions: [&str; N], round_trips_ms: [[u64; N]; N], sections: &str) -> Cluster {
-    let server = Server::Concur(std::env::var("CONCUR_ADVICE_BINARY").unwrap_or(BINARY.into()).into());
     let mut cluster = cluster("advice", N).with_config(sections).with_regions(&regions);
     for (i, row) in round_trips_ms.iter().enumerate() {
         let distances: Vec<String> = (0..N).filter(|other| *other != i).map(|other| format!("n{other}={}ms", row[other])).collect();
-        cluster.set_server(i, server.clone());
         cluster.start_with(i, &["--bcrypt-cost", "4", "--distance", &distances.join(",")]);
     }
     cluster

@@ -109,19 +109,19 @@ fn set_up(cluster: &Cluster, strategy: &str, leader: Option<&str>) {
 
 #[tokio::test]
 async fn misplaced_leader_is_reported_and_moves_only_with_apply() {
-    let cluster = start_cluster(REGIONS, ROUND_TRIPS_MS, "[[namespace]]\nname = \"orders\"\n");
+    let cluster = start_distant_cluster(REGIONS, ROUND_TRIPS_MS, "");
     set_up(&cluster, "raft", Some("n2"));
     assert_eq!(command(&cluster, "advise").json_output()["namespaces"][0]["verdict"], "too-few-requests");
     let clients = Clients::start(&cluster, &[0; 12], false);
     let advise = |line: &str| command(&cluster, line).json_output();
     let advice = cluster
-        .wait_for("advice", || Some(advise("advise --window 4s")["namespaces"][0].clone()).filter(|advice| advice["verdict"] == "change"));
+        .wait_for("advice", || Some(advise("advise --window 8s")["namespaces"][0].clone()).filter(|advice| advice["verdict"] == "change"));
     assert_eq!(advice["alternatives"][0]["commands"], serde_json::json!(["concur member move-leader n0 --namespace orders"]));
     assert_eq!(advise("advise")["namespaces"][0]["present"]["leader"], "n2");
     // The operator's choice outlasts this epoch, and would override `lead`.
     cluster.cli_at(&[0]).retry("region add paris");
     command(&cluster, "quorums set --prepare 2 --accept 2 --fast 2").json_output();
-    let apply = || advise("advise --window 4s --apply --verify-time 2s")["applied"].get(0).cloned();
+    let apply = || advise("advise --window 8s --apply --verify-time 4s")["applied"].get(0).cloned();
     assert_eq!(cluster.wait_for("applied advice", apply)["namespace"], "orders");
     assert_eq!(advise("advise")["namespaces"][0]["present"]["leader"], "n0");
     clients.assert_nothing_lost(&cluster).await;

@@ -110,10 +110,7 @@ fn marks_in(bytes: &[u8]) -> Vec<&'static str> {
 
 /// The marks in all files under a path. A running node may delete files meanwhile.
 fn marks_under(path: &Path) -> Vec<&'static str> {
-    match std::fs::read_dir(path) {
-        Ok(entries) => entries.flatten().flat_map(|entry| marks_under(&entry.path())).collect(),
-        Err(_) => marks_in(&std::fs::read(path).unwrap_or_default()),
-    }
+    KEPT_MARKS.into_iter().chain(ERASED_MARKS).filter(|mark| crate::files_contain(path, mark)).collect()
 }
 
 fn is_superset(found: &[&str], marks: &[&str]) -> bool {
@@ -260,8 +257,9 @@ fn erasure_survives_crashes_while_other_namespaces_write() {
         fleet.start_node(i);
         let is_complete = || fleet.json("where -n default")[0]["erasures"][i]["complete"] == true;
         fleet.cluster.wait_for("the erasure to complete", || is_complete().then_some(()));
-        US.into_iter()
-            .for_each(|i| assert!(!marks_under(&fleet.cluster.data_dir(i)).iter().any(|mark| ERASED_MARKS.contains(mark)), "n{i}"));
+        for i in US {
+            assert!(!crate::files_contain(&fleet.cluster.data_dir(i), "MARK-erased"), "n{i}");
+        }
     }
     workload.finish();
     assert!(fleet.run("get MARK-kept-key").contains("MARK-kept-value"));

@@ -102,11 +102,15 @@ async fn manuals_procedure_moves_to_more_shards_without_losing_a_write() {
     let old = create(&fleet, "players", &["eu/ --shards 2 --jurisdiction eu", "us/ --shards 1 --jurisdiction us"]);
     let new = open(&fleet, "players2");
     assert!(old.txn(puts(&keys, "")).await.unwrap().succeeded);
-    let writers = Vec::from_iter(keys.chunks(40).map(|keys| tokio::spawn(write_until_switched([old.clone(), new.clone()], keys.into()))));
+    let mut writers = Vec::new();
 
     let mut watcher = old.watch(Watch::prefix("us/idle")).await.unwrap();
-    let procedure = include_str!("../../../docs/build/keyspaces.md").split_once("## Move to more shards").unwrap().1;
+    let page = std::fs::read_to_string(crate::repository_path("docs/build/keyspaces.md")).unwrap();
+    let procedure = page.split_once("## Move to more shards").unwrap().1;
     for command in procedure.split("```").nth(1).unwrap().lines().filter_map(|line| line.strip_prefix("$ concur ")) {
+        if writers.is_empty() && command.starts_with("keyspace copy") {
+            writers.extend(keys.chunks(40).map(|keys| tokio::spawn(write_until_switched([old.clone(), new.clone()], keys.into()))));
+        }
         if command.ends_with("--finish") {
             assert!(new.put("eu/early", "").await.unwrap_err().is_read_only());
         }

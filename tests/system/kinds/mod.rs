@@ -1,7 +1,7 @@
 //! Every command against every kind of namespace. The table in `docs/reference/commands-by-kind.md` says which cells work, and `commands.txt` runs them.
 
 use crate::divergence::Counter;
-use crate::{BINARY, cluster, concur, registry, repository_path};
+use crate::{binary, cluster, concur, registry, repository_path};
 use concur::{RunningMember, StateMachine, System};
 use concur_testkit::{Cluster, CommandExt, POLL_INTERVAL, Process, clean_command};
 use std::collections::BTreeMap;
@@ -86,7 +86,7 @@ fn every_command_and_kind_has_its_cells() {
 /// Runs a shell command until it exits, or prints `awaited_text`, which counts as success. The code is `None` if it hangs.
 fn run_shell(cluster: &Cluster, env: &Variables, line: &str, awaited_text: Option<&str>) -> (Option<i32>, String) {
     let (mut command, log) = (clean_command("sh", "sh"), cluster.dir().join("output"));
-    command.args(["-c", line]).current_dir(cluster.dir().join("")).env("CONCUR", BINARY).env("CONCUR_TIMEOUT", "30s");
+    command.args(["-c", line]).current_dir(cluster.dir().join("")).env("CONCUR", binary()).env("CONCUR_TIMEOUT", "30s");
     command.env("CONCUR_ENDPOINTS", cluster.client_address(0)).envs(env.iter().copied());
     command.envs((0..cluster.size()).map(|i| (format!("PEER{i}"), cluster.peer_address(i))));
     std::fs::write(&log, "").unwrap();

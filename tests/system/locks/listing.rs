@@ -44,7 +44,7 @@ async fn listing_shows_holders_and_waiters_in_queue_order() {
 
     // With a command, `list` is the lock's name. Here that command lists it, in a namespace without queues.
     cli(&cluster, &["namespace", "create", "keys", "--order", "per-key", "--strategy", "epaxos", "--replicas", "1"]).assert_success();
-    let nested = || cli(&cluster, &["lock", "list", "-n", "keys", "--", crate::BINARY, "lock", "list", "-n", "keys"]);
+    let nested = || cli(&cluster, &["lock", "list", "-n", "keys", "--", crate::binary(), "lock", "list", "-n", "keys"]);
     assert_eq!(column(&nested().arg("list").json_output(), "state"), json!(["holder"]));
     nested().assert_fails_with(3, &["ordered per key", "name the lock"]);
 }

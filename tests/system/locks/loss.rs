@@ -67,7 +67,7 @@ async fn broken_lock_gives_exit_code_76() {
         assert_eq!(holder.wait_for_exit().code(), Some(76));
     }
     // This command ends as soon as the lock is broken.
-    cli(&cluster, &["lock", "n", "--", crate::BINARY, "del", "n"]).assert_fails_with(76, &["may be lost"]);
+    cli(&cluster, &["lock", "n", "--", crate::binary(), "del", "n"]).assert_fails_with(76, &["may be lost"]);
 }
 
 #[tokio::test]

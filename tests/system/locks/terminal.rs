@@ -21,7 +21,7 @@ async fn command_prompts_and_obeys_job_control() {
     let mut terminal = Command::new("env");
     terminal.args(["--default-signal", "script", "-qc", "PS1='ready>' bash --norc --noediting +o history -i", "/dev/null"]);
     terminal.env("CONCUR_ENDPOINTS", cluster.client_address(0)).env("CONCUR_TIMEOUT", "60").env("CONCUR_LOCK_TTL", "600");
-    terminal.env("C", crate::BINARY).env("SHELL", "/bin/sh");
+    terminal.env("C", crate::binary()).env("SHELL", "/bin/sh");
     terminal.env("ASK", r#"for i in 1 2; do echo "question $i" >&2; read -r answer < /dev/tty; done; echo "got $answer""#);
     let mut terminal = terminal.stdin(Stdio::piped()).stdout(std::fs::File::create(&screen_path).unwrap()).spawn().unwrap();
     let (screen, mut position) = (|| std::fs::read_to_string(&screen_path).unwrap(), 0usize);

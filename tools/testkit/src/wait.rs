@@ -6,19 +6,22 @@ use std::time::{Duration, Instant};
 pub const TIMEOUT: Duration = Duration::from_secs(180);
 /// The interval between two checks of a condition.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(400);
 
 /// Calls `attempt` until it returns a value. Panics after [`TIMEOUT`], with the text from `describe`.
+///
+/// The pauses grow during a long wait, because most attempts start a process, which takes CPU time from the servers under test.
 #[track_caller]
 pub fn wait_for<T>(describe: impl FnOnce() -> String, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
+    let start = Instant::now();
     loop {
         if let Some(value) = attempt() {
             return value;
         }
-        if Instant::now() >= deadline {
+        if start.elapsed() >= TIMEOUT {
             panic!("timed out waiting for {}", describe());
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep((start.elapsed() / 4).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX));
     }
 }
 

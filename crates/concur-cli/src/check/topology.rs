@@ -1,6 +1,8 @@
 //! Parses user-supplied round-trip tables, tolerating the formats that spreadsheets and editors produce.
 
 mod annotations;
+#[cfg(test)]
+mod layout_tests;
 
 use crate::csv_table::{self, Row};
 use crate::exit::{CliResult, ExitStatus, Failure};

@@ -202,8 +202,12 @@ fn golden_listing_for_the_next_release_is_current() {
 #[test]
 fn released_commands_flags_and_variables_remain() {
     let root = definition();
+    let mut lines = std::collections::BTreeSet::new();
     for listing in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/commands")).unwrap() {
-        std::fs::read_to_string(listing.unwrap().path()).unwrap().lines().for_each(|line| check_released_command(&root, line));
+        lines.extend(std::fs::read_to_string(listing.unwrap().path()).unwrap().lines().map(String::from));
+    }
+    for line in lines {
+        check_released_command(&root, &line);
     }
 }
 

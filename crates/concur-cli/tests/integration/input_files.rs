@@ -67,77 +67,10 @@ const TABLE: &str = "site,eu,us,asia\neu,0,90.5,230\nus,90.5,0,150\nasia,230,150
 
 #[test]
 fn topology_file_variants_are_accepted_or_explained() {
-    let replace = |from: &str, to: &str| {
-        assert!(TABLE.contains(from), "{from}");
-        TABLE.replace(from, to).into_bytes()
-    };
-    let map_lines = |change: &dyn Fn(&str) -> String| TABLE.lines().map(|line| change(line) + "\n").collect::<String>().into_bytes();
-    let semicolon_table = TABLE.replace(',', ";").replace('.', ",");
-    let variants = vec![
-        ("semicolons and decimal commas", semicolon_table.clone().into_bytes(), SameOutput),
-        ("tabs", replace(",", "\t"), SameOutput),
-        ("tabs and decimal commas", semicolon_table.replace(';', "\t").into_bytes(), SameOutput),
-        ("quotes", map_lines(&|line| format!("\"{}\"", line.replace(',', "\",\""))), SameOutput),
-        ("decimal commas in quotes", replace("90.5", "\"90,5\""), SameOutput),
-        ("trailing commas", map_lines(&|line| format!("{line},,")), SameOutput),
-        ("spaces around cells", replace(",", " , "), SameOutput),
-        ("empty rows", replace("\n", "\n\n,,,\n"), SameOutput),
-        ("a title above", format!("Round trips,,,\n,,,\n{TABLE}").into_bytes(), SameOutput),
-        ("column groups above the header", format!("Place,Values,,\n{TABLE}").into_bytes(), SameOutput),
-        ("a comment padded by a spreadsheet", format!("# ms,,,\n{TABLE}").into_bytes(), SameOutput),
-        ("Excel's separator hint", format!("sep=;\n{semicolon_table}").into_bytes(), SameOutput),
-        ("capitals", replace("\neu,", "\nEU,"), SameOutput),
-        ("rows in another order", b"site,eu,us,asia\nasia,230,150,0\nus,90.5,0,150\neu,0,90.5,230\n".to_vec(), SameOutput),
-        ("names in the last column", b"eu,us,asia,site\n0,90.5,230,eu\n90.5,0,150,us\n230,150,0,asia\n".to_vec(), SameOutput),
-        (
-            "a column of comments",
-            map_lines(&|line| format!("{line},{}", if line.starts_with("site") { "remarks" } else { "good" })),
-            SameOutput,
-        ),
-        ("an upper triangle", b"site,eu,us,asia\neu,0,90.5,230\nus,,0,150\nasia,,,0\n".to_vec(), SameOutput),
-        ("a lower triangle with short rows", b"site,eu,us,asia\neu,-\nus,90.5\nasia,230,150\n".to_vec(), SameOutput),
-        ("a triangle without a diagonal", b"site,us,asia\neu,90.5,230\nus,,150\n".to_vec(), SameOutput),
-        ("pairs", b"from,to,rtt\neu,us,90.5\neu,asia,230\nasia,us,150\n".to_vec(), SameOutput),
-        ("pairs in seconds", b"from,to,rtt (s)\neu,us,0.0905\neu,asia,0.23\nasia,us,150 ms\n".to_vec(), SameOutput),
-        ("pairs without a header", b"eu,us,90.5\neu,asia,230\nus,asia,150\n".to_vec(), SameOutput),
-        ("repeated pairs", b"RTT (ms),Source,Destination\n90.5,eu,us\n900,EU,us\n230,eu,asia\n150,us,asia\n".to_vec(), SameOutput),
+    // Each accepted variant runs a simulation, so the parser's own tests cover the layouts of a table.
+    let variants = [
+        ("a word", TABLE.replace("90.5", "n/a").into_bytes(), Error("line 2: `n/a` is not a number")),
         ("a missing pair", b"from,to,rtt\neu,us,90.5\neu,asia,230\n".to_vec(), Error("between `us` and `asia` is missing")),
-        ("units", replace("90.5", "90.5 ms"), SameOutput),
-        ("seconds", replace("90.5", "0.0905 s"), SameOutput),
-        ("an empty diagonal", replace(",0", ",").into_iter().collect(), SameOutput),
-        ("trailing zeros", replace("90.5", "90.500"), SameOutput),
-        ("no names in rows", b"site,eu,us,asia\n,0,90.5,230\n,90.5,0,150\n,230,150,0\n".to_vec(), SameOutput),
-        (
-            "an ambiguous thousands separator",
-            semicolon_table.replace("150", "1,234").replace("90,5", "90").into_bytes(),
-            Error("`1,234` may mean 1.234 or 1234"),
-        ),
-        ("a duplicate row", replace("asia,230,150,0", "us,230,150,0"), Error("line 4: `us` has a row already")),
-        ("a missing row", replace("asia,230,150,0\n", ""), Error("`asia` is in the header row and has no row")),
-        ("a row of totals", format!("{TABLE}Total,320,240,380\n").into_bytes(), SameOutput),
-        ("a pivot table", b",eu,us,asia,All\neu,0,90.5,230,9\nus,,0,150,9\nasia,,,0,9\nAll,9,9,9,9\n".to_vec(), SameOutput),
-        ("pairs with totals", b"from,to,rtt\neu,us,90.5\neu,asia,230\neu Total,,320\nus,asia,150\n".to_vec(), SameOutput),
-        ("a row of units", b"site,us,asia\nunit,[s],[s]\neu,0.0905,0.23\nus,,0.15\n".to_vec(), SameOutput),
-        ("a row of mixed units", replace("asia\n", "asia\n,s,ms,ms\n"), Error("several units")),
-        ("a unit in the corner", b"RTT(Seconds),us,asia\neu,0.0905,0.23\nus,,0.15\n".to_vec(), SameOutput),
-        ("a title that names a site", format!("Sites in us\n{TABLE}").into_bytes(), SameOutput),
-        ("unrelated columns", b"from,to,min_rtt,timeout_ms,unit\neu,us,90.5,9,3\neu,asia,230,9,3\nus,asia,150,9,3\n".to_vec(), SameOutput),
-        ("jitter first", b"from,to,jitter_ms,rtt_ms\neu,us,2,90.5\neu,asia,2,230\nus,asia,2,150\n".to_vec(), SameOutput),
-        ("units in brackets", b"from,to,rtt,unit\neu,us,0.0905,[s]\neu,asia,230,[ms]\nus,asia,0.15,[s]\n".to_vec(), SameOutput),
-        ("a longer corner", b"Delay by region (s),us,asia\neu,0.0905,0.23\nus,,0.15\n".to_vec(), SameOutput),
-        ("a title with a numbered site", format!("Latency in us-2\n{TABLE}").into_bytes(), SameOutput),
-        ("percentiles", b"from,to,p99_ms,p50_ms\neu,us,999,90.5\neu,asia,999,230\nus,asia,999,150\n".to_vec(), SameOutput),
-        ("one-way delays", b"from,to,one_way_ms\neu,us,45\n".to_vec(), Error("double its values")),
-        ("pairs with unknown headings", b"a,b,metric,value\neu,us,rtt,45\n".to_vec(), Error("needs the headings")),
-        ("a column of units", b"from,to,rtt,unit\neu,us,90500,us\neu,asia,0.23,s\nus,asia,150,ms\n".to_vec(), SameOutput),
-        ("ping's statistics", b"from,to,rtt_min,rtt_avg\n,,ms,ms\neu,us,1,90.5\neu,asia,1,230\nus,asia,1,150\n".to_vec(), SameOutput),
-        ("a site that looks like a unit", b"site,eu,us,asia\nus,-\neu,,90.5,230\nasia,,150\n".to_vec(), SameOutput),
-        ("a misspelt row", replace("\neu,", "\nue,"), Error("line 2: `ue` is not in the header row")),
-        ("an empty cell", replace("90.5", ""), Error("line 2: the round trip from `eu` to `us` is missing")),
-        ("a word", replace("90.5", "n/a"), Error("line 2: `n/a` is not a number")),
-        ("a negative number", replace("90.5", "-90.5"), Error("line 2: the round trip `-90.5` is out of range")),
-        ("infinity", replace("90.5", "inf"), Error("line 2: the round trip to `us` is inf")),
-        ("no names at all", b"eu,us,asia\n0,90.5,230\n90.5,0,150\n230,150,0\n".to_vec(), Error("line 2: `0` is not in the header row")),
         ("an empty file", Vec::new(), Error("it is empty")),
     ];
     let arguments = ["check", "--latency", "--strategy", "raft", "-o", "json", "--topology", "-"];

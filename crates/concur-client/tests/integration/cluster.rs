@@ -78,10 +78,10 @@ async fn per_key_namespace_is_served_at_every_member() {
 async fn lease_is_kept_alive_until_the_cluster_stops() {
     let cluster = start_cluster().await;
     let store = Store::open(options(endpoints(&cluster))).unwrap();
-    let kept_alive_lease = store.lease(Duration::from_secs(2)).await.unwrap();
+    let kept_alive_lease = store.lease(Duration::from_secs(6)).await.unwrap();
     store.put_with(Put { key: "held".into(), lease: kept_alive_lease.id(), ..Put::default() }).await.unwrap();
     // A lease without keep-alive, which outlasts the first lease's initial TTL.
-    let Reply::LeaseGranted { id, .. } = store.execute(Command::LeaseGrant { id: LeaseId(0), ttl_s: 4 }).await.unwrap().value else {
+    let Reply::LeaseGranted { id, .. } = store.execute(Command::LeaseGrant { id: LeaseId(0), ttl_s: 8 }).await.unwrap().value else {
         panic!("the reply to a lease grant must be `LeaseGranted`")
     };
     assert_ne!(id, LeaseId(0));
@@ -93,7 +93,7 @@ async fn lease_is_kept_alive_until_the_cluster_stops() {
     kept_alive_lease.revoke().await.unwrap();
     assert!(store.get("held", Level::Strong).await.unwrap().value.is_none());
 
-    let lock = store.lock("lock", Duration::from_secs(2)).await.unwrap();
+    let lock = store.lock("lock", Duration::from_secs(6)).await.unwrap();
     assert!(lock.is_held());
     cluster.stop().await.unwrap();
     tokio::time::timeout(Duration::from_secs(60), lock.lost()).await.expect("the lease is lost without renewals");

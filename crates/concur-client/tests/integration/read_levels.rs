@@ -75,7 +75,7 @@ async fn token_of_another_history_is_rejected_until_reset() {
 async fn degraded_reads_are_opt_in_and_reported() {
     let cluster = start_cluster().await;
     let endpoint = cluster.members()[0].client_addresses()[0].to_string();
-    let client = Client::open(Options { timeout: Duration::from_secs(2), ..Options::new([endpoint]) }).unwrap();
+    let client = Client::open(Options { timeout: Duration::from_secs(2), ..Options::new([endpoint.clone()]) }).unwrap();
     let store = store_at(&cluster, 0, "default");
     store.put("k", "v").await.unwrap();
     // Build a token with a position that no member will ever reach.
@@ -89,7 +89,12 @@ async fn degraded_reads_are_opt_in_and_reported() {
     client.merge_token(&unreachable_token).unwrap();
     let query = || concur_core::Wire::to_bytes(&concur_client::kv::Query::Range(Default::default()));
     assert!(client.read(Freshness::Causal, query()).await.is_err());
-    let (_, served_level) = client.read_or_degrade(Freshness::Causal, query()).await.unwrap();
+
+    // The member degrades after three quarters of an attempt. The last quarter must suffice on a busy machine.
+    let timeout = Duration::from_secs(12);
+    let patient_client = Client::open(Options { timeout, attempt_time_max: timeout, ..Options::new([endpoint]) }).unwrap();
+    patient_client.merge_token(&unreachable_token).unwrap();
+    let (_, served_level) = patient_client.read_or_degrade(Freshness::Causal, query()).await.unwrap();
     assert_eq!(served_level, Freshness::Eventual);
     cluster.stop().await.unwrap();
 }

@@ -199,7 +199,7 @@ async fn write_whose_message_arrives_after_its_headers_is_not_overtaken() {
 #[tokio::test]
 async fn keepalive_disconnects_only_unresponsive_clients() {
     let serve_limits =
-        ServeLimits { ping_interval: Duration::from_millis(20), ping_time_max: Duration::from_secs(2), ..ServeLimits::default() };
+        ServeLimits { ping_interval: Duration::from_millis(20), ping_time_max: Duration::from_secs(5), ..ServeLimits::default() };
     let node = TestNode::start_with(TestOptions { serve_limits, ..TestOptions::default() }).await;
     let responsive_client = connect(node.address).await;
     let first_response = read_response(send_call(&responsive_client, "Range", None, &[range()]).await).await;

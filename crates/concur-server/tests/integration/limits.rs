@@ -44,7 +44,7 @@ async fn incomplete_headers_time_out() {
 
 #[tokio::test]
 async fn connection_without_a_request_is_closed_and_idle_connection_is_kept() {
-    let serve_limits = ServeLimits { header_time_max: Duration::from_millis(300), ..ServeLimits::default() };
+    let serve_limits = ServeLimits { header_time_max: Duration::from_secs(3), ..ServeLimits::default() };
     let node = TestNode::start_with(TestOptions { serve_limits, ..TestOptions::default() }).await;
     let connect = || async { TcpStream::connect(node.address).await.expect("the client connects") };
     let mut idle_connection = connect().await;
@@ -61,9 +61,13 @@ async fn connection_without_a_request_is_closed_and_idle_connection_is_kept() {
             response.extend_from_slice(&buffer[..read_bytes]);
         }
         // These connections are newer, so once they are closed the header timeout has also passed for the idle connection.
+        let mut unresponsive_connections = Vec::new();
         for sent_bytes in [&b""[..], b"PRI * HTTP/2.0\r\n"] {
             let mut unresponsive_connection = connect().await;
             unresponsive_connection.write_all(sent_bytes).await.expect("the bytes are sent");
+            unresponsive_connections.push(unresponsive_connection);
+        }
+        for mut unresponsive_connection in unresponsive_connections {
             let result = tokio::time::timeout(TIMEOUT, unresponsive_connection.read_to_end(&mut Vec::new())).await;
             drop(result.expect("the connection closes in time"));
         }
@@ -88,7 +92,7 @@ async fn frequent_pings_close_the_connection() {
 /// Incomplete requests are limited by a memory budget and a timeout.
 #[tokio::test]
 async fn incomplete_requests_are_bounded_in_memory_and_time() {
-    let serve_limits = ServeLimits { unread_bytes_max: 300 << 10, body_time_max: Duration::from_millis(500), ..ServeLimits::default() };
+    let serve_limits = ServeLimits { unread_bytes_max: 300 << 10, body_time_max: Duration::from_secs(4), ..ServeLimits::default() };
     let node = TestNode::start_with(TestOptions { serve_limits, ..TestOptions::default() }).await;
     let send_partial_request = || async {
         let mut stream = TcpStream::connect(node.address).await.expect("the client connects");

@@ -245,11 +245,12 @@ async fn catch_up_from_snapshot(strategy: &concur::Strategy) {
     let system = networked_system(&directory, *strategy);
     let (first, second) = (system.node("n1").await.unwrap(), system.node("n2").await.unwrap());
     let third = system.node("n3").await.unwrap();
-    let value = "v".repeat(1000);
+    // The values add up to many times the limits of the checkpoint and of the retained log.
+    let value = "v".repeat(5000);
     retry_until_ok(|| async { first.store("default").unwrap().put("k0", &value).await }).await;
     third.stop().await.unwrap();
     let (first_store, second_store) = (first.store("default").unwrap(), second.store("default").unwrap());
-    for i in 1..600 {
+    for i in 1..120 {
         let (store, key) = (if i % 2 == 0 { &first_store } else { &second_store }, format!("k{i}"));
         retry_until_ok(|| store.put(&key, &value)).await;
     }
@@ -261,8 +262,8 @@ async fn catch_up_from_snapshot(strategy: &concur::Strategy) {
         restarted_members.push(system.node(member).await.unwrap());
     }
     let third = restarted_members[2].store("default").unwrap();
-    retry_until_ok(|| async { third.get("k599").await?.ok_or(StoreError::Refused(concur::Refused::Unknown)) }).await;
-    for i in 0..600 {
+    retry_until_ok(|| async { third.get("k119").await?.ok_or(StoreError::Refused(concur::Refused::Unknown)) }).await;
+    for i in 0..120 {
         let key = format!("k{i}");
         let stored_value = third.get_eventual(&key).await.unwrap();
         assert_eq!(stored_value.as_deref(), Some(value.as_bytes()), "{name}: {key}");

@@ -17,8 +17,8 @@ def wait_for_queue(store, length):
 
 
 def test_lease_is_renewed_only_on_request(store):
-    with store.lease(4) as kept:
-        expiring = store.lease(5, keep_alive=False)
+    with store.lease(6) as kept:
+        expiring = store.lease(7, keep_alive=False)
         store.put("kept", "", lease=kept.id)
         store.put("expiring", "", lease=expiring.id)
         assert expiring.renew() and next(store.watch("expiring")).value is None

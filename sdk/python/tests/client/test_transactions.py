@@ -146,7 +146,10 @@ def test_invalid_transaction_leaves_no_lock(node, stores, connect):
 
 
 def test_unsent_commit_leaves_no_lock(node, stores, connect):
-    eu, us = map(connect(node.address, timeout=1).namespace, NAMES[:2])
+    cluster = connect(node.address)
+    eu, us = map(cluster.namespace, NAMES[:2])
+    # Only the transaction must time out.
+    cluster._inner._context.timeout = 1
     no_leader = error_response(503, 14, "etcdserver: no leader", "grpc-metadata-concur-not-applied: true")
     node.on_request = lambda request: no_leader if b"txn/commit" in request else None
     with pytest.raises(concurdb.Unavailable):
