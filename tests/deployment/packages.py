@@ -15,9 +15,8 @@ import sys
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-import systemd_hosts
-
 import sandbox
+import systemd_hosts
 import testkit
 from sandbox import REPOSITORY, WORK_DIR, attempt, run
 

@@ -1,59 +1,50 @@
 //! `cargo xtask ci`, the *gate*: the checks that every change must pass. All steps that run code share one build, that of `cargo test`.
 
+use crate::builds::{self, debug_program};
+use crate::check::Check;
+use crate::check::Load::{Computes, Waits};
+use crate::runner::Input::{self, Code, Files, Package};
 use crate::shell::{CommandExt, command, command_line, repository_files, run_parallel, script, target_path};
-use crate::summary::Summary;
-use crate::{UsageError, alerts, defects, interfaces, lint, parser_fuzz, sdk, shared_build, tools};
+use crate::{alerts, defects, interfaces, lint, parser_fuzz, sdk, shared_build, tools};
 use anyhow::{Result, ensure};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const SWEEP_SEEDS: &str = "100";
 
-type Step = (&'static str, fn() -> Result<()>);
+pub(crate) const PROGRAM: Input = Package("concur-cli");
+pub(crate) const RUST_CODE: Input = Code(&["crates", "examples", "tests", "tools"]);
+pub(crate) const ALL_FILES: Input = Files(&[""]);
 
-/// Fast steps come first.
-const STEPS: [Step; 23] = [
-    ("tools", install_tools),
-    ("format", check_format),
-    ("scripts", lint::check_scripts),
-    ("types", lint::check_types),
-    ("go", lint::check_go),
-    ("interfaces", interfaces::check_libraries),
-    ("alerts", alerts::check),
-    ("benchmarks", || script("tools/benchmarks/render.py").arg("--check").run()),
-    ("defects", defects::check_snippets),
-    ("features", shared_build::check),
-    ("clippy", run_clippy),
-    ("docs", build_docs),
-    ("generated", || protogen_command("test").run()),
-    ("build", build_tests),
-    ("test", || command_line("cargo test --workspace").run()),
-    ("examples", run_examples),
-    ("sdk", sdk::check_quickly),
-    ("chart", interfaces::check_chart),
-    ("demo", run_demo),
-    ("sweep", run_seed_sweep),
-    ("released", || system_tests("released_data::").arg("--ignored").run()),
-    ("etcdctl", run_etcdctl_suite),
-    ("differential", run_differential_fuzzer),
+/// Steps start in this order, as soon as there is room. The linters run beside the build, and the computing steps beside the tests.
+#[rustfmt::skip]
+pub(crate) const STEPS: &[Check] = &[
+    Check::new("ci/test", Waits(4), |_| run_tests()).needs(&["build"]).reads(&[ALL_FILES]),
+    Check::new("ci/sdk", Waits(2), |_| sdk::check_quickly()).needs(&["tools", "build"]).reads(&[ALL_FILES]),
+    Check::new("ci/released", Waits(1), |_| open_released_data()).needs(&["tools", "build"]).reads(&[RUST_CODE]),
+    Check::new("ci/etcdctl", Waits(1), |_| run_etcdctl_suite()).needs(&["build"]).reads(&[PROGRAM, Code(&["tests"])]),
+    Check::new("ci/chart", Waits(1), |_| interfaces::check_chart()).needs(&["tools", "build"]).reads(&[ALL_FILES]),
+    Check::new("ci/differential", Waits(1), |_| run_differential_fuzzer()).needs(&["build"]).reads(&[PROGRAM, Code(&["tools/fuzz"])]),
+    Check::new("ci/examples", Waits(1), |_| run_examples()).needs(&["build"]).reads(&[PROGRAM]),
+    Check::new("ci/demo", Waits(1), |_| run_demo()).needs(&["build"]).reads(&[PROGRAM]),
+    Check::new("ci/format", Waits(1), |_| check_format()).reads(&[ALL_FILES]),
+    Check::new("ci/scripts", Waits(1), |_| lint::check_scripts()).reads(&[ALL_FILES]),
+    Check::new("ci/types", Waits(1), |_| lint::check_types()).needs(&["tools"]).reads(&[ALL_FILES]),
+    Check::new("ci/go", Waits(3), |_| lint::check_go()).reads(&[ALL_FILES]),
+    Check::new("ci/interfaces", Waits(3), |_| interfaces::check_libraries()).needs(&["tools"]).reads(&[Code(&["sdk", "tests/released"])]),
+    Check::new("ci/alerts", Waits(1), |_| alerts::check()).reads(&[Files(&["packaging", "docs/operate/monitoring.md"])]),
+    Check::new("ci/benchmarks", Waits(1), |_| script("tools/benchmarks/render.py").arg("--check").run()).needs(&["tools"]).reads(&[ALL_FILES]),
+    Check::new("ci/defects", Waits(1), |_| defects::check_snippets()).reads(&[RUST_CODE]),
+    Check::new("ci/features", Waits(1), |_| shared_build::check()).reads(&[RUST_CODE]),
+    // The sweep needs no Cargo, so `cargo test` can start before clippy locks the build directory.
+    Check::new("ci/sweep", Computes, |_| run_seed_sweep()).needs(&["build"]).reads(&[PROGRAM]),
+    Check::new("ci/clippy", Computes, |_| run_clippy()).reads(&[RUST_CODE]),
+    Check::new("ci/docs", Computes, |_| build_docs()).reads(&[RUST_CODE]),
+    Check::new("ci/generated", Computes, |_| protogen_command("test").run()).reads(&[Code(&["crates/concur-proto", "tools/protogen", "sdk"])]),
 ];
 
 pub(crate) fn step_names() -> String {
-    STEPS.map(|(name, _)| name).join(" ")
-}
-
-/// Runs the named steps, or all, until one fails.
-pub(crate) fn run(names: &[&str]) -> Result<()> {
-    if let Some(unknown) = names.iter().find(|name| STEPS.iter().all(|(step, _)| step != *name)) {
-        return Err(UsageError(format!("unknown step `{unknown}`; the parts run with `cargo xtask full`")).into());
-    }
-    let mut summary = Summary::default();
-    for (name, step) in STEPS.into_iter().filter(|(name, _)| names.is_empty() || names.contains(name)) {
-        if !summary.run(name, format!("cargo xtask ci {name}"), step) {
-            break;
-        }
-    }
-    summary.finish()
+    Vec::from_iter(STEPS.iter().map(|step| step.name.trim_start_matches("ci/"))).join(" ")
 }
 
 /// Rewrites generated code first, because the binaries whose output is recorded are built from it.
@@ -68,29 +59,11 @@ pub(crate) fn bless() -> Result<()> {
     Ok(())
 }
 
-/// The system tests that match a filter. Further arguments go to the test harness.
-pub(crate) fn system_tests(filter: &str) -> Command {
-    command_line(&format!("cargo test --locked -q --workspace --test system -- {filter}"))
-}
-
 /// A Cargo command for the code generator, which is a workspace of its own.
 fn protogen_command(subcommand: &str) -> Command {
     let mut command = command_line(&format!("cargo {subcommand} --locked -q --manifest-path tools/protogen/Cargo.toml"));
     command.arg("--target-dir").arg(target_path(""));
     command
-}
-
-/// Fails at the start, instead of after the tests, on a machine that lacks a tool.
-fn install_tools() -> Result<()> {
-    tools::require(&["curl", "etcdctl", "openssl", "python3", "shellcheck", "timeout"])?;
-    tools::ruff()?;
-    tools::mypy()?;
-    tools::biome()?;
-    tools::helm()?;
-    sdk::install_from_source()?;
-    interfaces::install_apidiff()?;
-    tools::promtool()?;
-    tools::debian_etcd().map(drop)
 }
 
 fn check_format() -> Result<()> {
@@ -109,15 +82,18 @@ fn build_docs() -> Result<()> {
     command_line("cargo doc --locked -q --workspace --no-deps").env("RUSTDOCFLAGS", "-D warnings").run()
 }
 
-fn build_tests() -> Result<()> {
-    command_line("cargo test --locked --workspace --no-run -q").run()?;
-    shared_build::check_fresh()
+/// The README's command.
+fn run_tests() -> Result<()> {
+    command_line("cargo test --workspace --no-fail-fast").run()
+}
+
+fn open_released_data() -> Result<()> {
+    builds::tests("concur-system-tests", "system", "released_data:: --ignored")?.run()
 }
 
 /// Runs every example of the crates that users embed.
 fn run_examples() -> Result<()> {
     tools::require(&["timeout"])?;
-    command_line("cargo build --locked -q --workspace --examples").run()?;
     let is_example = |path: &PathBuf| ["crates/concur/examples", "crates/concur-client/examples"].iter().any(|dir| path.starts_with(dir));
     let run = |path: PathBuf| {
         let mut example = command_line("timeout 300");
@@ -130,39 +106,39 @@ fn run_examples() -> Result<()> {
 }
 
 fn run_demo() -> Result<()> {
-    let concur = tools::build_concur()?;
-    tools::strategies()?.iter().try_for_each(|strategy| command(&concur).args(["demo", "--once", "--strategy", strategy]).run())
+    let concur = debug_program();
+    builds::strategies()?.iter().try_for_each(|strategy| command(&concur).args(["demo", "--once", "--strategy", strategy]).run())
 }
 
 fn run_seed_sweep() -> Result<()> {
-    let concur = tools::build_concur()?;
-    tools::strategies()?
+    let concur = debug_program();
+    builds::strategies()?
         .iter()
         .try_for_each(|strategy| command(&concur).args(["check", "--strategy", strategy, "--seeds", SWEEP_SEEDS]).run())
 }
 
 fn run_etcdctl_suite() -> Result<()> {
     tools::require(&["etcdctl", "python3"])?;
-    let concur = tools::build_concur()?;
+    let concur = debug_program();
     let suite = |strategy: &String| {
         let mut suite = script("tests/compat/etcdctl.sh");
         suite.arg(&concur).arg(strategy);
         suite
     };
-    run_parallel(3, tools::strategies()?.iter().map(suite).collect())
+    run_parallel(3, builds::strategies()?.iter().map(suite).collect())
 }
 
 fn run_differential_fuzzer() -> Result<()> {
-    fuzzer_command(&tools::debian_etcd()?, "raft", 3, 31_316)?.args(["--calls", "4000"]).run()
+    fuzzer_command(&debug_program(), &tools::debian_etcd()?, "raft", 3, 31_316)?.args(["--calls", "4000"]).run()
 }
 
 /// The differential fuzzer, which sends the same random calls to `etcd` and to Concur.
-pub(crate) fn fuzzer_command(etcd: &std::path::Path, strategy: &str, members: usize, seed: u64) -> Result<Command> {
+pub(crate) fn fuzzer_command(concur: &Path, etcd: &Path, strategy: &str, members: usize, seed: u64) -> Result<Command> {
     let mut fuzzer = command(target_path("debug/concur-fuzz"));
-    fuzzer.arg("--etcd").arg(etcd).arg("--concur").arg(tools::build_concur()?);
+    fuzzer.arg("--etcd").arg(etcd).arg("--concur").arg(concur);
     fuzzer.args(["--strategy", strategy, "--members", &members.to_string(), "--seed", &seed.to_string()]);
     // Syncs cost nothing on a memory file system, so far more calls are compared.
-    if std::path::Path::new("/dev/shm").is_dir() {
+    if Path::new("/dev/shm").is_dir() {
         fuzzer.args(["--scratch", "/dev/shm"]);
     }
     Ok(fuzzer)

@@ -9,7 +9,7 @@ use std::process::Command;
 const APIDIFF_VERSION: &str = "v0.0.0-20261211212107-2c960c75c82f";
 
 pub(crate) fn check_libraries() -> Result<()> {
-    let python = sdk::install_from_source()?;
+    let python = sdk::python();
     for tree in released_trees()? {
         command(&python).arg("tests/released/python_api.py").args([&tree, &repository_root()]).run()?;
         check_go_module(&tree)?;
@@ -23,8 +23,7 @@ pub(crate) fn check_chart() -> Result<()> {
 }
 
 pub(crate) fn chart_tests() -> Result<Command> {
-    tools::build_concur()?;
-    let mut tests = sdk::pytest_command(&sdk::install_from_source()?, "tests/deployment/test_rendered_chart.py")?;
+    let mut tests = sdk::pytest_command(&sdk::python(), "tests/deployment/test_rendered_chart.py")?;
     tests.env("HELM", tools::helm()?).env("PROMTOOL", tools::promtool()?);
     tests.env("RELEASED_TREES", std::env::join_paths(released_trees()?)?);
     Ok(tests)
@@ -37,7 +36,7 @@ fn released_trees() -> Result<Vec<PathBuf>> {
 }
 
 fn check_go_module(tree: &Path) -> Result<()> {
-    let (apidiff, released_api) = (install_apidiff()?, tree.with_file_name("go-api"));
+    let (apidiff, released_api) = (install_apidiff()?, target_path("checks/go-api"));
     let mut export = sdk::with_programs(command(&apidiff))?;
     export.args(["-m", "-w"]).arg(&released_api).arg("concur").current_dir(tree.join("sdk/go")).run()?;
 
@@ -52,11 +51,9 @@ fn check_go_module(tree: &Path) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn install_apidiff() -> Result<PathBuf> {
-    let dir = target_path(&format!("tools/apidiff-{APIDIFF_VERSION}"));
-    if !dir.join("apidiff").exists() {
+fn install_apidiff() -> Result<PathBuf> {
+    tools::install_once(&format!("apidiff-{APIDIFF_VERSION}"), "apidiff", |dir| {
         let install = command_line(&format!("go install golang.org/x/exp/cmd/apidiff@{APIDIFF_VERSION}"));
-        sdk::with_programs(install)?.env("GOBIN", &dir).run()?;
-    }
-    Ok(dir.join("apidiff"))
+        sdk::with_programs(install)?.env("GOBIN", dir).run()
+    })
 }

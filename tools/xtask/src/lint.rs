@@ -24,7 +24,7 @@ pub(crate) fn check_scripts() -> Result<()> {
 
 /// Checks the types of all Python files outside the directories named `tests`.
 pub(crate) fn check_types() -> Result<()> {
-    let (mypy, python) = (tools::mypy()?, sdk::install_from_source()?);
+    let (mypy, python) = (tools::mypy()?, sdk::python());
     let mut sources = find_files(&["py"], &PYTHONS)?;
     sources.retain(|path| path.iter().all(|component| component != "tests"));
 

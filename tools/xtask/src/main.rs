@@ -3,7 +3,10 @@
 mod alerts;
 mod api;
 mod benchmarks;
+mod builds;
+mod check;
 mod defects;
+mod frozen_copy;
 mod full;
 mod gate;
 mod interfaces;
@@ -14,16 +17,22 @@ mod links;
 mod lint;
 mod overload;
 mod parser_fuzz;
-mod pass_log;
 mod released;
+mod runner;
 mod sdk;
+mod selection;
 mod shared_build;
 mod shell;
-mod summary;
 mod targets;
+mod test_programs;
 mod tools;
+mod version;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+use builds::BUILDS;
+use full::PARTS;
+use gate::STEPS;
+use runner::IncompleteError;
 use std::process::ExitCode;
 
 const USAGE: &str = "\
@@ -32,11 +41,15 @@ usage: cargo xtask COMMAND
   ci [STEP...]             the gate that every change must pass, or some of its steps
   full [PART[=COUNT]...]   the long checks; all parts if none is named
       --quick              use reduced counts
-      --resume             skip the parts, sweeps and defects that have passed at this commit
-      --budget MINUTES     start nothing that is expected to end later than this
+      --resume             skip the checks, sweeps and defects that have passed with the same inputs
+      --budget MINUTES     start nothing that would end later than this, by its last duration
       --only TEXT          defects: run only those whose name contains TEXT; separate alternatives with commas
                            overload: run only a STRATEGY, a LIMIT (cpu, disk, link), a STRATEGY/LIMIT, or the `tests`
-  status [PART[=COUNT]...] the commit at which each part last passed; takes the flags of `full`
+  all [CHECK...]           the gate and the long checks, with the flags of `full`. A CHECK is a PART or ci/STEP
+  release [CHECK...]       run `all --quick --resume` in a frozen copy of one commit
+      --commit COMMIT      check this commit instead of HEAD
+  status [CHECK...]        whether each check has passed with its current inputs, and its duration; add --quick for those of `release`
+  version VERSION          raise the version of every package
   benchmarks [SECTION...]  measure the shipped build and generate docs/reference/benchmarks.md; takes the flags of tools/benchmarks/measure.py
   bless                    rewrite golden files and generated code
   api-listing COMMIT       record the public API of a released commit in tests/released/api
@@ -62,6 +75,10 @@ fn main() -> ExitCode {
             eprintln!("error: {error}\n\n{}", help());
             ExitCode::from(64)
         }
+        Err(error) if error.is::<IncompleteError>() => {
+            eprintln!("incomplete: {error}");
+            ExitCode::from(IncompleteError::EXIT_CODE)
+        }
         Err(error) => {
             eprintln!("error: {error:#}");
             ExitCode::FAILURE
@@ -75,15 +92,34 @@ fn run(arguments: &[&str]) -> Result<()> {
             print!("{}", help());
             Ok(())
         }
-        ["ci", steps @ ..] => gate::run(steps),
-        ["full", arguments @ ..] => full::run(arguments),
-        ["status", arguments @ ..] => full::print_status(arguments),
+        ["ci", arguments @ ..] => runner::run(selection::parse(arguments, &[STEPS])?, BUILDS),
+        ["full", arguments @ ..] => runner::run(selection::parse(arguments, &[PARTS])?, BUILDS),
+        ["all", arguments @ ..] => runner::run(selection::parse(arguments, &[STEPS, PARTS])?, BUILDS),
+        ["release", arguments @ ..] => check_release(arguments),
+        ["status", arguments @ ..] => runner::print_status(selection::parse(arguments, &[STEPS, PARTS])?),
+        ["worker", name, options] => runner::worker::main(selection::find_check(name).context("unknown check")?, options),
+        ["version", version] => version::raise(version),
+        ["version", ..] => {
+            Err(UsageError(format!("version takes the new version; the current one is {}", env!("CARGO_PKG_VERSION"))).into())
+        }
         ["benchmarks", arguments @ ..] => benchmarks::run(arguments),
         ["bless"] => gate::bless(),
         ["api-listing", commit] => api::write_listing(commit),
         ["api-listing", ..] => Err(UsageError("api-listing takes one commit".into()).into()),
         _ => Err(UsageError(format!("unknown command `{}`", arguments.join(" "))).into()),
     }
+}
+
+fn check_release(arguments: &[&str]) -> Result<()> {
+    let mut arguments = arguments.to_vec();
+    let mut revision = "HEAD";
+    if let Some(position) = arguments.iter().position(|argument| *argument == "--commit") {
+        revision = arguments.get(position + 1).ok_or_else(|| UsageError("--commit needs a commit".into()))?;
+        arguments.drain(position..=position + 1);
+    }
+    // Report a wrong argument before the copy is made.
+    selection::parse(&arguments, &[STEPS, PARTS])?;
+    frozen_copy::check_commit(revision, &arguments)
 }
 
 fn help() -> String {

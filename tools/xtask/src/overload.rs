@@ -2,9 +2,8 @@
 //!
 //! A flood fails if it costs a renewed lease or a leader, or if the cluster does not recover. Rates and latencies are only printed.
 
-use crate::gate::system_tests;
+use crate::builds::{self, shipped_program, system_tests};
 use crate::shell::{CommandExt, command, read_file, target_path};
-use crate::tools;
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
@@ -15,7 +14,7 @@ const TESTS_FILTER: &str = "tests";
 const QUICK_STRIDE: usize = 4;
 
 pub(crate) fn run(filter: Option<&str>, phase_s: u64, is_quick: bool) -> Result<()> {
-    let strategies = tools::strategies()?;
+    let strategies = builds::strategies()?;
     let floods = select_floods(&strategies, filter, is_quick);
     let runs_tests = filter.is_none_or(|filter| filter == TESTS_FILTER);
     ensure!(
@@ -25,7 +24,7 @@ pub(crate) fn run(filter: Option<&str>, phase_s: u64, is_quick: bool) -> Result<
         LIMITS.join(", ")
     );
     let mut failures = Vec::new();
-    if runs_tests && system_tests("overload:: --ignored --nocapture --test-threads 3").run().is_err() {
+    if runs_tests && system_tests("overload:: --ignored --nocapture --test-threads 3")?.run().is_err() {
         failures.push(format!("{TESTS_FILTER}: see above"));
     }
     if !floods.is_empty() {
@@ -62,7 +61,7 @@ fn select_floods<'a>(strategies: &'a [String], filter: Option<&str>, is_quick: b
 fn run_flood(strategy: &str, limit: &str, phase_s: u64) -> Result<Value> {
     let [json_file, svg_file] = ["json", "svg"].map(|extension| target_path(&format!("overload/{strategy}-{limit}.{extension}")));
     let arguments = format!("bench flood --alone --strategy {strategy} --limit {limit} --phase {phase_s}s --recovery-max 30s");
-    let mut flood = command(tools::build_optimised_concur()?);
+    let mut flood = command(shipped_program());
     flood.args(arguments.split(' ')).arg("--dir").arg(target_path("")).arg("--json-file").arg(&json_file).arg("--svg-file").arg(svg_file);
     flood.run()?;
     Ok(serde_json::from_str::<Value>(&read_file(&json_file)?)?["ours"].take())

@@ -2,6 +2,7 @@
 
 use crate::api::PUBLIC_CRATES;
 use crate::shell::{CommandExt, command, command_line, repository_root, rust_files, target_path, write_if_changed};
+use crate::tools::install_once;
 use anyhow::{Context, Result};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ struct Programs {
 }
 
 const EXAMPLE_CRATES: [&str; 3] = ["concur", "concur-client", "concur-viz"];
-const PROGRAMS: [Programs; 3] = [
+const PROGRAMS: [Programs; 4] = [
     Programs {
         commit: "0458f46",
         protocol_dir: "concur-example-viewstamped",
@@ -52,6 +53,23 @@ const PROGRAMS: [Programs; 3] = [
             "../examples/viewstamped/tests/examination.rs",
         ],
     },
+    Programs {
+        commit: "c1b169fd",
+        protocol_dir: "../examples/viewstamped",
+        test_files: &[
+            "concur-client/tests/integration/admin.rs",
+            "concur-client/tests/integration/auth.rs",
+            "concur-client/tests/integration/cache.rs",
+            "concur-client/tests/integration/cluster.rs",
+            "concur-client/tests/integration/nearest.rs",
+            "concur-client/tests/integration/outcomes.rs",
+            "concur-client/tests/integration/read_levels.rs",
+            "concur/tests/integration/observation.rs",
+            "concur-lab/tests/integration/main.rs",
+            "../examples/scheduler/src/lib.rs",
+            "../examples/viewstamped/tests/examination.rs",
+        ],
+    },
 ];
 
 /// The released commits: those with a directory in `tests/released/data`.
@@ -67,15 +85,25 @@ pub(crate) fn has_strategy(commit: &str, strategy: &str) -> bool {
     repository_root().join(format!("tests/released/data/{commit}/{strategy}.tar.xz")).exists()
 }
 
-/// Extracts a commit's sources. Their modification times are now, so Cargo never mistakes another commit's build for theirs.
+/// A commit's sources, for reading.
 pub(crate) fn checkout(commit: &str) -> Result<PathBuf> {
-    let (tree, archive) = (target_path(&format!("released/{commit}/tree")), target_path("released/archive.tar"));
-    std::fs::create_dir_all(target_path("released"))?;
+    install_once(&format!("sources-{commit}"), "tree", |dir| extract(commit, &dir.join("tree")))
+}
+
+/// A commit's sources, for a build. Their modification times are now, so Cargo never mistakes another commit's build for theirs.
+pub(crate) fn fresh_checkout(commit: &str) -> Result<PathBuf> {
+    let tree = target_path(&format!("released/{commit}"));
+    extract(commit, &tree)?;
+    Ok(tree)
+}
+
+fn extract(commit: &str, tree: &Path) -> Result<()> {
+    std::fs::create_dir_all(tree)?;
+    let archive = tree.join("sources.tar");
     let archive_result = command_line("git archive --output").arg(&archive).args(["--end-of-options", commit]).run();
     archive_result.with_context(|| format!("commit {commit} is not in this clone; in a shallow clone, run `git fetch --unshallow`"))?;
-    std::fs::create_dir_all(&tree)?;
-    command_line("tar -xmf").arg(&archive).current_dir(&tree).run()?;
-    Ok(tree)
+    command_line("tar -xmf").arg(&archive).current_dir(tree).run()?;
+    Ok(std::fs::remove_file(archive)?)
 }
 
 /// The build directory that all released commits share.
@@ -83,39 +111,47 @@ pub(crate) fn build_dir() -> PathBuf {
     target_path("released/build")
 }
 
+/// The build `earlier-releases`, which puts their programs into the cache.
+pub(crate) fn build_all() -> Result<()> {
+    for commit in commits()? {
+        build_binary(&commit)?;
+    }
+    build_lock_client().map(drop)
+}
+
 /// Builds a released commit's `concur` once, and returns its path.
 pub(crate) fn build_binary(commit: &str) -> Result<PathBuf> {
-    let binary = target_path(&format!("released/{commit}/concur"));
-    if !binary.exists() {
-        println!("building commit {commit}");
-        build_in(&checkout(commit)?, "--bin concur")?;
-        std::fs::rename(build_dir().join("debug/concur"), &binary)?;
-    }
-    Ok(binary)
+    install_once(&format!("concur-{commit}"), "concur", |dir| {
+        build_in(&fresh_checkout(commit)?, "--bin concur")?;
+        copy_program("debug", "concur", dir)
+    })
 }
 
 /// Like [`build_binary`], with the commit's own `dist` profile.
 pub(crate) fn build_dist_binary(commit: &str) -> Result<PathBuf> {
-    let binary = target_path(&format!("released/{commit}/concur-dist"));
-    if !binary.exists() {
-        println!("building commit {commit} with the profile dist");
-        command_line("cargo build --locked -q --profile dist --bin concur --target-dir")
-            .arg(build_dir())
-            .current_dir(checkout(commit)?)
-            .run()?;
-        std::fs::rename(build_dir().join("dist/concur"), &binary)?;
-    }
-    Ok(binary)
+    install_once(&format!("concur-dist-{commit}"), "concur", |dir| {
+        let mut build = command_line("cargo build --locked -q --profile dist --bin concur --target-dir");
+        build.arg(build_dir()).current_dir(fresh_checkout(commit)?).run()?;
+        copy_program("dist", "concur", dir)
+    })
 }
 
 /// Builds `tests/released/lock_client.rs` as a program of the released `concur-client`, and returns its path.
 pub(crate) fn build_lock_client() -> Result<PathBuf> {
-    let tree = checkout(LOCK_CLIENT_COMMIT)?;
-    let programs = tree.join("crates/concur-client/src/bin");
-    std::fs::create_dir_all(&programs)?;
-    std::fs::copy(repository_root().join("tests/released/lock_client.rs"), programs.join("lock_client.rs"))?;
-    build_in(&tree, "--package concur-client --bin lock_client")?;
-    Ok(build_dir().join("debug/lock_client"))
+    let source = repository_root().join("tests/released/lock_client.rs");
+    let source_id = command_line("git hash-object").arg(&source).read_stdout()?;
+    install_once(&format!("lock-client-{}", source_id.trim()), "lock_client", |dir| {
+        let tree = fresh_checkout(LOCK_CLIENT_COMMIT)?;
+        write_if_changed(&tree.join("crates/concur-client/src/bin/lock_client.rs"), &std::fs::read(source)?)?;
+        build_in(&tree, "--package concur-client --bin lock_client")?;
+        copy_program("debug", "lock_client", dir)
+    })
+}
+
+fn copy_program(profile_dir: &str, name: &str, dir: &Path) -> Result<()> {
+    std::fs::create_dir_all(dir)?;
+    std::fs::copy(build_dir().join(profile_dir).join(name), dir.join(name))?;
+    Ok(())
 }
 
 fn build_in(tree: &Path, targets: &str) -> Result<()> {
@@ -134,7 +170,10 @@ pub(crate) fn check_programs() -> Result<()> {
 
 fn check_programs_of_release(programs: &Programs) -> Result<()> {
     let package = target_path("released/programs");
-    write_if_changed(&package.join("Cargo.toml"), programs_manifest(programs, &checkout(programs.commit)?.join("crates"))?.as_bytes())?;
+    write_if_changed(
+        &package.join("Cargo.toml"),
+        programs_manifest(programs, &fresh_checkout(programs.commit)?.join("crates"))?.as_bytes(),
+    )?;
     std::fs::copy(repository_root().join("Cargo.lock"), package.join("Cargo.lock"))?;
     let steps = ["build --all-targets", "run --bin program-1435709", "run --example embedded_store", "run --example change_members"];
     for step in steps {
@@ -167,7 +206,7 @@ fn programs_manifest(programs: &Programs, old_crates: &Path) -> Result<String> {
         writeln!(manifest, "[[test]]\nname = \"test{number}\"\npath = {}", toml_path(old_crates.join(file)))?;
     }
     writeln!(manifest, "[dependencies]")?;
-    for name in PUBLIC_CRATES {
+    for name in PUBLIC_CRATES.into_iter().chain(["concur-measure"]) {
         let features = if name == "concur-client" { r#"["admin"]"# } else { "[]" };
         writeln!(manifest, "{name} = {{ path = {}, features = {features} }}", toml_path(repository_root().join("crates").join(name)))?;
     }

@@ -1,5 +1,6 @@
 //! The checks of the libraries for Python and Go, in `sdk/`.
 
+use crate::builds::{debug_program, shipped_program};
 use crate::shell::{CommandExt, command, command_line, files_below, script, target_path};
 use crate::tools;
 use anyhow::{Context, Result};
@@ -14,37 +15,36 @@ const GATE_PACKAGES: [&str; 6] = ["griffe-public-redundant-aliases", "griffelib"
 
 /// The gate's step: the tests of both libraries but the slow ones, and the quick scenarios for three languages.
 pub(crate) fn check_quickly() -> Result<()> {
-    build_programs()?;
-    let python = install_from_source()?;
+    let python = python();
     with_programs(script("sdk/go/check.sh"))?.run()?;
     pytest_command(&python, PYTHON_TESTS)?.args(["-m", "not slow"]).run()?;
-    scenarios_command(&python)?.arg("--quick").run()
+    scenarios_command(&debug_program())?.arg("--quick").run()
 }
 
 /// The part `sdk`: all tests of both libraries, those for Python against its wheel, and the scenarios for three languages.
 pub(crate) fn check_fully(lock_rounds: u64) -> Result<()> {
     tools::require(&["chromium", "curl", "etcdctl", "openssl", "protoc"])?;
-    build_programs()?;
     check_wheel()?;
     // The race detector compiles all dependencies again, which is too slow for the gate.
     with_programs(script("sdk/go/check.sh"))?.arg("-race").env("CGO_ENABLED", "1").run()?;
     with_programs(script("sdk/go/generate.sh"))?.arg("--check").run()?;
-    scenarios_command(&install_from_source()?)?.args(["--rounds", &lock_rounds.to_string()]).run()
+    scenarios_command(&shipped_program())?.args(["--rounds", &lock_rounds.to_string()]).run()
 }
 
 /// The scenarios for Python and Go behind HAProxy and nginx.
 pub(crate) fn check_behind_proxies() -> Result<()> {
     let proxy_path = tools::path_with_proxies()?;
     let path = std::env::join_paths(install_go()?.into_iter().chain(std::env::split_paths(&proxy_path)))?;
-    scenarios_command(&install_from_source()?)?.args(["--proxies", "--languages", "python,asyncio,go"]).env("PATH", path).run()
+    scenarios_command(&shipped_program())?.args(["--proxies", "--languages", "python,asyncio,go"]).env("PATH", path).run()
 }
 
 /// Installs the wheel into a new environment outside the checkout, and runs the tests and the notebooks there.
 fn check_wheel() -> Result<()> {
     let (dir, rendered_dir) = (std::env::temp_dir().join(format!("concur-sdk-{}", std::process::id())), target_path("notebooks"));
-    let wheel = script("packaging/wheel").arg(target_path("debug/concur")).arg(&dir).read_stdout()?;
-    let result = install_python(&dir.join("venv"), &["-r", REQUIREMENTS, &format!("{}[lab]", wheel.trim())])
-        .and_then(|python| pytest_command(&python, PYTHON_TESTS)?.env("CONCUR_NOTEBOOKS_DIR", &rendered_dir).run());
+    let wheel = script("packaging/wheel").arg(shipped_program()).arg(&dir).read_stdout()?;
+    let result = install_python(&dir.join("venv"), &["-r", REQUIREMENTS, &format!("{}[lab]", wheel.trim())]).and_then(|python| {
+        pytest_command(&python, PYTHON_TESTS)?.env("CONCUR_BINARY", shipped_program()).env("CONCUR_NOTEBOOKS_DIR", &rendered_dir).run()
+    });
     std::fs::remove_dir_all(&dir)?;
     result.inspect(|()| println!("the rendered notebooks are in {}", rendered_dir.display()))
 }
@@ -56,15 +56,14 @@ pub(crate) fn install_released_wheel(venv: &Path) -> Result<PathBuf> {
     Ok(install_python(venv, &[&wheel.to_string_lossy()])?.with_file_name("concur"))
 }
 
-/// Builds `concur`, and the examples, which include the Rust driver of the scenarios.
-pub(crate) fn build_programs() -> Result<()> {
-    tools::build_concur()?;
-    command_line("cargo build --locked -q --workspace --examples").run()
+/// The interpreter that has the package, after the build `tools`.
+pub(crate) fn python() -> PathBuf {
+    target_path("tools/sdk/bin/python")
 }
 
-/// Installs the package as the manual says, and returns its interpreter.
-pub(crate) fn install_from_source() -> Result<PathBuf> {
-    install_python(&target_path("tools/sdk"), &[&["-c", REQUIREMENTS, "./sdk/python[lab]"], &GATE_PACKAGES[..]].concat())
+/// Installs the package as the manual says.
+pub(crate) fn install_from_source() -> Result<()> {
+    install_python(&target_path("tools/sdk"), &[&["-c", REQUIREMENTS, "./sdk/python[lab]"], &GATE_PACKAGES[..]].concat()).map(drop)
 }
 
 /// Installs packages into a virtual environment, and returns its interpreter.
@@ -84,10 +83,10 @@ pub(crate) fn pytest_command(python: &Path, tests: &str) -> Result<Command> {
     with_programs(pytest)
 }
 
-fn scenarios_command(python: &Path) -> Result<Command> {
-    let mut scenarios = command(python);
-    scenarios.arg("tests/sdk/run.py").arg(target_path("debug"));
-    with_programs(scenarios)
+fn scenarios_command(program: &Path) -> Result<Command> {
+    let mut scenarios = with_programs(command(python()))?;
+    scenarios.arg("tests/sdk/run.py").arg(program.with_file_name("")).env("CONCUR_BINARY", program);
+    Ok(scenarios)
 }
 
 /// Lets a command find `concur` and a recent Go.
@@ -96,7 +95,7 @@ pub(crate) fn with_programs(mut command: Command) -> Result<Command> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         command.env("PATH", std::env::join_paths([go_dir].into_iter().chain(std::env::split_paths(&path)))?).env_remove("GOROOT");
     }
-    command.env("CGO_ENABLED", "0").env("CONCUR_BINARY", target_path("debug/concur"));
+    command.env("CGO_ENABLED", "0").env("CONCUR_BINARY", debug_program());
     Ok(command)
 }
 

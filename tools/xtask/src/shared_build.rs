@@ -51,3 +51,21 @@ fn features(selection: &str) -> Result<BTreeSet<String>> {
     let tree = command_line(&format!("cargo tree --locked -q --prefix none {selection}")).args(["--format", "{p} {f}"]).read_stdout()?;
     Ok(tree.lines().filter(|line| !line.is_empty()).map(|line| line.trim_end_matches(" (*)").to_owned()).collect())
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::shell::{read_file, repository_root, rust_files};
+
+    #[test]
+    fn dev_profile_disables_no_assertion_of_ours() {
+        let manifest: toml::Table = read_file(&repository_root().join("Cargo.toml")).unwrap().parse().unwrap();
+        for (name, settings) in manifest["profile"]["dev"]["package"].as_table().unwrap() {
+            if !name.starts_with("concur") || settings.get("debug-assertions") != Some(&false.into()) {
+                continue;
+            }
+            for file in rust_files(&repository_root().join("crates").join(name)).unwrap() {
+                assert!(!read_file(&file).unwrap().contains("debug_assert"), "{}: use `concur_core::check_invariant!`", file.display());
+            }
+        }
+    }
+}

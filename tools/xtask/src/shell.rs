@@ -1,7 +1,8 @@
 //! Paths in the repository, and running commands there.
 
 use anyhow::{Context, Result, ensure};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{LazyLock, Mutex};
@@ -24,6 +25,30 @@ pub(crate) fn target_path(path: &str) -> PathBuf {
         metadata["target_directory"].as_str().expect("Cargo names its build directory").into()
     });
     DIR.join(path)
+}
+
+/// A path in the cache of tools, earlier releases and results, which all work trees share.
+pub(crate) fn cache_path(path: &str) -> PathBuf {
+    let configured_dir = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
+    let dir = configured_dir.or_else(|| Some(std::env::home_dir().filter(|home| home.is_dir())?.join(".cache")));
+    dir.unwrap_or_else(|| target_path("cache")).join("concur").join(path)
+}
+
+/// Waits for an exclusive lock between processes, which lasts until the result is dropped.
+pub(crate) fn lock_file(path: &Path) -> Result<File> {
+    let file = std::fs::create_dir_all(path.with_file_name("")).and_then(|()| File::create(path));
+    let file = file.with_context(|| format!("cannot create {}", path.display()))?;
+    if file.try_lock().is_err() {
+        println!("waiting for another check, which holds {}", path.display());
+        file.lock()?;
+    }
+    Ok(file)
+}
+
+/// `PATH`, with the directory of a program first.
+pub(crate) fn path_with(program: &Path) -> Result<OsString> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    Ok(std::env::join_paths([program.with_file_name("")].into_iter().chain(std::env::split_paths(&path)))?)
 }
 
 /// A command that runs in the repository's root.

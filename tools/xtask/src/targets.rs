@@ -1,41 +1,30 @@
-//! The part `targets`: type-checks the workspace for the other supported platforms, and without default features.
+//! The part `targets`: type-checks the workspace for the other supported platforms with the oldest supported Rust, and builds
+//! the library without default features.
 
-use crate::shell::{CommandExt, command_line, read_file, repository_root, target_path};
-use crate::summary::IncompleteError;
+use crate::shell::{CommandExt, command_line, path_with, read_file, repository_root, target_path};
+use crate::tools;
 use anyhow::{Context, Result};
+use std::path::Path;
 
 const TARGETS: [&str; 2] = ["aarch64-unknown-linux-gnu", "aarch64-apple-darwin"];
 
 pub(crate) fn check() -> Result<()> {
-    let mut skipped_targets = Vec::new();
+    let version = env!("CARGO_PKG_RUST_VERSION");
+    let libraries = TARGETS.map(|triple| format!("rust-std-{triple}={version}")).join(" ");
+    let cargo = tools::conda_program(&format!("rust-{version}"), &format!("rust={version} {libraries}"), "cargo")?;
     for triple in TARGETS {
-        match install_std(triple) {
-            Ok(()) => check_target(triple)?,
-            Err(error) => {
-                eprintln!("{error:#}");
-                skipped_targets.push(triple);
-            }
-        }
+        check_target(&cargo, triple)?;
     }
-    command_line("cargo run --locked -q --package concur --no-default-features --example embedded_store").run()?;
-    if skipped_targets.is_empty() {
-        return Ok(());
-    }
-    Err(IncompleteError(format!("not checked, because the standard library cannot be installed: {}", skipped_targets.join(", "))).into())
+    command_line("cargo run --locked -q --package concur --no-default-features --example embedded_store").run()
 }
 
-fn install_std(triple: &str) -> Result<()> {
-    let library_dir = command_line(&format!("rustc --print target-libdir --target {triple}")).read_stdout()?;
-    if std::path::Path::new(library_dir.trim()).is_dir() { Ok(()) } else { command_line(&format!("rustup target add {triple}")).run() }
-}
-
-fn check_target(triple: &str) -> Result<()> {
-    let mut check = command_line(&format!("cargo clippy --locked -q --workspace --all-targets --keep-going --target {triple}"));
+fn check_target(cargo: &Path, triple: &str) -> Result<()> {
+    let mut check = command_line(&format!("cargo check --locked -q --workspace --all-targets --keep-going --target {triple}"));
     // Overriding a `links` key skips its build script. Nothing is linked, so no C cross-compiler is needed.
     for library in ["mimalloc".to_owned(), ring_library()?] {
         check.args(["--config", &format!("target.{triple}.{library}.rustc-link-lib=[]")]);
     }
-    check.arg("--target-dir").arg(target_path("")).args(["--", "-D", "warnings"]).run()?;
+    check.env("CARGO_TARGET_DIR", target_path("targets")).env("PATH", path_with(cargo)?).env("RUSTFLAGS", "-D warnings").run()?;
     println!("checked {triple}");
     Ok(())
 }

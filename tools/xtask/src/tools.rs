@@ -1,22 +1,26 @@
-//! The executables that checks need: external tools, which are installed on demand, and this workspace's own binaries.
+//! The external tools that checks need. They are installed on demand, and checks that run side by side take turns to do so.
 
-use crate::shell::{CommandExt, command, command_line, script, target_path};
+use crate::shell::{CommandExt, cache_path, command, command_line, lock_file, script, target_path};
 use anyhow::{Context, Result, ensure};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 const CARGO_FUZZ_VERSION: &str = "0.13.2";
 const RUFF_VERSION: &str = "0.17.8";
 const MYPY_VERSION: &str = "2.5.0";
 const BIOME_VERSION: &str = "2.4.10";
 const HELM_VERSION: &str = "4.2";
+const KUBERNETES_VERSION: &str = "1.34";
+const MDBOOK_VERSION: &str = "0.5.2";
 const SEAWEEDFS_VERSION: &str = "4.18";
 
 /// The Debian package of each program.
-const PACKAGES: [(&str, &str); 25] = [
+const PACKAGES: &[(&str, &str)] = &[
     ("age", "age"),
     ("c++", "g++"),
     ("chromium", "chromium"),
+    ("crun", "crun"),
     ("curl", "curl"),
+    ("debootstrap", "debootstrap"),
     ("dpkg-deb", "dpkg"),
     ("etcdctl", "etcd-client"),
     ("fallocate", "util-linux"),
@@ -30,11 +34,14 @@ const PACKAGES: [(&str, &str); 25] = [
     ("nft", "nftables"),
     ("nsenter", "util-linux"),
     ("openssl", "openssl"),
+    ("pgrep", "procps"),
+    ("podman", "podman"),
     ("protoc", "protobuf-compiler"),
     ("python3", "python3"),
     ("setpriv", "util-linux"),
     ("shellcheck", "shellcheck"),
     ("strace", "strace"),
+    ("systemd-nspawn", "systemd-container"),
     ("timeout", "coreutils"),
     ("unshare", "util-linux"),
     ("valgrind", "valgrind"),
@@ -58,6 +65,7 @@ fn install(packages: &str) -> Result<()> {
         return Ok(());
     }
     ensure!(is_root()? && is_on_path("apt-get"), "install these Debian packages, or their equivalents, and try again: {packages}");
+    let _lock = lock_file(&cache_path("apt.lock"))?;
     println!("installing {packages}");
     command_line("apt-get update -qq").run()?;
     command_line(&format!("apt-get install -y -qq {packages}")).env("DEBIAN_FRONTEND", "noninteractive").read_stdout().map(drop)
@@ -83,26 +91,21 @@ pub(crate) fn mypy() -> Result<PathBuf> {
 
 /// A program from PyPI, in a virtual environment of its own.
 pub(crate) fn python_package(name: &str, version: &str, program: &str) -> Result<PathBuf> {
-    let venv = target_path(&format!("tools/{name}-{version}"));
-    let program = venv.join("bin").join(program);
-    if !program.exists() {
+    install_once(&format!("{name}-{version}"), &format!("bin/{program}"), |venv| {
         require_venv()?;
-        command_line("python3 -m venv").arg(&venv).run()?;
-        let mut pip = command(venv.join("bin/pip"));
-        pip.args(["install", "-q", "--disable-pip-version-check", &format!("{name}=={version}")]).run()?;
-    }
-    Ok(program)
+        command_line("python3 -m venv").arg(venv).run()?;
+        command(venv.join("bin/pip"))
+            .args(["install", "-q", "--no-compile", "--disable-pip-version-check", &format!("{name}=={version}")])
+            .run()
+    })
 }
 
 /// `cargo fuzz`, built without optimisation because it only starts other programs.
 pub(crate) fn cargo_fuzz() -> Result<PathBuf> {
-    let dir = target_path(&format!("tools/cargo-fuzz-{CARGO_FUZZ_VERSION}"));
-    if !dir.join("bin/cargo-fuzz").exists() {
-        println!("installing cargo-fuzz {CARGO_FUZZ_VERSION}");
+    install_once(&format!("cargo-fuzz-{CARGO_FUZZ_VERSION}"), "bin/cargo-fuzz", |dir| {
         let mut install = command_line(&format!("cargo install -q --locked --debug cargo-fuzz@{CARGO_FUZZ_VERSION} --root"));
-        install.arg(&dir).env_remove("CARGO_TARGET_DIR").run()?;
-    }
-    Ok(dir.join("bin/cargo-fuzz"))
+        install.arg(dir).env_remove("CARGO_TARGET_DIR").run()
+    })
 }
 
 /// Debian's prebuilt etcd, 3.4 or later.
@@ -132,33 +135,35 @@ pub(crate) fn path_with_proxies() -> Result<std::ffi::OsString> {
 
 /// A program from the first of the packages that exists. It is unpacked rather than installed, because installing would start a service.
 fn debian_program(directory: &str, name: &str, packages: &[&str]) -> Result<PathBuf> {
-    let dir = target_path(&format!("tools/debian-{name}"));
-    let program = dir.join("usr").join(directory).join(name);
-    if !program.exists() {
-        std::fs::create_dir_all(&dir)?;
+    let program = format!("usr/{directory}/{name}");
+    install_once(&format!("debian-{name}"), &program, |dir| {
+        let _lock = lock_file(&cache_path("apt.lock"))?;
+        std::fs::create_dir_all(dir)?;
         let download = |package: &&str| {
-            let result = command_line("apt-get download -qq -o APT::Sandbox::User=root").arg(package).current_dir(&dir).capture();
+            let result = command_line("apt-get download -qq -o APT::Sandbox::User=root").arg(package).current_dir(dir).capture();
             matches!(result, Ok((Some(0), _)))
         };
         let is_downloaded =
             packages.iter().any(download) || (command_line("apt-get update -qq").run().is_ok() && packages.iter().any(download));
-        ensure!(is_downloaded, "`apt-get download` failed for {}; put {name} at {}", packages.join(" and "), program.display());
-        command("sh").args(["-c", "dpkg-deb -x ./*.deb . && rm ./*.deb"]).current_dir(&dir).run()?;
-    }
-    Ok(program)
+        ensure!(is_downloaded, "`apt-get download` failed for {}; put {name} at {}", packages.join(" and "), dir.join(&program).display());
+        command("sh").args(["-c", "dpkg-deb -x ./*.deb . && rm ./*.deb"]).current_dir(dir).run()
+    })
 }
 
 /// Builds the current etcd with its tools from source, and returns their directory.
 pub(crate) fn current_etcd() -> Result<PathBuf> {
     require(&["go"])?;
+    let _lock = lock_file(&target_path("etcd.lock"))?;
     script("tests/compat/etcd/build.sh").arg(target_path("etcd")).run()?;
     Ok(target_path("etcd"))
 }
 
 /// Installs Kubernetes' servers, `kubectl`, Helm and Compose from conda-forge, unless they are there already, and returns their directory.
 pub(crate) fn kubernetes() -> Result<PathBuf> {
-    let packages = format!("kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm={HELM_VERSION} docker-compose");
-    Ok(conda_program("kubernetes", &packages, "helm")?.with_file_name(""))
+    let packages = format!(
+        "kubernetes-server={KUBERNETES_VERSION} kubernetes-client={KUBERNETES_VERSION} kubernetes-helm={HELM_VERSION} docker-compose"
+    );
+    Ok(conda_program(&format!("kubernetes-{KUBERNETES_VERSION}-helm-{HELM_VERSION}"), &packages, "helm")?.with_file_name(""))
 }
 
 pub(crate) fn helm() -> Result<PathBuf> {
@@ -171,6 +176,11 @@ pub(crate) fn seaweedfs() -> Result<PathBuf> {
     conda_program(&format!("seaweedfs-{SEAWEEDFS_VERSION}"), &format!("seaweedfs={SEAWEEDFS_VERSION}"), "weed")
 }
 
+/// The builder of the manual's site.
+pub(crate) fn mdbook() -> Result<PathBuf> {
+    conda_program(&format!("mdbook-{MDBOOK_VERSION}"), &format!("mdbook={MDBOOK_VERSION}"), "mdbook")
+}
+
 /// The JavaScript linter.
 pub(crate) fn biome() -> Result<PathBuf> {
     conda_program(&format!("biome-{BIOME_VERSION}"), &format!("biome={BIOME_VERSION}"), "biome")
@@ -178,34 +188,30 @@ pub(crate) fn biome() -> Result<PathBuf> {
 
 /// A program from conda-forge's packages, in an environment of its own.
 pub(crate) fn conda_program(environment: &str, packages: &str, name: &str) -> Result<PathBuf> {
-    let dir = target_path("tools").join(environment);
-    let program = dir.join("bin").join(name);
-    if !program.exists() {
-        let install_result = command_line(&format!("micromamba create -y -q -c conda-forge {packages} -p")).arg(&dir).run();
-        install_result.with_context(|| format!("cannot install {packages}; install micromamba, or put them in {}/bin", dir.display()))?;
+    install_once(environment, &format!("bin/{name}"), |dir| {
+        let _lock = lock_file(&cache_path("conda.lock"))?;
+        let install_result = command_line(&format!("micromamba create -y -q -c conda-forge {packages} -p")).arg(dir).run();
+        install_result.with_context(|| format!("cannot install {packages}; install micromamba, or put them in {}/bin", dir.display()))
+    })
+}
+
+/// Installs a tool into its directory in the cache, unless that has the `program` already, and returns the program's path.
+pub(crate) fn install_once(name: &str, program: &str, install: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
+    let dir = cache_path(name);
+    let _lock = lock_file(&cache_path(&format!("{name}.lock")))?;
+
+    // An interrupted installation may have written the program, but not all that it needs.
+    let marker = cache_path(&format!("{name}.incomplete"));
+    if marker.exists() || !dir.join(program).exists() {
+        println!("installing {name}");
+        std::fs::write(&marker, "")?;
+        let _ = std::fs::remove_dir_all(&dir);
+        let result = install(&dir);
+        if result.is_err() {
+            let _ = std::fs::remove_dir_all(&dir);
+        }
+        std::fs::remove_file(marker)?;
+        result?;
     }
-    Ok(program)
-}
-
-/// Builds the workspace's binaries in the profile of the tests, and returns the path of `concur`.
-pub(crate) fn build_concur() -> Result<PathBuf> {
-    command_line("cargo build --locked -q --workspace --exclude xtask").run()?;
-    Ok(target_path("debug/concur"))
-}
-
-/// Builds the program for measurements, with the profile in `CONCUR_PROFILE` or else `release`.
-pub(crate) fn build_optimised_concur() -> Result<PathBuf> {
-    let profile = std::env::var("CONCUR_PROFILE").unwrap_or_else(|_| "release".into());
-    ensure!(["release", "dist"].contains(&&*profile), "CONCUR_PROFILE={profile} must be `release` or `dist`");
-    command_line("cargo build --locked -q --bin concur --features concur-cli/object-storage --profile").arg(&profile).run()?;
-    Ok(target_path(&profile).join("concur"))
-}
-
-/// The names of the protocols, without their variants.
-pub(crate) fn strategies() -> Result<Vec<String>> {
-    let strategy_list: Vec<serde_json::Value> =
-        serde_json::from_str(&command(build_concur()?).args(["strategies", "-o", "json"]).read_stdout()?)?;
-    let protocols = strategy_list.iter().filter(|strategy| strategy["name"] == strategy["protocol"]);
-    let names: Option<Vec<String>> = protocols.map(|strategy| Some(strategy["name"].as_str()?.to_owned())).collect();
-    names.filter(|names| !names.is_empty()).context("`concur strategies` lists no names")
+    Ok(dir.join(program))
 }

@@ -74,7 +74,7 @@ pub(crate) fn check() -> Result<()> {
 
 pub(crate) fn write_listing(commit: &str) -> Result<()> {
     ensure!(commit.chars().all(|c| c.is_ascii_hexdigit()), "name the commit by its abbreviated hash, not `{commit}`");
-    let listing = rustdoc::list(&released::checkout(commit)?, &released::build_dir())?.listing;
+    let listing = rustdoc::list(&released::fresh_checkout(commit)?, &released::build_dir())?.listing;
     let mut text = format!("# The public API of commit {commit}, written by `cargo xtask api-listing {commit}`.\n");
     for (path, facts) in listing.into_iter().filter(|(path, _)| !path.starts_with(NAMED_TYPE_PREFIX)) {
         text += &format!("{path} = {}\n", Vec::from_iter(facts).join("; "));

@@ -23,6 +23,9 @@ pub(super) struct Defect {
     pub(super) name: String,
     pub(super) description: String,
     pub(super) caught_by: Check,
+    /// Changes without any effect of their own, such as a new field. They are applied first, and for all defects.
+    #[serde(default, rename = "scaffold")]
+    scaffolds: Vec<Edit>,
     #[serde(rename = "edit")]
     pub(super) edits: Vec<Edit>,
 }
@@ -48,6 +51,25 @@ pub(super) struct Edit {
     replace: String,
 }
 
+/// The parsed arguments of [`Check::Test`].
+pub(super) struct TestSelection<'a> {
+    pub(super) package: &'a str,
+    /// `lib`, or the name of an integration test.
+    pub(super) target: &'a str,
+    pub(super) harness_arguments: Vec<&'a str>,
+}
+
+impl<'a> TestSelection<'a> {
+    pub(super) fn parse(arguments: &'a str) -> Result<Self> {
+        let words: Vec<&str> = arguments.split_whitespace().filter(|word| *word != "--").collect();
+        match &words[..] {
+            ["-p", package, "--lib", rest @ ..] => Ok(Self { package, target: "lib", harness_arguments: rest.to_vec() }),
+            ["-p", package, "--test", target, rest @ ..] => Ok(Self { package, target, harness_arguments: rest.to_vec() }),
+            _ => bail!("a test has the form `-p CRATE (--lib | --test BINARY) TEST`"),
+        }
+    }
+}
+
 pub(super) fn load() -> Result<Vec<Defect>> {
     let (mut defects, mut names) = (Vec::new(), BTreeSet::new());
     for path in files_below(&repository_root().join("tools/defects"))?.into_iter().filter(|path| path.extension() == Some("toml".as_ref()))
@@ -64,7 +86,7 @@ pub(super) fn load() -> Result<Vec<Defect>> {
     Ok(defects)
 }
 
-/// The unmodified source files of each package in a tree.
+/// The source files of each package in a tree, with the defects' scaffolds.
 pub(super) struct Sources {
     packages: BTreeMap<String, Vec<(PathBuf, Source)>>,
     /// All sources with their tests, to look up the names of tests.
@@ -72,7 +94,7 @@ pub(super) struct Sources {
 }
 
 impl Sources {
-    pub(super) fn read(tree: &Path) -> Result<Self> {
+    pub(super) fn read(tree: &Path, defects: &[Defect]) -> Result<Self> {
         let (mut packages, mut all_text) = (BTreeMap::new(), String::new());
         let [crates, examples, tests] = ["crates", "examples", "tests"].map(|name| std::fs::read_dir(tree.join(name)));
         for entry in crates?.chain(examples?).chain(tests?) {
@@ -87,21 +109,44 @@ impl Sources {
             let files = paths.map(|path| Ok((path.clone(), Source::new(read_file(&path)?))));
             packages.insert(name.to_owned(), files.collect::<Result<_>>()?);
         }
-        Ok(Self { packages, all_text })
+
+        let mut sources = Self { packages, all_text };
+        for defect in defects {
+            for scaffold in &defect.scaffolds {
+                sources.apply_scaffold(scaffold).with_context(|| format!("a scaffold of defect {}", defect.name))?;
+            }
+        }
+        Ok(sources)
     }
 
-    /// The files that a defect changes, with their defective text.
-    pub(super) fn apply(&self, defect: &Defect) -> Result<Vec<(&Path, String)>> {
-        splice_files(self.splices(defect)?).with_context(|| format!("defect {}", defect.name))
+    fn apply_scaffold(&mut self, scaffold: &Edit) -> Result<()> {
+        let (path, text) = splice_files(vec![self.locate(scaffold)?])?.remove(0);
+        let path = path.to_owned();
+        let (_, source) = self.packages.values_mut().flatten().find(|(other, _)| *other == path).expect("the snippet was found there");
+        *source = Source::new(text);
+        Ok(())
+    }
+
+    /// The text of every file, with all defects behind their switches.
+    pub(super) fn with_switches(&self, defects: &[Defect]) -> Result<BTreeMap<&Path, String>> {
+        let mut switches = Vec::new();
+        for defect in defects {
+            switches.extend(self.switches(defect)?);
+        }
+        let mut files = BTreeMap::from_iter(self.packages.values().flatten().map(|(path, source)| (&**path, source.text.clone())));
+        files.extend(splice_files(switches)?);
+        Ok(files)
     }
 
     /// Insertions that add a defect behind a run-time switch: each function that it changes gets a defective copy of its body, which runs
-    /// if [`DEFECT_VARIABLE`] names the defect. `None` if the defect changes anything else.
-    pub(super) fn switches(&self, defect: &Defect) -> Result<Option<Vec<Splice<'_>>>> {
+    /// if [`DEFECT_VARIABLE`] names the defect.
+    pub(super) fn switches(&self, defect: &Defect) -> Result<Vec<Splice<'_>>> {
         let (splices, mut switches) = (self.splices(defect)?, Vec::new());
         let body_of = |splice: &Splice| splice.source.switchable_body(&splice.range);
         for splices in splices.chunk_by(|a, b| a.path == b.path && body_of(a) == body_of(b)) {
-            let Some(body) = body_of(&splices[0]) else { return Ok(None) };
+            let Some(body) = body_of(&splices[0]) else {
+                bail!("defect {}: an edit must be inside a function that is not `const` and does not return `impl Trait`", defect.name);
+            };
             let text = format!(
                 "{{ static IS_SELECTED: std::sync::LazyLock<bool> = \
                 std::sync::LazyLock::new(|| std::env::var({DEFECT_VARIABLE:?}).is_ok_and(|name| name == {:?}));\n\
@@ -111,7 +156,7 @@ impl Sources {
             );
             switches.push(Splice { range: body.start + 1..body.start + 1, text, ..splices[0] });
         }
-        Ok(Some(switches))
+        Ok(switches)
     }
 
     /// A defect's replacements, in the order of the sources.
@@ -130,9 +175,9 @@ impl Sources {
                 ensure!(flags.starts_with("--strategy "), "defect {name}: a sweep begins with `--strategy NAME`")
             }
             Check::Test(arguments) => {
-                let ["-p", package, .., filter] = arguments.split_whitespace().collect::<Vec<_>>()[..] else {
-                    bail!("defect {name}: a test has the form `-p CRATE [--lib | --test BINARY] TEST`");
-                };
+                let TestSelection { package, harness_arguments, .. } =
+                    TestSelection::parse(arguments).with_context(|| format!("defect {name}"))?;
+                let filter = harness_arguments.last().with_context(|| format!("defect {name} names no test"))?;
                 let function = filter.rsplit("::").next().unwrap_or_default();
                 ensure!(self.packages.contains_key(package), "defect {name}: there is no crate {package}");
                 ensure!(self.all_text.contains(&format!("fn {function}")), "defect {name}: no test's name begins with {function}");
@@ -170,7 +215,7 @@ pub(super) struct Splice<'a> {
 }
 
 /// The new text of each file that the splices change.
-pub(super) fn splice_files(mut splices: Vec<Splice<'_>>) -> Result<Vec<(&Path, String)>> {
+fn splice_files(mut splices: Vec<Splice<'_>>) -> Result<Vec<(&Path, String)>> {
     splices.sort_by_key(|splice| (splice.path, splice.range.start));
     let files = splices.chunk_by(|a, b| a.path == b.path);
     files.map(|splices| Ok((splices[0].path, splice_text(splices, 0..splices[0].source.text.len())?))).collect()

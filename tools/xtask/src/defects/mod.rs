@@ -1,34 +1,42 @@
 //! Seeded defects: known mistakes are applied to a copy of the sources, one at a time, and the named check must fail.
 //!
-//! All defects share one copy and one build, in `target/defects`. Those inside functions are compiled in together, and selected at run time
-//! (*mutant schemata*), so only the others need a rebuild. `tools/defects/README.md` describes the format.
+//! All defects are compiled into one build, in `target/defects`, and selected at run time (*mutant schemata*). `tools/defects/README.md`
+//! describes the format.
 
 mod catalog;
 mod snippet;
 
-use crate::pass_log::PassLog;
-use crate::shell::{CommandExt, command, files_below, read_file, repository_files, repository_root, target_path, write_if_changed};
-use anyhow::{Context, Result, ensure};
-use catalog::{Check, DEFECT_VARIABLE, Defect, Sources};
+use crate::runner::{self, IncompleteError, Input, Progress};
+use crate::shell::{
+    CommandExt, command, command_line, files_below, read_file, repository_files, repository_root, target_path, write_if_changed,
+};
+use crate::test_programs::TestPrograms;
+use anyhow::{Error, Result, ensure};
+use catalog::{Check, DEFECT_VARIABLE, Defect, Sources, TestSelection};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+pub(crate) const INPUTS: &[Input] =
+    &[Input::Code(&["crates", "examples", "tests/system", "tools/defects"]), Input::Files(&["crates/concur-decision/tests"])];
+
+/// The seed that last caught each defect. It is only a hint, because any change to the simulator can change a seed's meaning.
+const SEEDS_FILE: &str = "tools/defect-seeds.json";
+/// The simulator spends its time in these crates too, which the dev profile does not optimise.
+const OPTIMISED_CRATES: [&str; 4] = ["concur-directory", "concur-tree", "concur-typed", "concur-zookeeper"];
 /// A defect that makes its check hang counts as not caught.
 const CHECK_TIMEOUT: &str = "30m";
 /// The maximum number of seeds that a defect must survive, if it is expected to.
 const SURVIVAL_SEEDS_MAX: u64 = 500;
 
-/// The `defects` step of `cargo xtask ci`: every snippet occurs exactly once in its crate, and every named test exists.
+/// The `defects` step of `cargo xtask ci`: every snippet occurs exactly once in its crate, inside a function, and every named test exists.
 pub(crate) fn check_snippets() -> Result<()> {
-    let (defects, sources) = (catalog::load()?, Sources::read(&repository_root())?);
+    let defects = catalog::load()?;
+    let sources = Sources::read(&repository_root(), &defects)?;
     let errors: Vec<String> = defects
         .iter()
-        .filter_map(|defect| sources.apply(defect).and_then(|_| sources.validate_check(defect)).err())
+        .filter_map(|defect| sources.switches(defect).and_then(|_| sources.validate_check(defect)).err())
         .map(|error| format!("{error:#}"))
         .collect();
     ensure!(errors.is_empty(), "{}\nupdate these defects in tools/defects", errors.join("\n"));
@@ -37,65 +45,50 @@ pub(crate) fn check_snippets() -> Result<()> {
 }
 
 /// Runs the defects whose name contains one of the comma-separated texts of `name_filter`, or all.
-pub(crate) fn run(name_filter: Option<&str>, seeds: u64, pass_log: &PassLog) -> Result<()> {
-    let (mut defects, sources) = (catalog::load()?, Sources::read(&repository_root())?);
-    let (mut switches, mut rebuilt_defects) = (Vec::new(), BTreeSet::new());
-    for defect in &defects {
-        match sources.switches(defect)? {
-            Some(splices) => switches.extend(splices),
-            None => rebuilt_defects.extend([defect.name.clone()]),
-        }
-    }
-    let needs_rebuild = |defect: &Defect| rebuilt_defects.contains(&defect.name);
+pub(crate) fn run(name_filter: Option<&str>, seed_count: u64, progress: &Progress) -> Result<()> {
+    let mut defects = catalog::load()?;
+    copy_sources(Sources::read(&repository_root(), &defects)?.with_switches(&defects)?)?;
+    runner::require_unchanged(INPUTS, progress)?;
     retain_matching(&mut defects, name_filter.unwrap_or_default())?;
-    // Grouping the defects by crate minimises rebuilds.
-    defects.sort_by_key(|defect| (needs_rebuild(defect), defect.edits[0].package.clone(), matches!(defect.caught_by, Check::Test(_))));
+    let programs = build(&defects)?;
 
-    std::fs::create_dir_all(target_path("defects/logs"))?;
-    let lock = File::create(target_path("defects/lock"))?;
-    lock.try_lock().context("another run of the defects uses target/defects")?;
-    copy_sources(catalog::splice_files(switches)?.into_iter().collect())?;
+    let learned_seeds_path = target_path("defects/seeds.json");
+    let mut seeds = read_seeds(&repository_root().join(SEEDS_FILE))?;
+    seeds.extend(read_seeds(&learned_seeds_path).unwrap_or_default());
 
-    let journal_path = target_path("defects/caught.txt");
-    let journal = std::fs::read_to_string(&journal_path).unwrap_or_default();
-    let was_caught = |defect: &Defect| journal.lines().any(|line| line.starts_with(&journal_key(defect, pass_log)));
-    let (already_caught, pending): (Vec<_>, Vec<_>) = defects.iter().partition(|defect| pass_log.resume && was_caught(defect));
-    // A run of some defects leaves the results of the others for a later `--resume`.
-    let is_kept = |line: &&str| pending.iter().all(|defect| line.split(' ').next() != Some(&defect.name));
-    std::fs::write(&journal_path, journal.split_inclusive('\n').filter(is_kept).collect::<String>())?;
-    let mut journal = File::options().append(true).open(&journal_path)?;
-    if pass_log.resume {
-        println!("{} defects were caught before, {} remain", already_caught.len(), pending.len());
-    }
-
-    check_baseline(&pending)?;
-    if pending.iter().any(|defect| matches!(defect.caught_by, Check::Sweep(_))) {
-        cargo("build -q -p concur-sim --example check").run()?;
-        std::fs::copy(target_path("defects/build/debug/examples/check"), baseline_simulator())?;
-    }
-    let mut missed_defects = Vec::new();
-    for (number, defect) in pending.iter().enumerate() {
-        if let Err(over_budget) = pass_log.require_time(Duration::ZERO) {
-            ensure!(missed_defects.is_empty(), "{over_budget}. These defects failed:\n  {}", missed_defects.join("\n  "));
-            return Err(over_budget);
-        }
-        let start = Instant::now();
-        let mut files = if needs_rebuild(defect) { sources.apply(defect)? } else { Vec::new() };
-        swap_with_copy(&mut files)?;
-        let result = try_defect(defect, seeds)?;
-        swap_with_copy(&mut files)?;
-        let (failure, success) =
-            if matches!(defect.caught_by, Check::Nothing(_)) { ("NOT SURVIVED", "survived") } else { ("NOT CAUGHT", "caught by") };
-        let text = result.as_ref().map_or_else(|reason| format!("{failure}: {reason}"), |check| format!("{success} {check}"));
-        println!("{}/{} {}: {text} ({} s)", number + 1, pending.len(), defect.name, start.elapsed().as_secs());
+    let mut failures = Vec::new();
+    for (number, defect) in defects.iter().enumerate() {
+        let result = progress.run_item(&format!("defect {} within {seed_count} seeds", defect.name), || {
+            let start = Instant::now();
+            let verdict = match &defect.caught_by {
+                Check::Test(arguments) => catch_by_test(defect, &TestSelection::parse(arguments)?, &programs)?,
+                Check::Sweep(flags) => catch_by_sweep(defect, flags, seed_count, &mut seeds)?,
+                Check::Nothing(flags) => check_survival(defect, flags, seed_count.min(SURVIVAL_SEEDS_MAX))?,
+            };
+            println!("{}/{} {}: {verdict} ({} s)", number + 1, defects.len(), defect.name, start.elapsed().as_secs());
+            write_if_changed(&learned_seeds_path, (serde_json::to_string_pretty(&seeds)? + "\n").as_bytes())
+        });
         match result {
-            Ok(check) => writeln!(journal, "{} {check}", journal_key(defect, pass_log))?,
-            Err(_) => missed_defects.push(format!("{}: {} ({})", defect.name, defect.description, log_path(defect).display())),
+            Ok(()) => {}
+            Err(error) if error.is::<IncompleteError>() && failures.is_empty() => return Err(error),
+            Err(error) if error.is::<IncompleteError>() => break,
+            Err(error) => {
+                println!("{}/{} {}: FAILED: {error:#}", number + 1, defects.len(), defect.name);
+                failures.push(format!("{}: {} ({})", defect.name, defect.description, log_path(defect).display()));
+            }
         }
     }
-    println!("{} passed, {} failed", defects.len() - missed_defects.len(), missed_defects.len());
-    ensure!(missed_defects.is_empty(), "these defects were not caught, or did not survive as expected:\n  {}", missed_defects.join("\n  "));
+
+    if seeds != read_seeds(&repository_root().join(SEEDS_FILE))? {
+        println!("to spare other clones the search, copy {} to {SEEDS_FILE}", learned_seeds_path.display());
+    }
+    ensure!(failures.is_empty(), "these defects were not caught, or did not survive as expected:\n  {}", failures.join("\n  "));
+    println!("{} passed, 0 failed", defects.len());
     Ok(())
+}
+
+fn read_seeds(path: &Path) -> Result<BTreeMap<String, u64>> {
+    Ok(serde_json::from_str(&read_file(path)?)?)
 }
 
 fn retain_matching(defects: &mut Vec<Defect>, name_filter: &str) -> Result<()> {
@@ -111,23 +104,11 @@ fn copy_dir() -> PathBuf {
     target_path("defects/tree")
 }
 
-/// The simulator without any defect.
-fn baseline_simulator() -> PathBuf {
-    target_path("defects/baseline-check")
-}
-
 fn log_path(defect: &Defect) -> PathBuf {
     target_path(&format!("defects/logs/{}.log", defect.name))
 }
 
-/// Identifies a defect's definition and the commit, so that `--resume` repeats the defect if either has changed.
-fn journal_key(defect: &Defect, pass_log: &PassLog) -> String {
-    let mut hasher = DefaultHasher::new();
-    format!("{:?}", (&defect.caught_by, &defect.edits, pass_log.commit())).hash(&mut hasher);
-    format!("{} {:016x}", defect.name, hasher.finish())
-}
-
-/// Makes the copy equal to the work tree, except for the changed files. This also removes a defect that an interrupted run left in it.
+/// Makes the copy equal to the work tree, except for the changed files.
 fn copy_sources(changed_files: BTreeMap<&Path, String>) -> Result<()> {
     let files: BTreeSet<PathBuf> = repository_files()?.into_iter().collect();
     for file in &files {
@@ -142,53 +123,81 @@ fn copy_sources(changed_files: BTreeMap<&Path, String>) -> Result<()> {
     Ok(())
 }
 
-/// Exchanges these texts with those of the files' copies.
-fn swap_with_copy(files: &mut [(&Path, String)]) -> Result<()> {
-    for (path, text) in files {
-        let path = copy_dir().join(path.strip_prefix(repository_root())?);
-        std::fs::write(&path, std::mem::replace(text, read_file(&path)?))?;
+/// Builds the simulator and the defects' tests. Both commands select the same packages, so each crate is compiled with one set of features.
+fn build(defects: &[Defect]) -> Result<TestPrograms> {
+    let mut packages = BTreeSet::from(["concur-sim"]);
+    let mut target_flags = BTreeSet::new();
+    for defect in defects {
+        let Check::Test(arguments) = &defect.caught_by else { continue };
+        let selection = TestSelection::parse(arguments)?;
+        packages.insert(selection.package);
+        target_flags.insert(if selection.target == "lib" { "--lib".into() } else { format!("--test={}", selection.target) });
     }
-    Ok(())
-}
 
-/// Checks that each test passes without its defect. A test that already fails, or a filter that matches nothing, would prove nothing.
-fn check_baseline(defects: &[&Defect]) -> Result<()> {
-    let tests = defects.iter().filter_map(|defect| if let Check::Test(arguments) = &defect.caught_by { Some(arguments) } else { None });
-    let tests: BTreeSet<&String> = tests.collect();
-    if !tests.is_empty() {
-        println!("running {} tests without their defects", tests.len());
-    }
-    for arguments in tests {
-        let (code, output) = cargo(&format!("test {arguments}")).capture()?;
-        ensure!(code == Some(0), "`cargo test {arguments}` fails without a defect:\n{output}");
-        let has_passed_tests = output.lines().any(|line| line.starts_with("test ") && line.ends_with(" ... ok"));
-        ensure!(has_passed_tests, "`cargo test {arguments}` matches no test");
-    }
-    Ok(())
-}
-
-/// Returns the check that caught the defect, or that it survived as expected. Otherwise returns what happened instead.
-fn try_defect(defect: &Defect, seeds: u64) -> Result<Result<String, String>> {
-    let seeds = if matches!(defect.caught_by, Check::Nothing(_)) { seeds.min(SURVIVAL_SEEDS_MAX) } else { seeds };
-    let mut check = match &defect.caught_by {
-        Check::Sweep(flags) | Check::Nothing(flags) => {
-            cargo(&format!("run -q -p concur-sim --example check -- {flags} --seeds {seeds} --first-violation"))
-        }
-        Check::Test(arguments) => cargo(&format!("test {arguments}")),
+    let cargo = |arguments: &str| {
+        let mut cargo = command_line(&format!("cargo {arguments} --locked -q"));
+        cargo.args(packages.iter().map(|package| format!("--package={package}")));
+        cargo.args(OPTIMISED_CRATES.map(|name| format!("--config=profile.dev.package.{name}.opt-level='s'")));
+        // A defect often leaves a variable unused.
+        cargo.current_dir(copy_dir()).env("CARGO_TARGET_DIR", target_path("defects/build")).env("RUSTFLAGS", "--cap-lints allow");
+        cargo
     };
-    let (code, output) = check.env(DEFECT_VARIABLE, &defect.name).capture()?;
-    std::fs::write(log_path(defect), &output)?;
-    let verdict = parse_verdict(code, &output);
-    if matches!(defect.caught_by, Check::Nothing(_)) {
-        return Ok(if code == Some(0) { Ok(format!("{seeds} seeds")) } else { Err(verdict.unwrap_or_else(|reason| reason)) });
-    }
-    if let (Check::Sweep(flags), Ok(violation)) = (&defect.caught_by, &verdict) {
-        let seed = violation.rsplit(' ').next().unwrap_or_default();
-        let replay = format!("{flags} --first {seed} --seeds 1 --first-violation");
-        let (code, output) = command(baseline_simulator()).args(replay.split_whitespace()).capture()?;
-        ensure!(code == Some(0), "`concur check {flags} --seed {seed}` fails without a defect:\n{output}");
-    }
-    Ok(verdict)
+    cargo("build --example check").run()?;
+    if target_flags.is_empty() { Ok(TestPrograms::default()) } else { TestPrograms::build(cargo("test --no-run").args(target_flags)) }
+}
+
+fn catch_by_test(defect: &Defect, selection: &TestSelection, programs: &TestPrograms) -> Result<String> {
+    let mut tests = programs.command(selection.package, selection.target)?;
+    tests.args(&selection.harness_arguments);
+
+    // A test that already fails, or a filter that matches nothing, would prove nothing.
+    let (code, output) = with_timeout(&tests).capture()?;
+    ensure!(code == Some(0), "the test fails without the defect:\n{output}");
+    ensure!(output.lines().any(|line| line.starts_with("test ") && line.ends_with(" ... ok")), "the filter matches no test");
+
+    let (code, output) = run_with_defect(defect, &tests)?;
+    Ok(format!("caught by {}", parse_verdict(code, &output).map_err(Error::msg)?))
+}
+
+/// Tries the defect's last catching seed, and then searches.
+fn catch_by_sweep(defect: &Defect, flags: &str, seed_count: u64, seeds: &mut BTreeMap<String, u64>) -> Result<String> {
+    let replay = |seed: u64| simulator(&format!("{flags} --first {seed} --seeds 1"));
+    let hinted_run = seeds.get(&defect.name).map(|&seed| run_with_defect(defect, &replay(seed))).transpose()?;
+    let (code, output) = match hinted_run {
+        Some(violating_run @ (Some(1), _)) => violating_run,
+        _ => run_with_defect(defect, &simulator(&format!("{flags} --seeds {seed_count}")))?,
+    };
+    let violation = parse_verdict(code, &output).map_err(Error::msg)?;
+
+    let seed = violation.rsplit(' ').next().unwrap_or_default().parse()?;
+    let (code, output) = with_timeout(&replay(seed)).capture()?;
+    ensure!(code == Some(0), "`concur check {flags} --seed {seed}` fails without a defect:\n{output}");
+    seeds.insert(defect.name.clone(), seed);
+    Ok(format!("caught by {violation}"))
+}
+
+fn check_survival(defect: &Defect, flags: &str, seed_count: u64) -> Result<String> {
+    let (code, output) = run_with_defect(defect, &simulator(&format!("{flags} --seeds {seed_count}")))?;
+    ensure!(code == Some(0), "it did not survive: {}", parse_verdict(code, &output).unwrap_or_else(|reason| reason));
+    Ok(format!("survived {seed_count} seeds"))
+}
+
+fn simulator(flags: &str) -> Command {
+    let mut simulator = command(target_path("defects/build/debug/examples/check"));
+    simulator.args(flags.split_whitespace()).arg("--first-violation");
+    simulator
+}
+
+fn run_with_defect(defect: &Defect, check: &Command) -> Result<(Option<i32>, String)> {
+    let (code, output) = with_timeout(check).env(DEFECT_VARIABLE, &defect.name).capture()?;
+    write_if_changed(&log_path(defect), output.as_bytes())?;
+    Ok((code, output))
+}
+
+fn with_timeout(check: &Command) -> Command {
+    let mut limited = command_line(&format!("timeout --foreground {CHECK_TIMEOUT}"));
+    limited.arg(check.get_program()).args(check.get_args()).current_dir(check.get_current_dir().expect("every command has a directory"));
+    limited
 }
 
 fn parse_verdict(code: Option<i32>, output: &str) -> Result<String, String> {
@@ -198,18 +207,8 @@ fn parse_verdict(code: Option<i32>, output: &str) -> Result<String, String> {
         (Some(1), Some(check), _) | (Some(101), _, Some(check)) => Ok(check.to_owned()),
         (Some(0), ..) => Err("the check passed".into()),
         (Some(124), ..) => Err(format!("the check did not end within {CHECK_TIMEOUT}")),
-        _ if output.contains("could not compile") => Err("it does not compile".into()),
         _ => Err("the check ended without a verdict".into()),
     }
-}
-
-fn cargo(arguments: &str) -> Command {
-    let mut command = command("cargo");
-    // As Cargo's runner, `timeout` ends the test binary itself. Around Cargo, it would leave that binary running.
-    command.args(["--config", &format!("target.'cfg(all())'.runner = 'timeout --foreground {CHECK_TIMEOUT}'")]);
-    command.args(arguments.split_whitespace());
-    command.current_dir(copy_dir()).env("CARGO_TARGET_DIR", target_path("defects/build")).env("CARGO_INCREMENTAL", "1");
-    command
 }
 
 #[cfg(test)]
@@ -231,6 +230,5 @@ mod tests {
         assert_eq!(parse_verdict(Some(101), "test a::b ... ok\ntest a::c ... FAILED").unwrap(), "a::c");
         assert!(parse_verdict(Some(0), "valid: 100 seeds").is_err());
         assert!(parse_verdict(Some(2), "unknown: out of budget at seed 3").is_err());
-        assert_eq!(parse_verdict(Some(101), "error: could not compile `concur-kv`").unwrap_err(), "it does not compile");
     }
 }

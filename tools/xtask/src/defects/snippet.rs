@@ -42,7 +42,13 @@ impl Source {
     pub(super) fn switchable_body(&self, range: &Range<usize>) -> Option<Range<usize>> {
         let words: Vec<&str> = self.tokens.iter().map(|token| self.token(token)).collect();
         let enclosing_body = |keyword: usize| {
-            let open = (keyword..words.len()).find(|&index| ["{", "}"].contains(&words[index])).filter(|&index| words[index] == "{")?;
+            // A parameter's pattern may contain braces too.
+            let mut parentheses = 0;
+            let first_brace = (keyword..words.len()).find(|&index| {
+                parentheses += i32::from(words[index] == "(") - i32::from(words[index] == ")");
+                parentheses == 0 && ["{", "}"].contains(&words[index])
+            });
+            let open = first_brace.filter(|&index| words[index] == "{")?;
             let mut depth = 0;
             let close = (open..words.len()).find(|&index| {
                 depth += i32::from(words[index] == "{") - i32::from(words[index] == "}");
@@ -85,6 +91,7 @@ mod tests {
             source.switchable_body(&source.find(&Source::new("7".into()))[0]).map(|body| text[body].to_owned())
         };
         assert_eq!(body("fn a() {} fn b(f: fn()) { if x { '}' } 7 } fn c() {}").unwrap(), "{ if x { '}' } 7 }");
+        assert_eq!(body("fn a(S { x, .. }: S) { 7 }").unwrap(), "{ 7 }");
         for text in ["trait T { fn a(); } mod m { const N: u8 = 7; }", "const fn a() -> u8 { 7 }", "fn a() -> impl Copy { 7 }"] {
             assert_eq!(body(text), None, "{text}");
         }

@@ -76,7 +76,8 @@ fn cycle_is_detected() {
 
 #[test]
 fn cycle_through_a_re_export_of_the_crate_root_is_detected() {
-    let src = crate::shell::target_path("layers/re-exports");
+    let dir = tempfile::tempdir().unwrap();
+    let src = dir.path().join("src");
     let code = "pub use a::A; pub use b::B; mod a { pub struct A; } mod b { use crate::A; pub struct B(A); }";
     std::fs::create_dir_all(&src).and_then(|()| std::fs::write(src.join("lib.rs"), code)).unwrap();
     let cycles = |re_exports| module_graph::find_cycles(&module_graph::dependency_graph(&src, re_exports));

@@ -234,6 +234,8 @@ fn resolve_module(
     match import {
         Some(source_path) if source_path.first() == Some(first) && source_path.len() == 1 => None,
         Some(source_path) => resolve_module(modules, scope, &[source_path, rest].concat(), depth + 1),
+        // A glob from another crate would otherwise be searched in every glob again, to the full depth.
+        None if module.globs.iter().any(|source_path| source_path.first() == Some(first)) => None,
         None => module.globs.iter().find_map(|source_path| resolve_module(modules, scope, &[source_path, used_path].concat(), depth + 1)),
     }
 }

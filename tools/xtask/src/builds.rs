@@ -1,0 +1,87 @@
+//! The builds that checks share, and the paths of their results. The runner makes each build once, before the checks that need it.
+
+use crate::check::Check;
+use crate::check::Load::{Computes, Waits};
+use crate::shell::{CommandExt, command, command_line, read_file, target_path, write_if_changed};
+use crate::test_programs::TestPrograms;
+use crate::{released, sdk, shared_build, tools};
+use anyhow::{Context, Result};
+use std::path::PathBuf;
+use std::process::Command;
+
+pub(crate) const BUILDS: &[Check] = &[
+    Check::new("tools", Waits(1), |_| install_tools()),
+    Check::new("build", Computes, |_| build_tests()),
+    Check::new("shipped", Computes, |_| build_shipped_program()).needs(&["build"]),
+    Check::new("earlier-releases", Computes, |_| released::build_all()),
+];
+
+const TEST_LIST: &str = "checks/test-programs.json";
+
+/// The program of `build`, with debug assertions.
+pub(crate) fn debug_program() -> PathBuf {
+    target_path("debug/concur")
+}
+
+/// The program of `shipped`. Its directory also has the examples of `build`.
+pub(crate) fn shipped_program() -> PathBuf {
+    target_path("shipped/concur")
+}
+
+pub(crate) fn test_programs() -> Result<TestPrograms> {
+    Ok(serde_json::from_str(&read_file(&target_path(TEST_LIST))?)?)
+}
+
+/// A test program of `build`, with arguments for the test harness.
+pub(crate) fn tests(package: &str, target: &str, arguments: &str) -> Result<Command> {
+    let mut tests = test_programs()?.command(package, target)?;
+    tests.args(arguments.split_whitespace());
+    Ok(tests)
+}
+
+/// System tests whose servers and commands are the shipped program.
+pub(crate) fn system_tests(arguments: &str) -> Result<Command> {
+    let mut tests = tests("concur-system-tests", "system", arguments)?;
+    tests.env("CONCUR_TEST_BINARY", shipped_program());
+    Ok(tests)
+}
+
+/// The names of the protocols, without their variants.
+pub(crate) fn strategies() -> Result<Vec<String>> {
+    let strategy_list: Vec<serde_json::Value> =
+        serde_json::from_str(&command(debug_program()).args(["strategies", "-o", "json"]).read_stdout()?)?;
+    let protocols = strategy_list.iter().filter(|strategy| strategy["name"] == strategy["protocol"]);
+    let names: Option<Vec<String>> = protocols.map(|strategy| Some(strategy["name"].as_str()?.to_owned())).collect();
+    names.filter(|names| !names.is_empty()).context("`concur strategies` lists no names")
+}
+
+/// Installs what the gate needs after the build, so that a missing tool is reported early. Each linter installs itself.
+fn install_tools() -> Result<()> {
+    tools::require(&["age", "curl", "etcdctl", "openssl", "python3", "shellcheck", "timeout"])?;
+    tools::helm()?;
+    tools::debian_etcd()?;
+    sdk::install_from_source()
+}
+
+fn build_tests() -> Result<()> {
+    let programs = TestPrograms::build(&mut command_line("cargo test --locked --workspace --no-run -q"))?;
+    write_if_changed(&target_path(TEST_LIST), &serde_json::to_vec(&programs)?)?;
+    shared_build::check_fresh()?;
+    command_line("cargo build --locked -q --workspace --exclude xtask --bins --examples").run()
+}
+
+/// The same build as that of `cargo install` and `packaging/build`.
+fn build_shipped_program() -> Result<()> {
+    command_line("cargo build --locked -q --release --package concur-cli --features object-storage").run()?;
+
+    let dir = target_path("shipped");
+    if dir.exists() {
+        std::fs::remove_dir_all(&dir)?;
+    }
+    std::fs::create_dir(&dir)?;
+    std::fs::hard_link(target_path("release/concur"), shipped_program())?;
+    for name in ["examples", "scheduler"] {
+        std::os::unix::fs::symlink(target_path("debug").join(name), dir.join(name))?;
+    }
+    Ok(())
+}
