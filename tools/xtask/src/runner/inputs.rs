@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     fn is_affected(input: Input, changed_path: &str) -> bool {
-        let mut files = BTreeMap::from(["sdk/a.py", "sdk/README.md", "sdk-old/a.py"].map(|path| (path.into(), "old".to_owned())));
+        let mut files = BTreeMap::from(["client/a.py", "client/README.md", "client-old/a.py"].map(|path| (path.into(), "old".to_owned())));
         let before = hash_input(&files, input).unwrap();
         files.insert(changed_path.into(), "new".into());
         hash_input(&files, input).unwrap() != before
@@ -98,11 +98,11 @@ mod tests {
 
     #[test]
     fn hash_depends_only_on_the_declared_files() {
-        assert!(is_affected(Input::Code(&["sdk"]), "sdk/a.py"));
-        assert!(is_affected(Input::Code(&["sdk"]), "sdk/added/b.py"));
-        assert!(is_affected(Input::Files(&[""]), "sdk/README.md"));
-        assert!(!is_affected(Input::Code(&["sdk"]), "sdk/README.md"));
-        assert!(!is_affected(Input::Files(&["sdk"]), "sdk-old/a.py"));
+        assert!(is_affected(Input::Code(&["client"]), "client/a.py"));
+        assert!(is_affected(Input::Code(&["client"]), "client/added/b.py"));
+        assert!(is_affected(Input::Files(&[""]), "client/README.md"));
+        assert!(!is_affected(Input::Code(&["client"]), "client/README.md"));
+        assert!(!is_affected(Input::Files(&["client"]), "client-old/a.py"));
     }
 
     #[test]
