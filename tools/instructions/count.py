@@ -175,7 +175,7 @@ def count_tree(server: Server, concur: str) -> dict[str, int]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("concur", type=os.path.abspath, help="the concur program, built with the profile release")
+    parser.add_argument("concur", type=os.path.abspath, help="the concur program, built with the profile dist")
     parser.add_argument("--baseline", type=Path, default=HERE / "baseline.json", help="the file of expected counts")
     parser.add_argument("--profiles", type=Path, help="a directory in which to keep the profiles, for callgrind_annotate")
     options = parser.parse_args()

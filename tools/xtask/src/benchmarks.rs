@@ -9,7 +9,7 @@ use std::path::PathBuf;
 type Program = (&'static str, fn() -> Result<PathBuf>);
 
 const PROGRAMS: [Program; 5] = [
-    ("--concur", || script("packaging/build").run().map(|()| target_path("dist/container/concur"))),
+    ("--concur", || script("packaging/build").env("CONCUR_PROFILE", "dist").run().map(|()| target_path("dist/container/concur"))),
     // The page's template names this commit too.
     ("--previous", || released::build_dist_binary("87b69355")),
     ("--etcd", || Ok(tools::current_etcd()?.join("etcd"))),

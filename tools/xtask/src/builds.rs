@@ -70,16 +70,16 @@ fn build_tests() -> Result<()> {
     command_line("cargo build --locked -q --workspace --exclude xtask --bins --examples").run()
 }
 
-/// The same build as that of `cargo install` and `packaging/build`.
+/// The same build as that of `packaging/build`.
 fn build_shipped_program() -> Result<()> {
-    command_line("cargo build --locked -q --release --package concur-cli --features object-storage").run()?;
+    command_line("cargo build --locked -q --profile dist --package concur-cli --features object-storage").run()?;
 
     let dir = target_path("shipped");
     if dir.exists() {
         std::fs::remove_dir_all(&dir)?;
     }
     std::fs::create_dir(&dir)?;
-    std::fs::hard_link(target_path("release/concur"), shipped_program())?;
+    std::fs::hard_link(target_path("dist/concur"), shipped_program())?;
     for name in ["examples", "scheduler"] {
         std::os::unix::fs::symlink(target_path("debug").join(name), dir.join(name))?;
     }
