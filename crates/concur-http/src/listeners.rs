@@ -213,7 +213,8 @@ impl Listeners {
 }
 
 fn bind_port(address: &str) -> std::io::Result<TcpListener> {
-    let mut resolved_addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
+    let lookup = address.to_socket_addrs().map_err(|error| Error::new(error.kind(), format!("DNS does not resolve it: {error}")));
+    let mut resolved_addresses: Vec<SocketAddr> = lookup?.collect();
     // Prefer IPv4 for a name such as localhost, because most clients connect there.
     resolved_addresses.sort_by_key(SocketAddr::is_ipv6);
     let wildcard = resolved_addresses.first().filter(|candidate| candidate.is_ipv4() && candidate.ip().is_unspecified());

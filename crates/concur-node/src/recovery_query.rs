@@ -14,7 +14,7 @@ use futures_util::future::{join, join_all};
 use http::Response;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 const QUERY: &str = "Recoveries";
 /// A silent peer delays the first requests after a start or a pause by this time.
@@ -86,7 +86,10 @@ impl DirectoryHandle {
     }
 
     async fn ask_for_recoveries(&self, peers: &BTreeSet<PeerAddress>, snapshot: &NodeSnapshot) {
-        let queries: Vec<_> = peers.iter().map(|(_, address)| timeout(QUERY_TIMEOUT, self.fetch_recoveries(address, snapshot))).collect();
+        let mut queries = Vec::new();
+        for (_, address) in peers {
+            queries.push(concur_tls::timeout_after_lookup(address, QUERY_TIMEOUT, self.fetch_recoveries(address, snapshot)));
+        }
         join_all(queries).await;
     }
 

@@ -21,7 +21,11 @@ mod aliases;
 #[cfg(feature = "connections")]
 mod certificate_info;
 #[cfg(feature = "connections")]
+mod connect_failure;
+#[cfg(feature = "connections")]
 mod crypto;
+#[cfg(feature = "connections")]
+mod diagnosis;
 #[cfg(feature = "connections")]
 mod dialer;
 mod error;
@@ -46,6 +50,8 @@ mod policy;
 #[cfg(all(test, feature = "connections"))]
 mod reconnect_tests;
 #[cfg(feature = "connections")]
+mod resolver;
+#[cfg(feature = "connections")]
 mod revocation;
 #[cfg(feature = "connections")]
 mod self_signed_certificate;
@@ -68,6 +74,10 @@ use std::path::PathBuf;
 
 pub use aliases::*;
 #[cfg(feature = "connections")]
+pub use connect_failure::{ConnectCause, ConnectFailure};
+#[cfg(feature = "connections")]
+pub use diagnosis::{diagnose, speaks_tls};
+#[cfg(feature = "connections")]
 pub use dialer::{Connector, Dialer};
 pub use error::TlsError;
 #[cfg(feature = "connections")]
@@ -79,6 +89,8 @@ pub use listener::{HANDSHAKES_MAX, ServerTls};
 #[cfg(feature = "connections")]
 pub use pem::{private_key, public_key};
 pub use policy::{TlsPolicy, Version};
+#[cfg(feature = "connections")]
+pub use resolver::{await_first_lookup, lookup_failure, start_lookup, timeout_after_lookup};
 #[cfg(feature = "connections")]
 pub use self_signed_certificate::self_signed;
 #[cfg(feature = "connections")]

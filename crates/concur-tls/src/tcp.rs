@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 /// How long an attempt runs before the next one starts beside it.
@@ -15,7 +15,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 ///
 /// Fails if the name cannot be resolved, or the attempts at all its addresses fail.
 pub async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
-    race_attempts(lookup_host((host, port)).await?.collect(), TcpStream::connect).await
+    race_attempts(crate::resolver::resolve(host, port).await?, TcpStream::connect).await
 }
 
 async fn race_attempts<T: Send + 'static, F>(addresses: Vec<SocketAddr>, connect: impl Fn(SocketAddr) -> F) -> io::Result<T>

@@ -213,7 +213,10 @@ fn to_rustls_error(error: webpki::Error) -> Error {
         WebPkiError::BadDer | WebPkiError::BadDerTime | WebPkiError::TrailingData(_) => CertificateError::BadEncoding,
         WebPkiError::CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after },
         WebPkiError::CertNotValidYet { time, not_before } => CertificateError::NotValidYetContext { time, not_before },
-        WebPkiError::InvalidSignatureForPublicKey => CertificateError::BadSignature,
+        // The second arises if a trusted CA has the name of the issuer, but another type of key.
+        WebPkiError::InvalidSignatureForPublicKey | WebPkiError::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
+            CertificateError::BadSignature
+        }
         WebPkiError::UnknownIssuer => CertificateError::UnknownIssuer,
         WebPkiError::RequiredEkuNotFoundContext(context) => CertificateError::InvalidPurposeContext {
             required: purpose(context.required.oid_values().collect()),

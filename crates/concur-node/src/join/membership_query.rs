@@ -11,7 +11,7 @@ use concur_directory::{HistoryRelation, Lineage};
 use concur_peers::{Configuration, FEATURE_LEVEL};
 use concur_proto::concur::peer::v1::peer_client::PeerClient;
 use concur_proto::concur::peer::v1::{ClusterReply, ClusterRequest, Group};
-use concur_tls::Dialer;
+use concur_tls::{Dialer, timeout_after_lookup};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::panic::resume_unwind;
@@ -160,9 +160,12 @@ impl MembershipQuery<'_> {
         let other_addresses =
             self.member_addresses.iter().filter(|address| !address.eq_ignore_ascii_case(self.own_address) && !address.is_empty());
         let responses = other_addresses.map(|address| async move {
-            let response =
-                tokio::time::timeout(timeout, query_peer(self.dialer, address, self.name, self.token, own_addresses(self.own_address)))
-                    .await;
+            let response = timeout_after_lookup(
+                address,
+                timeout,
+                query_peer(self.dialer, address, self.name, self.token, own_addresses(self.own_address)),
+            )
+            .await;
             response.unwrap_or_else(|_| Err(QueryError::Retryable(format!("{address} did not respond"))))
         });
         let (mut replies, mut errors) = (Vec::new(), Vec::new());
@@ -225,7 +228,7 @@ pub(super) fn run_queries<F: Future<Output: Send>>(queries: impl FnOnce() -> F +
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let output = runtime.block_on(queries());
-        // A DNS lookup may still be blocked.
+        // A read of the TLS files may still be blocked.
         runtime.shutdown_background();
         Ok(output)
     };
@@ -259,7 +262,7 @@ pub(crate) async fn query_configurations(
     lineage: &LineageStore,
     link_cluster_id: u64,
 ) -> Result<MembershipReport, String> {
-    match tokio::time::timeout(RESPONSE_TIMEOUT, query_peer(dialer, address, name, token, own_addresses(own_address))).await {
+    match timeout_after_lookup(address, RESPONSE_TIMEOUT, query_peer(dialer, address, name, token, own_addresses(own_address))).await {
         // Another cluster may now use the same address and the same names.
         Ok(Ok(reply)) if reply.cluster != link_cluster_id || !lineage.accept_reply(&reply.lineage) => {
             Err("it has not shown that it belongs to this node's history".into())
@@ -283,8 +286,10 @@ pub(crate) async fn query_own_groups(
     address: &str,
     token: &str,
 ) -> Option<(u64, Vec<JoinedGroup>, Option<Lineage>)> {
-    let reply =
-        tokio::time::timeout(RESPONSE_TIMEOUT, query_peer(dialer, address, name, token, own_addresses(address))).await.ok()?.ok()?;
+    let reply = timeout_after_lookup(address, RESPONSE_TIMEOUT, query_peer(dialer, address, name, token, own_addresses(address)))
+        .await
+        .ok()?
+        .ok()?;
     Some((reply.cluster, newest_groups(std::slice::from_ref(&reply))?, decode_lineage(&reply.lineage).ok()?))
 }
 

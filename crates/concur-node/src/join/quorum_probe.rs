@@ -13,7 +13,7 @@ use concur_core::{GroupId, Phase, ReplicaSet, Strategy};
 use concur_directory::{HistoryRelation, Lineage};
 use concur_peers::{Configuration, Member};
 use concur_store::dir::DataDir;
-use concur_tls::Dialer;
+use concur_tls::{Dialer, timeout_after_lookup};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::timeout;
@@ -82,7 +82,7 @@ enum Response {
 
 async fn query_member(link_cluster_id: u64, lineage: &Lineage, Member { name, peer, .. }: &Member) -> Response {
     let dialer = Dialer::default();
-    if !matches!(timeout(RESPONSE_TIMEOUT, dialer.dial(concur_tls::host_port(peer))).await, Ok(Ok(_))) {
+    if !matches!(timeout_after_lookup(peer, RESPONSE_TIMEOUT, dialer.dial(concur_tls::host_port(peer))).await, Ok(Ok(_))) {
         return Response::Groups(Vec::new());
     }
     if concur_tls::is_tls(peer) {

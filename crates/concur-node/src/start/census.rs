@@ -8,7 +8,7 @@ use crate::join::query_own_groups;
 use concur_directory::{Census, DiskState, MemberReport, Presence, StartStep, StartingNode};
 use futures_util::future::join_all;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// The backoff between two rounds of polls.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -78,7 +78,9 @@ impl Poller {
 async fn poll_host(config: &NodeConfig, node: &StartingNode, name: &str, address: &str) -> HostReply {
     let reply = async { tokio::join!(query_presence(&config.dialer, address), query_report(config, node, name, address)) };
     match node.disk {
-        DiskState::Member(_) => timeout(RESTART_POLL_TIMEOUT, reply).await.unwrap_or_else(|_| (Err("timed out".into()), None)),
+        DiskState::Member(_) => {
+            concur_tls::timeout_after_lookup(address, RESTART_POLL_TIMEOUT, reply).await.unwrap_or_else(|_| (Err("timed out".into()), None))
+        }
         _ => reply.await,
     }
 }

@@ -16,7 +16,7 @@ use concur_core::internal::root_cause;
 use concur_directory::{Applicant, Boot, DirectoryError, Lineage, NodeState, Presence};
 use concur_http::ResponseFuture;
 use concur_store::dir::Identity;
-use concur_tls::Dialer;
+use concur_tls::{Dialer, timeout_after_lookup};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -85,7 +85,7 @@ async fn query<T: Wire>(dialer: &Dialer, address: &str, path: &str, body: Bytes,
         let (value, reason): (Option<T>, String) = decode(response.into_body()).await.ok_or("it is starting, or runs another release")?;
         value.ok_or(reason.replace(char::is_control, " "))
     };
-    timeout(time_max, exchange).await.map_err(|_| "timed out")?
+    timeout_after_lookup(address, time_max, exchange).await.map_err(|_| "timed out")?
 }
 
 async fn decode<T: Wire>(body: Body) -> Option<T> {

@@ -60,7 +60,7 @@ impl StopSignal {
                 () = self.wait() => None,
             }
         });
-        // A DNS lookup may still be blocked.
+        // A read of the TLS files may still be blocked.
         runtime.shutdown_background();
         Ok(output)
     }

@@ -3,7 +3,7 @@
 use super::acceptor::{InboundHandler, REPLIES_MAX};
 use super::fragments::MESSAGE_BYTES_MAX;
 use super::framing::{self, Reader, Tag, Writer};
-use super::grpc_channel::{CONNECT_TIMEOUT, GrpcChannel, describe_status};
+use super::grpc_channel::{CONNECT_TIMEOUT, GrpcChannel, describe_status, dial_peer};
 use super::handshake::{CHECKED_PREFIX, GRPC_VERSION, REJECTION_METADATA_KEY, RejectionKind, SharedPeerState, Side};
 use super::outbox::Outbox;
 use super::reverse_connections::{REVERSE_CONNECTION_FEATURE_LEVEL, ReverseConnection, ReverseStream};
@@ -14,7 +14,7 @@ use crate::peers::peer_info::{Peer, PeerEvent, lock};
 use concur_core::Health;
 use concur_proto::concur::peer::v1::peer_client::PeerClient;
 use concur_proto::concur::peer::v1::{Frames, Hello};
-use concur_tls::Dialer;
+use concur_tls::{Dialer, timeout_after_lookup};
 use prost::Message;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -144,10 +144,7 @@ impl DialTask {
 
     /// Opens a framed connection and exchanges hellos. Returns `None` if the other side rejects the preface.
     async fn open_framed(&self, peer: &Peer, is_reverse: bool) -> Result<Option<FramedConnection>, String> {
-        let stream = timeout(CONNECT_TIMEOUT, self.dialer.dial(&peer.address))
-            .await
-            .map_err(|_| "timed out connecting")?
-            .map_err(|error| error.to_string())?;
+        let stream = dial_peer(&self.dialer, &peer.address).await?;
         let hello = Hello { reverse: is_reverse, ..self.shared.build_hello(peer.node_id) }.encode_to_vec();
         // A timeout is not a rejection. Otherwise a peer that is still starting would be left on gRPC for as long as it runs.
         let open_result =
@@ -173,8 +170,9 @@ impl DialTask {
         is_reverse: bool,
         messages: impl Stream<Item = Frames> + Send + 'static,
     ) -> Result<GrpcConnection, String> {
-        let channel =
-            timeout(CONNECT_TIMEOUT, GrpcChannel::connect(&self.dialer, &peer.address)).await.map_err(|_| "timed out connecting")??;
+        let channel = timeout_after_lookup(&peer.address, CONNECT_TIMEOUT, GrpcChannel::connect(&self.dialer, &peer.address))
+            .await
+            .map_err(|_| "timed out connecting")??;
         let mut client = PeerClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let hello = Hello { reverse: is_reverse, ..self.shared.build_hello(peer.node_id) };
         let requests = tokio_stream::once(Frames { hello: Some(hello), ..Frames::default() }).chain(messages);

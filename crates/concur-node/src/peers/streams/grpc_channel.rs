@@ -7,7 +7,7 @@ use super::fragments::limit_unsent_bytes;
 use super::liveness::{PING_TIMEOUT, ReadProgress};
 use crate::peers::peer_info::lock;
 use concur_core::internal::root_cause;
-use concur_tls::Dialer;
+use concur_tls::{ConnectFailure, Dialer, Stream, timeout_after_lookup};
 use futures_util::future::BoxFuture;
 use http::{Request, Response, Uri};
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -17,7 +17,6 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::StdError;
 use tower_service::Service;
@@ -43,8 +42,7 @@ impl GrpcChannel {
         // The URI of a Unix socket only names the authority.
         let url = if concur_tls::unix_path(address).is_some() { "http://localhost".to_owned() } else { concur_tls::url(address) };
         let origin: Uri = url.parse().map_err(|error| format!("invalid address: {error}"))?;
-        let stream = timeout(CONNECT_TIMEOUT, dialer.dial(address)).await.map_err(|_| "timed out connecting")?;
-        let stream = stream.map_err(|error| root_cause(&error))?;
+        let stream = dial_peer(dialer, address).await?;
         limit_unsent_bytes(&stream);
         let tasks = Arc::default();
         let executor = ScopedExecutor(Arc::downgrade(&tasks));
@@ -97,6 +95,12 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for ScopedExecutor {
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task);
     }
+}
+
+/// Opens a socket to a peer, or describes the failure.
+pub(super) async fn dial_peer(dialer: &Dialer, address: &str) -> Result<Stream, String> {
+    let result = timeout_after_lookup(address, CONNECT_TIMEOUT, dialer.dial(address)).await.map_err(|_| "timed out connecting")?;
+    result.map_err(|error| ConnectFailure::of(&error).to_string())
 }
 
 /// Describes why a call failed, whether the peer, a proxy or the connection caused it.
