@@ -18,6 +18,7 @@
 
 mod backup;
 mod backup_coverage;
+mod connect_errors;
 mod connection;
 mod connector;
 mod copy;

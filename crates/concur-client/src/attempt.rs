@@ -3,6 +3,7 @@
 use crate::client::{Client, ClientInner};
 use crate::connections::PING_TIMEOUT;
 use crate::error::{ClientError, ErrorClass, classify, proves_not_applied, rejection_reason, root_cause_message};
+use crate::failures::failure_of;
 use crate::legacy::texts::{Cause, DecodeCause};
 use crate::members::NodeChannel;
 use crate::nearest::{NearestMember, Route};
@@ -53,6 +54,8 @@ pub(crate) struct RetryState<'s> {
     retry_count: u32,
     /// The members that reported that they do not host the namespace.
     redirecting_addresses: BTreeSet<String>,
+    /// The nodes whose TLS handshake has failed.
+    tls_failures: BTreeSet<String>,
     /// The node of the current attempt.
     node: Option<Arc<NodeChannel>>,
     last_error: String,
@@ -83,6 +86,7 @@ impl<'s> RetryState<'s> {
             may_be_applied: false,
             retry_count: 0,
             redirecting_addresses: BTreeSet::new(),
+            tls_failures: BTreeSet::new(),
             node: None,
             last_error: String::new(),
             member_error: None,
@@ -177,6 +181,9 @@ impl<'s> RetryState<'s> {
         let is_harmless = !self.has_effect && Cause::of(status) == Cause::OutcomeUnknown;
         let cause = if is_harmless { "the reply timed out or was too large".into() } else { root_cause_message(status) };
         self.last_error = format!("{prefix}{}: {cause}", node.address);
+        if let Some(lookup) = concur_tls::lookup_failure(&node.address).filter(|lookup| *lookup != failure_of(status)) {
+            self.last_error += &format!(" ({lookup})");
+        }
         if classify(status) != ErrorClass::WrongMember {
             self.member_error = Some(self.last_error.clone());
         } else if let Some(member_error) = &self.member_error {
@@ -208,7 +215,16 @@ impl<'s> RetryState<'s> {
             return Err(self.final_error());
         }
         tokio::time::sleep(delay).await;
-        Ok(())
+        if self.is_tls_misconfigured(status, &node) { Err(self.final_error()) } else { Ok(()) }
+    }
+
+    /// Whether TLS has failed at every endpoint of a client that has never connected. Any other may only have met a rotation.
+    fn is_tls_misconfigured(&mut self, status: &Status, node: &NodeChannel) -> bool {
+        if self.client.members.check.has_connected() || !failure_of(status).cause.is_tls() {
+            return false;
+        }
+        self.tls_failures.insert(node.address.clone());
+        self.client.members.candidates().iter().all(|node| self.tls_failures.contains(&node.address))
     }
 
     /// Asks a node for the namespace's members, if its rejection suggests that they have changed. `None` also if it knows none.

@@ -10,12 +10,11 @@ use crate::Options;
 use crate::address::is_same_address;
 use crate::connections::{ConnectionPool, PING_TIMEOUT};
 use crate::distance::Distance;
-use crate::failures::RecentFailures;
+use crate::failures::{RecentFailures, timeout_failure};
 use crate::link::{Link, LinkDialer};
 use crate::relay::{Relay, RelayHooks, SpreadWarning, lock};
-use concur_core::internal::root_cause;
 use concur_directory::ClusterIdentity;
-use concur_tls::Dialer;
+use concur_tls::{ConnectCause, ConnectFailure, Dialer};
 use futures_util::future::{BoxFuture, Either, select_ok};
 use futures_util::stream::BoxStream;
 use hyper_util::rt::TokioIo;
@@ -40,7 +39,6 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 const DETOUR_DELAY: Duration = Duration::from_millis(250);
 /// A connection that is silent for this long may have reached another node than those that have responded.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
-pub(crate) const TIMEOUT_MESSAGE: &str = "the server did not respond within --timeout";
 
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterCheck {
@@ -80,6 +78,10 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 impl ClusterCheck {
     pub(crate) fn new(options: &Options) -> Arc<Self> {
         let endpoints: Vec<_> = options.endpoints.iter().map(|endpoint| concur_tls::address(endpoint)).collect();
+        for endpoint in &endpoints {
+            concur_tls::start_lookup(endpoint);
+        }
+
         let has_credentials = options.login.is_some() || !options.token.is_empty();
         Arc::new(Self {
             requires_tls: has_credentials && endpoints.iter().all(|endpoint| concur_tls::is_tls(endpoint)),
@@ -115,15 +117,16 @@ impl ClusterCheck {
     }
 
     /// Opens a connection that no client shares.
-    pub(crate) async fn connect(self: &Arc<Self>, address: &str, time_max: Duration) -> Result<Channel, String> {
+    pub(crate) async fn connect(self: &Arc<Self>, address: &str, time_max: Duration) -> Result<Channel, ConnectFailure> {
         let ping_timeout = PING_INTERVAL.max(time_max);
         let connector = CheckedConnector { check: self.clone(), address: concur_tls::address(address), ping_timeout, connect_count: None };
-        let endpoint = Endpoint::from_shared(concur_tls::url(address)).map_err(|error| error.to_string())?;
+        let endpoint = Endpoint::from_shared(concur_tls::url(address)).map_err(|error| ConnectFailure::of(&error))?;
         let endpoint = endpoint.connect_timeout(time_max).http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(ping_timeout);
 
+        concur_tls::await_first_lookup(address).await;
         let started_at = std::time::Instant::now();
-        let channel = timeout(time_max, endpoint.connect_with_connector(connector)).await.map_err(|_| TIMEOUT_MESSAGE)?;
-        channel.map_err(|error| if started_at.elapsed() >= time_max { TIMEOUT_MESSAGE.into() } else { root_cause(&error) })
+        let channel = timeout(time_max, endpoint.connect_with_connector(connector)).await.map_err(|_| timeout_failure())?;
+        channel.map_err(|error| if started_at.elapsed() >= time_max { timeout_failure() } else { ConnectFailure::of(&error) })
     }
 
     pub(crate) fn shared_connector(self: &Arc<Self>, address: &str, connect_count: Arc<AtomicU64>) -> CheckedConnector {
@@ -142,6 +145,11 @@ impl ClusterCheck {
         let advertised = concur_tls::address(advertised_url);
         let address = self.endpoints.iter().find(|endpoint| is_same_address(endpoint, &advertised)).cloned().unwrap_or(advertised);
         if self.is_indirect(&address) && !node.is_empty() { format!("{address}#{node}") } else { address }
+    }
+
+    /// Whether any endpoint has ever responded.
+    pub(crate) fn has_connected(&self) -> bool {
+        !lock(&self.indirect_endpoints).is_empty()
     }
 
     fn is_indirect(&self, endpoint: &str) -> bool {
@@ -214,7 +222,7 @@ impl ClusterCheck {
             *lock(&self.identity) = Some(shown.clone());
             return Ok(());
         }
-        Err(io::Error::other(format!("the node at {} belongs to another cluster", link.address)))
+        Err(ConnectFailure::new(ConnectCause::OtherCluster, format!("the node at {} belongs to another cluster", link.address)).into())
     }
 
     /// Whether an endpoint shows the new cluster, and none the old one.

@@ -1,8 +1,12 @@
-//! `RecentFailures` lets related clients avoid a node that has failed one of them.
+//! The failures of nodes. `RecentFailures` lets related clients avoid a node that has failed one of them.
 
+use crate::error::root_cause_message;
+use concur_directory::recovery::STARTING_KEY;
+use concur_tls::{ConnectCause, ConnectFailure};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use tonic::Status;
 
 /// How long a node that has failed is the last choice.
 const PENALTY_TIME: Duration = Duration::from_secs(30);
@@ -28,4 +32,17 @@ impl RecentFailures {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
         self.failed_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+pub(crate) fn timeout_failure() -> ConnectFailure {
+    ConnectFailure::new(ConnectCause::Timeout, "the server did not respond within --timeout")
+}
+
+/// Why a call has not reached a serving node.
+pub(crate) fn failure_of(status: &Status) -> ConnectFailure {
+    if let Some(source) = std::error::Error::source(status) {
+        return ConnectFailure::of(source);
+    }
+    let cause = if status.metadata().contains_key(STARTING_KEY) { ConnectCause::Starting } else { ConnectCause::Other };
+    ConnectFailure::new(cause, root_cause_message(status))
 }

@@ -5,7 +5,7 @@ use crate::connections::{CONNECTION_WINDOW_BYTES, PING_INTERVAL, STREAM_WINDOW_B
 use bytes::Bytes;
 use concur_core::Wire;
 use concur_directory::ClusterIdentity;
-use concur_tls::{Dialer, InProcessEndpoint};
+use concur_tls::{ConnectFailure, Dialer, InProcessEndpoint};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -93,11 +93,11 @@ impl LinkDialer {
 
     /// Connects, and asks the server anonymously who it is.
     pub(crate) async fn open(self, address: String) -> io::Result<Link> {
-        let socket = TokioIo::new(self.dialer.dial(&address).await?);
+        let socket = TokioIo::new(self.dialer.dial(&address).await.map_err(|error| ConnectFailure::of(&error))?);
         let mut builder = Builder::new(self.clone());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(self.ping_timeout);
         builder.initial_stream_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let (mut sender, connection) = builder.handshake(socket).await.map_err(io::Error::other)?;
+        let (mut sender, connection) = self.diagnose(&address, builder.handshake(socket).await).await?;
         self.execute(connection);
 
         let empty_message = http_body_util::Full::new(Bytes::from_static(&[0; 5]));
@@ -107,7 +107,8 @@ impl LinkDialer {
             .header(ClusterIdentity::METADATA_KEY, "AQ")
             .body(Body::new(empty_message));
         let sent_at = std::time::Instant::now();
-        let response = sender.send_request(request.map_err(io::Error::other)?).await.map_err(io::Error::other)?;
+        let response = sender.send_request(request.map_err(io::Error::other)?).await;
+        let response = self.diagnose(&address, response).await?;
         if response.status().is_server_error() {
             return Err(io::Error::other(format!("the proxy responded with {}", response.status())));
         }
@@ -118,6 +119,16 @@ impl LinkDialer {
         let peer_round_trip_ms = header_text(response.headers(), PEER_ROUND_TRIP_HEADER).and_then(|text| text.parse().ok());
         let peer_round_trip = Duration::from_millis(peer_round_trip_ms.unwrap_or(0));
         Ok(Link { sender, address, cluster, node, advertised_address, round_trip: sent_at.elapsed(), peer_round_trip })
+    }
+
+    /// Replaces the error of a connection that the server has closed, if TLS is the cause.
+    async fn diagnose<T>(&self, address: &str, result: hyper::Result<T>) -> Result<T, ConnectFailure> {
+        let symptom = match result {
+            Ok(value) => return Ok(value),
+            Err(error) => ConnectFailure::of(&error),
+        };
+        let diagnosis = concur_tls::diagnose(&self.dialer, address).await;
+        Err(diagnosis.filter(|failure| failure.cause.is_tls()).unwrap_or(symptom))
     }
 
     pub(crate) fn sample(&self, address: &str) -> Sampler {

@@ -7,11 +7,12 @@
 //! The nodes behind a load balancer become candidates once a probe is late, or only failed candidates are left.
 
 use crate::Options;
-use crate::cluster_check::{ClusterCheck, TIMEOUT_MESSAGE};
-use crate::error::root_cause_message;
+use crate::cluster_check::ClusterCheck;
+use crate::failures::{failure_of, timeout_failure};
 use crate::scope::{Probe, Scope, locate, probe_default_quorum};
 use concur_directory::PRIMARY_ALIAS;
 use concur_proto::concur::v1::MemberLocation;
+use concur_tls::ConnectFailure;
 use futures_util::stream::{BoxStream, StreamExt};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,7 +39,7 @@ pub(crate) struct Search<'a> {
     probed: BTreeSet<String>,
     /// The candidates whose probe is in flight.
     pending: BTreeSet<String>,
-    probes: JoinSet<(String, Result<Finding, String>)>,
+    probes: JoinSet<(String, Result<Finding, ConnectFailure>)>,
     /// The nodes that have responded, but were passed over.
     deferred: VecDeque<Node>,
     /// Whether a node has reported that it has no quorum.
@@ -46,8 +47,8 @@ pub(crate) struct Search<'a> {
     has_started_discovery: bool,
     /// The addresses of the voters, if a directory has named them.
     pub(crate) voters: Vec<String>,
-    /// The last failure of a voter, or else of any candidate.
-    pub(crate) failure: Option<String>,
+    /// The candidates that have failed.
+    pub(crate) failures: BTreeMap<String, ConnectFailure>,
     /// The response of a node outside the scope.
     pub(crate) rejection: Option<Status>,
 }
@@ -94,7 +95,7 @@ impl<'a> Search<'a> {
             has_seen_outage: false,
             has_started_discovery: false,
             voters: Vec::new(),
-            failure: None,
+            failures: BTreeMap::new(),
             rejection: None,
         }
     }
@@ -144,12 +145,18 @@ impl<'a> Search<'a> {
                     self.add_voters(&members);
                     self.rejection = Some(status);
                 }
-                Err(failure) if self.failure.is_none() || self.voters.is_empty() || self.voters.contains(&endpoint) => {
-                    self.failure = Some(failure);
+                Err(failure) => {
+                    self.failures.insert(endpoint, failure);
                 }
-                Err(_) => {}
             }
         }
+    }
+
+    /// The most telling failure of a voter, or else of any candidate.
+    #[cfg(feature = "admin")]
+    pub(crate) fn clearest_failure(&self) -> Option<&ConnectFailure> {
+        let clearest = self.failures.iter().max_by_key(|(address, failure)| (self.voters.contains(address), failure.cause));
+        clearest.map(|(_, failure)| failure)
     }
 
     /// Whether a node has denied that the namespace exists, and none has named its voters.
@@ -158,7 +165,7 @@ impl<'a> Search<'a> {
     }
 
     /// Starts a probe, and returns the first that ends.
-    async fn next_finding(&mut self) -> Option<(String, Result<Finding, String>)> {
+    async fn next_finding(&mut self) -> Option<(String, Result<Finding, ConnectFailure>)> {
         self.start_probe();
         if self.pending.iter().all(|address| self.has_failed(address)) {
             self.start_discovery();
@@ -232,6 +239,7 @@ impl<'a> Search<'a> {
         let open_channel = self.open_channels.remove(&endpoint);
         let has_other_endpoints = self.options.endpoints.len() > 1;
         self.probes.spawn(async move {
+            concur_tls::await_first_lookup(&endpoint).await;
             let started_at = tokio::time::Instant::now();
             let probe = async {
                 let channel = match open_channel {
@@ -242,7 +250,7 @@ impl<'a> Search<'a> {
 
                 // The connection has shown the distance.
                 let time_left = check.distance.timeout(&options).saturating_sub(started_at.elapsed());
-                timeout(time_left, examine(&scope, channel, &endpoint, has_choice)).await.map_err(|_| TIMEOUT_MESSAGE)?
+                timeout(time_left, examine(&scope, channel, &endpoint, has_choice)).await.map_err(|_| timeout_failure())?
             };
             let finding = probe.await;
             (endpoint, finding)
@@ -252,7 +260,7 @@ impl<'a> Search<'a> {
 }
 
 /// Probes one node. The primary namespace's quorum costs another round trip, so it is checked only if there is a choice of endpoints.
-async fn examine(scope: &Scope, channel: Channel, endpoint: &str, has_choice: bool) -> Result<Finding, String> {
+async fn examine(scope: &Scope, channel: Channel, endpoint: &str, has_choice: bool) -> Result<Finding, ConnectFailure> {
     let primary_quorum = async { if has_choice && scope.namespace().is_none() { probe_default_quorum(&channel).await } else { None } };
     let (probe, primary_quorum) = tokio::join!(scope.probe(&channel, endpoint), primary_quorum);
 
@@ -268,6 +276,6 @@ async fn examine(scope: &Scope, channel: Channel, endpoint: &str, has_choice: bo
         Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {
             Ok(Finding::Outside(status, locate(&channel, namespace).await.unwrap_or_default()))
         }
-        Err(status) => Err(root_cause_message(&status)),
+        Err(status) => Err(failure_of(&status)),
     }
 }

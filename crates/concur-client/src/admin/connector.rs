@@ -1,5 +1,6 @@
 //! `Connector` opens connections to the nodes of one scope, and logs in there.
 
+use super::connect_errors::{next_step, no_connection_error};
 use super::connection::{Connection, RequestKind};
 use super::error::{Error, ErrorKind, Result};
 use crate::auth_state::AuthState;
@@ -133,7 +134,8 @@ impl Connector {
         let mut search = searcher.search();
         let node = if self.scope == Scope::Cluster { search.next().await } else { search.next_responding().await };
         let Some(node) = node else {
-            return if self.needs_login() { Err(self.search_error(&search)) } else { Ok(self.clone()) };
+            let is_misconfigured = !search.failures.is_empty() && search.failures.values().all(|failure| failure.cause.is_tls());
+            return if self.needs_login() || is_misconfigured { Err(self.search_error(&search)) } else { Ok(self.clone()) };
         };
         let located = self.starting_at(&node.endpoint, &search.voters);
         match self.scope {
@@ -225,7 +227,7 @@ impl Connector {
     }
 
     pub(crate) async fn open_channel(&self, endpoint: &str) -> Result<Channel> {
-        self.check.connect(endpoint, self.timeout()).await.map_err(Error::unreachable)
+        self.check.connect(endpoint, self.timeout()).await.map_err(Error::of_connection)
     }
 
     pub(super) fn search(&self) -> Search<'_> {
@@ -235,24 +237,23 @@ impl Connector {
     /// Why a search has found no node.
     pub(super) fn search_error(&self, search: &Search<'_>) -> Error {
         let (endpoints, name) = (self.endpoints().join(", "), self.namespace_label());
-        let cause = search.failure.as_deref().unwrap_or_default();
-        match &search.rejection {
-            None => {
-                Error::unreachable(format!("cannot connect to {endpoints}: {cause}. Check that the cluster is running, or set --endpoints"))
-            }
-            Some(status) if search.is_unknown_namespace() => {
+        match (&search.rejection, search.clearest_failure()) {
+            (None, _) => no_connection_error(&self.options.endpoints, &search.failures),
+            (Some(status), _) if search.is_unknown_namespace() => {
                 Error::caused_by(ErrorKind::InvalidInput, DirectoryError::NotFound(status.message().into()))
             }
-            Some(status) if cause.is_empty() => {
+            (Some(status), None) => {
                 let is_wrong_input = search.voters.is_empty() && !self.purpose.uses_store();
                 let kind = if is_wrong_input { ErrorKind::InvalidInput } else { ErrorKind::Unreachable };
                 Error::new(kind, format!("no member of {name} was found through --endpoints: {}", status.message()))
             }
-            Some(_) => {
+            (Some(_), Some(failure)) => {
                 let addresses = if search.voters.is_empty() { endpoints } else { search.voters.join(", ") };
                 let balancers = self.check.balancers().join(" or ");
                 let route = if balancers.is_empty() { String::new() } else { format!(", and that {balancers} leads to one of them") };
-                Error::unreachable(format!("no member of {name} responds at {addresses}: {cause}. Check that its nodes are running{route}"))
+                let advice = next_step(failure.cause).map_or_else(|| format!("Check that its nodes are running{route}"), String::from);
+                let message = format!("no member of {name} responds at {addresses}: {failure}. {advice}");
+                Error::of_connection(failure.clone()).with_message(message)
             }
         }
     }

@@ -8,6 +8,7 @@ use crate::{Client, ClientError};
 use concur::membership::ChangeError;
 use concur_proto::concur::admin::v1::rejection::Reason;
 use concur_proto::concur::v1::StatusRequest;
+use concur_tls::{ConnectCause, ConnectFailure};
 use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,6 +64,11 @@ impl Error {
         matches!(self.kind, ErrorKind::Unreachable | ErrorKind::NoQuorum)
     }
 
+    /// Whether a server is running although no connection to it is usable: it is starting, or its TLS handshake fails.
+    pub fn has_found_running_server(&self) -> bool {
+        self.connect_cause().is_some_and(|cause| cause.is_tls() || cause == ConnectCause::Starting)
+    }
+
     /// The [`DirectoryError`], [`ClientError`] or [`IncompleteBackup`](super::IncompleteBackup) that caused it, or the [`ChangeError`] of a
     /// change that was rejected before it was sent.
     pub fn downcast_ref<E: std::error::Error + 'static>(&self) -> Option<&E> {
@@ -87,6 +93,18 @@ impl Error {
 
     pub(crate) fn caused_by(kind: ErrorKind, cause: impl std::error::Error + Send + Sync + 'static) -> Self {
         Self { kind, message: cause.to_string(), cause: Some(Arc::new(cause)) }
+    }
+
+    pub(crate) fn of_connection(failure: ConnectFailure) -> Self {
+        Self::caused_by(ErrorKind::Unreachable, failure)
+    }
+
+    pub(crate) fn connect_cause(&self) -> Option<ConnectCause> {
+        self.downcast_ref::<ConnectFailure>().map(|failure| failure.cause)
+    }
+
+    pub(crate) fn with_message(self, message: String) -> Self {
+        Self { message, ..self }
     }
 
     pub(crate) fn is(&self, kind: ErrorKind) -> bool {

@@ -46,7 +46,8 @@ impl Admin {
                 result => first_failure = first_failure.or(result.err()),
             }
         }
-        let failure = first_failure.unwrap_or_else(|| Error::unreachable(search.failure.as_deref().unwrap_or("add one to --endpoints")));
+        let failure = first_failure
+            .unwrap_or_else(|| Error::unreachable(search.clearest_failure().map_or("add one to --endpoints".into(), ToString::to_string)));
         Err(failure.with_context(&format!("none of {} can receive the snapshot", receivers.join(", "))))
     }
 

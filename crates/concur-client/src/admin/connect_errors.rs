@@ -1,0 +1,34 @@
+//! Explains why no endpoint gives a connection: each address's reason, and one next step.
+
+use super::error::Error;
+use crate::failures::timeout_failure;
+use concur_tls::{ConnectCause, ConnectFailure};
+use std::collections::BTreeMap;
+
+pub(super) fn no_connection_error(endpoints: &[String], failures: &BTreeMap<String, ConnectFailure>) -> Error {
+    let clearest = failures.values().max_by_key(|failure| failure.cause).cloned().unwrap_or_else(timeout_failure);
+    let next_step = next_step(clearest.cause).unwrap_or("Check that the cluster is running, or set --endpoints");
+
+    let message = if failures.values().all(|failure| *failure == clearest) {
+        format!("cannot connect to {}: {clearest}. {next_step}", endpoints.join(", "))
+    } else {
+        let lines = Vec::from_iter(failures.iter().map(|(address, failure)| format!("  {address}: {failure}")));
+        format!("cannot connect to any endpoint:\n{}\n{next_step}", lines.join("\n"))
+    };
+    Error::of_connection(clearest).with_message(message)
+}
+
+/// What the user can do, unless the server may simply be down.
+pub(super) fn next_step(cause: ConnectCause) -> Option<&'static str> {
+    Some(match cause {
+        ConnectCause::Other | ConnectCause::Timeout | ConnectCause::Refused | ConnectCause::OtherCluster => return None,
+        ConnectCause::Dns => "Check the host's name, and this machine's name servers",
+        ConnectCause::Starting => "Repeat the command once the nodes have started",
+        ConnectCause::LacksTls => "Write the endpoint with http://, or omit the TLS flags",
+        ConnectCause::NeedsTls => "Pass --cacert FILE, a host from the certificate in --endpoints, and --user if the cluster has users",
+        ConnectCause::Alert => "Pass a valid client certificate with --cert and --key",
+        ConnectCause::UntrustedCertificate => "Pass the cluster's CA with --cacert",
+        ConnectCause::WrongName => "Pass one of the certificate's hosts in --endpoints",
+        ConnectCause::InvalidCertificate => "Check this machine's clock, or replace the node's certificate, which needs no restart",
+    })
+}
