@@ -9,7 +9,6 @@ use concur_directory::{Applicant, BootstrapRecord, check_listed_name};
 use concur_peers::Newcomer;
 use concur_store::dir::{DataDir, read_checksummed, write_checksummed};
 use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -52,7 +51,7 @@ impl EnrolmentRecord {
         let path = data_dir.join(ENROLMENT_FILE);
         let decode = |bytes| match <(u8, Self)>::from_bytes(&Bytes::from(bytes)) {
             Ok((VERSION, record)) => Ok(record),
-            _ => Err(ErrorKind::InvalidData.into()),
+            _ => Err(crate::error::unknown_format()),
         };
         read_checksummed(&path).and_then(|contents| contents.map(decode).transpose()).map_err(read_error(
             &path,

@@ -25,7 +25,8 @@ pub enum NodeError {
     /// The recovered data is inconsistent.
     #[error(
         "group `{group}`: {error}. If a program with its own state machine wrote this data, start that program \
-         instead. Otherwise this node must not vote with this data: move the data directory away and let the node rejoin with an empty one"
+         instead, and undo any recent change of its version or configuration. Only if the other nodes have a quorum without this one, move \
+         the data directory away and let the node rejoin with an empty one"
     )]
     Corrupt {
         /// The namespace.
@@ -97,6 +98,11 @@ impl From<concur_http::ListenError> for NodeError {
 pub fn io(operation: impl Into<String>) -> impl FnOnce(std::io::Error) -> NodeError {
     let operation = operation.into();
     move |source| NodeError::Io { what: operation, source }
+}
+
+/// The error for a file that has a valid checksum, but cannot be decoded. After a downgrade every node may have one, so it is no damage.
+pub(crate) fn unknown_format() -> std::io::Error {
+    std::io::Error::new(ErrorKind::Unsupported, "the file is intact, but its format is unknown. Start the release that wrote it")
 }
 
 /// Returns a function that wraps the error of reading a file in the data directory. `if_damaged` follows the path only if the contents are

@@ -11,8 +11,8 @@ use crate::memory_budget::MemoryBudget;
 use crate::metadata_files;
 use crate::random::random_id;
 use bytes::Bytes;
-use concur_core::{BootCount, Corrupt, GroupId};
-use concur_peers::{Configuration, IDENTITY_LEVEL, KIND_LEVEL};
+use concur_core::{BootCount, Corrupt, GroupId, Ordering, Strategy};
+use concur_peers::{Configuration, FEATURE_LEVEL, IDENTITY_LEVEL, KIND_LEVEL};
 use concur_replica::RecoveredState;
 use concur_store::engine::{RedbStoredState, StoredStates};
 use std::sync::Arc;
@@ -38,6 +38,8 @@ pub(crate) struct RecoveredGroup {
     pub(crate) stored_cluster_id: Option<u64>,
     /// Whether the stored membership replaces the configured one.
     pub(crate) is_reconfigured: bool,
+    /// The stored configuration of a group in its first epoch, if the node's configuration now describes that group differently.
+    overriding_configuration: Option<Configuration>,
     recovered_state: RecoveredState,
     stored_state: RedbStoredState,
 }
@@ -65,15 +67,66 @@ impl GroupLauncher {
         if configuration.is_none() && membership.is_hosted && !membership.has_joined && membership.configuration.history.0 > 0 {
             return Err(corrupt_error(Corrupt::new("the recovered or restored state is missing")));
         }
+        if let Some(stored) = &configuration {
+            self.check_support(&membership, stored)?;
+            self.check_order(&membership)?;
+        }
+
+        let is_edited =
+            |stored: &Configuration| !membership.is_derived && stored.epoch.0 == 0 && !stored.is_initial(&membership.configuration);
+        let overriding_configuration = configuration.clone().filter(is_edited);
         let stored_cluster_id = configuration.as_ref().map(|configuration| configuration.cluster_id);
         let is_reconfigured = configuration.is_some_and(|configuration| self.adopt_stored_configuration(&mut membership, configuration));
         Ok(RecoveredGroup {
             membership,
             stored_cluster_id,
             is_reconfigured,
+            overriding_configuration,
             recovered_state: RecoveredState { records, state_entries },
             stored_state,
         })
+    }
+
+    /// Fails if this program cannot run a group. The replica would report that as corruption.
+    fn check_support(&self, membership: &Membership, stored: &Configuration) -> Result<(), NodeError> {
+        let reason = if stored.level > FEATURE_LEVEL {
+            format!("it uses feature level {}, but this binary supports only {FEATURE_LEVEL}: upgrade to a newer release", stored.level)
+        } else if self.strategy_of(membership, stored).is_none() {
+            format!("it uses an unknown strategy: {}. Start the release or the program that has it", stored.strategy)
+        } else {
+            return Ok(());
+        };
+        let what = format!("cannot run the namespace {}, whose data is intact", membership.group.name);
+        Err(NodeError::Io { what, source: std::io::Error::new(std::io::ErrorKind::Unsupported, reason) })
+    }
+
+    /// Fails if the configured order of a namespace was edited. No stored configuration has the order, so none could override it.
+    fn check_order(&self, Membership { group, is_derived, .. }: &Membership) -> Result<(), NodeError> {
+        let data_dir = &self.context.config.data_dir;
+        let is_per_key = group.order != Ordering::Total;
+        if *is_derived || !metadata_files::stored_namespaces(data_dir).contains(&(group.name.clone(), !is_per_key)) {
+            return Ok(());
+        }
+
+        let [stored, configured] = if is_per_key { ["total", "per-key"] } else { ["per-key", "total"] };
+        let difference = format!("namespace {} has the order {stored}, not {configured}", group.name);
+        Err(NodeError::OtherSystem { path: data_dir.clone(), difference })
+    }
+
+    fn strategy_of(&self, membership: &Membership, stored: &Configuration) -> Option<Strategy> {
+        let configured = Some(membership.group.strategy).filter(|strategy| strategy.traits.name == stored.strategy);
+        configured.or_else(|| (self.context.config.find_strategy)(&stored.strategy))
+    }
+
+    /// Gives a group the strategy, voters and quorums under which it has voted. A replica does that by itself only in later epochs.
+    fn override_edits(&self, membership: &mut Membership, stored: Option<Configuration>) {
+        let Some(stored) = stored else { return };
+        let strategy = self.strategy_of(membership, &stored).expect("the group was recovered, so its strategy is known");
+
+        membership.me = stored.member_by_name(&self.cluster_identity.name).map_or_else(|| stored.non_member_id(), |member| member.id);
+        membership.group.strategy = strategy;
+        membership.group.quorums = stored.quorums(&strategy);
+        membership.configuration = stored.with_addresses_of(&membership.configuration);
     }
 
     /// Updates a configured membership from the stored configuration. Returns whether the stored membership differs.
@@ -120,12 +173,13 @@ impl GroupLauncher {
 
     /// Prepares the start of a replica. `boot` is part of its batch ids, so it must differ for every start, even on a copy of the disk.
     pub(crate) fn prepare_launch(&self, group: RecoveredGroup, hosted: &HostedGroups, boot: BootCount) -> Result<GroupLaunch, NodeError> {
-        let RecoveredGroup { mut membership, is_reconfigured, recovered_state, stored_state, .. } = group;
+        let RecoveredGroup { mut membership, is_reconfigured, overriding_configuration, recovered_state, stored_state, .. } = group;
         let (context, (kind_name, kind)) = (self.context.clone(), self.kinds.kind_of(&membership.group)?);
         // The options of a group that was joined or found in the data come from its configuration, so there is nothing to compare.
         if !membership.is_hosted && (!membership.is_derived || !membership.group.kind.is_empty()) {
             metadata_files::check_group(&context.config, &membership.group, kind_name, is_reconfigured || membership.is_derived)?;
         }
+        self.override_edits(&mut membership, overriding_configuration);
         let id = membership.group.id;
         if let Some((_, settings)) = hosted.settings.get(&id) {
             membership.group.settings = settings.or(&membership.group.settings);
@@ -172,7 +226,9 @@ impl GroupLauncher {
     pub(crate) fn replay_group(&self, id: GroupId, records: Vec<Bytes>) -> Result<Option<SealedCopy>, GroupError> {
         let context = self.context.clone();
         let Some(membership) = self.hosted_membership(&HostedGroups::read(&context.config.data_dir)?, id)? else { return Ok(None) };
-        let RecoveredGroup { membership, recovered_state, stored_state, .. } = self.recover_group(membership, records)?;
+        let RecoveredGroup { mut membership, overriding_configuration, recovered_state, stored_state, .. } =
+            self.recover_group(membership, records)?;
+        self.override_edits(&mut membership, overriding_configuration);
         let settings = context.config.replica_settings(&membership, &context.local_identity, BootCount(random_id()));
         let (_, kind) = self.kinds.kind_of(&membership.group)?;
         Ok(kind.replay_group(UnstartedGroup {

@@ -23,7 +23,6 @@ use concur_directory::{DiskId, ForcedRecovery, HistoryRelation, Lineage};
 use concur_peers::Configuration;
 use concur_store::dir::{DataDir, Identity, Owner, read_checksummed, write_checksummed};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -230,7 +229,7 @@ impl LineageRecord {
         let path = dir.root().join(FILE_NAME);
         let decode = |bytes| match <(u8, Self)>::from_bytes(&Bytes::from(bytes)) {
             Ok((VERSION, record)) => Ok(record),
-            _ => Err(ErrorKind::InvalidData.into()),
+            _ => Err(crate::error::unknown_format()),
         };
         let stored = read_checksummed(&path).and_then(|contents| contents.map(decode).transpose()).map_err(read_error(
             &path,

@@ -19,7 +19,7 @@ pub(crate) fn fix_region(dir: &mut DataDir, config: &mut NodeConfig) -> Result<(
         Some(recorded) => {
             let reason = format!(
                 "this node is in the region {recorded}, but its file or flags say {region}. A node's region cannot change: start it with \
-                 {recorded}, or remove it from the cluster, move its data directory away and add it again"
+                 {recorded}. To relocate it, first remove it from the running cluster, and only then add it again with an empty data directory"
             );
             return Err(invalid_data_error(dir.root(), &reason));
         }

@@ -7,7 +7,6 @@ use concur_core::Wire;
 pub use concur_directory::HostedRecord;
 use concur_directory::HostingState;
 use concur_store::dir::{read_checksummed, write_checksummed};
-use std::io::ErrorKind;
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 
@@ -37,7 +36,7 @@ impl HostedGroups {
                 }
                 _ => None,
             };
-            state.map(Self).ok_or_else(|| ErrorKind::InvalidData.into())
+            state.map(Self).ok_or_else(crate::error::unknown_format)
         };
         read_checksummed(&path).and_then(|contents| contents.map_or(Ok(Self::default()), decode)).map_err(read_error(
             &path,

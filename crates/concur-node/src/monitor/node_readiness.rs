@@ -154,7 +154,10 @@ async fn check_listed_hosts(handle: &DirectoryHandle) -> Result<(), FailedCheck>
     let own_cluster = node.local_identity.link_cluster_id;
     let foreign = replies.iter().filter(|reply| matches!(reply, Ok(Ok(Presence::Member { cluster, .. })) if *cluster != own_cluster));
     if 2 * foreign.count() > replies.len() {
-        return fail("most listed nodes belong to another cluster; to join it, stop this node and move its data directory away");
+        return fail(
+            "most listed nodes belong to another cluster. If they have lost their disks, this node may have the only copy of the data: \
+             stop them, and run `concur recover`. Only if their cluster is the right one, move this node's data directory away",
+        );
     }
     Ok(())
 }
