@@ -156,18 +156,31 @@ pub(crate) fn rebalance_votes<'a>(
         |member: &&Member| !learners.contains(&member.name) && directory.nodes.get(&member.name).is_some_and(|node| node.incarnation != 0);
     let observers = configuration.members.iter().filter(|member| member.role == Role::Observer).filter(is_fit).filter(may_vote);
     let (fit_count, voter_count) = (voters().filter(is_fit).count(), voters().count());
-    let wanted_count = directory_voter_count(voters().filter(is_fit).chain(observers.clone()).map(region_of));
+    let eligible = voters().filter(is_fit).chain(observers.clone());
+    let wanted_count = match configuration.counts {
+        None => directory_voter_count(eligible.map(region_of)),
+        Some((prepare, accept, _)) => custom_voter_count(eligible.count(), prepare as usize, accept as usize),
+    };
     let candidate = observers
         .filter(|member| reachable.contains(&member.name) && !directory.awaits_node(&member.name))
         .min_by_key(|member| voters_in_region(member));
     let most_crowded = voters().filter(is_fit).max_by_key(|member| (voters_in_region(member), !reachable.contains(&member.name)));
     let improves_spread =
         |candidate: &'a Member| most_crowded.is_some_and(|crowded| voters_in_region(candidate) + 1 < voters_in_region(crowded));
-    if voter_count > wanted_count {
+    let candidate = candidate.filter(|candidate| fit_count < wanted_count || improves_spread(candidate));
+
+    // With another voter, quorums of fixed sizes might not intersect. The departing voter then makes room for its successor.
+    let needs_room = configuration.counts.is_some() && candidate.is_some() && voter_count == wanted_count;
+    if voter_count > wanted_count || needs_room {
         return voters().find(|member| !is_fit(member)).or(most_crowded).map(|member| Change::Demote { id: member.id });
     }
-    let candidate = candidate.filter(|candidate| fit_count < wanted_count || improves_spread(candidate))?;
-    Some(Change::Promote { id: candidate.id, incarnation: 0 })
+    Some(Change::Promote { id: candidate?.id, incarnation: 0 })
+}
+
+/// The number of voters under quorums of fixed sizes: enough for each quorum, and so few that the quorums intersect.
+fn custom_voter_count(eligible_count: usize, prepare: usize, accept: usize) -> usize {
+    let intersecting_max = (prepare + accept).saturating_sub(1);
+    eligible_count.min(5).min(intersecting_max).max(prepare).max(accept)
 }
 
 /// The number of the directory's voters, given the region of each node that may vote: five if there are enough nodes, unless only three

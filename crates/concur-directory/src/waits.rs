@@ -23,9 +23,12 @@ impl AdminReply {
     pub fn diagnose(&mut self, find_strategy: fn(&str) -> Option<Strategy>) {
         self.outages = self.directory.outages(&self.availability, find_strategy);
         let reachable = self.reachable_nodes();
-        for (_, namespace) in self.directory.live_namespaces() {
-            let next =
-                next_change(&self.directory, namespace, &reachable).map(|change| namespace.configuration.next(&change, find_strategy));
+        for (id, namespace) in self.directory.live_namespaces() {
+            let mut change = next_change(&self.directory, namespace, &reachable);
+            if change.is_none() && self.directory.is_on_every_node(id) {
+                change = self.directory.next_primary_change(&namespace.configuration, &reachable, &self.availability.absent);
+            }
+            let next = change.map(|change| namespace.configuration.next(&change, find_strategy));
             match next {
                 // Only the leader knows a learner's disk, and it may know more strategies.
                 None | Some(Ok(_) | Err(ChangeError::NotSeen { .. } | ChangeError::NoStrategy { .. })) => {}
