@@ -95,7 +95,7 @@ impl Kind for StoreKind {
         let mut watch_hub = WatchHub::new(limits, serving_state.clone(), store.watch_stats().clone(), kv.revision());
         watch_hub.request_log = local.request_log.clone();
         let (state_file, last_alive_ms) = (context.state_file.clone(), context.last_alive_ms);
-        let tasks = StoreTasks::new(StoreTasksOptions {
+        let options = StoreTasksOptions {
             watch_requests,
             serving_state,
             watch_hub,
@@ -104,7 +104,7 @@ impl Kind for StoreKind {
             state_file,
             last_alive_ms,
             resolver: ResolverTask::new(context.config.election_timeout),
-        });
-        Some(Attachment { tasks: Box::new(tasks), service: Box::new(store) })
+        };
+        Some(Attachment { tasks: Box::new(StoreTasks::new(options, kv)), service: Box::new(store) })
     }
 }

@@ -18,7 +18,7 @@ use crate::watch::{WatchHub, WatchRequest};
 use bytes::Bytes;
 use concur_core::{StateMachine, Wire};
 use concur_kv::cross_txn::CrossCommand;
-use concur_kv::{AlarmKind, AutoCompaction, Command, Kv, Retention};
+use concur_kv::{AlarmKind, AuthRevision, AutoCompaction, Command, Kv, Retention, Revision};
 use concur_node::finding::{Cause, Finding};
 use concur_node::handle::{Answer, GroupStatus};
 use concur_node::{GroupTasks, LocalReplica, Urgency};
@@ -68,10 +68,14 @@ pub(crate) struct StoreTasks {
     per_key_maintenance: PerKeyMaintenance,
     /// [`Kv::non_renewal_count`] at the last tick.
     non_renewal_count: u64,
+    /// The same count and the revision, when the engine was last asked to sync. An expiry changes only the second.
+    synced_version: (u64, Revision),
+    /// Whether auth was enabled after the last step, and its revision.
+    access_version: (bool, AuthRevision),
 }
 
 impl StoreTasks {
-    pub(crate) fn new(options: StoreTasksOptions) -> Self {
+    pub(crate) fn new(options: StoreTasksOptions, kv: &Kv) -> Self {
         options.serving_state.hold_clients();
         let auto_compaction = AutoCompaction::new(options.retention);
         let leader_seen_wall_ms = options.last_alive_ms;
@@ -89,6 +93,8 @@ impl StoreTasks {
             expiry_reporter: ExpiryReporter::default(),
             per_key_maintenance: PerKeyMaintenance::default(),
             non_renewal_count: 0,
+            synced_version: (0, kv.revision()),
+            access_version: (kv.auth().is_enabled(), kv.auth().revision()),
         }
     }
 
@@ -257,6 +263,16 @@ impl GroupTasks<Kv> for StoreTasks {
     /// idle leases, and a restart replays up to a minute more of the log.
     fn may_defer_writes(&mut self, kv: &Kv) -> bool {
         std::mem::replace(&mut self.non_renewal_count, kv.non_renewal_count()) == kv.non_renewal_count() && kv.awaits_time()
+    }
+
+    fn has_data_changed(&mut self, kv: &Kv) -> bool {
+        let version = (kv.non_renewal_count(), kv.revision());
+        std::mem::replace(&mut self.synced_version, version) != version
+    }
+
+    fn has_access_changed(&mut self, kv: &Kv) -> bool {
+        let version = (kv.auth().is_enabled(), kv.auth().revision());
+        std::mem::replace(&mut self.access_version, version) != version
     }
 
     fn fill_status(&self, machine: &Kv, status: &mut GroupStatus) {

@@ -11,6 +11,7 @@
 //!
 //! A driver makes no node-wide decisions, and groups never move between drivers.
 
+mod access_barrier;
 mod change_support;
 mod clock;
 mod event_loop;

@@ -59,6 +59,8 @@ pub(crate) struct TreeTasks {
     quorum_probe: QuorumProbe,
     request_timeout: Duration,
     is_closed: bool,
+    /// The last zxid that the engine was asked to sync.
+    synced_zxid: u64,
 }
 
 impl TreeTasks {
@@ -89,6 +91,7 @@ impl TreeTasks {
             quorum_probe: QuorumProbe::default(),
             request_timeout,
             is_closed: false,
+            synced_zxid: 0,
         }
     }
 
@@ -334,6 +337,10 @@ impl GroupTasks<Tree> for TreeTasks {
 
     fn has_pending_work(&self) -> bool {
         self.connections.has_turns() && self.accepts_requests()
+    }
+
+    fn has_data_changed(&mut self, machine: &Tree) -> bool {
+        std::mem::replace(&mut self.synced_zxid, machine.zxid().0) != machine.zxid().0
     }
 
     fn fill_status(&self, machine: &Tree, status: &mut GroupStatus) {

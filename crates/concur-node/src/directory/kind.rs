@@ -78,6 +78,12 @@ impl GroupTasks<Directory> for CopyPublisher {
         false
     }
 
+    fn has_access_changed(&mut self, directory: &Directory) -> bool {
+        let differs =
+            |copy: &Arc<Directory>| copy.operators != directory.operators || copy.strict_access_grace_s != directory.strict_access_grace_s;
+        self.copies.borrow().as_ref().is_some_and(differs)
+    }
+
     fn fill_status(&self, directory: &Directory, status: &mut GroupStatus) {
         status.gauges.insert("directory_version", directory.version);
     }

@@ -46,6 +46,15 @@ pub trait GroupTasks<M> {
     fn may_defer_writes(&mut self, _machine: &M) -> bool {
         false
     }
+    /// Whether clients have changed data since the last call. The engine then syncs it within about two seconds, because a member that
+    /// restarts without a quorum serves its stored state.
+    fn has_data_changed(&mut self, _machine: &M) -> bool {
+        false
+    }
+    /// Whether users or permissions have changed since the last call. The step's replies then wait until the engine has stored that.
+    fn has_access_changed(&mut self, _machine: &M) -> bool {
+        false
+    }
     /// Adds the tasks' fields to the group's status.
     fn fill_status(&self, machine: &M, status: &mut GroupStatus);
     /// Whether a command may grow the state. Only such commands are rejected when the disk is full.

@@ -1,6 +1,7 @@
 //! `ReplicaGroup` implements [`Group`] for one type of state machine: it connects a replica to its handle and its background tasks, and
 //! performs its effects.
 
+use super::access_barrier::AccessBarrier;
 use super::change_support::{KnownPeers, missing_upgrade};
 use super::clock::{Clock, ConnectedNodes};
 use super::group::{Group, GroupIo, GroupNotice, NodeLoad, StorageStatus, TICK_INTERVAL, next_tick};
@@ -42,6 +43,9 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     requests: mpsc::Receiver<GroupRequest<M>>,
     request_buffer: Vec<GroupRequest<M>>,
     held_commands: Vec<HeldCommand<M>>,
+    access_barrier: AccessBarrier,
+    /// The access rules have changed, and the engine has not been told to sync them.
+    needs_access_sync: bool,
     output: Output,
     /// The last ticket for which the group has requested a sync.
     awaited_ticket: Option<concur_core::Ticket>,
@@ -104,7 +108,10 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
         match notice {
             GroupNotice::Envelope { from, bytes } => local.offer_event_from(from, |from| Event::Message { from, bytes }),
             GroupNotice::LogDurable(ticket) => local.enqueue_event(Event::RecordsDurable(ticket)),
-            GroupNotice::StateStored(frontier) => local.enqueue_event(Event::StateStored(*frontier)),
+            GroupNotice::StateStored(frontier) => {
+                self.access_barrier.record_stored(&frontier);
+                local.enqueue_event(Event::StateStored(*frontier));
+            }
             GroupNotice::WriteCheckpoint => {
                 // The next checkpoint waits until the engine has stored more.
                 self.write_deadline = local.now;
@@ -192,6 +199,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
     }
 
     fn reply_and_append(&mut self, io: &mut GroupIo<'_>) -> bool {
+        self.pass_access_barrier();
         let (id, has_replies) = (self.local.id, !self.output.replies.is_empty());
         self.local.send_replies(&mut self.output);
         self.deliver_task_responses();
@@ -224,6 +232,10 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             // The requests must see all changes so far.
             with_engine(io, |write_behind| write_behind.write_pending_changes(self.local.id, &mut self.local.replica, None).map(drop));
             self.local.engine_requests.drain(..).for_each(|request| io.host.report(Report::EngineRequest(self.local.id, request)));
+        }
+        if self.needs_access_sync && !self.local.replica.is_applying() {
+            self.needs_access_sync = false;
+            with_engine(io, |write_behind| write_behind.sync_urgently(self.local.id, &mut self.local.replica));
         }
         if self.can_flush() {
             self.is_flush_requested = false;
@@ -351,6 +363,8 @@ impl<M: StateMachine> ReplicaGroup<M> {
             used_resources_at: None,
             is_flush_requested: false,
             is_closing: false,
+            access_barrier: AccessBarrier::default(),
+            needs_access_sync: false,
             responsive_nodes: Arc::default(),
             needs_first_read: true,
             peers: KnownPeers::new(),
@@ -553,6 +567,17 @@ impl<M: StateMachine> ReplicaGroup<M> {
         }
     }
 
+    fn pass_access_barrier(&mut self) {
+        let replica = &self.local.replica;
+        if self.output.has_state_changed && self.tasks.as_mut().is_some_and(|tasks| tasks.has_access_changed(replica.machine())) {
+            self.needs_access_sync = true;
+            self.access_barrier.hold(&mut self.output, replica.mark().frontier, self.local.now);
+        }
+        if self.access_barrier.is_holding() {
+            self.access_barrier.release(&mut self.output, self.local.now);
+        }
+    }
+
     fn handle_begin_shutdown(&mut self) {
         self.local.is_stopping = true;
         self.local.enqueue_event(Event::Shutdown);
@@ -582,14 +607,18 @@ impl<M: StateMachine> ReplicaGroup<M> {
         }
         self.local.check_gate(self.local.now);
         self.local.expire_held_requests();
+        // Only a step releases the replies whose deadline has passed.
+        self.local.has_new_events |= self.access_barrier.is_holding();
         self.local.skip_file.record(self.local.id, self.local.replica.measured_skip());
         self.trim_memory();
         let LocalReplica { id, replica, now, .. } = &mut self.local;
         let may_defer = self.tasks.as_mut().is_some_and(|tasks| tasks.may_defer_writes(replica.machine()));
         let is_deferring = replica.defer_writes(may_defer && *now < self.write_deadline);
+        let has_data_changed = !replica.is_applying() && self.tasks.as_mut().is_some_and(|tasks| tasks.has_data_changed(replica.machine()));
         let mut has_deferred_writes = false;
         with_engine(io, |write_behind| {
-            if !is_deferring {
+            write_behind.is_sync_requested |= has_data_changed;
+            if !is_deferring || has_data_changed {
                 has_deferred_writes = write_behind.write_pending_changes(*id, replica, Some(*now))?;
                 self.write_deadline = if has_deferred_writes { *now } else { *now + WRITE_DEFERRAL_MAX };
             }

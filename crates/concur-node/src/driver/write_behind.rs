@@ -32,7 +32,7 @@ const SPLIT_BODIES_LEVEL: u32 = 6;
 const FLUSH_THRESHOLD_BYTES: usize = 512 << 10;
 /// How long smaller changes wait for others to share their transaction.
 const FLUSH_DELAY: Duration = Duration::from_secs(1);
-/// The interval between syncs of few changes. A restart replays them from the log.
+/// The interval between syncs that no group requests, as for ticks and renewals. A restart replays them from the log.
 const SYNC_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The buffer exceeds this size only if the engine cannot keep up.
 const BUFFERED_BYTES_MAX: usize = 128 << 20;
@@ -336,6 +336,13 @@ impl WriteBehindQueue {
             self.next_sync_at = Instant::now() + SYNC_INTERVAL_MAX;
         }
         self.submit_commands()
+    }
+
+    /// Writes a group's latest changes, and syncs them without pacing.
+    pub(crate) fn sync_urgently<M: StateMachine>(&mut self, group: GroupId, replica: &mut Replica<M>) -> Result<(), EngineError> {
+        self.write_pending_changes(group, replica, None)?;
+        self.engine.expedite_sync();
+        self.enqueue(EngineCommand::Sync)
     }
 
     /// Enqueues a command after all earlier changes.
