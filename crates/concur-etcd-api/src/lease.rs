@@ -104,12 +104,15 @@ impl Etcd {
             let state = self.store.serving_state().clone();
             Box::pin(async move { state.leader_lost().await }) as Pin<Box<dyn Future<Output = ()> + Send>>
         });
+        let state = self.store.serving_state().clone();
+        let stopping = Box::pin(async move { state.stopping().await });
         let credentials = Arc::new(concur_kv_grpc::credentials_from(request.metadata(), request.extensions()));
         let (etcd, requests) = (self.clone(), request.into_inner());
         Ok(Response::new(KeepAliveStream {
             etcd,
             credentials,
             leader_lost,
+            stopping,
             requests,
             end_status: None,
             pending_renewal: None,
@@ -196,6 +199,7 @@ pub struct KeepAliveStream {
     credentials: Arc<Credentials>,
     /// Completes when the client requires a leader and none has been known for a while.
     leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    stopping: Pin<Box<dyn Future<Output = ()> + Send>>,
     requests: Streaming<pb::LeaseKeepAliveRequest>,
     /// Set when the request stream has ended, with its error if there was one.
     end_status: Option<Option<Status>>,
@@ -229,6 +233,9 @@ impl Stream for KeepAliveStream {
             if !ids.is_empty() {
                 self.pending_renewal = Some(Box::pin(self.etcd.clone().renew_leases(ids, self.credentials.clone())));
                 continue;
+            }
+            if self.end_status.is_none() && self.stopping.as_mut().poll(cx).is_ready() {
+                self.end_status = Some(Some(crate::rejection_status(concur_kv_service::StoreRequestError::Stopped)));
             }
             return match &mut self.end_status {
                 None => Poll::Pending,

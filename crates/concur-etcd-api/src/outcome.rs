@@ -3,7 +3,8 @@
 //! A key-value or lease call proposes at most one command that succeeds, and reports a failure after it as `Unknown`. Other calls, such as
 //! a lock's, may fail after a first write, so only their rejection before they start is marked.
 
-use concur_proto::metadata::NOT_APPLIED;
+use concur_proto::cause::ErrorCause;
+use concur_proto::metadata::{ERROR_CAUSE, NOT_APPLIED};
 use http::{HeaderMap, HeaderValue};
 use tonic::{Code, Status};
 
@@ -14,14 +15,24 @@ pub(crate) fn is_atomic_call(path: &str) -> bool {
 
 /// Marks the error of an atomic call, if it is a rejection.
 pub(crate) fn mark_status(status: Status) -> Status {
-    if is_rejection(status.code()) { concur_kv_grpc::not_applied(status) } else { status }
+    if is_rejection(status.code()) || has_stopped_serving(status.metadata().as_ref()) {
+        concur_kv_grpc::not_applied(status)
+    } else {
+        status
+    }
 }
 
 /// Like [`mark_status`], for the headers of a response.
 pub(crate) fn mark_headers(headers: &mut HeaderMap) {
-    if headers.get(Status::GRPC_STATUS).is_some_and(|code| is_rejection(Code::from_bytes(code.as_bytes()))) {
+    if headers.get(Status::GRPC_STATUS).is_some_and(|code| is_rejection(Code::from_bytes(code.as_bytes())) || has_stopped_serving(headers))
+    {
         headers.insert(NOT_APPLIED, HeaderValue::from_static("true"));
     }
+}
+
+/// A member gives this cause only for a request that it has not proposed.
+fn has_stopped_serving(headers: &HeaderMap) -> bool {
+    headers.get(ERROR_CAUSE).is_some_and(|cause| cause == ErrorCause::Unavailable.name())
 }
 
 /// `Unavailable` also reports a timeout, and `OutOfRange` an applied write whose response is too large.
@@ -33,12 +44,13 @@ fn is_rejection(code: Code) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use concur_kv_service::StoreRequestError::{Busy, NoLeader, NoSpace, Stopped, TimedOut};
+    use concur_kv_service::StoreRequestError::{Busy, Interrupted, NoLeader, NoSpace, Stopped, TimedOut};
 
     #[test]
     fn only_certain_rejections_are_marked() {
         let is_marked = |error| mark_status(crate::rejection_status(error)).metadata().contains_key(NOT_APPLIED);
-        assert_eq!([Busy, NoSpace, TimedOut, NoLeader, Stopped].map(is_marked), [true, true, false, false, false]);
+        assert!([Busy, NoSpace, Stopped].into_iter().all(is_marked));
+        assert!(![TimedOut, NoLeader, Interrupted].into_iter().any(is_marked));
         assert!(![Code::Ok, Code::OutOfRange, Code::Unknown, Code::Internal].into_iter().any(is_rejection));
     }
 }

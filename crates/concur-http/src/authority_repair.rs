@@ -67,6 +67,30 @@ impl<S: AsyncRead + Unpin> AuthorityRepairStream<S> {
         self.ready_bytes.extend_from_slice(&prefix[..received_len]);
         Ok(prefix == PREFACE)
     }
+
+    /// Reads until the client's first request begins. The next read returns those bytes again.
+    pub(super) async fn await_request(&mut self) -> io::Result<()> {
+        if !self.is_http2().await? {
+            return Ok(());
+        }
+
+        let mut received = BytesMut::new();
+        let mut frame_start = PREFACE.len();
+        while frame_start < HEADERS_FRAME_BYTES_MAX {
+            match received.get(frame_start..frame_start + FRAME_HEADER_BYTES) {
+                Some(&[_, _, _, HEADERS, ..]) => break,
+                Some(&[a, b, c, ..]) => frame_start += FRAME_HEADER_BYTES + u32::from_be_bytes([0, a, b, c]) as usize,
+                _ => {
+                    if self.read_buf(&mut received).await? == 0 {
+                        break;
+                    }
+                }
+            }
+        }
+        received.extend_from_slice(&self.ready_bytes);
+        self.ready_bytes = received;
+        Ok(())
+    }
 }
 
 impl ScanState {

@@ -17,6 +17,7 @@ mod duplex_limits;
 #[doc(hidden)]
 pub mod fuzzing;
 mod header_timeout;
+mod http1_drain;
 mod http2;
 mod http2_stream;
 mod http_rules;

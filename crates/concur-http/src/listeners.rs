@@ -173,6 +173,13 @@ impl Listeners {
         self
     }
 
+    /// Keeps gRPC's balancers from choosing a server that only refuses. They wait for its HTTP/2 preface before they send a call, so the
+    /// server sends that only to a client that has not waited.
+    pub fn hidden_from_balancers(mut self) -> Self {
+        self.dispatch.withholds_preface = true;
+        self
+    }
+
     /// Serves connections as `dispatch` specifies.
     pub fn with_dispatch(self, dispatch: Dispatch) -> Self {
         Self { dispatch, ..self }

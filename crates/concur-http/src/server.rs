@@ -9,7 +9,7 @@
 //! and headers. A connection above the limit receives an error in its own protocol and is closed shortly after. Beyond
 //! [`REJECTED_CONNECTIONS_MAX`] such connections, new ones are closed immediately.
 //!
-//! On the stop signal the listener closes, and each connection receives GOAWAY (or `Connection: close`). In-flight requests may finish
+//! On the stop signal the listener closes, and each connection receives GOAWAY (or see `http1_drain`). In-flight requests may finish
 //! until the drain deadline, when the remaining connections are aborted.
 //!
 //! The TLS handshake runs in the connection's task, with a timeout. While [`HANDSHAKES_MAX`] are in progress, further clients wait in the
@@ -24,6 +24,7 @@
 //! Request deadlines are enforced by the services.
 
 use crate::descriptor_budget::{DescriptorCharge, share_of_reserve};
+use crate::http1_drain::{DrainedStream, Http1Drain, LINGER_TIME};
 use crate::http2::Http2Service;
 use crate::interceptor::ConnectionInterceptor;
 use crate::limits::ServeLimits;
@@ -93,6 +94,8 @@ pub struct Dispatch {
     pub(crate) interceptor: ConnectionInterceptor,
     /// Whether the connections are exempt from the descriptor budget.
     pub(crate) uses_reserve: bool,
+    /// Whether an HTTP/2 client gets the server's preface only after its first request.
+    pub(crate) withholds_preface: bool,
     /// Serves HTTP/2 requests instead of hyper.
     http2_service: Option<Arc<dyn Http2Service>>,
     threads: Arc<ClientThreads>,
@@ -106,6 +109,7 @@ impl Dispatch {
         Ok(Self {
             interceptor: ConnectionInterceptor::default(),
             uses_reserve: false,
+            withholds_preface: false,
             http2_service: Some(Arc::new(service)),
             threads: Arc::new(ClientThreads::start(threads)?),
             open_count: Arc::default(),
@@ -179,6 +183,7 @@ where
             remote_address,
             tls: tls.clone(),
             interceptor: ConnectionInterceptor::default(),
+            withholds_preface: dispatch.withholds_preface,
             http2_service: None,
             connection_builder: builder.clone(),
             stop: stop.clone(),
@@ -292,6 +297,7 @@ struct Connection {
     tls: Option<Arc<ServerTls>>,
     handshake_permit: Option<OwnedSemaphorePermit>,
     traffic: Arc<TrafficCounters>,
+    withholds_preface: bool,
     http2_service: Option<Arc<dyn Http2Service>>,
     limits: Arc<ServeLimits>,
     connection_builder: Arc<Builder<TokioExecutor>>,
@@ -340,16 +346,30 @@ impl Connection {
             header_timeout: header_timeout.clone(),
         });
         let serve_future = async {
+            let mut stop_before_request = self.stop.clone();
             let mut stop = pin!(wait_for_stop(&mut self.stop));
+            if self.withholds_preface {
+                tokio::select! {
+                    result = stream.await_request() => result?,
+                    () = &mut stop => return Ok(()),
+                }
+            }
             if let Some(http2_service) = &self.http2_service {
+                // The client has connected, so its request is probably on the way.
+                let linger = async {
+                    wait_for_stop(&mut stop_before_request).await;
+                    tokio::time::sleep(LINGER_TIME).await;
+                };
                 let is_http2 = tokio::select! {
                     is_http2 = stream.is_http2() => is_http2?,
-                    () = &mut stop => return Ok(()),
+                    () = linger => return Ok(()),
                 };
                 if is_http2 {
                     return crate::http2::serve(stream, &**http2_service, &client, &self.limits, stop).await;
                 }
             }
+            let drain = Arc::<Http1Drain>::default();
+            let service_drain = drain.clone();
             let service_header_timeout = header_timeout.clone();
             let service = service_fn(move |mut request: Request<Incoming>| {
                 // The previous response on this connection may have been a long one.
@@ -358,13 +378,27 @@ impl Connection {
                 service_header_timeout.mark_complete();
                 // Only peers reach hyper's HTTP/2.
                 let limit_body = if request.version() < Version::HTTP_2 { BudgetedBody::wrap } else { std::convert::identity };
+                let drain = service_drain.clone();
+                let is_reusable = drain.record_request(&request);
                 let response = service.clone().call(request);
-                async move { response.await.map(|response| response.map(limit_body)) }
+                async move {
+                    let mut response = response.await?.map(limit_body);
+                    drain.record_response(&mut response, is_reusable);
+                    Ok::<_, Infallible>(response)
+                }
             });
-            let mut serve_future = pin!(self.connection_builder.serve_connection(TokioIo::new(stream), service));
+            let stream = TokioIo::new(DrainedStream::new(stream, drain.clone()));
+            let mut serve_future = pin!(self.connection_builder.serve_connection(stream, service));
+            let linger = async {
+                stop.await;
+                if self.http2_service.is_some() {
+                    drain.start();
+                    tokio::time::sleep(LINGER_TIME).await;
+                }
+            };
             tokio::select! {
                 result = serve_future.as_mut() => return result,
-                () = stop => serve_future.as_mut().graceful_shutdown(),
+                () = linger => serve_future.as_mut().graceful_shutdown(),
             }
             serve_future.await
         };

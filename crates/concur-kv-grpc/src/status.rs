@@ -32,6 +32,7 @@ pub fn rejection_status(rejection: StoreRequestError) -> Status {
         }
         StoreRequestError::Diverged => Status::unavailable(format!("concur: {}", StoreRequestError::Diverged)),
         StoreRequestError::Stopped => ErrorCause::Unavailable.attach(Status::new(Code::Unavailable, "etcdserver: server stopped")),
+        StoreRequestError::Interrupted => ErrorCause::OutcomeUnknown.attach(Status::new(Code::Unavailable, "etcdserver: server stopped")),
         StoreRequestError::Unsupported(reason) => Status::unimplemented(reason),
     }
 }

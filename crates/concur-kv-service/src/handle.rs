@@ -47,9 +47,12 @@ pub enum StoreRequestError {
     /// The disk is full; the request had no effect. Deletions and compactions are still accepted.
     #[error("the disk is full")]
     NoSpace,
-    /// The node is stopping.
+    /// The node is stopping; the request had no effect.
     #[error("the node is stopping")]
     Stopped,
+    /// The node has stopped during the request. A command may still be applied.
+    #[error("the node is stopping")]
+    Interrupted,
     /// This member's state differs from the majority's; the request had no effect.
     #[error("this member's state has diverged; use another member")]
     Diverged,
@@ -239,7 +242,7 @@ impl StoreHandle {
     pub fn to_store_error(&self, rejection: Refused) -> StoreRequestError {
         match rejection {
             Refused::Busy => StoreRequestError::Busy,
-            Refused::Unknown if self.group.is_closed() => StoreRequestError::Stopped,
+            Refused::Unknown if self.group.is_closed() => StoreRequestError::Interrupted,
             Refused::Expired | Refused::Unknown if self.serving_state.leader() == 0 => StoreRequestError::NoLeader,
             Refused::Expired | Refused::Unknown => StoreRequestError::TimedOut,
             Refused::Stopping if self.serving_state.is_diverged() => StoreRequestError::Diverged,

@@ -24,7 +24,7 @@ pub struct ServingState {
     member_id: AtomicU64,
     history: AtomicU64,
     feature_level: AtomicU32,
-    is_stopping: AtomicBool,
+    is_stopping: watch::Sender<bool>,
     is_removed: AtomicBool,
     is_diverged: AtomicBool,
     is_per_key: AtomicBool,
@@ -127,7 +127,12 @@ impl ServingState {
 
     /// Whether the node is stopping.
     pub fn is_stopping(&self) -> bool {
-        self.is_stopping.load(Ordering::Relaxed)
+        *self.is_stopping.borrow()
+    }
+
+    /// Waits until the node is stopping.
+    pub async fn stopping(&self) {
+        let _ = self.is_stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
     }
 
     /// Sets the leader (0 if unknown) and its term. The term never decreases.
@@ -243,7 +248,7 @@ impl ServingState {
 
     /// Marks the node as stopping, and releases the waiting clients.
     pub fn set_stopping(&self) {
-        self.is_stopping.store(true, Ordering::Relaxed);
+        self.is_stopping.send_if_modified(|is_stopping| !std::mem::replace(is_stopping, true));
         self.serve_clients();
     }
 }

@@ -330,6 +330,11 @@ impl GroupTasks<Kv> for StoreTasks {
         self.options.serving_state.set_disk_full(is_full);
     }
 
+    fn redirect_clients(&mut self) {
+        self.options.watch_hub.send_final_progress();
+        self.close();
+    }
+
     fn close(&mut self) {
         self.options.serving_state.set_stopping();
         self.options.watch_hub.close();

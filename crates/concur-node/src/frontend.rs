@@ -39,4 +39,8 @@ pub struct FrontendContext<'n> {
     pub tasks: &'n mut JoinSet<()>,
     /// Becomes true when the listeners must close and finish their in-flight requests.
     pub close_signal: watch::Receiver<bool>,
+    /// The tasks of listeners that can send their clients elsewhere. They drain first, while the groups still serve.
+    pub client_tasks: &'n mut JoinSet<()>,
+    /// Like `close_signal`, for those listeners.
+    pub client_close_signal: watch::Receiver<bool>,
 }

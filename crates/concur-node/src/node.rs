@@ -273,6 +273,8 @@ impl Node {
                 peers
             }
         };
+        let client_close_sender = watch::Sender::new(false);
+        let mut client_tasks = JoinSet::new();
         for frontend in self.frontends {
             frontend.start(FrontendContext {
                 config,
@@ -284,6 +286,8 @@ impl Node {
                 monitor: &monitor,
                 tasks: &mut listener_tasks,
                 close_signal: close_sender.subscribe(),
+                client_tasks: &mut client_tasks,
+                client_close_signal: client_close_sender.subscribe(),
             })?;
         }
 
@@ -340,6 +344,8 @@ impl Node {
             shutdown_timeout: config.shutdown_timeout,
             ready_sender: self.ready_sender,
             shutdown_signal: Box::pin(async move { drop(stop.wait_for(|stop| *stop).await) }),
+            client_close_sender,
+            client_tasks,
             drain_listeners: Box::pin(async move {
                 close_sender.send_replace(true);
                 while listener_tasks.join_next().await.is_some() {}

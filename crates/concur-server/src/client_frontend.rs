@@ -94,7 +94,19 @@ impl ClientFrontend {
 
 impl Frontend for ClientFrontend {
     fn start(self: Box<Self>, context: FrontendContext<'_>) -> Result<(), NodeError> {
-        let FrontendContext { config, identity, name, groups, directory, monitor, tasks, close_signal, .. } = context;
+        let FrontendContext {
+            config,
+            identity,
+            name,
+            groups,
+            directory,
+            monitor,
+            tasks,
+            close_signal,
+            client_tasks,
+            client_close_signal,
+            ..
+        } = context;
         let namespaces = Namespaces::new(config, groups.clone(), directory.clone());
         let (authenticator, is_superuser) = (self.authenticator.clone(), concur_native_api::is_tree_superuser);
         let (etcd_limits, request_budget) = (self.etcd_limits(config), RequestMemoryBudget::new(&self.limits));
@@ -154,11 +166,13 @@ impl Frontend for ClientFrontend {
         }
 
         let dispatch = Dispatch::for_clients(router.clone(), self.limits.threads).map_err(io("cannot start the client threads"))?;
+        // A slow write may need the whole time. The node exits sooner if only idle connections remain.
+        let limits = client_limits(&self.limits, config.shutdown_timeout);
         let hosts = self.client_listeners.hosts();
         let ports = NamespacePorts { etcd: etcd.clone(), hosts, dispatch: dispatch.clone(), limits: limits.clone() };
-        tasks.spawn(ports.run(groups.clone(), close_signal.clone()));
+        client_tasks.spawn(ports.run(groups.clone(), client_close_signal.clone()));
         let listeners = self.client_listeners.with_dispatch(dispatch);
-        listeners.serve(tasks, router, limits, etcd.traffic(), close_signal).map_err(io("cannot listen"))
+        listeners.serve(client_tasks, router, limits, etcd.traffic(), client_close_signal).map_err(io("cannot listen"))
     }
 }
 

@@ -626,6 +626,17 @@ impl WatchHub {
         }
     }
 
+    /// Sends a last progress notification to each watcher that requested them. An idle one could otherwise resume only from a revision
+    /// that may be compacted.
+    pub(crate) fn send_final_progress(&mut self) {
+        for (key, watcher) in self.watchers.iter().filter(|(_, watcher)| watcher.progress_notify) {
+            let is_current = watcher.next_revision <= self.revision.next() && !self.lagging_watchers.contains(key);
+            if is_current && let Some(state) = self.streams.get(&watcher.stream).filter(|state| state.has_capacity()) {
+                state.sender.push(Response { watch_id: watcher.id, ..self.progress_response() });
+            }
+        }
+    }
+
     /// Sends a progress notification to each watcher that requested them and has been idle for an interval.
     fn send_progress_notifications(&mut self, now: Instant) {
         let interval = self.limits.notify_interval.max(NOTIFY_INTERVAL_MIN);

@@ -122,6 +122,8 @@ pub(crate) enum GroupNotice {
     Settings(Box<NamespaceSettings>),
     /// The load on the node's disk and links.
     NodeLoad(Arc<NodeLoad>),
+    /// The node is about to stop: end the streams that can resume at another member.
+    RedirectClients,
     /// The group is stopping: transfer leadership and any other exclusive duties.
     BeginShutdown,
     /// Close the client streams.

@@ -74,6 +74,8 @@ pub trait GroupTasks<M> {
     }
     /// Reports whether commands that grow the state are rejected because the disk is full or has failed.
     fn set_disk_full(&self, is_full: bool);
+    /// Ends the streams that can resume at another member, while the replica still serves. Called repeatedly while the node stops.
+    fn redirect_clients(&mut self) {}
     /// Ends the client streams. Called repeatedly while the group stops.
     fn close(&mut self);
 }

@@ -65,6 +65,7 @@ pub(crate) struct ReplicaGroup<M: StateMachine> {
     used_resources_at: Option<Instant>,
     /// The host waits for the response to a `Flush` notice.
     is_flush_requested: bool,
+    is_redirecting_clients: bool,
     /// All client streams must close.
     is_closing: bool,
     peers: KnownPeers,
@@ -135,6 +136,7 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
                 local.configure(*settings);
                 self.needs_tick = true;
             }
+            GroupNotice::RedirectClients => self.is_redirecting_clients = true,
             GroupNotice::BeginShutdown => self.handle_begin_shutdown(),
             GroupNotice::CloseStreams => self.is_closing = true,
         }
@@ -263,9 +265,11 @@ impl<M: StateMachine> Group for ReplicaGroup<M> {
             self.needs_tick = self.needs_tick || tasks.needs_ticks(&self.local);
             if self.is_closing {
                 tasks.close();
+            } else if self.is_redirecting_clients {
+                tasks.redirect_clients();
             }
         }
-        if self.is_closing {
+        if self.is_closing || self.is_redirecting_clients {
             self.local.request_log.close();
         }
         self.release_held_commands();
@@ -362,6 +366,7 @@ impl<M: StateMachine> ReplicaGroup<M> {
             is_quorum_out_of_space: false,
             used_resources_at: None,
             is_flush_requested: false,
+            is_redirecting_clients: false,
             is_closing: false,
             access_barrier: AccessBarrier::default(),
             needs_access_sync: false,

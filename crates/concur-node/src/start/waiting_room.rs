@@ -63,7 +63,8 @@ impl WaitingRoom {
             let (_context, service) = (runtime.enter(), WaitService { status: status.subscribe(), is_for_peers });
             let limits = concur_http::client_limits(&ServeLimits::default(), DRAIN_TIME_MAX);
             let serve = |copy: Listeners| copy.serve(&mut tasks, service, limits, &Default::default(), close_signal.subscribe());
-            listeners.try_clone().and_then(serve).map_err(io("cannot listen"))?;
+            let hide = |copy: Listeners| if is_for_peers { copy } else { copy.hidden_from_balancers() };
+            listeners.try_clone().map(hide).and_then(serve).map_err(io("cannot listen"))?;
         }
 
         let (cancel_opening, cancellation) = mpsc::channel();
@@ -135,9 +136,22 @@ impl Service<Request<Incoming>> for WaitService {
             "/metrics" => {
                 text_response(StatusCode::OK, PLAIN_TEXT, "# TYPE concur_waiting_for_cluster gauge\nconcur_waiting_for_cluster 1\n")
             }
-            _ => probe::checks_response(&[("membership".into(), Err(reason.clone()))], &HealthQuery::default()),
+            path => refuse_http(path, reason),
         })))
     }
+}
+
+/// The JSON API's clients get an error in its form, with the proof that they may repeat a write elsewhere.
+fn refuse_http(path: &str, reason: &str) -> Response<Body> {
+    let mut response = if path.starts_with("/v3/") {
+        text_response(StatusCode::SERVICE_UNAVAILABLE, "application/json", r#"{"code":14,"message":"the node is not serving yet"}"#)
+    } else {
+        probe::checks_response(&[("membership".into(), Err(reason.into()))], &HealthQuery::default())
+    };
+    for name in ["grpc-metadata-concur-not-applied", "grpc-metadata-concur-starting"] {
+        response.headers_mut().insert(name, http::HeaderValue::from_static("true"));
+    }
+    response
 }
 
 #[cfg(test)]

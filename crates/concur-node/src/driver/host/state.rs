@@ -71,7 +71,10 @@ pub(crate) struct HostResources {
     pub(crate) ready_sender: watch::Sender<bool>,
     /// Completes when shutdown is requested.
     pub(crate) shutdown_signal: Pin<Box<dyn Future<Output = ()>>>,
-    /// Closes the listeners, and completes once their in-flight requests have finished.
+    /// Closes the listeners of `client_tasks`.
+    pub(crate) client_close_sender: watch::Sender<bool>,
+    pub(crate) client_tasks: tokio::task::JoinSet<()>,
+    /// Closes the other listeners, and completes once their in-flight requests have finished.
     pub(crate) drain_listeners: Pin<Box<dyn Future<Output = ()>>>,
 }
 
@@ -164,10 +167,15 @@ pub(super) struct StoppingGroup {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ShutdownPhase {
     Running,
+    /// The client listeners are closed, and the groups still serve the accepted calls.
+    DrainingClients(Instant),
     /// The groups are transferring leadership.
     TransferringLeadership(Instant),
     /// The listeners are finishing their in-flight requests.
-    DrainingListeners(Instant),
+    DrainingListeners {
+        started_at: Instant,
+        deadline: Instant,
+    },
     /// The groups are responding to requests that arrived during the drain.
     DrainingGroups(Instant),
     /// The additional threads are running their last iteration.

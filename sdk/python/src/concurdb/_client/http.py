@@ -45,6 +45,10 @@ class Address(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
+class _SurplusResponse(Exception):
+    """A stopping node has sent its refusal of the next request directly behind a response."""
+
+
 class Response:
     """The part of a response that has arrived. The parser calls its methods."""
 
@@ -52,6 +56,10 @@ class Response:
         self.headers: dict[bytes, bytes] = {}
         self.body = bytearray()
         self.has_head = self.is_complete = False
+
+    def on_message_begin(self) -> None:
+        if self.is_complete:
+            raise _SurplusResponse
 
     def on_header(self, name: bytes, value: bytes) -> None:
         self.headers[name.lower()] = value
@@ -67,6 +75,10 @@ class Response:
 
     def is_last(self) -> bool:
         return self.headers.get(b"connection", b"").lower() == b"close"
+
+    def is_turning_away(self) -> bool:
+        """Whether this response to a probe shows that the node is starting or stopping."""
+        return bool(self.metadata(b"stopping") or self.metadata(b"starting"))
 
     def metadata(self, name: bytes) -> str:
         return self.headers.get(b"grpc-metadata-concur-" + name, b"").decode("latin-1")
@@ -125,6 +137,8 @@ class Connection:
             await self.send_request("GET /version", headers, b"", deadline)
             status = await self.read_status(deadline)
             await self.read_body(deadline)
+            if self.response.is_turning_away():
+                raise TransportError("the node is starting or stopping")
         except BaseException:
             self.close()
             raise
@@ -188,6 +202,9 @@ class Connection:
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserCallbackError as error:
+            if isinstance(error.__context__, _SurplusResponse):
+                self.response.headers[b"connection"] = b"close"
+                return len(data)
             # A signal handler has raised an exception inside one of the response's methods.
             raise error.__context__ or error from None
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:

@@ -174,7 +174,7 @@ class Watch(_MemberStream[Event]):
 
     async def _open(self) -> Reply:
         self._next_revision = self._next_revision or await self._tokens.synchronize() + 1
-        message = {"create_request": {**self._selection, "start_revision": self._next_revision}}
+        message = {"create_request": {**self._selection, "start_revision": self._next_revision, "progress_notify": True}}
         reply = await self._router.call(Request("watch", message, headers=REQUIRE_LEADER, is_local=True, is_stream=True))
         try:
             # An offline restore keeps the namespace's id, and only the read token reveals it.

@@ -1,0 +1,143 @@
+//! `Http1Drain` closes a client's HTTP/1 connection without leaving the outcome of a request unknown.
+//!
+//! HTTP/1 has no GOAWAY, so a request can cross the closure of an idle connection. A stopping listener therefore first marks its responses
+//! as the last, which moves every busy client. It then closes the idle connections with a refusal, which answers a request that crosses it.
+
+use http::header::CONNECTION;
+use http::{HeaderValue, Request, Response, Version};
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// How long an idle connection of a stopping listener still accepts a request.
+pub(crate) const LINGER_TIME: Duration = Duration::from_millis(250);
+
+/// Tells a client that the node has ended the connection, and no proxy.
+const STOPPING_HEADER: &str = "grpc-metadata-concur-stopping";
+
+/// HTTP libraries expect the status 408 on an idle connection (RFC 9110, section 15.5.9).
+const REFUSAL: &[u8] = b"HTTP/1.1 408 Request Timeout\r\n\
+    connection: close\r\n\
+    content-type: application/json\r\n\
+    content-length: 50\r\n\
+    grpc-metadata-concur-error-cause: unavailable\r\n\
+    grpc-metadata-concur-not-applied: true\r\n\
+    \r\n\
+    {\"code\":14,\"message\":\"etcdserver: server stopped\"}";
+
+/// The state that a connection's service shares with its socket.
+#[derive(Default)]
+pub(crate) struct Http1Drain {
+    is_stopping: AtomicBool,
+    /// Every request has a response, and the last one has left the connection open.
+    is_idle: AtomicBool,
+}
+
+impl Http1Drain {
+    /// Makes the next response the last.
+    pub(crate) fn start(&self) {
+        self.is_stopping.store(true, Relaxed);
+    }
+
+    /// Returns whether the client may reuse the connection afterwards.
+    pub(crate) fn record_request<B>(&self, request: &Request<B>) -> bool {
+        self.is_idle.store(false, Relaxed);
+        let asks_to_close = request.headers().get(CONNECTION).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"close"));
+        request.version() == Version::HTTP_11 && !asks_to_close
+    }
+
+    pub(crate) fn record_response<B>(&self, response: &mut Response<B>, is_reusable: bool) {
+        if self.is_stopping.load(Relaxed) {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            response.headers_mut().insert(STOPPING_HEADER, HeaderValue::from_static("true"));
+        } else {
+            self.is_idle.store(is_reusable, Relaxed);
+        }
+    }
+}
+
+/// A socket that sends the refusal before it shuts down, if one is due.
+pub(crate) struct DrainedStream<S> {
+    stream: S,
+    drain: Arc<Http1Drain>,
+    unsent_refusal: &'static [u8],
+}
+
+impl<S> DrainedStream<S> {
+    pub(crate) fn new(stream: S, drain: Arc<Http1Drain>) -> Self {
+        Self { stream, drain, unsent_refusal: REFUSAL }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for DrainedStream<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for DrainedStream<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { stream, drain, unsent_refusal } = self.get_mut();
+        let is_refusal_due = drain.is_stopping.load(Relaxed) && drain.is_idle.load(Relaxed);
+        while is_refusal_due && !unsent_refusal.is_empty() {
+            match ready!(Pin::new(&mut *stream).poll_write(cx, unsent_refusal))? {
+                0 => break,
+                sent_bytes => *unsent_refusal = &unsent_refusal[sent_bytes..],
+            }
+        }
+        Pin::new(stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncWriteExt;
+
+    /// What the socket sends at its shutdown after these events.
+    async fn last_words(events: &str) -> String {
+        let drain = Arc::<Http1Drain>::default();
+        for event in events.split(' ') {
+            match event {
+                "request" => assert!(drain.record_request(&Request::new(()))),
+                "response" => drain.record_response(&mut Response::new(()), true),
+                _ => drain.start(),
+            }
+        }
+
+        let mut socket = DrainedStream::new(Vec::new(), drain);
+        socket.shutdown().await.unwrap();
+        String::from_utf8(socket.stream).unwrap()
+    }
+
+    #[tokio::test]
+    async fn refusal_never_answers_an_accepted_request() {
+        for events in ["request response", "request stop", "request stop response", "request response stop request"] {
+            assert_eq!(last_words(events).await, "", "{events}");
+        }
+
+        let refusal = last_words("request response stop").await;
+        let (head, body) = refusal.split_once("\r\n\r\n").unwrap();
+        assert!(head.contains(&format!("content-length: {}\r\n", body.len())), "{refusal}");
+    }
+}
