@@ -81,6 +81,9 @@ causes! {
     ShardsMissing = "shards_missing", Critical;
 
     NodeUnreachable = "node_unreachable", Error;
+    NodeStarting = "node_starting", Error;
+    NodeEmpty = "node_empty", Error;
+    TlsFailed = "tls_failed", Error;
     EndpointUnreachable = "endpoint_unreachable", Error;
     NodeCutOff = "node_cut_off", Error;
     NodeSuperseded = "node_superseded", Error;
@@ -103,6 +106,8 @@ causes! {
 
     CertificateExpiring = "certificate_expiring", Warning;
     ReportMissing = "report_missing", Warning;
+    RestartAtRisk = "restart_at_risk", Warning;
+    AccessExpiring = "access_expiring", Warning;
     QuotaLow = "quota_low", Warning;
     Overloaded = "overloaded", Warning;
     SlowMember = "slow_member", Warning;
@@ -135,6 +140,11 @@ impl Cause {
     /// Whether a namespace with this finding cannot commit.
     pub fn is_outage(self) -> bool {
         matches!(self, Self::DataLost | Self::NoQuorum | Self::VotersDisconnected | Self::BeingReplaced)
+    }
+
+    /// Whether a node with this finding takes no part in the cluster.
+    pub fn is_absence(self) -> bool {
+        matches!(self, Self::NodeUnreachable | Self::NodeStarting | Self::NodeEmpty | Self::TlsFailed)
     }
 
     /// Whether a node with this finding cannot store more data.

@@ -1,4 +1,4 @@
-//! `CertificateWatch` reports the expiry of the certificates that a node presents.
+//! `CertificateWatch` reports the expiry of the certificates that a node presents, and the files that it could not load again.
 
 use concur_directory::finding::{Cause, Finding};
 use concur_tls::{Dialer, ServerTls, Validity};
@@ -15,6 +15,23 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// The validity of the `client` and the `peer` certificate.
 pub(crate) type Validities = BTreeMap<&'static str, Validity>;
 
+#[derive(Debug, Default)]
+pub(crate) struct CertificateReport {
+    pub(crate) validities: Validities,
+    reload_errors: Vec<String>,
+}
+
+impl CertificateReport {
+    pub(crate) fn findings(&self, now: SystemTime) -> Vec<Finding> {
+        let mut findings = Vec::from_iter(self.validities.iter().filter_map(|(usage, validity)| expiry_finding(usage, validity, now)));
+        for error in &self.reload_errors {
+            findings
+                .push(Finding::new(Cause::RestartAtRisk, format!("it keeps its previous TLS files, and would not start again: {error}")));
+        }
+        findings
+    }
+}
+
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CertificateWatch {
     listeners: Arc<Mutex<BTreeMap<&'static str, Arc<ServerTls>>>>,
@@ -28,17 +45,19 @@ impl CertificateWatch {
     }
 
     /// Reloads the files that have changed, as the next handshake would.
-    pub(crate) async fn read(&self, peer_dialer: &Dialer) -> Validities {
+    pub(crate) async fn read(&self, peer_dialer: &Dialer) -> CertificateReport {
         let listeners = self.listeners.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if listeners.is_empty() {
-            return Validities::new();
+            return CertificateReport::default();
         }
 
         let read = async {
             let (guard, dialer) = (self.read_lock.clone().lock_owned().await, peer_dialer.clone());
             let task = tokio::task::spawn_blocking(move || {
                 let _guard = guard;
-                listeners.iter().filter_map(|(&usage, tls)| Some((usage, shortest_validity(usage, tls, &dialer)?))).collect()
+                let validities = listeners.iter().filter_map(|(&usage, tls)| Some((usage, shortest_validity(usage, tls, &dialer)?)));
+                let reload_errors = listeners.values().filter_map(|tls| tls.reload_error());
+                CertificateReport { validities: validities.collect(), reload_errors: reload_errors.collect() }
             });
             task.await.unwrap_or_default()
         };
@@ -51,7 +70,7 @@ fn shortest_validity(usage: &str, listener: &ServerTls, peer_dialer: &Dialer) ->
     listener.validity().into_iter().chain(when_dialling).min_by_key(|validity| validity.not_after_s)
 }
 
-pub(crate) fn expiry_finding(usage: &str, validity: &Validity, now: SystemTime) -> Option<Finding> {
+fn expiry_finding(usage: &str, validity: &Validity, now: SystemTime) -> Option<Finding> {
     let now_s = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let lifetime_s = validity.not_after_s.saturating_sub(validity.not_before_s);
     let warning_period_s = (lifetime_s / LIFETIME_PER_WARNING_PERIOD).min(WARNING_PERIOD_MAX_S);

@@ -161,10 +161,11 @@ impl Monitor {
         let mut scrape = Scrape { region: &self.region, ..Scrape::default() };
         if let Some((directory, snapshot)) = self.directory.as_ref().zip(snapshot.as_ref()) {
             scrape.unreachable = self.unreachable_namespaces(directory, snapshot);
-            scrape.certificates = self.certificates.read(&directory.0.node.config.dialer).await;
+            let certificates = self.certificates.read(&directory.0.node.config.dialer).await;
             let groups = statuses.iter().flatten().flatten().collect();
             let has_stalled_thread = statuses.iter().any(Result::is_err);
-            scrape.findings = NodeReport { directory, snapshot, groups, has_stalled_thread, certificates: &scrape.certificates }.assess();
+            scrape.findings = NodeReport { directory, snapshot, groups, has_stalled_thread, certificates: &certificates }.assess();
+            scrape.certificates = certificates.validities;
         }
         for finding in &mut scrape.findings {
             let group = entries.iter().find(|group| group.name == finding.namespace);

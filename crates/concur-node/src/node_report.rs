@@ -1,6 +1,6 @@
 //! A node's report of itself. It is the input of the health model, both for the cluster's status and for the node's own metrics.
 
-use crate::certificate_watch::{Validities, expiry_finding};
+use crate::certificate_watch::CertificateReport;
 use crate::control::NodeSnapshot;
 use crate::directory::DirectoryHandle;
 use crate::handle::{GroupStatus, MemberState, MemberStatus};
@@ -23,7 +23,7 @@ pub(crate) struct NodeReport<'a> {
     pub(crate) groups: Vec<&'a GroupStatus>,
     /// Whether a group's status did not arrive in time.
     pub(crate) has_stalled_thread: bool,
-    pub(crate) certificates: &'a Validities,
+    pub(crate) certificates: &'a CertificateReport,
 }
 
 impl NodeReport<'_> {
@@ -66,7 +66,8 @@ impl NodeReport<'_> {
     fn node_findings(&self) -> Vec<Finding> {
         let reported = self.groups.iter().flat_map(|group| &group.findings);
         let mut findings: Vec<_> = reported.filter(|finding| finding.namespace.is_empty()).cloned().collect();
-        findings.extend(self.certificates.iter().filter_map(|(usage, validity)| expiry_finding(usage, validity, SystemTime::now())));
+        findings.extend(self.certificates.findings(SystemTime::now()));
+        findings.extend(self.directory.expiring_access_finding());
         findings.extend(crate::log_loss::finding());
         findings.extend(self.outdated_list_finding());
 

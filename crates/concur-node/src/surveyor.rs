@@ -2,6 +2,7 @@
 //!
 //! Only members of the primary namespace can verify an operator, so one of them gathers for the client. The other nodes trust it as a peer.
 
+mod absence;
 mod status;
 
 use crate::certificate_watch::CertificateWatch;

@@ -82,6 +82,8 @@ pub(crate) struct Reloadable<T> {
     files: Vec<PathBuf>,
     load: Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>,
     versions_and_value: Mutex<(FileVersions, Arc<T>)>,
+    /// Why the present files are not in use.
+    reload_error: Mutex<Option<String>>,
 }
 
 impl<T> std::fmt::Debug for Reloadable<T> {
@@ -97,7 +99,7 @@ impl<T> Reloadable<T> {
         // Stat the files before reading them, so that a change in between is detected next time.
         let versions = file_versions(&files);
         let initial_value = Arc::new(load()?);
-        Ok(Self { files, load: Box::new(load), versions_and_value: Mutex::new((versions, initial_value)) })
+        Ok(Self { files, load: Box::new(load), versions_and_value: Mutex::new((versions, initial_value)), reload_error: Mutex::default() })
     }
 
     /// Returns the value, reloading it if a file has changed. Keeps the last valid value while the files are unusable. May block on file
@@ -107,7 +109,9 @@ impl<T> Reloadable<T> {
         let versions = file_versions(&self.files);
         if versions != current.0 {
             current.0 = versions;
-            match (self.load)() {
+            let result = (self.load)();
+            *self.reload_error.lock().unwrap_or_else(PoisonError::into_inner) = result.as_ref().err().map(TlsError::to_string);
+            match result {
                 Ok(value) => {
                     tracing::info!(files = ?self.files, "reloaded TLS files");
                     current.1 = Arc::new(value);
@@ -116,6 +120,12 @@ impl<T> Reloadable<T> {
             }
         }
         current.1.clone()
+    }
+
+    /// The error that a restart would meet. May block on file I/O.
+    pub(crate) fn reload_error(&self) -> Option<String> {
+        self.get();
+        self.reload_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 

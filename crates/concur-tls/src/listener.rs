@@ -102,6 +102,14 @@ impl ServerTls {
         }
     }
 
+    /// Why the present files are unusable, if the listener keeps earlier ones. May block on file I/O.
+    pub fn reload_error(&self) -> Option<String> {
+        self.identity.reload_error().or_else(|| {
+            let verification = self.verification.as_ref()?;
+            verification.trust_store.reload_error().or_else(|| verification.revoked_serials.reload_error())
+        })
+    }
+
     /// Performs the handshake, and returns the stream with the client's name if it is authenticated. Logs the reason and returns `None` if
     /// the client is rejected.
     pub async fn accept(self: Arc<Self>, stream: TcpStream, from: SocketAddr) -> Option<(Stream, Option<ClientName>)> {

@@ -249,7 +249,7 @@ impl ClusterStatus {
         let partial_reports = self.nodes.iter().filter(|node| node.native_status.is_some()).map(NodeStatus::to_report);
         for report in other_reports.into_iter().filter(is_reported).chain(partial_reports) {
             match health.nodes.iter_mut().find(|known| known.name == report.name) {
-                Some(known) if !is_reported(known) => *known = report,
+                Some(known) if !is_reported(known) => *known = keep_peer_failure(known, report),
                 None if self.nodes.iter().any(|node| node.member_name == report.name) => health.nodes.push(report),
                 _ => continue,
             }
@@ -271,8 +271,10 @@ impl ClusterStatus {
             }
             node.adopt_health(report, &self.health.findings);
 
-            if !node.is_reachable() && report.health() != NodeHealth::Unreachable {
-                let message = "it is connected to its peers, but does not serve this client";
+            if let Err(reason) = &node.etcd_status
+                && report.health() != NodeHealth::Unreachable
+            {
+                let message = format!("it is connected to its peers, but does not serve this client: {reason}");
                 let finding = health::Finding::new(health::Cause::EndpointUnreachable, message).at_node(&report.name);
                 let position = self.health.findings.partition_point(ReportedFinding::is_error);
                 let advice = "check that it is not frozen or overloaded, then its client address and certificate";
@@ -464,6 +466,20 @@ impl Connection {
 
 fn is_reported(report: &admin_pb::NodeStatus) -> bool {
     matches!(report.health(), NodeHealth::Healthy | NodeHealth::Degraded)
+}
+
+/// A node's own report, with the warning that its peer cannot connect to it. An expired certificate says that already.
+fn keep_peer_failure(peer_view: &admin_pb::NodeStatus, mut report: admin_pb::NodeStatus) -> admin_pb::NodeStatus {
+    use health::Cause::{CertificateExpired, ReportMissing, TlsFailed};
+    if report.findings.iter().any(|finding| finding.known_cause() == Some(CertificateExpired)) {
+        return report;
+    }
+
+    for failure in peer_view.findings.iter().filter(|finding| matches!(finding.known_cause(), Some(ReportMissing | TlsFailed))) {
+        let warning = health::Finding::new(ReportMissing, &failure.message);
+        report.findings.push(admin_pb::Finding { remedy: failure.remedy.clone(), ..warning.into() });
+    }
+    report
 }
 
 fn is_about_node(finding: &admin_pb::Finding) -> bool {

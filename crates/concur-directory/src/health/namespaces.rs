@@ -240,6 +240,8 @@ impl Assessment<'_> {
             _ if is_voting => None,
             _ if is_rebuilding => Some("has lost its disk"),
             Some(node) if node.health() == NodeHealth::Unknown => None,
+            Some(node) if has_cause(&node.findings, Cause::TlsFailed) || has_cause(&node.findings, Cause::NodeStarting) => None,
+            Some(node) if has_cause(&node.findings, Cause::NodeEmpty) => Some("has an empty data directory"),
             Some(_) if !self.is_silent(name) => Some("has no current copy"),
             _ => Some("is unreachable"),
         }

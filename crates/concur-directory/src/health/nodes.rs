@@ -9,7 +9,8 @@ use concur_proto::concur::admin::v1::{self as pb, NamespaceStatus, NodeHealth, N
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The causes that explain why a node is cut off, and have a better remedy.
-const EXCLUSIONS: [Cause; 4] = [Cause::DiskRejected, Cause::DiskLost, Cause::NodeSuperseded, Cause::OtherHistory];
+const EXCLUSIONS: [Cause; 6] =
+    [Cause::DiskSlow, Cause::ThreadStalled, Cause::DiskRejected, Cause::DiskLost, Cause::NodeSuperseded, Cause::OtherHistory];
 
 /// Adds each node's findings, and sets its health. `cut_off_replicas` has the namespaces that serve without each node.
 pub(super) fn assess(status: &mut StatusResponse, cut_off_replicas: &BTreeMap<String, Vec<String>>, directory: Option<&ClusterView>) {
@@ -17,10 +18,14 @@ pub(super) fn assess(status: &mut StatusResponse, cut_off_replicas: &BTreeMap<St
     for node in &mut status.nodes {
         add_scrub_error(node, directory);
         let mut findings = node.findings.clone();
-        if node.health() == NodeHealth::Unreachable && members.contains(&node.name) {
-            findings.push(unreachable(&node.name, directory).into());
+        if node.health() == NodeHealth::Unreachable {
+            // The report of such a node has only the reason that its peer has found.
+            let reason = findings.extract_if(.., |finding| finding.known_cause().is_some_and(Cause::is_absence)).last();
+            if members.contains(&node.name) {
+                findings.push(absence(&node.name, reason, directory));
+            }
         }
-        if node.health() == NodeHealth::Unknown {
+        if node.health() == NodeHealth::Unknown && !has_cause(&findings, Cause::ReportMissing) {
             let finding = Finding::new(Cause::ReportMissing, "it is connected, but sends no report on a new connection");
             findings.push(finding.with_advice("check its release, its peer address, and the expiry of the peer certificates").into());
         }
@@ -59,6 +64,21 @@ fn is_leaderless(node: &NodeStatus, namespaces: &[NamespaceStatus]) -> bool {
     let primary = namespaces.iter().find(|namespace| namespace.is_primary).map(|namespace| &namespace.name);
     let leaderless: Vec<_> = node.replicas.iter().filter(|replica| replica.leader.is_empty()).collect();
     leaderless.iter().any(|replica| Some(&replica.namespace) == primary || leaderless.len() == node.replicas.len())
+}
+
+fn absence(name: &str, reason: Option<pb::Finding>, directory: Option<&ClusterView>) -> pb::Finding {
+    let Some(reason) = reason else { return unreachable(name, directory).into() };
+    match reason.known_cause() {
+        Some(Cause::NodeUnreachable) => {
+            let finding = unreachable(name, directory);
+            Finding { message: format!("{} ({})", finding.message, reason.message), ..finding }.into()
+        }
+        Some(Cause::NodeEmpty) => {
+            let remedy = Remedy::destructive("it does not join, and its previous disk is permanently lost", &["recover"]);
+            pb::Finding { remedy: Some(remedy.into()), ..reason }
+        }
+        _ => reason,
+    }
 }
 
 fn unreachable(name: &str, directory: Option<&ClusterView>) -> Finding {

@@ -13,6 +13,20 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 impl DirectoryHandle {
+    /// Counts down the grace period, once a renewal has failed.
+    #[cfg(feature = "serve")]
+    pub(crate) fn expiring_access_finding(&self) -> Option<concur_directory::finding::Finding> {
+        use concur_directory::finding::{Cause, Finding};
+
+        let time_left = self.0.access_lease.borrow().time_left();
+        if time_left.is_zero() || time_left + RENEWAL_TIMEOUT > self.strict_access_grace() {
+            return None;
+        }
+        let seconds = time_left.as_secs();
+        let message = format!("under strict access, it stops serving data in {seconds} s, unless it reaches a quorum of the directory");
+        Some(Finding::new(Cause::AccessExpiring, message))
+    }
+
     /// The grace period of strict access at this node; 0 if that is off.
     pub fn strict_access_grace_s(&self) -> u32 {
         self.0.access_lease.borrow().grace_s

@@ -1,6 +1,7 @@
 //! The gathering of every node's report for `Admin.Status`.
 
 use super::Surveyor;
+use super::absence::explain_silence;
 use crate::control::NodeSnapshot;
 use crate::group_table::GroupEntry;
 use crate::handle::GroupStatus;
@@ -16,7 +17,7 @@ use futures_util::future::{join, join_all, join3};
 use http::Response;
 use prost::Message;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 const QUERY: &str = "Status";
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -93,12 +94,19 @@ impl Surveyor {
             NodeStatus::decode(reply.into_body()).ok().filter(|report| report.name == name)
         };
         let id = member_id(self.directory.0.node.local_identity.link_cluster_id, &name);
-        let health = match timeout(PEER_TIMEOUT, fetch).await {
-            Ok(Some(report)) => return report,
-            Ok(None) if snapshot.connected_nodes.contains(&id) => NodeHealth::Unknown,
-            _ => NodeHealth::Unreachable,
+        let deadline = tokio::time::Instant::now() + PEER_TIMEOUT;
+        let (health, reason) = match timeout_at(deadline, fetch).await {
+            Ok(Some(mut report)) => {
+                report.findings.extend(self.check_name(&address).map(Into::into));
+                return report;
+            }
+            Ok(None) if snapshot.connected_nodes.contains(&id) => {
+                (NodeHealth::Unknown, timeout_at(deadline, self.explain_reconnect_failure(&address)).await.ok().flatten())
+            }
+            Ok(None) => (NodeHealth::Unreachable, timeout_at(deadline, self.explain_absence(&address)).await.ok()),
+            Err(_) => (NodeHealth::Unreachable, Some(explain_silence(&address))),
         };
-        NodeStatus { name, region, health: health as i32, ..Default::default() }
+        NodeStatus { name, region, health: health as i32, findings: Vec::from_iter(reason.map(Into::into)), ..Default::default() }
     }
 
     async fn report(&self, snapshot: &NodeSnapshot) -> NodeStatus {
