@@ -25,6 +25,9 @@ pub(crate) struct RecoverArgs {
     /// The silent nodes, whose data is permanently lost
     #[arg(long, env = "CONCUR_LOST", value_delimiter = ',', conflicts_with = "force_new_cluster", value_name = "NODE,…")]
     lost: Vec<String>,
+    /// Count these nodes as silent although their addresses answer TLS, because another program has those addresses
+    #[arg(long, env = "CONCUR_IGNORE_RUNNING", value_delimiter = ',', conflicts_with = "force_new_cluster", value_name = "NODE,…")]
+    ignore_running: Vec<String>,
     /// Confirm that acknowledged writes may be lost
     #[arg(long, env = "CONCUR_YES")]
     yes: bool,
@@ -45,6 +48,7 @@ struct Report {
     applied: Option<RecoveryPlan>,
     /// What is left to do.
     plan: RecoveryPlan,
+    ignored_nodes: Vec<String>,
     in_doubt: Vec<(String, PreparedPart)>,
 }
 
@@ -61,9 +65,9 @@ impl RecoverArgs {
     }
 
     async fn recover(mut self) -> CliResult {
-        let admin = self.connect_args.admin()?;
+        let admin = self.connect_args.admin()?.ignoring_running_nodes(self.ignore_running.clone());
         let mut report = match admin.plan_recovery().await {
-            Ok(plan) => Report { plan, ..Report::default() },
+            Ok(plan) => Report { plan, ignored_nodes: self.ignore_running.clone(), ..Report::default() },
             Err(error) => return self.explain_missing_plan(error),
         };
 
@@ -111,7 +115,7 @@ impl RecoverArgs {
 
     fn explain_missing_plan(&self, error: admin::Error) -> CliResult {
         let (condition, command) = match error.kind() {
-            ErrorKind::Unreachable => {
+            ErrorKind::Unreachable if !error.has_found_tls_fault() => {
                 ("If every disk is lost, start an empty cluster", "concur namespace restore --all --from BACKUP --yes")
             }
             // Only a cluster without a directory needs a quorum for the login.
@@ -135,7 +139,8 @@ impl Report {
             (_, Some((_, part))) => format!("concur txn resolve {}", part.id),
             _ if self.plan.steps.is_empty() => return self.plan.command.clone(),
             ([], None) => "concur recover --yes".into(),
-            (nodes, None) => format!("concur recover --lost {} --yes", nodes.join(",")),
+            (nodes, None) if self.ignored_nodes.is_empty() => format!("concur recover --lost {} --yes", nodes.join(",")),
+            (nodes, None) => format!("concur recover --lost {} --ignore-running {} --yes", nodes.join(","), self.ignored_nodes.join(",")),
         };
         Some(line.split(' ').map(String::from).collect())
     }
@@ -174,6 +179,7 @@ impl Report {
         });
         json!({
             "silent_nodes": shown.silent_nodes,
+            "sightings": shown.sightings,
             "namespaces": Vec::from_iter(namespaces),
             "steps": Vec::from_iter(shown.steps.iter().map(|step| json!({ "description": step.to_string() }))),
             "removed_nodes": Vec::from_iter(shown.removed_nodes()),
@@ -187,7 +193,12 @@ impl Report {
     }
 
     fn to_text(&self, has_shown_plan: bool) -> String {
-        let mut text = if has_shown_plan { String::new() } else { plan_text(self.applied.as_ref().unwrap_or(&self.plan)) };
+        let mut text = match &self.applied {
+            _ if has_shown_plan => String::new(),
+            // Each step was printed when it began.
+            Some(applied) => namespaces_text(applied) + &torn_scopes_text(applied),
+            None => plan_text(&self.plan),
+        };
         if self.applied.is_some() && !self.plan.steps.is_empty() {
             text += &format!("the plan has changed\n\n{}", plan_text(&self.plan));
         }
@@ -207,6 +218,19 @@ impl Report {
 }
 
 fn plan_text(plan: &RecoveryPlan) -> String {
+    let mut text = format!("silent nodes: {}\n", or_dash(&plan.silent_nodes.join(", ")));
+    for (node, sighting) in plan.sightings.iter().filter(|(node, sighting)| plan.silent_nodes.contains(node) && !sighting.is_empty()) {
+        text += &format!("  {node} at {sighting}\n");
+    }
+
+    text += &format!("\n{}", namespaces_text(plan));
+    for (number, step) in (1..).zip(&plan.steps) {
+        text += &format!("{number}. {step}\n");
+    }
+    text + &torn_scopes_text(plan)
+}
+
+fn namespaces_text(plan: &RecoveryPlan) -> String {
     let mut table = Table::new(&["NAMESPACE", "ACTION", "SURVIVOR", "REVISION"]);
     for NamespaceRecovery { name, action, survivor, revision, .. } in &plan.namespaces {
         let revision = match revision {
@@ -219,12 +243,10 @@ fn plan_text(plan: &RecoveryPlan) -> String {
         table.add_row([name.clone(), action.as_str().into(), or_dash(survivor.as_deref().unwrap_or_default()), revision]);
     }
 
-    let mut text = format!("silent nodes: {}\n\n{}\n", or_dash(&plan.silent_nodes.join(", ")), table.render());
-    for (number, step) in (1..).zip(&plan.steps) {
-        text += &format!("{number}. {step}\n");
-    }
-    for scope in &plan.torn_scopes {
-        text += &format!("warning: in the scope {scope}, a transaction that one namespace loses stays applied in the others\n");
-    }
-    text
+    table.render() + "\n"
+}
+
+fn torn_scopes_text(plan: &RecoveryPlan) -> String {
+    let warning = |scope| format!("warning: in the scope {scope}, a transaction that one namespace loses stays applied in the others\n");
+    plan.torn_scopes.iter().map(warning).collect()
 }

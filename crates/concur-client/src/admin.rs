@@ -37,6 +37,7 @@ mod nodes;
 mod operators;
 mod reconfiguration;
 mod recovery;
+mod recovery_sightings;
 mod recovery_survey;
 mod requests;
 mod restore;

@@ -46,6 +46,8 @@ pub(crate) struct Connector {
     pub(crate) check: Arc<ClusterCheck>,
     pub(crate) scope: Scope,
     pub(crate) purpose: Purpose,
+    /// See [`Admin::ignoring_running_nodes`](super::Admin::ignoring_running_nodes).
+    pub(crate) ignored_nodes: Vec<String>,
     pub(crate) listener: Arc<dyn Fn(Notice<'_>) + Send + Sync>,
 }
 

@@ -21,14 +21,14 @@ impl Admin {
     /// Fails if the user is not an `admin`, the running voters could form a quorum, no node has a usable copy, or a node fails
     /// meanwhile. Repeating the call is harmless.
     pub async fn recover_directory(&self, dry_run: bool) -> Result<DirectoryRecovery> {
-        let Observation { survey, endpoint, .. } = self.observe_directory().await?;
-        let coordinator = self.coordinator(endpoint);
+        let observation = self.observe_directory().await?;
+        let coordinator = self.coordinator(observation.endpoint.clone());
 
         // The coordinator counts only the voters that it reaches.
-        if let Err(refusal) = survey.check_quorum_lost(DIRECTORY_NAME) {
+        if let Err(refusal) = observation.survey.check_quorum_lost(DIRECTORY_NAME) {
             let preview = coordinator.send_directory_recovery(true).await?;
             if preview.is_quorum_lost {
-                return Err(Error::failed(refusal));
+                return Err(Error::failed(observation.describe_running_nodes().unwrap_or(refusal)));
             }
             if dry_run || preview.followers.is_empty() {
                 return Ok(preview);

@@ -64,9 +64,9 @@ impl Error {
         matches!(self.kind, ErrorKind::Unreachable | ErrorKind::NoQuorum)
     }
 
-    /// Whether a server is running although no connection to it is usable: it is starting, or its TLS handshake fails.
-    pub fn has_found_running_server(&self) -> bool {
-        self.connect_cause().is_some_and(|cause| cause.is_tls() || cause == ConnectCause::Starting)
+    /// Whether the client and a server disagree about TLS or a certificate. That server is running.
+    pub fn has_found_tls_fault(&self) -> bool {
+        self.connect_cause().is_some_and(ConnectCause::is_tls)
     }
 
     /// The [`DirectoryError`], [`ClientError`] or [`IncompleteBackup`](super::IncompleteBackup) that caused it, or the [`ChangeError`] of a

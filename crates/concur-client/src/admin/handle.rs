@@ -53,7 +53,15 @@ impl Admin {
         }
         options.endpoints.iter_mut().for_each(|endpoint| *endpoint = concur_tls::address(endpoint));
         let (scope, purpose) = (Scope::Cluster, Purpose::Operator);
-        Ok(Self::new(Connector { check: ClusterCheck::new(&options), options, auth: None, scope, purpose, listener: Arc::new(|_| {}) }))
+        Ok(Self::new(Connector {
+            check: ClusterCheck::new(&options),
+            options,
+            auth: None,
+            scope,
+            purpose,
+            ignored_nodes: Vec::new(),
+            listener: Arc::new(|_| {}),
+        }))
     }
 
     /// This client, with a callback for the progress and the warnings of its operations. Without one, they are discarded.

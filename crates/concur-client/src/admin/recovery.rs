@@ -6,7 +6,7 @@ use super::reconfiguration::{Reconfiguration, ReconfigureOptions};
 use super::recovery_survey::Observation;
 use super::transactions::{PartState, PreparedPart};
 use concur_directory::recovery::{NamespaceAction, RecoveryPlan, RecoveryStep, RecoverySurvey, plan_recovery};
-use concur_directory::{ClusterView, DIRECTORY_NAME, DirectoryError, DirectoryRequest, Goal, Placement};
+use concur_directory::{ClusterView, DIRECTORY_NAME, DirectoryError, DirectoryRequest, Goal, Placement, RestoreGap, RestoreGapKind};
 use std::time::{Duration, Instant};
 
 /// How long an election, a joining node or an abandoned transaction may take to catch up with a step.
@@ -32,10 +32,7 @@ impl Admin {
     /// # Ok(()) }
     /// ```
     pub async fn plan_recovery(&self) -> Result<RecoveryPlan> {
-        let (plan, Observation { failures, survey, .. }) = self.plan_when_settled(self.connector.timeout()).await?;
-        for (node, failure) in failures {
-            self.connector.note(&format!("{node} accepts connections, but reports no data: {failure}"));
-        }
+        let (plan, Observation { survey, .. }) = self.plan_when_settled(self.connector.timeout()).await?;
 
         let recovers = |name: &str| plan.namespaces.iter().any(|it| it.name == name && it.action == NamespaceAction::Recover);
         let stays_open = match survey.view.namespaces.iter().find(|namespace| namespace.is_primary) {
@@ -53,6 +50,14 @@ impl Admin {
             self.warn_of_undone_copies(&survey.view).await;
         }
         Ok(plan)
+    }
+
+    /// This client, with plans in which these nodes are silent although their addresses present a certificate or a TLS alert. That is
+    /// right only if another program, such as a proxy, has those addresses. **Beside a running node, a recovery splits the cluster.**
+    #[must_use]
+    pub fn ignoring_running_nodes(mut self, names: impl IntoIterator<Item = String>) -> Self {
+        self.connector.ignored_nodes.extend(names);
+        self
     }
 
     /// Carries out a plan, which confirms that its silent nodes are lost. **Writes that only they have are lost.** It asks the nodes
@@ -130,7 +135,10 @@ impl Admin {
                 observation.survey.is_directory_paused = directory.is_paused;
             }
 
-            let plan = plan_recovery(&observation.survey);
+            let mut plan = plan_recovery(&observation.survey);
+            plan.sightings.clone_from(&observation.sightings);
+            plan.refusal = plan.refusal.map(|reason| observation.describe_running_nodes().unwrap_or(reason));
+
             let is_waiting = plan.namespaces.iter().any(|namespace| namespace.action == NamespaceAction::Wait);
             if (plan.refusal.is_none() && !is_waiting) || Instant::now() >= deadline {
                 return Ok((plan, observation));
@@ -174,6 +182,12 @@ impl Admin {
         if let Some(request) = step.request(planned, &view) {
             view = self.send(request).await?;
         }
+        if let RecoveryStep::PlaceNamespace { name, update, .. } = step
+            && update.placement.is_some()
+            && let Some(before) = planned.namespace(name)
+        {
+            self.record_relaxed_placement(name, before.spec.placement.clone()).await;
+        }
 
         if let RecoveryStep::RecoverNamespace { name, .. } | RecoveryStep::AwaitOrder { name, .. } = step
             && let Some(id) = view.succession(name).map(|order| order.id).or(view.namespace(name).map(|namespace| namespace.id))
@@ -181,6 +195,15 @@ impl Admin {
             self.wait_for(Goal::NamespaceReplaced { name, id }, view, wait_time).await?;
         }
         Ok(())
+    }
+
+    /// Makes `concur status` remind the operator of a namespace's former placement, with its command once the nodes allow it.
+    async fn record_relaxed_placement(&self, name: &str, former: Placement) {
+        let message = format!("since a recovery, {name} no longer survives the loss of a region");
+        let gap = RestoreGap::new(name, RestoreGapKind::Placement(former), &message);
+        if let Err(error) = self.send(DirectoryRequest::record_restore_gaps(Vec::new(), vec![gap])).await {
+            self.connector.warn(&format!("{message}, and `concur status` will not remind you: {error}"));
+        }
     }
 
     async fn rebuild_member(&self, node: &str) -> Result {

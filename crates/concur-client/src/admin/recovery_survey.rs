@@ -4,19 +4,23 @@ use super::connection::{RequestKind, client};
 use super::connector::Connector;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
+use super::recovery_sightings::Sighting;
 use super::tenant::list_at;
 use crate::address::is_same_address;
 use crate::cluster_check::ClusterCheck;
+use crate::failures::failure_of;
 use crate::scope::locate;
 use concur_core::{GroupId, MemberState, Wire};
 use concur_directory::alarms::DIVERGED_ALARM;
 use concur_directory::finding::Cause;
+use concur_directory::health::ReportedFinding;
 use concur_directory::recovery::{NodeReport, OPENING_DATA_KEY, RecoverySurvey, ReplicaReport};
 use concur_directory::{ClusterIdentity, ClusterView, DIRECTORY_NAME, NODES_MAX, PRIMARY_ALIAS};
 use concur_peers::Configuration;
 use concur_proto::concur::admin::v1::admin_client::AdminClient;
 use concur_proto::concur::admin::v1::{self as pb, NodeHealth};
 use concur_proto::concur::v1::{GroupStatus, StatusReply};
+use concur_tls::ConnectCause;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,8 +37,25 @@ pub(super) struct Observation {
     pub(super) survey: RecoverySurvey,
     /// The address of the node whose listing it has.
     pub(super) endpoint: String,
-    /// The errors of the nodes that accept connections, but have not reported.
-    pub(super) failures: BTreeMap<String, String>,
+    /// What was found at the addresses of each node that has not reported.
+    pub(super) sightings: BTreeMap<String, String>,
+    /// Those of them that are running. The survey counts them as responding, with all their votes.
+    running_nodes: Vec<String>,
+}
+
+impl Observation {
+    /// The reason to refuse any recovery, if nodes are running that have not reported.
+    pub(super) fn describe_running_nodes(&self) -> Option<String> {
+        let lines = Vec::from_iter(self.running_nodes.iter().map(|node| format!("  {node} at {}\n", self.sightings[node])));
+        (!lines.is_empty()).then(|| {
+            format!(
+                "these nodes are running, and may be serving clients:\n{}Repair their certificates or their network, or stop them. Only if \
+                 another program has their addresses, run `concur recover --ignore-running {}`",
+                lines.concat(),
+                self.running_nodes.join(",")
+            )
+        })
+    }
 }
 
 /// One node's replies.
@@ -53,6 +74,10 @@ struct Collector {
     listings: Vec<(String, String, ClusterView)>,
     /// The errors at the addresses that accept connections.
     failures: BTreeMap<String, Error>,
+    /// The errors at the other addresses.
+    connect_errors: BTreeMap<String, Error>,
+    /// For each node that a peer does not reach, the reason.
+    peer_findings: BTreeMap<String, pb::Finding>,
 }
 
 impl Admin {
@@ -63,9 +88,11 @@ impl Admin {
     ///
     /// [`ErrorKind::Failed`] if they can, and otherwise as for [`plan_recovery`](Self::plan_recovery).
     pub async fn check_quorums_lost(&self, namespaces: &[&str]) -> Result {
-        let survey = self.observe().await?.survey;
+        let observation = self.observe().await?;
+        let survey = &observation.survey;
         let mut unordered = namespaces.iter().filter(|name| survey.view.succession(name).is_none());
-        unordered.try_for_each(|name| survey.check_quorum_lost(name).map_err(Error::failed))
+        let result = unordered.try_for_each(|name| survey.check_quorum_lost(name));
+        result.map_err(|reason| Error::failed(observation.describe_running_nodes().unwrap_or(reason)))
     }
 
     pub(super) async fn observe(&self) -> Result<Observation> {
@@ -77,9 +104,11 @@ impl Admin {
     async fn ask_nodes(&self) -> Result<Observation> {
         let connector = &self.connector;
         let visit = |address: String| async move {
-            let Ok(channel) = connector.open_channel(&address).await else { return (address, None) };
-            let reply = ask_node(connector, &address, channel).await;
-            (address, Some(reply))
+            let reply = match connector.open_channel(&address).await {
+                Ok(channel) => Ok(ask_node(connector, &address, channel).await),
+                Err(error) => Err(error),
+            };
+            (address, reply)
         };
 
         let mut addresses = BTreeSet::from_iter(connector.endpoints());
@@ -88,7 +117,7 @@ impl Admin {
         let mut collector = Collector::default();
         while let Some((address, reply)) = visits.next().await {
             match reply {
-                Some(Ok(reply)) => {
+                Ok(Ok(reply)) => {
                     for node in reply.view.nodes.iter().filter(|node| !node.client.is_empty()) {
                         if addresses.len() < ADDRESSES_MAX && addresses.insert(node.client.clone()) {
                             visits.push(visit(node.client.clone()));
@@ -96,8 +125,8 @@ impl Admin {
                     }
                     collector.add(address, reply);
                 }
-                Some(Err(error)) => drop(collector.failures.insert(address, error)),
-                None => {}
+                Ok(Err(error)) => drop(collector.failures.insert(address, error)),
+                Err(error) => drop(collector.connect_errors.insert(address, error)),
             }
         }
 
@@ -105,7 +134,7 @@ impl Admin {
         if collector.listings.is_empty() && collector.failures.is_empty() {
             connector.connect().await?;
         }
-        collector.finish()
+        collector.finish(connector).await
     }
 }
 
@@ -144,10 +173,13 @@ async fn identify(connector: &Connector, endpoint: String) -> Option<(String, Cl
 
 async fn ask_node(connector: &Connector, address: &str, anonymous_channel: Channel) -> Result<Reply> {
     let probe = tokio::time::timeout(connector.timeout(), locate(&anonymous_channel, PRIMARY_ALIAS)).await;
-    if let Ok(Err(status)) = probe
-        && status.metadata().contains_key(OPENING_DATA_KEY)
-    {
-        return Err(Error::failed(format!("{address}: {}", status.message())));
+    if let Ok(Err(status)) = probe {
+        let failure = failure_of(&status);
+        if status.metadata().contains_key(OPENING_DATA_KEY) {
+            return Err(Error::failed(format!("{address}: {}", status.message())));
+        } else if failure.cause == ConnectCause::Starting {
+            return Err(Error::of_connection(failure));
+        }
     }
 
     let mut connection = connector.connect_to(address).await?;
@@ -183,6 +215,13 @@ impl Collector {
     }
 
     fn add_reports(&mut self, nodes: Vec<pb::NodeStatus>) {
+        for node in nodes.iter().filter(|node| node.health() == NodeHealth::Unreachable) {
+            // Any other reason says more.
+            let is_open = self.peer_findings.get(&node.name).is_none_or(|known| known.known_cause() == Some(Cause::NodeUnreachable));
+            if is_open && let Some(reason) = node.findings.iter().find(|finding| finding.known_cause().is_some_and(Cause::is_absence)) {
+                self.peer_findings.insert(node.name.clone(), reason.clone());
+            }
+        }
         for node in nodes.into_iter().filter(|node| node.health() != NodeHealth::Unreachable) {
             let report = self.reports.entry(node.name.clone()).or_default();
             if node.health() != NodeHealth::Unknown {
@@ -209,8 +248,8 @@ impl Collector {
         }
     }
 
-    fn finish(self) -> Result<Observation> {
-        let Self { mut reports, configurations, listings, failures: errors } = self;
+    async fn finish(self, connector: &Connector) -> Result<Observation> {
+        let Self { mut reports, configurations, listings, failures: errors, connect_errors, peer_findings } = self;
 
         // The voters of an earlier directory may still have their quorum.
         let directories = reports.values().filter_map(|report| report.replicas.get(DIRECTORY_NAME));
@@ -223,23 +262,39 @@ impl Collector {
             (position, view.nodes.iter().filter(|node| node.is_reachable).count(), view.namespaces.len(), is_own_address)
         });
         let Some((endpoint, _, view)) = newest else {
-            let clearest = errors.into_values().min_by_key(|error| error.is(ErrorKind::Unreachable));
+            let tls_errors = connect_errors.into_values().filter(Error::has_found_tls_fault);
+            let clearest = tls_errors.chain(errors.into_values()).min_by_key(|error| error.is(ErrorKind::Unreachable));
             return Err(clearest.unwrap_or_else(|| Error::failed("the nodes have just started; repeat the command")));
         };
 
-        let mut failures = BTreeMap::new();
-        for node in &view.nodes {
-            let error = errors.get(&node.client);
-            // A node that is starting, or rejects the operator, may have all its data.
-            if error.is_some_and(|error| !error.is_transient()) {
-                reports.entry(node.name.clone()).or_default();
-            }
-            failures.extend(error.filter(|_| !reports.contains_key(&node.name)).map(|error| (node.name.clone(), error.to_string())));
+        // A node that is starting, or rejects the operator, may have all its data.
+        for node in view.nodes.iter().filter(|node| errors.get(&node.client).is_some_and(|error| !error.is_transient())) {
+            reports.entry(node.name.clone()).or_default();
         }
-        let listening_nodes = failures.keys().cloned().collect();
+
+        let unreported = Vec::from_iter(view.nodes.iter().filter(|node| !reports.contains_key(&node.name)));
+        let mut probes = Vec::new();
+        for node in &unreported {
+            let client_error = errors.get(&node.client).or(connect_errors.get(&node.client));
+            probes.push(Sighting::of(node, client_error, peer_findings.get(&node.name), connector.status_timeout()));
+        }
+        let results = join_all(probes).await;
+
+        let mut sightings = BTreeMap::new();
+        let mut running_nodes = Vec::new();
+        let mut listening_nodes = BTreeSet::new();
+        for (node, sighting) in unreported.into_iter().zip(results) {
+            if sighting.is_running && !connector.ignored_nodes.iter().any(|name| name.eq_ignore_ascii_case(&node.name)) {
+                reports.insert(node.name.clone(), NodeReport::default());
+                running_nodes.push(node.name.clone());
+            } else if errors.contains_key(&node.client) {
+                listening_nodes.insert(node.name.clone());
+            }
+            sightings.insert(node.name.clone(), sighting.description);
+        }
         let survey =
             RecoverySurvey { view, is_directory_paused: false, reports, listening_nodes, configurations, find_strategy: concur::find };
-        Ok(Observation { survey, endpoint, failures })
+        Ok(Observation { survey, endpoint, sightings, running_nodes })
     }
 }
 

@@ -3,7 +3,7 @@
 use super::survey::QuorumState;
 use crate::{ClusterView, DirectoryRequest, NamespaceUpdate, NamespaceView};
 use concur_core::GroupId;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The steps that make a cluster healthy again, if its silent nodes are lost.
@@ -16,6 +16,8 @@ pub struct RecoveryPlan {
     pub silent_nodes: Vec<String>,
     /// Those that stay in the cluster, and must be started with empty data directories.
     pub awaited_nodes: Vec<String>,
+    /// What was found at the addresses of each node that has not reported.
+    pub sightings: BTreeMap<String, String>,
     /// The directory and the namespaces.
     pub namespaces: Vec<NamespaceRecovery>,
     /// The transaction scopes in which a namespace may lose its part of a transaction that the others keep.

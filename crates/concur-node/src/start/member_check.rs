@@ -69,7 +69,7 @@ impl StartCheck<'_> {
             }
             // Opening the data directory requests the join. An offline recovery would take a silent peer port for a paused voter.
             (Some(StartStep::RequestJoin), _) if !self.is_ensemble => {
-                Ok(Clearance::Granted(Some(WaitingRoom::open(self.peers, [&Listeners::default(); 2], None)?)))
+                Ok(Clearance::Granted(Some(WaitingRoom::open(self.peers, [&Listeners::default(); 2], Presence::empty(node.name()))?)))
             }
             _ => stop.block_on(self.wait_for_clearance(&node))?.unwrap_or(Ok(Clearance::Denied)),
         }
