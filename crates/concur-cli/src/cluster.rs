@@ -6,15 +6,15 @@ use crate::exit::{CliResult, ExitStatus, Failure};
 use crate::keyspace_tables::print_keyspace_status;
 use crate::output::{OutputArgs, Table, format_size, or_dash, problem_json, state_name};
 use clap::Args;
-use concur::shard_names::fold_shard_messages;
 use concur_client::GroupStatus;
-use concur_client::admin::{ClusterStatus, ErrorKind, ListedMember, MemberList, NodeStatus, ReportedFinding};
+use concur_client::admin::{ClusterStatus, ErrorKind, ListedMember, MemberList, NodeStatus, ReportedFinding, Verdict};
 use concur_client::directory::NamespaceView;
 use concur_core::MemberState;
 use concur_proto::concur::admin::v1::{Finding, NamespaceStatus, NodeHealth, Remedy};
 use concur_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::io::IsTerminal;
 
 /// The name under which the status lists the directory.
 pub(crate) const DIRECTORY_NAME: &str = "@directory";
@@ -115,11 +115,15 @@ impl StatusArgs {
                 Some(name) => admin.namespace_status(name).await?,
                 None => admin.status().await?,
             };
+            let is_terminal = std::io::stdout().is_terminal();
             let value = status.nodes.iter().map(|node| status_json(node, &status)).collect();
-            self.output.print(&value, |is_wide| status_text(&status, is_wide) + &namespaces_text(&status, is_wide))?;
+            self.output.print(&value, |is_wide| report_text(&status, is_wide, is_terminal))?;
             match status.check_namespaces() {
                 Ok(()) if status.nodes.iter().all(|node| node.errors().is_empty()) => Ok(()),
                 // A script may read the errors from either stream, but a person should see them once.
+                Err(error) if error.kind() == ErrorKind::NoQuorum && is_terminal && is_stderr_stdout() => {
+                    Err(Failure::without_message(ExitStatus::NoQuorum))
+                }
                 Err(error) if error.kind() != ErrorKind::Unhealthy || !is_stderr_stdout() => Err(error.into()),
                 _ => Err(Failure::without_message(ExitStatus::Unhealthy)),
             }
@@ -195,33 +199,32 @@ fn node_health_name(health: NodeHealth) -> String {
     health.as_str_name().trim_start_matches("NODE_HEALTH_").to_lowercase()
 }
 
-/// Formats the directory's namespaces, and the findings.
+/// A person gets the verdict first. A script finds the table's header in the first line.
+fn report_text(status: &ClusterStatus, is_wide: bool, is_terminal: bool) -> String {
+    let mut sections = vec![status_text(status, is_wide, is_terminal) + &namespaces_text(status, is_wide), status.verdict().to_string()];
+    if is_terminal {
+        sections.reverse();
+    }
+
+    if is_wide && !status.health.findings.is_empty() {
+        let lines = Vec::from_iter(status.health.findings.iter().map(Verdict::line_of));
+        sections.push(format!("all findings:\n{}\n", lines.join("\n")));
+    }
+    // The note would distract from a fault.
+    if status.health.strict_access == Some(false) && (is_wide || !status.health.findings.iter().any(ReportedFinding::is_error)) {
+        let note = "note: strict access is off, so watches outlive their users' rights, cut-off nodes accept removed operators, and \
+                    namespaces without users need no login; see `concur auth strict --help`\n";
+        sections.push(note.into());
+    }
+    sections.join("\n")
+}
+
+/// Formats the directory's namespaces.
 fn namespaces_text(status: &ClusterStatus, is_wide: bool) -> String {
     let healths: BTreeMap<_, _> = status.health.namespaces.iter().map(|namespace| (&namespace.name, namespace.health())).collect();
     let state_of = |namespace: &NamespaceView| state_name(namespace.state, healths.get(&namespace.name).copied().unwrap_or_default());
-    let mut text = status.directory.as_ref().map(|view| format!("\n{}", namespaces_table(view, is_wide, state_of))).unwrap_or_default();
-    text += &leaders_text(status);
-
-    let lines = status.health.findings.iter().map(|finding| (finding.namespace.as_str(), finding_line(finding)));
-    let mut lines: Vec<String> = if is_wide { lines.map(|(_, line)| line).collect() } else { fold_shard_messages(lines) };
-    if status.health.strict_access == Some(false) {
-        let note = "note: strict access is off, so watches outlive their users' rights, cut-off nodes accept removed operators, and \
-                    namespaces without users need no login; see `concur auth strict --help`";
-        lines.push(note.into());
-    }
-    if lines.is_empty() { text } else { format!("{text}\n{}\n", lines.join("\n")) }
-}
-
-/// The error of a whole namespace names it in its message.
-pub(crate) fn finding_line(finding: &Finding) -> String {
-    let subject = match (finding.node.as_str(), finding.namespace.as_str(), finding.is_error()) {
-        ("", _, true) | ("", "", _) => String::new(),
-        (node, "", _) => format!(" at {node}"),
-        (node, namespace, true) => format!(" at {node} in {namespace}"),
-        (_, DIRECTORY_NAME, false) => " in the directory".into(),
-        (_, namespace, false) => format!(" in namespace {namespace}"),
-    };
-    format!("{}{subject}: {}", finding.severity_name(), finding.text())
+    let text = status.directory.as_ref().map(|view| format!("\n{}", namespaces_table(view, is_wide, state_of))).unwrap_or_default();
+    text + &leaders_text(status)
 }
 
 fn finding_json(finding: &Finding) -> Value {
@@ -267,7 +270,7 @@ fn alarms_cell(report: &NodeStatus, findings: &[Finding]) -> String {
     or_dash(&report.errors().into_iter().map(abbreviate).collect::<Vec<_>>().join("; "))
 }
 
-fn status_text(status: &ClusterStatus, is_wide: bool) -> String {
+fn status_text(status: &ClusterStatus, is_wide: bool, is_terminal: bool) -> String {
     let reports = &status.nodes;
     let mut table = Table::new(&[
         "NAME", "ENDPOINT", "ROLE", "EPOCH", "TERM", "REVISION", "APPLIED", "LAG", "DISK", "STRATEGY", "REGION", "HEALTH", "ALARMS",
@@ -287,7 +290,8 @@ fn status_text(status: &ClusterStatus, is_wide: bool) -> String {
             report.primary_group().map_or("-", |group| &group.strategy).to_owned(),
             or_dash(&report.region),
             node_health_name(report.health),
-            alarms_cell(report, &status.health.findings),
+            // The verdict above has the reason.
+            if is_terminal && !is_wide && !report.is_reachable() { or_dash("") } else { alarms_cell(report, &status.health.findings) },
         ]);
     }
     let mut text = table.render();

@@ -48,6 +48,7 @@ mod status;
 mod tenant;
 mod transactions;
 mod usage;
+mod verdict;
 
 pub use backup::{BackupOptions, IncompleteBackup};
 pub use concur::membership::{ChangeError, Configuration, Newcomer};
@@ -79,6 +80,7 @@ pub use snapshot::files::check_local_path;
 pub use snapshot::{SavedSnapshot, SnapshotFormat, SnapshotOptions};
 pub use status::{ClusterStatus, NodeStatus};
 pub use transactions::{PartState, PreparedPart, RecoveredPart};
+pub use verdict::{Issue, Verdict};
 
 /// The parts of [`ClusterMeasurements`].
 pub mod measure {

@@ -3,7 +3,7 @@
 use crate::cluster::DIRECTORY_NAME;
 use crate::directory::evidence::{join, rule_text};
 use crate::output::state_name;
-use concur_client::admin::ReportedFinding;
+use concur_client::admin::{ReportedFinding, Verdict};
 use concur_client::directory::{ClusterView, KeyspaceView, NamespaceState, NamespaceView, NodeState, Placement, Survival};
 use concur_core::MemberState;
 use concur_core::internal::pluralise;
@@ -20,6 +20,7 @@ pub(super) const WINDOW: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     pub(super) findings: Vec<Finding>,
+    pub(super) verdict: Verdict,
     /// The nodes that are joining, draining or leaving.
     pub(super) node_states: BTreeMap<String, &'static str>,
     pub(super) namespaces: BTreeMap<String, ListedNamespace>,
@@ -42,7 +43,7 @@ pub(super) struct Overview<'a> {
     pub(super) nodes: Vec<Node<'a>>,
     pub(super) namespaces: Vec<Namespace<'a>>,
     pub(super) keyspaces: &'a [KeyspaceView],
-    pub(super) findings: &'a [Finding],
+    pub(super) verdict: Verdict,
     pub(super) listing_error: Option<String>,
 }
 
@@ -68,6 +69,8 @@ pub(super) struct Namespace<'a> {
     /// The requests by client region.
     pub(super) clients: BTreeMap<&'a str, Requests>,
     pub(super) is_unavailable: bool,
+    /// Whether one of its findings is more than a warning.
+    pub(super) has_error: bool,
     pub(super) problem: Option<String>,
 }
 
@@ -81,7 +84,8 @@ pub(super) struct Requests {
 
 impl Listing {
     pub(super) fn of(view: &ClusterView, health: &StatusResponse) -> Self {
-        let mut listing = Self { findings: health.findings.clone(), keyspaces: view.keyspaces.clone(), ..Self::default() };
+        let verdict = Verdict::of(health, health.nodes.len());
+        let mut listing = Self { verdict, findings: health.findings.clone(), keyspaces: view.keyspaces.clone(), ..Self::default() };
         for node in &view.nodes {
             let state = match node.state {
                 NodeState::Active if node.has_joined || !view.has_directory => continue,
@@ -135,7 +139,8 @@ impl<'a> Overview<'a> {
         let namespace = |(name, views): (&'a str, Vec<_>)| {
             let texts = listing.findings.iter().filter(|finding| finding.namespace == name).map(ReportedFinding::text);
             let problem = texts.reduce(|first, next| format!("{first}; {next}"));
-            Namespace { problem, ..Namespace::new(name, &views, listing.namespaces.get(name), is_down) }
+            let has_error = listing.findings.iter().any(|finding| finding.namespace == name && finding.is_error());
+            Namespace { problem, has_error, ..Namespace::new(name, &views, listing.namespaces.get(name), is_down) }
         };
         let mut namespaces: Vec<_> = views.into_iter().map(namespace).collect();
         namespaces.sort_by_key(|it| (!it.is_unavailable, it.problem.is_none(), it.listed.is_none_or(|listed| listed.moves.is_empty())));
@@ -155,7 +160,7 @@ impl<'a> Overview<'a> {
         let mut nodes: Vec<_> = unreachable.chain(measurements.nodes.iter().map(|it| (&it.name, &it.region, Some(it)))).map(node).collect();
         nodes.sort_by_key(|node| (node.measured.is_some(), node.problem.is_none(), node.name.len()));
         let listing_error = listing_error.map(|error| format!("the findings, placements and moves may be old: {error}"));
-        Self { nodes, namespaces, keyspaces: &listing.keyspaces, findings: &listing.findings, listing_error }
+        Self { nodes, namespaces, keyspaces: &listing.keyspaces, verdict: listing.verdict.clone(), listing_error }
     }
 }
 
@@ -199,7 +204,7 @@ impl<'a> Namespace<'a> {
     pub(super) fn state(&self) -> &'static str {
         match self.listed.map_or("ready", |listed| listed.state) {
             _ if self.is_unavailable => "unavailable",
-            "ready" if self.problem.is_some() => "degraded",
+            "ready" if self.has_error => "degraded",
             state => state,
         }
     }

@@ -11,7 +11,7 @@ use concur_core::MemberState;
 use concur_lab::advice::{Advice, Scope, advise};
 use concur_measure::ClusterMeasurements;
 use concur_measure::{MemberView, NamespaceMeasurements, NodeMeasurements, RoundTrip, UnreachableNode};
-use concur_proto::concur::admin::v1::{Finding, NamespaceHealth, Severity};
+use concur_proto::concur::admin::v1::{Finding, NamespaceHealth, Severity, StatusResponse};
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -58,6 +58,8 @@ fn large_cluster(suffix: &str) -> (ClusterMeasurements, Listing) {
     ] {
         let (cause, message) = (format!("{cause}{suffix}"), format!("{message}{suffix}"));
         listing.findings.push(Finding { cause, severity: Severity::Error as i32, node, namespace, message, remedy: None });
+        let health = StatusResponse { findings: listing.findings.clone(), ..Default::default() };
+        listing.verdict = concur_client::admin::Verdict::of(&health, 100);
     }
     nodes[1].namespaces[0].traffic.failed = 50;
     nodes.pop();
@@ -105,7 +107,7 @@ fn at(second: u64) -> SystemTime {
 fn small_overview<'a>(epoch: u64, leader: &'a str, voters: &'a str, region: &'a str) -> Overview<'a> {
     let mut namespace = Namespace { name: "orders", epoch, leader, voters: voters.split(' ').collect(), ..Namespace::default() };
     namespace.clients.entry(region).or_default().writes.record(Duration::from_millis(70));
-    Overview { nodes: Vec::new(), namespaces: vec![namespace], keyspaces: &[], findings: &[], listing_error: None }
+    Overview { nodes: Vec::new(), namespaces: vec![namespace], keyspaces: &[], verdict: Default::default(), listing_error: None }
 }
 
 fn reading<T>(value: T, error: &str) -> Reading<T> {

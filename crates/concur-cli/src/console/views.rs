@@ -2,10 +2,9 @@
 
 use super::html::{Html, Selection, bar, command, element, link, prose, table, text};
 use super::overview::{Namespace, Node, Overview, Requests, WINDOW, per_second};
-use crate::cluster::finding_line;
 use crate::directory::evidence::rule_text;
 use crate::keyspace_tables::{prefix_text, route_state, shard_filter};
-use concur::shard_names::{fold_shard_messages, keyspace_of_shard};
+use concur::shard_names::keyspace_of_shard;
 use concur_client::directory::RouteView;
 use concur_core::internal::pluralise;
 use concur_measure::Latencies;
@@ -42,10 +41,10 @@ fn cluster(overview: &Overview, selection: &Selection) -> String {
         let is_up = |peer: &str| overview.nodes.iter().any(|other| other.name == peer && other.measured.is_some());
         let nearest = round_trips.filter(|(peer, _)| is_up(peer)).min_by_key(|(_, trip)| trip.median_us);
         let nearest = nearest.map(|(peer, trip)| format!("{peer}, {}", Unit::Milliseconds.text(trip.median_us as f64 / 1e3)));
-        let action = match node.measured {
-            Some(_) => [element("span", "muted", "to retire it: "), command("node drain", node.name)],
-            None => [element("span", "muted", "if it is permanently lost: "), prose("`concur recover`")],
-        };
+        // During a fault, the verdict has the only next step.
+        let may_retire = up_count == overview.nodes.len() && serving_count == overview.namespaces.len();
+        let action =
+            if may_retire { vec![element("span", "muted", "to retire it: "), command("node drain", node.name)] } else { Vec::new() };
         let [hosted, nearest] = [hosted, nearest].map(|cell| text(cell.unwrap_or_default()));
         vec![link("namespaces", node.name), node_state(node), text(node.region), hosted, nearest, action.into_iter().collect()]
     };
@@ -61,8 +60,14 @@ fn cluster(overview: &Overview, selection: &Selection) -> String {
 }
 
 fn problems(overview: &Overview) -> String {
-    let findings = overview.findings.iter().map(|finding| (finding.namespace.as_str(), finding_line(finding)));
-    let lines: Vec<_> = overview.listing_error.iter().cloned().chain(fold_shard_messages(findings)).collect();
+    let mut lines = Vec::from_iter(overview.listing_error.clone());
+    if !overview.verdict.issues.is_empty() {
+        lines.push(overview.verdict.headline.clone());
+    }
+    for issue in &overview.verdict.issues {
+        lines.push(format!("{}. {}", issue.lines.join("; "), issue.next_step.as_deref().unwrap_or_default()));
+    }
+
     let rest = lines.len().saturating_sub(PROBLEMS_MAX);
     let rest = (rest > 0).then(|| format!("and {rest} more, which `concur status` lists"));
     lines.iter().take(PROBLEMS_MAX).chain(&rest).map(|line| format!("<li>{}</li>", prose(line))).collect()

@@ -160,6 +160,11 @@ impl Admin {
 }
 
 impl ClusterStatus {
+    /// A summary for a person, with one message and one next step for each cause.
+    pub fn verdict(&self) -> super::Verdict {
+        super::Verdict::of(&self.health, self.nodes.len())
+    }
+
     /// Checks the health of the namespaces. The problems of single nodes are in [`NodeStatus::errors`].
     ///
     /// # Errors
