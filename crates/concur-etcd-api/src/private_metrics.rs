@@ -48,7 +48,11 @@ async fn is_operator(access: &AccessControl, mut credentials: Credentials) -> bo
         Some((scheme, encoded)) if scheme.eq_ignore_ascii_case("basic") => {
             let text = STANDARD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default();
             let Some((name, password)) = text.split_once(':') else { return false };
-            return access.is_operator_password(name, password).await;
+            let is_operator = access.is_operator_password(name, password).await;
+            if !is_operator {
+                concur_node::failed_logins::record();
+            }
+            return is_operator;
         }
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => credentials.token = Some(token.into()),
         _ => {}

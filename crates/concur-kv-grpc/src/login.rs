@@ -17,6 +17,7 @@ use concur_kv_service::{ROOT, ROOT_REFERENCE, StoreHandle};
 use concur_node::GroupEntry;
 use concur_node::handle::{ClientId, Level};
 use concur_node::log_loss::ACCESS_RECORD;
+use concur_proto::cause::ErrorCause;
 use std::time::Instant;
 use tonic::Status;
 
@@ -67,7 +68,7 @@ impl AccessControl {
             }
             None => self.log_in_to_primary(login).await,
         };
-        self.or_operator(user_result, login).await
+        self.or_operator(user_result, login).await.inspect_err(count_failure)
     }
 
     /// Like [`log_in`](Self::log_in), but as in etcd a store's own user takes precedence, and only a quorum can tell that auth is disabled.
@@ -78,7 +79,7 @@ impl AccessControl {
         {
             return Ok(grant);
         }
-        self.or_operator(self.log_in_user(group, store, login).await, login).await
+        self.or_operator(self.log_in_user(group, store, login).await, login).await.inspect_err(count_failure)
     }
 
     /// Whether this is the password of an operator of any role, without a quorum. An open cluster has none.
@@ -280,6 +281,13 @@ pub(crate) async fn execute_as_node(
         Ok(Reply::Done { revision }) => Ok(Ok(revision)),
         Ok(Reply::Refused(error)) => Ok(Err(error)),
         _ => Err(Status::internal("concur: the store returned an unexpected type of reply")),
+    }
+}
+
+/// Counts a login that has failed because of its credentials.
+pub(crate) fn count_failure(status: &Status) {
+    if matches!(ErrorCause::attached_to(status), Some(ErrorCause::WrongPassword | ErrorCause::PasswordlessUser)) {
+        concur_node::failed_logins::record();
     }
 }
 

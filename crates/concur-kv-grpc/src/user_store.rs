@@ -130,12 +130,12 @@ impl AccessControl {
         let (name, password) = login.split_once(':').ok_or_else(|| kv_error_status(KvError::AuthFailed))?;
         let user = name.to_owned();
         let stored = read_auth(store, Level::Eventual, self.timeout, move |auth| auth.password_of(&user)).await?;
-        let (hash, _) = stored.map_err(kv_error_status)?;
+        let (hash, _) = stored.map_err(kv_error_status).inspect_err(crate::login::count_failure)?;
 
         let hasher = self.authenticator.hasher_for(self.token_scope(group));
         match hasher.verify_password(password.into(), hash).await.map_err(auth_status)? {
             true => Ok(Account::User { name: name.into(), revision: store.serving_state().auth().revision() }),
-            false => Err(kv_error_status(KvError::AuthFailed)),
+            false => Err(kv_error_status(KvError::AuthFailed)).inspect_err(crate::login::count_failure),
         }
     }
 }

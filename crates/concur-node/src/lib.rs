@@ -28,6 +28,8 @@ mod engine;
 mod enrolment_record;
 mod error;
 pub mod etcd_guard;
+#[cfg(feature = "serve")]
+pub mod failed_logins;
 mod frontend;
 #[cfg(feature = "serve")]
 mod group_call;

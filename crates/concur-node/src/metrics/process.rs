@@ -35,6 +35,7 @@ impl ProcessMetrics {
         );
         registry.register("process_cpu_seconds", "Total user and system CPU time in seconds", self.cpu_seconds.clone());
         registry.register("concur_log_lines_dropped", "Log lines that could not be written", crate::log_loss::DROPPED_LINES.clone());
+        registry.register("concur_logins_failed", "Logins with a wrong user or password", crate::failed_logins::FAILED_LOGINS.clone());
     }
 
     pub(super) fn refresh(&self) {
