@@ -42,6 +42,7 @@ pub(crate) const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("console", "Serve a live page that shows the cluster"),
             ("alarm", "List and disarm a namespace's alarms"),
             ("compact", "Discard old versions to free space"),
+            ("defrag", "Return unused disk space"),
         ],
     ),
     (

@@ -21,6 +21,7 @@ mod confirmation;
 mod connection;
 mod console;
 mod csv_table;
+mod defrag;
 mod demo;
 mod directory;
 #[cfg(test)]
@@ -114,6 +115,7 @@ enum Command {
     #[command(hide = true)]
     LockWatchdog,
     Compact(maintenance::CompactArgs),
+    Defrag(defrag::DefragArgs),
     #[command(subcommand)]
     Alarm(maintenance::AlarmCommand),
     #[command(subcommand)]
@@ -190,6 +192,7 @@ impl Command {
             Self::Elect(command) => command.run(),
             Self::LockWatchdog => lock::run_watchdog(),
             Self::Compact(command) => command.run(),
+            Self::Defrag(command) => command.run(),
             Self::Alarm(command) => command.run(),
             Self::Operator(command) => command.run(),
             Self::User(command) => command.run(),

@@ -71,6 +71,7 @@ pub(crate) fn parse_with(definition: &mut Command, mut arguments: Vec<OsString>)
             // Words that merely look alike would distract from those suggestions.
             error.remove(ContextKind::SuggestedSubcommand);
         }
+        suggestions::drop_destructive_spellings(&mut error);
         if may_want_listing {
             let tip = "`concur lock list [NAME]` lists the holders and waiters of locks and elections";
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));

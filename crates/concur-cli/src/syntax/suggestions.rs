@@ -4,6 +4,7 @@ use super::{definition, find_command, find_plural, respell};
 use crate::exit::{ExitStatus, MessageKind, print_message};
 use crate::strategies;
 use clap::Command;
+use clap::error::{ContextKind, ContextValue};
 use std::ffi::OsString;
 use std::process::ExitCode;
 
@@ -15,6 +16,7 @@ pub(super) const EQUIVALENTS: &[(&[&str], &[&str])] = &[
     (&["health", "ping", "info", "endpoint", "cluster", "cluster-info", "leader"], &["status"]),
     (&["ns", "use", "select"], &["namespace list", "get KEY --namespace NAME"]),
     (&["compaction"], &["compact"]),
+    (&["defragment", "vacuum"], &["defrag"]),
     (&["expire", "ttl"], &["lease grant 60"]),
     (&["subscribe", "monitor"], &["watch KEY"]),
     (&["dashboard", "ui", "top"], &["console"]),
@@ -27,6 +29,37 @@ pub(super) const EQUIVALENTS: &[(&[&str], &[&str])] = &[
         &["explain STRATEGY", "learn STRATEGY", "demo --strategy STRATEGY", "check --strategy STRATEGY"],
     ),
 ];
+
+/// The commands, and their aliases, that a similar spelling must not suggest. A reader may follow a tip without a second thought.
+const DESTRUCTIVE_WORDS: &[&str] = &[
+    "break",
+    "compact",
+    "del",
+    "delete",
+    "disable",
+    "erase",
+    "prune",
+    "purge",
+    "rebuild",
+    "recover",
+    "release",
+    "remove",
+    "replace",
+    "reset-root",
+    "resolve",
+    "restore",
+    "revoke",
+    "rm",
+];
+
+/// Removes the destructive commands from the similar spellings that an error lists.
+pub(super) fn drop_destructive_spellings(error: &mut clap::Error) {
+    let Some(ContextValue::Strings(mut names)) = error.remove(ContextKind::SuggestedSubcommand) else { return };
+    names.retain(|name| !DESTRUCTIVE_WORDS.contains(&name.as_str()));
+    if !names.is_empty() {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(names));
+    }
+}
 
 /// Prints the suggestions after a command has ended. A valid command that has failed for another reason gets none.
 pub(crate) fn print_tip(arguments: Vec<OsString>, exit_code: ExitCode) {

@@ -134,6 +134,16 @@ fn guesses_reach_their_commands() {
 }
 
 #[test]
+fn similar_spelling_never_suggests_a_destructive_command() {
+    for (line, word, is_suggested) in [("eras", "'erase'", false), ("namespace remov", "'remove'", false), ("statu", "'status'", true)] {
+        let mut error = definition().try_get_matches_from(format!("concur {line}").split(' ')).unwrap_err();
+        assert!(error.to_string().contains(word), "{error}");
+        suggestions::drop_destructive_spellings(&mut error);
+        assert_eq!(error.to_string().contains(word), is_suggested, "{error}");
+    }
+}
+
+#[test]
 fn other_guesses_get_suggestions() {
     let suggest = |line: &str| suggestions::suggest(format!("concur {line}").split(' ').map(OsString::from).collect()).join(", ");
     for (line, commands) in [
@@ -148,8 +158,8 @@ fn other_guesses_get_suggestions() {
         ("serve cluster.toml", "serve --config cluster.toml"),
         ("demo bank", "demo --bank"),
         ("-n orders get key", "get [OPTIONS]"),
-        // The likely commands would discard history, or name no namespace.
-        ("defrag", ""),
+        ("vacuum", "defrag"),
+        // The likely command would name no namespace.
         ("status n1", ""),
         // These lines are right, and can fail for other reasons.
         ("get key", ""),
