@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 
 	"concur/adminpb"
@@ -63,11 +64,28 @@ func Connect(ctx context.Context, config clientv3.Config) (*Cluster, error) {
 		if _, err = c.connectAny(ctx, config.Endpoints, ""); err == nil {
 			return c, nil
 		}
+		if isTLSFault(err) && c.failsTLSEverywhere(ctx) {
+			c.Close()
+			return nil, rejectf(codes.Unavailable, "%v; check the CA and the certificate in Config.TLS", err)
+		}
+		if config.TLS == nil && lacksPreface(err) {
+			err = rejectf(codes.Unavailable, "%v; if the cluster uses TLS, set Config.TLS", err)
+		}
 		if !c.backOff(ctx, attempt, 0) {
 			c.Close()
 			return nil, withContextError(ctx, err)
 		}
 	}
+}
+
+// failsTLSEverywhere reports whether no endpoint is worth waiting for.
+func (c *Cluster) failsTLSEverywhere(ctx context.Context) bool {
+	for _, endpoint := range c.config.Endpoints {
+		if _, err := c.connectAny(ctx, []string{endpoint}, ""); !isTLSFault(err) {
+			return false
+		}
+	}
+	return true
 }
 
 // Close closes all connections, including those of the namespaces' clients.

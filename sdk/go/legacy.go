@@ -54,3 +54,14 @@ func cancellationError(reason string) error {
 	}
 	return status.Error(codes.FailedPrecondition, cmp.Or(message, reason))
 }
+
+// isTLSFault reports whether a connection has failed because of a certificate. gRPC passes on only the text of that error.
+func isTLSFault(err error) bool {
+	message := status.Convert(err).Message()
+	return strings.Contains(message, "x509: ") || strings.Contains(message, "remote error: tls: ")
+}
+
+// lacksPreface reports whether a server has closed a connection without a word of HTTP/2, as a TLS port does for a plaintext client.
+func lacksPreface(err error) bool {
+	return strings.Contains(status.Convert(err).Message(), "error reading server preface")
+}

@@ -180,7 +180,10 @@ pub(crate) fn validate_address(text: &str) -> Result<String, String> {
 }
 
 fn validate_endpoint_or_socket(text: &str) -> Result<String, String> {
-    if text.starts_with("unix:/") { parse_endpoint(text).map(|address| concur_tls::url(&address)) } else { validate_endpoint(text) }
+    if text.starts_with("unix:/") {
+        return parse_endpoint(text).map(|address| concur_tls::url(&address));
+    }
+    validate_endpoint(text).map_err(|expectation| format!("{expectation}; the usual client port is 2379"))
 }
 
 /// Validates an endpoint but keeps its scheme, because the TLS flags apply only to endpoints without one.

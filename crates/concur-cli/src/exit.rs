@@ -1,5 +1,6 @@
 //! Exit codes and error messages.
 
+use concur_client::ErrorCause;
 use concur_client::admin::{self, ErrorKind, Notice};
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -81,7 +82,15 @@ impl From<admin::Error> for Failure {
             ErrorKind::Unhealthy => ExitStatus::Unhealthy,
             _ => ExitStatus::Failure,
         };
-        Self::new(status, error.to_string())
+        let message = error.to_string();
+        let next_step = match error.error_cause() {
+            // Some operations have more specific advice.
+            _ if message.contains("--user") => "",
+            ErrorCause::MissingUser => "; this needs a login, so pass --user NAME",
+            ErrorCause::PermissionDenied => "; pass another --user, or ask an administrator for the permission",
+            _ => "",
+        };
+        Self::new(status, message + next_step)
     }
 }
 
@@ -108,6 +117,7 @@ pub(crate) enum MessageKind {
 /// Writes a message to standard error, ignoring write errors.
 pub(crate) fn print_message(kind: MessageKind, message: &str) {
     let use_colour = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    let message = if std::io::stderr().is_terminal() { crate::output::escape_controls(message) } else { message.into() };
     crate::log_writer::write_stderr(match (kind, use_colour) {
         (MessageKind::Error, true) => format!("\x1b[1;31merror:\x1b[0m {message}\n"),
         (MessageKind::Error, false) => format!("error: {message}\n"),

@@ -9,7 +9,7 @@ use concur_client::directory::NamespaceState;
 use concur_proto::concur::admin::v1::{NamespaceHealth, Problem};
 use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::Once;
@@ -51,8 +51,8 @@ impl OutputArgs {
 
     pub(crate) fn render(&self, value: &Value, text: impl FnOnce(bool) -> String) -> CliResult<String> {
         Ok(match self.format {
-            Format::Table => text(false),
-            Format::Wide => text(true),
+            Format::Table => for_stdout(text(false)),
+            Format::Wide => for_stdout(text(true)),
             Format::Json => format!("{value:#}\n"),
             Format::Yaml => to_yaml(value)?,
         })
@@ -78,9 +78,27 @@ impl OutputArgs {
         Ok(match self.format {
             Format::Json => format!("{value}\n"),
             Format::Yaml => format!("---\n{}", to_yaml(value)?),
-            format => text(format == Format::Wide),
+            format => for_stdout(text(format == Format::Wide)),
         })
     }
+}
+
+/// Users' text must not control a terminal. A script gets it unchanged.
+fn for_stdout(text: String) -> String {
+    if std::io::stdout().is_terminal() { escape_controls(&text) } else { text }
+}
+
+/// Escapes all control characters except line feeds and tabs.
+pub(crate) fn escape_controls(text: &str) -> String {
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if character.is_control() && !matches!(character, '\n' | '\t') {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 /// Gives `--output` another variable, for a command that was released without it. Scripts may set `CONCUR_OUTPUT` and parse its text.
@@ -129,7 +147,8 @@ impl Table {
     }
 
     pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().collect());
+        let is_terminal = std::io::stdout().is_terminal();
+        self.rows.push(cells.into_iter().map(|cell| if is_terminal { escape_bytes(cell.as_bytes()) } else { cell }).collect());
     }
 
     pub(crate) fn render(&self) -> String {
@@ -253,6 +272,7 @@ mod tests {
 
     #[test]
     fn arbitrary_bytes_are_escaped() {
+        assert_eq!(escape_controls("a\n\x1b[2J\r\u{9b}"), "a\n\\u{1b}[2J\\r\\u{9b}");
         assert_eq!(escape_bytes("naïve\n\x1b[31m".as_bytes()), "naïve\\n\\u{1b}[31m");
         assert_eq!(escape_bytes(b"a\xffb"), "a\\xffb");
         let mut object = Map::new();

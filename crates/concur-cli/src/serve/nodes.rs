@@ -122,6 +122,10 @@ fn parse_nodes(entries: &[String], scheme: &str) -> CliResult<BTreeMap<String, S
     let mut nodes = BTreeMap::new();
     for entry in entries {
         let (name, url) = entry.trim().split_once('=').map_or((None, entry.trim()), |(name, url)| (Some(name), url));
+        let is_bare_ipv6 = url.parse::<std::net::Ipv6Addr>().is_ok();
+        if is_bare_ipv6 || (name.is_none() && concur_tls::host_port(url).starts_with('[')) {
+            return Err(usage_error(format!("the IPv6 address in {entry:?} needs a name and brackets; write it as NAME=[ADDRESS]")));
+        }
         let scheme = if url.contains("://") { "" } else { scheme };
         let has_port = concur_tls::host_port(url).rsplit(']').next().is_some_and(|end| end.contains(':'));
         let port = if has_port { String::new() } else { format!(":{PEER_PORT}") };

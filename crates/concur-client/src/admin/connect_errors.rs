@@ -25,10 +25,12 @@ pub(super) fn next_step(cause: ConnectCause) -> Option<&'static str> {
         ConnectCause::Dns => "Check the host's name, and this machine's name servers",
         ConnectCause::Starting => "Repeat the command once the nodes have started",
         ConnectCause::LacksTls => "Write the endpoint with http://, or omit the TLS flags",
-        ConnectCause::NeedsTls => "Pass --cacert FILE, a host from the certificate in --endpoints, and --user if the cluster has users",
+        ConnectCause::NeedsTls => {
+            "Pass --cacert FILE, --endpoints HOST:PORT with a host from the certificate, and --user if the cluster has users"
+        }
         ConnectCause::Alert => "Pass a valid client certificate with --cert and --key",
         ConnectCause::UntrustedCertificate => "Pass the cluster's CA with --cacert",
-        ConnectCause::WrongName => "Pass one of the certificate's hosts in --endpoints",
+        ConnectCause::WrongName => "Pass one of the certificate's hosts, as --endpoints HOST:PORT",
         ConnectCause::InvalidCertificate => "Check this machine's clock, or replace the node's certificate, which needs no restart",
     })
 }

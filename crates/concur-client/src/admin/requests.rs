@@ -101,6 +101,8 @@ impl RequestStream {
             match listing {
                 Ok(members) => self.follow(members),
                 Err(error) if error.is_transient() => {}
+                // The primary namespace cannot be removed, so a restore is replacing it.
+                Err(error) if self.connector.scope == Scope::Primary && error.error_cause() == crate::ErrorCause::UnknownNamespace => {}
                 Err(error) => return Err(error),
             }
         }

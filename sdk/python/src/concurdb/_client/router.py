@@ -10,6 +10,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+import httptools
+
 from .._error import ConcurError
 from .errors import Closed, NamespaceReplaced, OutcomeUnknown, Overloaded, Unavailable
 from .http import Address, Connection, ConnectionPool, Response
@@ -296,10 +298,21 @@ class Router:
 
 def _raise_refusal(request: Request, failures: dict[Node, Failure]) -> None:
     """Ends a call that every node has failed, unless a retry may help."""
+    advice = [_advise_on_tls(failure) for failure in failures.values()]
+    if request.referral_code and all(advice):
+        raise Unavailable(advice[0])
     if not request.referral_code and not all(map(request.is_referral, failures.values())):
         return
     for failure in sorted(failures.values(), key=lambda failure: failure.lacks_path or failure.is_foreign):
         if not failure.is_transient:
             raise failure.to_error()
-    if all(failure.__cause__ and isinstance(failure.__cause__.__cause__, ssl.SSLCertVerificationError) for failure in failures.values()):
-        raise Unavailable(f"{failure}; check the CA in `tls` and the endpoint's name")
+
+
+def _advise_on_tls(failure: Failure) -> str:
+    """Describes a failure that the client's TLS settings have caused. Returns an empty text for any other."""
+    cause = failure.__cause__.__cause__ if failure.__cause__ else None
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        return f"{failure}; check the CA in `tls` and the endpoint's name"
+    if isinstance(cause, ssl.SSLError) and "ALERT" in (cause.reason or ""):
+        return f"{failure}; check the client's certificate in `tls`"
+    return str(failure) if isinstance(cause, httptools.HttpParserError) else ""
