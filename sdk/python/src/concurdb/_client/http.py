@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 
 import httptools
 
+from .resolver import Resolver
 from .runtime import Runtime, TransportError, TransportTimeout, is_ready, now
 
 # Above a TLS record, so that no decrypted bytes stay behind where `poll` cannot see them.
@@ -262,6 +263,7 @@ class ConnectionPool:
 
     def __init__(self, runtime: Runtime, tls: ssl.SSLContext | None) -> None:
         self._runtime, self._tls, self._is_closed = runtime, tls, False
+        self._resolver = Resolver(runtime)
         self._idle: dict[tuple[Address, str], deque[Connection]] = defaultdict(lambda: deque(maxlen=_IDLE_CONNECTIONS_MAX))
         self._open: set[weakref.ref[Connection]] = set()
 
@@ -275,7 +277,7 @@ class ConnectionPool:
 
     async def open(self, address: Address, deadline: float) -> Connection:
         with _system_errors():
-            targets = list(await self._runtime.resolve(address.host, address.port, deadline - now()))
+            targets = list(await self._resolver.resolve(address.host, address.port, deadline))
         while True:
             family, _, _, _, target = targets.pop(0)
             try:

@@ -5,13 +5,11 @@ completes such a coroutine in one step, without an event loop.
 """
 
 import asyncio
-import contextlib
 import os
 import select
-import socket
 import threading
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine
 from typing import Any, Generic, Protocol, TypeVar, cast
 
 from .semaphores import AsyncioSemaphore, ThreadSemaphore
@@ -83,7 +81,6 @@ class Runtime(Protocol):
     async def wait_ready(self, descriptor: int, is_write: bool, timeout: float) -> None:
         """Returns when the socket is ready, or after the timeout."""
 
-    async def resolve(self, host: str, port: int, timeout: float) -> Sequence[Any]: ...
     def semaphore(self, count: int) -> Semaphore: ...
 
     def spawn(self, job: Coroutine[Any, Any, None]) -> None:
@@ -107,9 +104,6 @@ def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
 class ThreadRuntime(Runtime):
     async def wait_ready(self, descriptor: int, is_write: bool, timeout: float) -> None:
         is_ready(descriptor, is_write, timeout)
-
-    async def resolve(self, host: str, port: int, timeout: float) -> Sequence[Any]:
-        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
 
     def semaphore(self, count: int) -> Semaphore:
         return ThreadSemaphore(count)
@@ -165,19 +159,6 @@ class AsyncioRuntime(Runtime):
             # A forked child shares its parent's epoll instance.
             if pid == os.getpid():
                 (loop.remove_writer if is_write else loop.remove_reader)(descriptor)
-
-    async def resolve(self, host: str, port: int, timeout: float) -> Sequence[Any]:
-        with contextlib.suppress(socket.gaierror):
-            return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-        # The loop's resolver needs a thread.
-        if is_exiting():
-            return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-
-        try:
-            async with asyncio.timeout(timeout):
-                return await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        except TimeoutError:
-            raise TransportTimeout from None
 
     def semaphore(self, count: int) -> Semaphore:
         return AsyncioSemaphore(count)
