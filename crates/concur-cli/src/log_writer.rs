@@ -7,6 +7,7 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -19,8 +20,16 @@ const QUEUED_LINES_MAX: usize = 4096;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 static HAS_STARTED: AtomicBool = AtomicBool::new(false);
+static REOPEN_COUNT: AtomicUsize = AtomicUsize::new(0);
 /// The lines in all queues.
 static PENDING_LINES: AtomicUsize = AtomicUsize::new(0);
+
+/// An open output, with its path unless it is a standard stream.
+#[derive(Clone)]
+pub(crate) struct LogFile {
+    file: Arc<File>,
+    path: Option<PathBuf>,
+}
 
 pub(crate) struct LogWriter {
     access_records: Queues,
@@ -28,7 +37,7 @@ pub(crate) struct LogWriter {
 }
 
 impl LogWriter {
-    pub(crate) fn start(outputs: Vec<File>) -> Self {
+    pub(crate) fn start(outputs: Vec<LogFile>) -> Self {
         HAS_STARTED.store(true, SeqCst);
         // With the default hook, a panicking node would hang instead of exiting.
         std::panic::set_hook(Box::new(|panic| {
@@ -37,14 +46,22 @@ impl LogWriter {
             write_stderr(format!("thread '{}' {panic}\n{frames}", thread.name().unwrap_or("<unnamed>")));
         }));
 
-        let files = Vec::from_iter(outputs.into_iter().map(Arc::new));
-        Self { access_records: Queues::start(&files, true), other_lines: Queues::start(&files, false) }
+        Self { access_records: Queues::start(&outputs, true), other_lines: Queues::start(&outputs, false) }
     }
 }
 
 /// A standard stream as an output. Unlike the stream itself, it has no lock that a blocked write would keep.
-pub(crate) fn stream_output(stream: impl AsFd) -> io::Result<File> {
-    stream.as_fd().try_clone_to_owned().map(File::from)
+pub(crate) fn stream_output(stream: impl AsFd) -> io::Result<LogFile> {
+    Ok(LogFile { file: Arc::new(stream.as_fd().try_clone_to_owned()?.into()), path: None })
+}
+
+pub(crate) fn file_output(path: &Path) -> io::Result<LogFile> {
+    Ok(LogFile { file: Arc::new(File::options().create(true).append(true).open(path)?), path: Some(path.into()) })
+}
+
+/// Makes each output open its path again before its next line, because the file may have been rotated.
+pub(crate) fn reopen_files() {
+    REOPEN_COUNT.fetch_add(1, SeqCst);
 }
 
 /// Waits for the queued lines, but not for long.
@@ -92,10 +109,10 @@ pub(crate) struct Queues {
 }
 
 impl Queues {
-    fn start(files: &[Arc<File>], has_access_records: bool) -> Self {
-        let start_queue = |file: &Arc<File>| {
+    fn start(files: &[LogFile], has_access_records: bool) -> Self {
+        let start_queue = |file: &LogFile| {
             let builder = NonBlockingBuilder::default().buffered_lines_limit(QUEUED_LINES_MAX).thread_name("log-output");
-            let (queue, guard) = builder.finish(Output { file: file.clone(), has_access_records });
+            let (queue, guard) = builder.finish(Output { target: file.clone(), reopen_count: 0, has_access_records });
             // The guard's own flush prints to standard output if the queue is full, which may block or panic.
             std::mem::forget(guard);
             queue
@@ -124,13 +141,22 @@ impl Write for &Queues {
 
 /// The end of a queue.
 struct Output {
-    file: Arc<File>,
+    target: LogFile,
+    reopen_count: usize,
     has_access_records: bool,
 }
 
 impl Write for Output {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if self.file.write_all(line).is_err() {
+        // If the path cannot be opened, the old file is better than none.
+        let reopen_count = REOPEN_COUNT.load(SeqCst);
+        if std::mem::replace(&mut self.reopen_count, reopen_count) != reopen_count
+            && let Some(Ok(reopened)) = self.target.path.as_deref().map(file_output)
+        {
+            self.target = reopened;
+        }
+
+        if self.target.file.write_all(line).is_err() {
             count_dropped_line(self.has_access_records);
         }
         PENDING_LINES.fetch_sub(1, SeqCst);

@@ -183,6 +183,7 @@ impl ServeArgs {
         if self.until_stdin_ends {
             std::thread::spawn(exit_on_stdin_close);
         }
+        notify_systemd("STATUS=Opening its data, or waiting for a quorum; `concur status` says which nodes are missing");
         run_node(&NodeSpec { system, name, options }).map_err(run_failure)
     }
 
@@ -327,7 +328,8 @@ pub(crate) fn run_node(spec: &NodeSpec) -> Result<(), RunError> {
     );
     let on_ready = move || {
         tracing::info!("ready to serve client requests");
-        notify_systemd();
+        notify_systemd("READY=1");
+        notify_systemd("STATUS=");
     };
     let options = ServeOptions { registry: crate::program_registry::get(), ..options.clone() };
     system.serve(name, &options, shutdown_signal(), on_ready).inspect(|()| tracing::info!("stopped"))
@@ -457,11 +459,11 @@ pub(crate) fn exit_on_stdin_close() {
     std::process::exit(1);
 }
 
-/// Notifies systemd that the node is ready, if the service has `Type=notify`.
-fn notify_systemd() {
+/// Sends a state to systemd, if the service has `Type=notify`.
+fn notify_systemd(state: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty()) else { return };
     let send_result =
-        notify_socket_address(&path).and_then(|systemd_address| UnixDatagram::unbound()?.send_to_addr(b"READY=1", &systemd_address));
+        notify_socket_address(&path).and_then(|systemd_address| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &systemd_address));
     if let Err(error) = send_result {
         tracing::warn!(%error, "cannot notify systemd");
     }

@@ -1,11 +1,10 @@
 //! Logging in etcd's format: one JSON line per event, with `level`, `ts`, `caller` and `msg`.
 
 use super::flags::Settings;
-use crate::log_writer::stream_output;
+use crate::log_writer::{LogFile, file_output, stream_output};
 use crate::serve::become_service;
 use serde_json::{Map, Value};
 use std::fmt::{Debug, Write as _};
-use std::fs::File;
 use std::io;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
@@ -37,11 +36,11 @@ pub(super) fn init(settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-fn open_output(name: &str) -> Result<File, String> {
+fn open_output(name: &str) -> Result<LogFile, String> {
     let output = match name {
         "default" | "stderr" | "systemd/journal" => stream_output(io::stderr()),
         "stdout" => stream_output(io::stdout()),
-        path => File::options().create(true).append(true).open(path),
+        path => file_output(path.as_ref()),
     };
     output.map_err(|error| format!("cannot log to {name}: {error}"))
 }

@@ -1,11 +1,10 @@
 //! Process-level setup for a node: its log, the open file limit and the memory allocators.
 
 use super::shutdown;
-use crate::log_writer::LogWriter;
+use crate::log_writer::{LogFile, LogWriter};
 use crate::signals::{Disposition, set_disposition};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use std::ffi::{c_int, c_long};
-use std::fs::File;
 use std::hint::black_box;
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ unsafe extern "C" {
 }
 
 /// Makes the process independent of hangups and of its log's outputs. Call it before any thread starts.
-pub(crate) fn become_service(log_outputs: Vec<File>) -> LogWriter {
+pub(crate) fn become_service(log_outputs: Vec<LogFile>) -> LogWriter {
     limit_glibc_arenas();
     shutdown::ignore_hangups();
     // A log that exceeds the file size limit would end the process, and a terminal under `stty tostop` would suspend it.

@@ -1,6 +1,7 @@
 //! The events that stop a node: SIGTERM, SIGINT, and the end of the terminal in whose foreground it runs.
 //!
-//! SIGHUP is only logged, because hooks for certificates and log rotation send it to servers. The terminal itself shows whether it has closed.
+//! SIGHUP only reopens the log files, because hooks for certificates and log rotation send it to servers.
+//! The terminal itself shows whether it has closed.
 
 use crate::signals::{Disposition, is_ignored, set_disposition};
 use rustix::process::Signal;
@@ -34,7 +35,8 @@ pub(super) async fn shutdown_signal() {
     let [Ok(mut terminate), Ok(mut interrupt), Ok(mut hangup)] = signals else { return pending().await };
     let log_hangups = async {
         while hangup.recv().await.is_some() {
-            tracing::info!("received SIGHUP, which has no effect: certificates are reloaded when their files change");
+            crate::log_writer::reopen_files();
+            tracing::info!("received SIGHUP, which only reopens the log files: certificates are reloaded when their files change");
         }
     };
     tokio::select! {
