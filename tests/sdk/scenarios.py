@@ -12,6 +12,7 @@ from keyspaces import (
     keyspace_routes_merges_and_resumes,
 )
 from lock_rounds import locks_exclude_each_other
+from rolling_restarts import rolling_restarts_fail_no_call_under_epaxos, rolling_restarts_fail_no_call_under_raft
 from testkit import encode, in_background, issue_certificate, wait_for
 
 LEVELS = ["strong", "bounded=2s", "causal", "monotonic", "read-your-writes", "eventual"]
@@ -352,5 +353,7 @@ SCENARIOS = [
     keyspace_omits_no_route_at_an_outdated_node,
     keyspace_cursor_ends_with_its_history,
     locks_exclude_each_other,
+    rolling_restarts_fail_no_call_under_raft,
+    rolling_restarts_fail_no_call_under_epaxos,
 ]
 REQUIRED_LANGUAGES = {forked_python_child_owns_no_lock: "python", go_administers_through_a_non_member: "go", causes_reach_go_and_json_streams: "go"}

@@ -2,6 +2,7 @@
 
 mod disk_loss;
 mod surroundings;
+mod verdicts;
 
 use crate::console::Console;
 use crate::divergence::{alter_values, start_counters};
@@ -39,7 +40,7 @@ test_faults! {
     healthy_built_in_kinds: create_built_in_kinds => [], 0, [], [true; 3];
     dead_node: |cluster| cluster.kill(2) => ["node_unreachable"], 5, ["ConcurMemberDown"], [true; 2];
     frozen_node: |cluster| cluster.pause(2) => ["node_unreachable"], 5, ["ConcurMemberDown"], [true; 2];
-    cut_off_node: cut_off => ["node_cut_off"], 5, ["ConcurNoLeader"], [true, true, false];
+    cut_off_node: cut_off => ["node_cut_off", "report_missing"], 5, ["ConcurNoLeader"], [true, true, false];
     full_node: fill_disk => ["disk_full"], 5, ["ConcurStorageError"], [true; 3];
     lost_data_directory: |cluster| std::fs::rename(cluster.data_dir(2), cluster.dir().join("moved")).unwrap()
         => ["disk_lost"], 5, ["ConcurNoLeader", "ConcurStorageError"], [true, true, false];
@@ -122,13 +123,17 @@ fn diverge(cluster: &mut Cluster) {
 
 fn check(cluster: &Cluster, expected: &Symptoms) {
     let causes = BTreeSet::from_iter(expected.causes.iter().map(|&cause| cause.to_owned()));
-    let status = cluster.cli_at(&[2, 0, 1]).retry_until("status -o json --timeout 5s", |output| {
+    cluster.cli_at(&[2, 0, 1]).retry_until("status -o json --timeout 5s", |output| {
         field_of_findings(&output.stdout, "cause") == causes && output.status.code() == Some(expected.exit_code)
     });
 
     let console = Console::start(&["--endpoints", &cluster.endpoints(&[2, 0, 1])]);
-    for message in field_of_findings(&status.stdout, "message") {
-        cluster.wait_for(&message, || console.shows("cluster", message.split('\'').next().unwrap()));
+    if !causes.is_empty() {
+        cluster.wait_for("the same verdict in the console", || {
+            let verdict = verdicts::read(cluster.cli_at(&[2, 0, 1]).command("status --timeout 5s"))?;
+            // The page marks up commands, and escapes quotes.
+            verdict.lines().try_for_each(|line| console.shows("cluster", line.trim().split(['\'', '`', '"']).next().unwrap()).map(drop))
+        });
     }
     if causes.is_empty() {
         cluster.wait_for("the listing", || console.shows("namespaces", "in any region"));
@@ -136,8 +141,11 @@ fn check(cluster: &Cluster, expected: &Symptoms) {
     }
 
     // Only a client reaches a node that its peers cannot dial.
-    let at_n0 = |cause: &String| cause.replace("node_cut_off", "node_unreachable").replace("certificate_expired", "report_missing");
-    let causes_at_n0 = BTreeSet::from_iter(causes.iter().map(at_n0));
+    let causes_at_n0 = match expected.causes {
+        ["node_cut_off", ..] => BTreeSet::from(["tls_failed".into()]),
+        ["certificate_expired"] => BTreeSet::from(["report_missing".into()]),
+        _ => causes,
+    };
     cluster.wait_for("the findings of the admin API", || {
         let response = http::post(cluster.client_address(0), "/v3/concur/admin/status", "{}");
         (field_of_findings(format!("[{}]", response.split_once("\r\n\r\n").unwrap().1).as_bytes(), "cause") == causes_at_n0).then_some(())

@@ -60,6 +60,7 @@ mod registers;
 mod registry;
 mod released_data;
 mod restarts;
+mod routine_events;
 #[cfg(target_os = "linux")]
 mod scripting;
 mod scrub_cost;

@@ -306,6 +306,7 @@ fn run_drill(options: &Options) -> Result<()> {
     tools::require(&["ip", "nft", "openssl", "setpriv"])?;
     system_tests("directory_recovery:: directory::disasters:: --ignored")?.run()?;
     system_tests("returning_nodes:: strict_access:: --ignored")?.run()?;
+    command(sdk::python()).arg("tests/drill/false_alarms.py").arg(shipped_program()).run()?;
 
     let first = first_seed(0)?;
     let seeds = (first..first + options.count).map(|seed| seed.to_string());

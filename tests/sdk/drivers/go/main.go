@@ -27,7 +27,7 @@ type request struct {
 	Endpoints, Members, Keys, Delete []string
 	Min, Max                         int
 	Add                              map[string]int
-	Atomic                           bool
+	Atomic, Plain                    bool
 	Level                            concur.Level
 	Version, Revision                int64
 	TimeoutMs                        int64  `json:"timeout_ms"`
@@ -138,6 +138,10 @@ func (d *driver) connect(r request) (err error) {
 		}
 		config.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
 		config.TLS.RootCAs.AppendCertsFromPEM(certificates)
+	}
+	if r.Plain {
+		d.store, err = clientv3.New(config)
+		return err
 	}
 	if d.cluster, err = concur.Connect(context.Background(), config); err == nil && r.Keyspace != "" {
 		d.keyspace, err = d.cluster.Keyspace(context.Background(), r.Keyspace)
