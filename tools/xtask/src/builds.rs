@@ -1,7 +1,7 @@
 //! The builds that checks share, and the paths of their results. The runner makes each build once, before the checks that need it.
 
-use crate::check::Check;
 use crate::check::Load::{Computes, Waits};
+use crate::check::{Check, Options};
 use crate::shell::{CommandExt, command, command_line, read_file, target_path, write_if_changed};
 use crate::test_programs::TestPrograms;
 use crate::{released, sdk, shared_build, tools};
@@ -12,7 +12,7 @@ use std::process::Command;
 pub(crate) const BUILDS: &[Check] = &[
     Check::new("tools", Waits(1), |_| install_tools()),
     Check::new("build", Computes, |_| build_tests()),
-    Check::new("shipped", Computes, |_| build_shipped_program()).needs(&["build"]),
+    Check::new("shipped", Computes, build_shipped_program).needs(&["build"]),
     Check::new("earlier-releases", Computes, |_| released::build_all()),
 ];
 
@@ -70,16 +70,21 @@ fn build_tests() -> Result<()> {
     command_line("cargo build --locked -q --workspace --exclude xtask --bins --examples").run()
 }
 
-/// The same build as that of `packaging/build`.
-fn build_shipped_program() -> Result<()> {
-    command_line("cargo build --locked -q --profile dist --package concur-cli --features object-storage").run()?;
+/// The same build as that of `packaging/build`, unless the options choose the debug program.
+fn build_shipped_program(options: &Options) -> Result<()> {
+    let program = if options.is_debug {
+        debug_program()
+    } else {
+        command_line("cargo build --locked -q --profile dist --package concur-cli --features object-storage").run()?;
+        target_path("dist/concur")
+    };
 
     let dir = target_path("shipped");
     if dir.exists() {
         std::fs::remove_dir_all(&dir)?;
     }
     std::fs::create_dir(&dir)?;
-    std::fs::hard_link(target_path("dist/concur"), shipped_program())?;
+    std::fs::hard_link(program, shipped_program())?;
     for name in ["examples", "scheduler"] {
         std::os::unix::fs::symlink(target_path("debug").join(name), dir.join(name))?;
     }

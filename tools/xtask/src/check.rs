@@ -52,6 +52,8 @@ pub(crate) struct Count {
 pub(crate) struct Options {
     pub(crate) count: u64,
     pub(crate) is_quick: bool,
+    /// Whether the debug program stands in for the shipped one.
+    pub(crate) is_debug: bool,
     pub(crate) filter: Option<String>,
     pub(crate) progress: Progress,
 }

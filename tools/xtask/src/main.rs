@@ -41,6 +41,7 @@ usage: cargo xtask COMMAND
   ci [STEP...]             the gate that every change must pass, or some of its steps
   full [PART[=COUNT]...]   the long checks; all parts if none is named
       --quick              use reduced counts
+      --debug              run the debug program instead of building the shipped one; too slow for measurements
       --resume             skip the checks, sweeps and defects that have passed with the same inputs
       --budget MINUTES     start nothing that would end later than this, by its last duration
       --only TEXT          defects: run only those whose name contains TEXT; separate alternatives with commas

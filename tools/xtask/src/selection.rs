@@ -31,6 +31,7 @@ fn parse_jobs(arguments: &[&str], default_checks: &[&'static Check]) -> Result<V
     while let Some(&argument) = arguments.next() {
         match argument {
             "--quick" => options.is_quick = true,
+            "--debug" => options.is_debug = true,
             "--resume" => options.progress.resume = true,
             "--budget" => {
                 let minutes: u16 = arguments.next().and_then(|text| text.parse().ok()).ok_or("--budget needs a number of minutes")?;

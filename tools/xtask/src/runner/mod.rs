@@ -45,7 +45,8 @@ impl Job {
         let count = self.check.count.map(|_| format!("={}", self.options.count)).unwrap_or_default();
         let filter = self.options.filter.as_ref().map(|only| format!(" --only {only}")).unwrap_or_default();
         let quick = if self.options.is_quick { " --quick" } else { "" };
-        format!("{variables}cargo xtask full {}{count}{filter}{quick}", self.check.name)
+        let debug = if self.options.is_debug { " --debug" } else { "" };
+        format!("{variables}cargo xtask full {}{count}{filter}{quick}{debug}", self.check.name)
     }
 }
 
