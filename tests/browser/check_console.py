@@ -140,7 +140,7 @@ def check_killed_node(tab, checks, cluster):
     state = "[document.activeElement.className, String(getSelection()), document.getElementById('filter').value, scrollY > 0]"
     before, killed_at = tab.evaluate(state), time.monotonic()
     cluster.kill("n1")
-    tab.wait_for_text("error at n1: unreachable")
+    tab.wait_for_text("n1: connection refused")
     seconds = time.monotonic() - killed_at
     print(f"the page showed the killed node after {seconds:.1f} s")
     checks.expect("a killed node shows within five seconds", seconds < 5)

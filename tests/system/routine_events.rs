@@ -11,7 +11,8 @@ fn stored_strategy_overrides_an_edited_file_and_an_edited_order_is_refused() {
     let describe = |settings: &str| format!("[[namespace]]\nname = \"orders\"\n{settings}\n");
     let mut cluster = cluster("edited-file", 3).with_start_mode(StartMode::NodeList).with_config(&describe("")).start_all();
     cluster.cli().retry("put order book --namespace orders");
-    cluster.wait_for_probe(0, " 200 ");
+    // Until the cluster has a directory, a node refuses every edit.
+    cluster.cli_at(&[0]).retry("namespace create users");
 
     cluster.process(0).terminate();
     cluster.set_config(&describe("decision_making = \"epaxos\"\norder = \"per-key\""));
@@ -86,6 +87,7 @@ fn waiting_node_answers_status_but_attracts_no_writes() {
 #[test]
 fn stopping_node_refuses_the_request_that_crosses_the_end_of_an_idle_connection() {
     let mut cluster = cluster("idle-connection", 1).start_all();
+    cluster.wait_until_ready([0]);
     let mut connection = TcpStream::connect(cluster.client_address(0)).unwrap();
     connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     connection.write_all(b"GET /version HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();

@@ -207,7 +207,8 @@ struct Step {
 
 impl Drop for CancelGuard {
     fn drop(&mut self) {
-        if !self.is_armed {
+        // The waiters of a stopping node resume at another, and keep their places.
+        if !self.is_armed || self.caller.etcd.store.serving_state().is_stopping() {
             return;
         }
         let (caller, claim, cancel) = (self.caller.clone(), self.call.claim().clone(), self.call.cancel());

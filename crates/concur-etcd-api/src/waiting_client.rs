@@ -57,11 +57,6 @@ impl Etcd {
 
     /// Repeats [`withdraw`](Self::withdraw) through an outage. The client may keep its lease, and the entry would block the queue.
     pub(crate) async fn withdraw_with_retries(self, txn: Txn) {
-        // The waiters of a stopping node resume at another, and keep their places.
-        if self.store.serving_state().is_stopping() {
-            return;
-        }
-
         let started_at = Instant::now();
         while let Err(status) = self.withdraw(txn.clone()).await {
             if !is_transient(&status) || started_at.elapsed() > WITHDRAWAL_TIME_MAX {

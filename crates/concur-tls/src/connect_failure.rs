@@ -48,6 +48,11 @@ impl ConnectCause {
     pub fn is_tls(self) -> bool {
         self >= Self::LacksTls
     }
+
+    /// Whether the server has presented a certificate, or sent a TLS alert.
+    pub fn is_from_tls_server(self) -> bool {
+        self > Self::LacksTls
+    }
 }
 
 impl ConnectFailure {

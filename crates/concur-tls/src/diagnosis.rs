@@ -13,7 +13,7 @@ pub async fn speaks_tls(address: &str, time_max: Duration) -> bool {
     let Ok(anonymous) = Dialer::new(TlsOptions::default(), TlsPolicy::default(), true) else { return false };
     match timeout_after_lookup(address, time_max, anonymous.dial(&format!("{HTTPS}{}", host_port(address)))).await {
         Ok(Ok(_)) => true,
-        Ok(Err(error)) => ConnectFailure::of(&error).cause > ConnectCause::LacksTls,
+        Ok(Err(error)) => ConnectFailure::of(&error).cause.is_from_tls_server(),
         Err(_) => false,
     }
 }

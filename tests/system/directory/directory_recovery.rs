@@ -52,7 +52,7 @@ fn old_majority_that_has_continued_keeps_its_namespaces_and_waits_for_an_order()
 
     (1..3).for_each(|i| fleet.cluster.start(i));
     let status = || text(&fleet.command("status").output().unwrap().stdout);
-    fleet.cluster.wait_for("both to notice", || (status().matches("still runs the old one").count() >= 2).then_some(()));
+    fleet.cluster.wait_for("both to notice", || status().contains("at n1, n2: other nodes have recovered the directory").then_some(()));
     fleet.command(RECOVER).assert_fails_with(64, &["--yes"]);
     assert_eq!(fleet.json(&format!("{RECOVER} --yes"))["followers"], serde_json::json!(["n1", "n2"]));
     fleet.retry("status");

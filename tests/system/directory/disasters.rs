@@ -144,7 +144,7 @@ fn plan_fills_the_places_that_an_earlier_recovery_left_vacant() {
     (4..6).for_each(|i| cluster.lose_disk(i));
     cluster.cli().retry("namespace recover orders --yes");
     wait_for_voters(&cluster, "orders", &["n0", "n1"]);
-    cluster.cli().retry_until("status", |output| String::from_utf8_lossy(&output.stdout).contains("first replace its lost voters"));
+    cluster.cli().retry_until("status -o wide", |output| String::from_utf8_lossy(&output.stdout).contains("first replace its lost voters"));
 
     cluster.cli().run(&advice(&plan(&cluster, 64)));
     wait_for_voters(&cluster, "orders", &["n0", "n1", "n2", "n3"]);

@@ -15,20 +15,27 @@ pub(super) struct Sighting {
     pub(super) is_running: bool,
 }
 
+/// What a survey knows of a node that has not reported.
+pub(super) struct Evidence<'a> {
+    pub(super) node: &'a NodeView,
+    /// The failure at its client address.
+    pub(super) client_error: Option<&'a Error>,
+    /// Whether another node advertises that address too.
+    pub(super) shares_address: bool,
+    /// The reason that one of its peers has found.
+    pub(super) peer_finding: Option<&'a Finding>,
+}
+
 impl Sighting {
-    /// `client_error` is the failure at the node's client address, and `peer_finding` the reason that one of its peers has found.
-    pub(super) async fn of(node: &NodeView, client_error: Option<&Error>, peer_finding: Option<&Finding>, time_max: Duration) -> Self {
+    /// Judges the evidence, and probes the node's addresses if that does not decide.
+    pub(super) async fn of(evidence: Evidence<'_>, time_max: Duration) -> Self {
+        let Evidence { node, client_error, shares_address, peer_finding } = evidence;
         let mut observations = Vec::from_iter(client_error.map(|error| format!("{}: {error}", node.client)));
         observations.extend(peer_finding.map(|finding| format!("{}: {}", node.peer, finding.message)));
 
         let client_cause = client_error.and_then(Error::connect_cause);
-        let peer_cause = peer_finding.and_then(ReportedFinding::known_cause);
-        let lacks_data =
-            matches!(client_cause, Some(ConnectCause::Starting | ConnectCause::OtherCluster)) || peer_cause == Some(Cause::NodeEmpty);
-        let is_evident =
-            client_cause.is_some_and(ConnectCause::is_tls) || matches!(peer_cause, Some(Cause::TlsFailed | Cause::NodeStarting));
-        if lacks_data || is_evident {
-            return Self { description: observations.join("; "), is_running: !lacks_data };
+        if let Some(is_running) = judge(peer_finding.and_then(ReportedFinding::known_cause), client_cause, shares_address) {
+            return Self { description: observations.join("; "), is_running };
         }
 
         // Without an error, another node has responded at the client address, which is then a load balancer's.
@@ -41,5 +48,40 @@ impl Sighting {
         };
         observations.extend(running_address.map(|address| format!("{address} presents a certificate")));
         Self { description: observations.join("; "), is_running: running_address.is_some() }
+    }
+}
+
+/// Whether a node is running with its data, if the failures show that. Only its peers know which node has responded.
+fn judge(peer_cause: Option<Cause>, client_cause: Option<ConnectCause>, shares_address: bool) -> Option<bool> {
+    match (peer_cause, client_cause) {
+        (Some(Cause::TlsFailed | Cause::NodeStarting), _) => Some(true),
+        (Some(Cause::NodeEmpty), _) => Some(false),
+        (_, Some(cause)) if cause.is_from_tls_server() => Some(true),
+        // The survey counts a starting node that may have data as responding, so this one is empty.
+        (_, Some(ConnectCause::Starting)) if !shares_address => Some(false),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ConnectCause::{Alert, Dns, InvalidCertificate, LacksTls, OtherCluster, Refused, Starting, Timeout};
+
+    #[test]
+    fn server_at_the_client_address_never_outweighs_a_certificate_at_the_peer_address() {
+        for cause in [Starting, OtherCluster, Refused] {
+            assert_eq!(judge(Some(Cause::TlsFailed), Some(cause), false), Some(true), "{cause:?}");
+        }
+    }
+
+    #[test]
+    fn client_address_decides_only_by_tls_or_by_an_empty_node_of_its_own() {
+        assert_eq!(judge(None, Some(Alert), false), Some(true));
+        assert_eq!(judge(None, Some(InvalidCertificate), true), Some(true));
+        assert_eq!(judge(None, Some(Starting), false), Some(false));
+        for cause in [Starting, OtherCluster, LacksTls, Refused, Timeout, Dns] {
+            assert_eq!(judge(None, Some(cause), true), None, "{cause:?}");
+        }
     }
 }

@@ -4,7 +4,7 @@ use super::connection::{RequestKind, client};
 use super::connector::Connector;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Admin;
-use super::recovery_sightings::Sighting;
+use super::recovery_sightings::{Evidence, Sighting};
 use super::tenant::list_at;
 use crate::address::is_same_address;
 use crate::cluster_check::ClusterCheck;
@@ -276,7 +276,9 @@ impl Collector {
         let mut probes = Vec::new();
         for node in &unreported {
             let client_error = errors.get(&node.client).or(connect_errors.get(&node.client));
-            probes.push(Sighting::of(node, client_error, peer_findings.get(&node.name), connector.status_timeout()));
+            let shares_address = view.nodes.iter().filter(|other| is_same_address(&other.client, &node.client)).count() > 1;
+            let evidence = Evidence { node, client_error, shares_address, peer_finding: peer_findings.get(&node.name) };
+            probes.push(Sighting::of(evidence, connector.status_timeout()));
         }
         let results = join_all(probes).await;
 

@@ -39,7 +39,7 @@ impl Verdict {
     /// The verdict on the health of `node_count` nodes.
     pub fn of(health: &StatusResponse, node_count: usize) -> Self {
         let (absences, mut others): (Vec<_>, Vec<_>) = health.findings.iter().partition(|finding| has_cause(finding, Cause::is_absence));
-        others.retain(|finding| !health.findings.iter().any(|other| explains(other, finding)));
+        others.retain(|finding| !health.findings.iter().any(|other| explains(health, other, finding)));
 
         let (possibly_lost, expected): (Vec<_>, Vec<_>) = absences.iter().copied().partition(|finding| is_destructive(finding));
         let mut issues = Vec::new();
@@ -50,7 +50,8 @@ impl Verdict {
             issues.push(absence_issue(health, &group, shared_step(&group)));
         }
         for group in group_by(others, |finding| (finding.cause.clone(), remedy_pattern(finding))) {
-            issues.push(Issue { lines: finding_lines(&group), next_step: shared_step(&group), is_absence: false });
+            let next_step = shared_step(&group).filter(|_| !group.iter().all(|finding| has_better_remedy(health, finding)));
+            issues.push(Issue { lines: finding_lines(&group), next_step, is_absence: false });
         }
 
         let mut steps = Vec::new();
@@ -87,7 +88,15 @@ fn headline(health: &StatusResponse, absences: &[&Finding], node_count: usize) -
     let nodes = describe_nodes(absences, node_count);
     let has_absence = !absences.is_empty();
     if let Some(outage) = describe_outage(health) {
-        return format!("UNAVAILABLE: {nodes}, {} {outage}.", if has_absence { "so" } else { "but" });
+        let explains_outage = |absence: &&Finding| {
+            health.findings.iter().any(|finding| has_cause(finding, Cause::is_outage) && explains(health, absence, finding))
+        };
+        let conjunction = match absences {
+            [] => "but",
+            _ if absences.iter().any(explains_outage) => "so",
+            _ => "and",
+        };
+        return format!("UNAVAILABLE: {nodes}, {conjunction} {outage}.");
     }
 
     let namespaces = &health.namespaces;
@@ -138,17 +147,31 @@ fn describe_outage(health: &StatusResponse) -> Option<String> {
 }
 
 /// Whether a finding only follows from another, or can wait until that is resolved.
-fn explains(cause: &Finding, effect: &Finding) -> bool {
+fn explains(health: &StatusResponse, cause: &Finding, effect: &Finding) -> bool {
     use Cause::*;
     let (Some(cause_kind), Some(effect_kind)) = (cause.known_cause(), effect.known_cause()) else { return false };
     let is_same_node = cause.node == effect.node;
     match effect_kind {
-        NoQuorum | MoveWaiting | FormerCopies | LeaderRelayed => cause_kind.is_absence(),
-        VotersDisconnected => matches!(cause_kind, TlsFailed | NodeStarting | CertificateExpired),
+        MoveWaiting | FormerCopies | LeaderRelayed => cause_kind.is_absence(),
+        // A node that is merely starting would not bring that quorum back.
+        NoQuorum => cause_kind.is_absence() && is_destructive(cause) && votes_in(health, cause, &effect.namespace),
+        VotersDisconnected => {
+            matches!(cause_kind, TlsFailed | NodeStarting | CertificateExpired) && votes_in(health, cause, &effect.namespace)
+        }
         WritesStalled | SlowMember => is_same_node && cause_kind.is_storage_fault(),
         EndpointUnreachable | ReportMissing => is_same_node && cause_kind == CertificateExpired,
         _ => false,
     }
+}
+
+/// Whether a node's peer has found the reason for which its own finding can only suggest checks.
+fn has_better_remedy(health: &StatusResponse, finding: &Finding) -> bool {
+    let is_reason = |other: &Finding| other.node == finding.node && other.known_cause() == Some(Cause::ReportMissing);
+    finding.known_cause() == Some(Cause::NodeCutOff) && health.findings.iter().any(is_reason)
+}
+
+fn votes_in(health: &StatusResponse, finding: &Finding, name: &str) -> bool {
+    health.namespaces.iter().any(|namespace| namespace.name == name && namespace.voters.contains(&finding.node))
 }
 
 fn absence_issue(health: &StatusResponse, findings: &[&Finding], next_step: Option<String>) -> Issue {
@@ -255,4 +278,28 @@ fn has_cause(finding: &Finding, is_wanted: fn(Cause) -> bool) -> bool {
 
 fn is_destructive(finding: &Finding) -> bool {
     finding.remedy.as_ref().is_some_and(|remedy| remedy.is_destructive)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use concur_directory::health::{self, Remedy};
+    use concur_proto::concur::admin::v1::NamespaceStatus;
+
+    #[test]
+    fn only_an_absent_voter_explains_an_outage() {
+        let verdict_without = |node: &str| {
+            let outage = health::Finding::new(Cause::NoQuorum, "orders has lost a copy").in_namespace("orders");
+            let absence = health::Finding::new(Cause::NodeUnreachable, "unreachable").at_node(node);
+            let findings = vec![outage.into(), absence.with_remedy(Remedy::destructive("it is lost", &["recover"])).into()];
+            let mut orders = NamespaceStatus { name: "orders".into(), voters: vec!["n1".into()], ..Default::default() };
+            orders.set_health(NamespaceHealth::NoQuorum);
+            Verdict::of(&StatusResponse { findings, namespaces: vec![orders], ..Default::default() }, 5)
+        };
+
+        assert_eq!(verdict_without("n1").headline, "UNAVAILABLE: 1 of 5 nodes is down, so the namespace orders has no quorum.");
+        assert_eq!(verdict_without("n1").issues.len(), 1);
+        assert_eq!(verdict_without("n5").headline, "UNAVAILABLE: 1 of 5 nodes is down, and the namespace orders has no quorum.");
+        assert_eq!(verdict_without("n5").issues[1].lines, ["critical: orders has lost a copy"]);
+    }
 }

@@ -13,10 +13,11 @@ const TLS_ADVICE: &str = "replace the expired or wrong certificates or CA files,
 
 impl Surveyor {
     /// Why a peer that has no link to this node has failed a query.
-    pub(super) async fn explain_absence(&self, address: &str) -> Finding {
+    pub(super) async fn explain_absence(&self, name: &str, address: &str) -> Finding {
         let node = &self.directory.0.node;
         let is_own_history = |cluster| cluster == node.local_identity.link_cluster_id && !node.lineage.is_refused(address);
         match timeout(PRESENCE_TIMEOUT, query_presence(&node.config.dialer, address)).await {
+            Ok(Ok(presence)) if !presence.has_name(name) => Finding::new(Cause::NodeUnreachable, "another node has the address"),
             Ok(Ok(Presence::Empty(_) | Presence::Member { is_blank: true, .. })) => {
                 Finding::new(Cause::NodeEmpty, "running with an empty data directory, and waiting to join")
             }
@@ -55,7 +56,7 @@ impl Surveyor {
         match failure.cause {
             ConnectCause::Refused => Finding::new(Cause::NodeUnreachable, "connection refused"),
             ConnectCause::Dns | ConnectCause::Timeout => explain_silence(address),
-            cause if cause.is_tls() => {
+            cause if cause.is_from_tls_server() => {
                 let message = format!("running, but {} cannot connect: {failure}", self.directory.node_name());
                 Finding::new(Cause::TlsFailed, message).with_advice(TLS_ADVICE)
             }

@@ -100,10 +100,12 @@ impl Surveyor {
                 report.findings.extend(self.check_name(&address).map(Into::into));
                 return report;
             }
+            // A handshake has the same timeout.
+            Ok(None) if tokio::time::Instant::now() >= deadline => (NodeHealth::Unreachable, Some(explain_silence(&address))),
             Ok(None) if snapshot.connected_nodes.contains(&id) => {
                 (NodeHealth::Unknown, timeout_at(deadline, self.explain_reconnect_failure(&address)).await.ok().flatten())
             }
-            Ok(None) => (NodeHealth::Unreachable, timeout_at(deadline, self.explain_absence(&address)).await.ok()),
+            Ok(None) => (NodeHealth::Unreachable, timeout_at(deadline, self.explain_absence(&name, &address)).await.ok()),
             Err(_) => (NodeHealth::Unreachable, Some(explain_silence(&address))),
         };
         NodeStatus { name, region, health: health as i32, findings: Vec::from_iter(reason.map(Into::into)), ..Default::default() }
