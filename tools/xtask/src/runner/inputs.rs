@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 /// The inputs of every check.
 const COMMON_INPUTS: Input = Input::Code(&["Cargo.toml", "Cargo.lock", ".cargo", "tools/xtask", "tools/testkit"]);
@@ -29,13 +30,14 @@ pub(super) struct InputHasher {
 }
 
 impl InputHasher {
-    pub(super) fn for_repository() -> Result<Self> {
+    /// A file that was written after `unchanged_since` changes the hash even if its edit was reverted, because a build may have read it.
+    pub(super) fn for_repository(unchanged_since: Option<SystemTime>) -> Result<Self> {
         let paths = repository_files()?;
         let object_ids = command_line("git hash-object --").args(&paths).read_stdout()?;
         let mut files = BTreeMap::new();
         for (path, object_id) in paths.into_iter().zip(object_ids.lines()) {
-            let is_executable = repository_root().join(&path).metadata()?.permissions().mode() & 0o100 != 0;
-            files.insert(path, format!("{is_executable} {object_id}"));
+            let description = describe_file(&repository_root().join(&path), object_id, unchanged_since)?;
+            files.insert(path, description);
         }
         Ok(Self { files, compiler_version: command_line("rustc --version").read_stdout()?, hashes: BTreeMap::new() })
     }
@@ -51,6 +53,14 @@ impl InputHasher {
         }
         Ok(hasher.finish())
     }
+}
+
+fn describe_file(path: &Path, object_id: &str, unchanged_since: Option<SystemTime>) -> Result<String> {
+    let metadata = path.metadata()?;
+    let is_executable = metadata.permissions().mode() & 0o100 != 0;
+    let modified_at = metadata.modified()?;
+    let is_edited = unchanged_since.is_some_and(|since| (since..=SystemTime::now()).contains(&modified_at));
+    Ok(format!("{is_executable} {is_edited} {object_id}"))
 }
 
 fn hash_input(files: &BTreeMap<PathBuf, String>, input: Input) -> Result<u64> {
@@ -103,6 +113,13 @@ mod tests {
         assert!(is_affected(Input::Files(&[""]), "client/README.md"));
         assert!(!is_affected(Input::Code(&["client"]), "client/README.md"));
         assert!(!is_affected(Input::Files(&["client"]), "client-old/a.py"));
+    }
+
+    #[test]
+    fn file_that_was_written_during_a_run_differs_despite_equal_contents() {
+        let describe = |since| describe_file(&std::env::current_exe().unwrap(), "same", since).unwrap();
+        assert_eq!(describe(Some(SystemTime::now())), describe(None));
+        assert_ne!(describe(Some(SystemTime::UNIX_EPOCH)), describe(None));
     }
 
     #[test]

@@ -16,6 +16,8 @@ pub(crate) struct Progress {
     path: PathBuf,
     inputs_hash: u64,
     commit: String,
+    /// When the inputs were hashed.
+    pub(super) hashed_at: Option<SystemTime>,
     /// Whether work that has passed with these inputs is skipped.
     pub(crate) resume: bool,
     pub(crate) deadline: Option<SystemTime>,
@@ -62,7 +64,7 @@ impl Progress {
         self.append(name, Some(start.elapsed().as_secs()))
     }
 
-    pub(super) fn discard(&self, name: &str) -> Result<()> {
+    fn discard(&self, name: &str) -> Result<()> {
         self.append(name, None)
     }
 
@@ -121,7 +123,7 @@ mod tests {
     use super::*;
 
     fn progress(dir: &tempfile::TempDir, inputs_hash: u64, commit: &str) -> Progress {
-        Progress { path: dir.path().join("journal"), inputs_hash, commit: commit.into(), resume: true, deadline: None }
+        Progress { path: dir.path().join("journal"), inputs_hash, hashed_at: None, commit: commit.into(), resume: true, deadline: None }
     }
 
     #[test]

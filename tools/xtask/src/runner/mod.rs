@@ -20,7 +20,7 @@ use inputs::InputHasher;
 use schedule::Schedule;
 use std::io::Write;
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use summary::{Outcome, Summary};
 
 /// A check with its arguments.
@@ -97,16 +97,18 @@ pub(crate) fn print_status(mut jobs: Vec<Job>) -> Result<()> {
 
 /// Fails if the inputs were edited since the run began. A check that records items calls this once it has copied or built its sources.
 pub(crate) fn require_unchanged(inputs: &[Input], progress: &Progress) -> Result<()> {
-    let is_unchanged = progress.has_inputs(InputHasher::for_repository()?.hash(inputs)?);
+    let is_unchanged = progress.has_inputs(InputHasher::for_repository(progress.hashed_at)?.hash(inputs)?);
     ensure!(is_unchanged, IncompleteError("its sources were edited during the run".into()));
     Ok(())
 }
 
 fn attach_journal(jobs: &mut [Job]) -> Result<()> {
-    let mut hasher = InputHasher::for_repository()?;
+    let hashed_at = SystemTime::now();
+    let mut hasher = InputHasher::for_repository(None)?;
     let commit = journal::describe_commit()?;
     for job in jobs {
         job.options.progress.attach(hasher.hash(job.check.inputs)?, &commit);
+        job.options.progress.hashed_at = Some(hashed_at);
     }
     Ok(())
 }
@@ -121,11 +123,12 @@ fn run_job(job: &Job) -> Result<()> {
     let command = job.command();
     let can_stop_early = job.check.resumption == Resumption::ByItem;
     progress.require_time(if can_stop_early { Duration::ZERO } else { progress.last_duration(&command) })?;
-    progress.record(&command, || worker::run(job))?;
 
-    // After an edit during the run, it is unknown which version has passed.
-    if require_unchanged(job.check.inputs, progress).is_err() {
-        progress.discard(&command)?;
-    }
-    Ok(())
+    // After an edit during the run, it is unknown which version has passed. The pass is then reported, but not recorded.
+    let mut is_edited = false;
+    let result = progress.record(&command, || {
+        worker::run(job)?;
+        require_unchanged(job.check.inputs, progress).inspect_err(|_| is_edited = true)
+    });
+    if is_edited { Ok(()) } else { result }
 }
