@@ -18,7 +18,11 @@ const DEPLOYMENT: Input = Files(&["tests/deployment", "packaging", "docs/operate
 
 /// Parts start in this order, as soon as there is room, so the longest come first.
 pub(crate) const PARTS: &[Check] = &[
-    Check::new("matrix", Waits(4), run_matrix).needs(&["build"]).reads(&[RUST_CODE, Files(&["docs", "packaging", "sdk"])]),
+    Check::new("matrix", Waits(4), run_matrix).needs(&["build"]).reads(&[RUST_CODE, Files(&["docs", "packaging", "sdk"])]).counts(
+        "generated scenarios of the lab",
+        195,
+        10,
+    ),
     Check::new("distance", Waits(1), run_distance_tests)
         .needs(&["shipped", "earlier-releases"])
         .reads(&[PROGRAM, SYSTEM_TESTS, Code(&["tests/proxies"])])
@@ -165,10 +169,10 @@ fn first_seed(default: u64) -> Result<u64> {
 }
 
 /// Runs the debug build, because some of these tests need its additional protocol and machine.
-fn run_matrix(_: &Options) -> Result<()> {
+fn run_matrix(options: &Options) -> Result<()> {
     let mut commands = builds::test_programs()?.all_commands();
     for tests in &mut commands {
-        tests.args(["--ignored", "matrix"]);
+        tests.args(["--ignored", "matrix"]).env("CONCUR_LAB_SCENARIOS", options.count.to_string());
     }
     run_parallel(1, commands)
 }

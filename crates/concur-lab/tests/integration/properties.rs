@@ -166,5 +166,6 @@ fn recommendations_hold() {
 #[test]
 #[ignore = "cargo xtask full matrix"]
 fn recommendations_hold_matrix() {
-    check_seeds(5..200);
+    let count: u64 = std::env::var("CONCUR_LAB_SCENARIOS").map_or(195, |count| count.parse().unwrap());
+    check_seeds(5..5 + count);
 }
