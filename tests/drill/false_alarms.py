@@ -77,10 +77,14 @@ def expired_certificates(program: str) -> None:
         cluster.retry("put key value")
 
         cluster.stop("n1")
-        expire = "openssl x509 -in node.pem -CA ca.pem -CAkey ca.key -days -1 -out expired.pem"
-        subprocess.run(expire.split(), cwd=directory, check=True, capture_output=True)
+        for command in (
+            "openssl req -new -key node.key -subj /CN=node -addext subjectAltName=IP:127.0.0.1 -out node.csr",
+            "openssl x509 -req -in node.csr -copy_extensions copy -CA ca.pem -CAkey ca.key -days 0 -out expired.pem",
+        ):
+            subprocess.run(command.split(), cwd=directory, check=True, capture_output=True)
         (directory / "expired.pem").replace(directory / "node.pem")
         files = {"cert": "renewed.pem", "key": "renewed.key", "peer-cert": "renewed.pem", "peer-key": "renewed.key"}
+        wait_for("the expiry", lambda: "expired" in cluster.attempt("status").stderr)
         assert "restore" not in cluster.attempt("recover").stderr
         cluster.launch("n1", flags=[f"--{flag}-file={directory / file}" for flag, file in files.items()])
 

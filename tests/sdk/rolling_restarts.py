@@ -1,6 +1,7 @@
 """The recommended cluster is restarted node by node, while clients in every language write, watch, and hold and await locks."""
 
 import threading
+from base64 import b64decode
 
 from cluster import Cluster, Json, StartMode
 from fixture import Driver, Fixture
@@ -58,7 +59,7 @@ def check_rolling_restarts(fixture: Fixture, strategy: str) -> None:
         assert not failures, f"{name}: {failures[0]}"
         writers[name].expect({"version": put_count}, "get", key=name, level="strong")
 
-    assert lock_queue(cluster) == queue, "a holder or a waiter has lost its place"
+    assert lock_queue(cluster) == queue, f"a claim has lost its place: {lock_queue(cluster).items() ^ queue.items()}"
     cluster.retry("put idle/key value")
     for holder, waiter in zip(holders, waiters, strict=True):
         holder.expect({"key": "idle/key"}, "next")
@@ -67,9 +68,11 @@ def check_rolling_restarts(fixture: Fixture, strategy: str) -> None:
         assert "token" in (reply := waiter.receive()), f"{waiter.language}: {reply}"
 
 
-def lock_queue(cluster: Cluster) -> list[tuple[str, str]]:
+def lock_queue(cluster: Cluster) -> dict[bytes, str]:
+    """The revision at which each claim joined. The lock's own key and the marks of repeated requests are no claims."""
     entries = cluster.call("kv/range", {"key": encode("locks/"), "range_end": encode("locks0")}).get("kvs", [])
-    return [(entry["key"], entry["create_revision"]) for entry in entries]
+    revisions = {b64decode(entry["key"]): entry["create_revision"] for entry in entries}
+    return {key: revision for key, revision in revisions.items() if key.count(b"/") > 1 and not key.endswith(b".repeated")}
 
 
 def write_until(driver: Driver, key: str, is_done: threading.Event) -> tuple[int, list[Json]]:

@@ -140,7 +140,9 @@ impl WatchSession {
         let pb::WatchCreate { id, key, range_end, previous, .. } = create;
         self.frontend.shared.access.namespaces.check_shard(&group, |shard| shard.check_range(&key, &range_end))?;
         let meter = Some(Box::new(WatchMeter::new(API, concur_kv_grpc::user_name(&account))));
-        let request = WatchSpec { key, range_end, start_revision, prev_kv: previous, account, meter, ..WatchSpec::default() };
+        // A stopping node's last progress notification lets an idle watch resume after a recent compaction.
+        let request =
+            WatchSpec { key, range_end, start_revision, prev_kv: previous, progress_notify: true, account, meter, ..WatchSpec::default() };
         let subscription =
             Subscription::open(store, request, true).await.map_err(|rejection| EndReason::RetryElsewhere(rejection.to_string()))?;
         self.spawn_watch(id, group.clone(), interruption, forward_events(id, group.id, subscription, self.replies.clone()));

@@ -61,7 +61,7 @@ impl EtcdWatch {
     /// Creates a watch, which begins with the first call of [`next`](Self::next). It ignores `fragment`, because a watch cannot resume
     /// within a revision.
     pub fn new(admin: &Admin, request: pb::WatchCreateRequest) -> Self {
-        let request = pb::WatchCreateRequest { fragment: false, ..request };
+        let request = pb::WatchCreateRequest { fragment: false, progress_notify: true, ..request };
         Self { connector: admin.connector.within(Scope::Primary, Purpose::Data), request, history: None, stream: None }
     }
 
