@@ -11,7 +11,7 @@ pub(crate) use user::UserCommand;
 
 use crate::connection::{ConnectArgs, block_on};
 use crate::exit::{CliResult, MessageKind, print_message};
-use crate::output::OutputArgs;
+use crate::output::{OutputArgs, listed_line};
 use crate::store::NamespaceArgs;
 use clap::{Args, Subcommand};
 use concur::shard_names::join_namespaces;
@@ -110,7 +110,7 @@ impl TargetArgs {
 
     /// Prints one name per line.
     fn print_names(&self, field: &str, names: &[String]) -> CliResult {
-        self.output.print(&json!({ field: names }), |_| names.iter().map(|name| format!("{name}\n")).collect())
+        self.output.print(&json!({ field: names }), |_| names.iter().map(|name| listed_line(name)).collect())
     }
 }
 

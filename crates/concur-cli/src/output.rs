@@ -88,6 +88,11 @@ fn for_stdout(text: String) -> String {
     if std::io::stdout().is_terminal() { escape_controls(&text) } else { text }
 }
 
+/// One line of a listing. At a terminal, a line feed in the text must not look like another item.
+pub(crate) fn listed_line(text: &str) -> String {
+    if std::io::stdout().is_terminal() { text.replace('\n', "\\n") + "\n" } else { format!("{text}\n") }
+}
+
 /// Escapes all control characters except line feeds and tabs.
 pub(crate) fn escape_controls(text: &str) -> String {
     let mut escaped = String::new();

@@ -118,10 +118,11 @@ impl RecoverArgs {
             ErrorKind::Unreachable if !error.has_found_tls_fault() => {
                 ("If every disk is lost, start an empty cluster", "concur namespace restore --all --from BACKUP --yes")
             }
-            // Only a cluster without a directory needs a quorum for the login.
-            ErrorKind::NoQuorum => {
-                ("If the quorum is lost, stop a survivor", "concur recover --force-new-cluster --data-dir DATA_DIR --yes")
-            }
+            // Only a cluster without a directory needs a quorum for a correct login.
+            ErrorKind::NoQuorum => (
+                "Only if the password is right and the quorum is lost, stop a survivor",
+                "concur recover --force-new-cluster --data-dir DATA_DIR --yes",
+            ),
             _ => return Err(error.into()),
         };
 

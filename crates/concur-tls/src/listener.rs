@@ -195,6 +195,9 @@ fn describe_handshake_error(error: &std::io::Error) -> String {
         Some(rustls::Error::NoCertificatesPresented) => {
             "the client presented no certificate, but this listener requires one signed by a trusted CA".into()
         }
+        Some(rustls::Error::AlertReceived(rustls::AlertDescription::CertificateExpired)) => {
+            "the client rejected this listener's certificate as expired or not valid yet: replace it, or check the clocks".into()
+        }
         Some(rustls::Error::AlertReceived(alert)) => {
             format!(
                 "the client rejected this listener's certificate ({alert:?}): it trusts a different CA, or the host name does not match"

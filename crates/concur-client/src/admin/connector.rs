@@ -304,7 +304,10 @@ impl Connection {
         let cause = format!("{} is running, but {namespace} has no quorum, which this login needs", self.endpoint);
         Err(Error::new(
             ErrorKind::NoQuorum,
-            format!("cannot log in as {user}: {cause}. Start its other voters; if they are lost, see `concur recover`"),
+            format!(
+                "cannot log in as {user}: {cause}. Check the name and the password first, because an operator's usually need no quorum. \
+                 Then start its other voters; if they are lost, see `concur recover`"
+            ),
         ))
     }
 }

@@ -154,7 +154,7 @@ fn explains(health: &StatusResponse, cause: &Finding, effect: &Finding) -> bool 
     match effect_kind {
         MoveWaiting | FormerCopies | LeaderRelayed => cause_kind.is_absence(),
         // A node that is merely starting would not bring that quorum back.
-        NoQuorum => cause_kind.is_absence() && is_destructive(cause) && votes_in(health, cause, &effect.namespace),
+        NoQuorum => matches!(cause_kind, NodeUnreachable | NodeEmpty) && votes_in(health, cause, &effect.namespace),
         VotersDisconnected => {
             matches!(cause_kind, TlsFailed | NodeStarting | CertificateExpired) && votes_in(health, cause, &effect.namespace)
         }
@@ -167,7 +167,7 @@ fn explains(health: &StatusResponse, cause: &Finding, effect: &Finding) -> bool 
 /// Whether a node's peer has found the reason for which its own finding can only suggest checks.
 fn has_better_remedy(health: &StatusResponse, finding: &Finding) -> bool {
     let is_reason = |other: &Finding| other.node == finding.node && other.known_cause() == Some(Cause::ReportMissing);
-    finding.known_cause() == Some(Cause::NodeCutOff) && health.findings.iter().any(is_reason)
+    matches!(finding.known_cause(), Some(Cause::NodeCutOff | Cause::EndpointUnreachable)) && health.findings.iter().any(is_reason)
 }
 
 fn votes_in(health: &StatusResponse, finding: &Finding, name: &str) -> bool {

@@ -27,7 +27,9 @@ pub(super) fn assess(status: &mut StatusResponse, cut_off_replicas: &BTreeMap<St
         }
         if node.health() == NodeHealth::Unknown && !has_cause(&findings, Cause::ReportMissing) {
             let finding = Finding::new(Cause::ReportMissing, "it is connected, but sends no report on a new connection");
-            findings.push(finding.with_advice("check its release, its peer address, and the expiry of the peer certificates").into());
+            findings.push(
+                finding.with_advice("check its release, its peer address and DNS record, and the expiry of the peer certificates").into(),
+            );
         }
         if !EXCLUSIONS.iter().any(|&cause| has_cause(&findings, cause)) {
             findings.extend(cut_off_replicas.get(&node.name).map(|namespaces| cut_off(namespaces).into()));
