@@ -9,10 +9,9 @@ use std::time::Duration;
 #[test]
 fn stored_strategy_overrides_an_edited_file_and_an_edited_order_is_refused() {
     let describe = |settings: &str| format!("[[namespace]]\nname = \"orders\"\n{settings}\n");
-    let mut cluster = cluster("edited-file", 3).with_start_mode(StartMode::NodeList).with_config(&describe("")).start_all();
+    let mut cluster = cluster("edited-file", 3).with_config(&describe("")).with_start_mode(StartMode::NodeList).start_all();
     cluster.cli().retry("put order book --namespace orders");
-    // Until the cluster has a directory, a node refuses every edit.
-    cluster.cli_at(&[0]).retry("namespace create users");
+    cluster.cli_at(&[0]).retry("node list --settled");
 
     cluster.process(0).terminate();
     cluster.set_config(&describe("decision_making = \"epaxos\"\norder = \"per-key\""));
@@ -117,6 +116,20 @@ fn each_missing_flag_is_named_and_failed_logins_are_logged() {
     cluster.cli().command("get key --user hunter2:wrong").assert_fails_with(3, &["invalid user ID or password"]);
     cluster.process(0).wait_for_log("a login failed");
     assert!(!cluster.log(0).contains("hunter2"));
+}
+
+#[test]
+fn status_warns_of_a_broken_configuration_file_until_it_is_corrected() {
+    let mut cluster = cluster("broken-file", 1).with_config("insecure = false\n").with_start_mode(StartMode::NodeList).start_all();
+    cluster.wait_until_ready([0]);
+    let missing_ca = "[security.client]\ntrusted_ca_file = \"missing.pem\"\n";
+    for (text, is_broken) in [("insecrue = true\n", true), ("insecure = true\n", false), (missing_ca, true)] {
+        std::fs::write(cluster.dir().join("n0.toml"), text).unwrap();
+        cluster.wait_for("the check of the file", || {
+            (cluster.cli().retry("status").contains("would not start again") == is_broken).then_some(())
+        });
+    }
+    cluster.process(0).wait_for_log("insecrue");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `concur serve`: runs one node, configured by a list of nodes, a configuration file or etcd-style flags.
 
 mod addresses;
+mod config_watch;
 mod consensus;
 mod frontend;
 mod local_cluster;
@@ -155,15 +156,31 @@ pub(crate) enum LogFormat {
 impl ServeArgs {
     pub(crate) fn run(self) -> CliResult {
         init_logging(self.log_format);
+        let (system, name, options) = self.resolve()?;
+        let Some(name) = name else { return local_cluster::run(&system) };
+
+        if self.until_stdin_ends {
+            std::thread::spawn(exit_on_stdin_close);
+        }
+        self.watch_config_file();
+        notify_systemd("STATUS=Opening its data, or waiting for a quorum; `concur status` says which nodes are missing");
+        run_node(&NodeSpec { system, name, options }).map_err(run_failure)
+    }
+
+    /// Combines the flags with the file. There is no name if this process runs all members.
+    fn resolve(&self) -> CliResult<(System, Option<String>, ServeOptions)> {
         let mut options = self.serve_options()?;
-        let (system, name) = if self.node_list.nodes.is_empty() {
-            match self.resolve_system()? {
-                (system, Some(name)) => (system, name),
-                (system, None) => return local_cluster::run(&system),
-            }
-        } else {
-            self.resolve_node_list(&mut options)?
+        let (system, name) = match self.node_list.nodes.is_empty() {
+            true => self.resolve_system()?,
+            false => self.resolve_node_list(&mut options).map(|(system, name)| (system, Some(name)))?,
         };
+        if let Some(name) = &name {
+            self.check_node_flags(&system, name, &options)?;
+        }
+        Ok((system, name, options))
+    }
+
+    fn check_node_flags(&self, system: &System, name: &str, options: &ServeOptions) -> CliResult {
         let names: Vec<&str> = match &options.node_list {
             Some(list) => list.nodes.keys().map(String::as_str).collect(),
             None => system.members.iter().map(|member| member.name.as_str()).collect(),
@@ -180,11 +197,7 @@ impl ServeArgs {
             require_loopback_or_tls(options.trees.values().flat_map(|tree| &tree.listen))?;
             require_loopback_or_tls(options.listen_peer.iter().chain(&options.listen_client))?;
         }
-        if self.until_stdin_ends {
-            std::thread::spawn(exit_on_stdin_close);
-        }
-        notify_systemd("STATUS=Opening its data, or waiting for a quorum; `concur status` says which nodes are missing");
-        run_node(&NodeSpec { system, name, options }).map_err(run_failure)
+        Ok(())
     }
 
     fn serve_options(&self) -> CliResult<ServeOptions> {

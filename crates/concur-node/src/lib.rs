@@ -66,6 +66,8 @@ mod recorders;
 mod recovery_query;
 mod region;
 pub mod requests;
+#[cfg(feature = "serve")]
+pub mod restart_risk;
 mod seeding;
 mod serving_gate;
 #[cfg(feature = "serve")]

@@ -69,6 +69,7 @@ impl NodeReport<'_> {
         findings.extend(self.certificates.findings(SystemTime::now()));
         findings.extend(self.directory.expiring_access_finding());
         findings.extend(crate::log_loss::finding());
+        findings.extend(crate::restart_risk::finding());
         findings.extend(self.outdated_list_finding());
 
         let refusals = self.directory.0.node.lineage.describe_refusals();

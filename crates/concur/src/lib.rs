@@ -148,7 +148,7 @@ pub mod membership {
 
 #[cfg(feature = "serve")]
 #[doc(hidden)]
-pub use concur_node::log_loss;
+pub use concur_node::{log_loss, restart_risk};
 #[cfg(feature = "serve")]
 pub use concur_server::{RootResetError, reset_root_password};
 
