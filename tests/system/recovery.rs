@@ -180,6 +180,7 @@ async fn check_quorum_loss_recovery(strategy: &str) {
 /// Loses n0 and n1 with their disks, and continues with n2 alone.
 async fn recover_with_one_survivor(label: &str) -> Cluster {
     let mut cluster = configure_cluster(label, "raft", 3).start_all();
+    cluster.wait_until_ready(0..3);
     write_keys(&cluster, 2, "k", 5).await;
     (0..3).for_each(|i| cluster.kill(i));
     for i in [0, 1] {
