@@ -6,7 +6,7 @@ use super::shard_messages::fold_shard_messages;
 use concur_core::internal::pluralise;
 use concur_directory::DIRECTORY_NAME;
 use concur_directory::health::{Cause, ReportedFinding};
-use concur_proto::concur::admin::v1::{Finding, NamespaceHealth, StatusResponse};
+use concur_proto::concur::admin::v1::{Finding, NamespaceHealth, NodeHealth, StatusResponse};
 use std::fmt;
 
 /// The lines of one issue, and the names in one sentence.
@@ -105,6 +105,9 @@ fn headline(health: &StatusResponse, absences: &[&Finding], node_count: usize) -
     let has_error = health.findings.iter().any(ReportedFinding::is_error);
     match (has_absence, has_error) {
         _ if has_directory_outage => format!("DEGRADED: {nodes}, and the directory has no quorum, so no namespace can be changed."),
+        (true, _) if are_all_available && absences.len() + 1 == node_count => {
+            format!("DEGRADED: {nodes}, and every namespace has a quorum, but on a single node.")
+        }
         (true, _) if are_all_available => format!("DEGRADED: {nodes}, but every namespace has a quorum."),
         (true, _) => format!("DEGRADED: {nodes}."),
         (false, true) => format!("DEGRADED: {nodes}, but an error needs attention."),
@@ -153,6 +156,7 @@ fn explains(health: &StatusResponse, cause: &Finding, effect: &Finding) -> bool 
     let is_same_node = cause.node == effect.node;
     match effect_kind {
         MoveWaiting | FormerCopies | LeaderRelayed => cause_kind.is_absence(),
+        MoveBlocked => cause_kind == NodeUnreachable && !is_destructive(cause) && is_on_all_running_nodes(health, &effect.namespace),
         // A node that is merely starting would not bring that quorum back.
         NoQuorum => matches!(cause_kind, NodeUnreachable | NodeEmpty) && votes_in(health, cause, &effect.namespace),
         VotersDisconnected => {
@@ -172,6 +176,11 @@ fn has_better_remedy(health: &StatusResponse, finding: &Finding) -> bool {
 
 fn votes_in(health: &StatusResponse, finding: &Finding, name: &str) -> bool {
     health.namespaces.iter().any(|namespace| namespace.name == name && namespace.voters.contains(&finding.node))
+}
+
+fn is_on_all_running_nodes(health: &StatusResponse, name: &str) -> bool {
+    let Some(namespace) = health.namespaces.iter().find(|namespace| namespace.name == name) else { return false };
+    health.nodes.iter().all(|node| node.health() == NodeHealth::Unreachable || namespace.voters.contains(&node.name))
 }
 
 fn absence_issue(health: &StatusResponse, findings: &[&Finding], next_step: Option<String>) -> Issue {
