@@ -120,10 +120,10 @@ fn each_missing_flag_is_named_and_failed_logins_are_logged() {
 
 #[test]
 fn status_warns_of_a_broken_configuration_file_until_it_is_corrected() {
-    let mut cluster = cluster("broken-file", 1).with_config("insecure = false\n").with_start_mode(StartMode::NodeList).start_all();
+    let mut cluster = cluster("broken-file", 1).with_config("[limits]\n").with_start_mode(StartMode::NodeList).start_all();
     cluster.wait_until_ready([0]);
     let missing_ca = "[security.client]\ntrusted_ca_file = \"missing.pem\"\n";
-    for (text, is_broken) in [("insecrue = true\n", true), ("insecure = true\n", false), (missing_ca, true)] {
+    for (text, is_broken) in [("insecrue = true\n", true), ("", false), (missing_ca, true)] {
         std::fs::write(cluster.dir().join("n0.toml"), text).unwrap();
         cluster.wait_for("the check of the file", || {
             (cluster.cli().retry("status").contains("would not start again") == is_broken).then_some(())
