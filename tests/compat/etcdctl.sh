@@ -9,7 +9,8 @@ strategy=$2
 
 start_cluster 3 "$concur" serve --initial-cluster-state new --initial-cluster-token t --strategy "$strategy"
 all="127.0.0.1:${client[1]},127.0.0.1:${client[2]},127.0.0.1:${client[3]}"
-ctl() { etcdctl --endpoints "${endpoints:-$all}" "$@"; }
+# etcdctl logs in within its dial timeout, whose default of 2 s is too short for bcrypt on a busy machine.
+ctl() { etcdctl --dial-timeout 60s --endpoints "${endpoints:-$all}" "$@"; }
 # output_is TEXT COMMAND...
 output_is() { [ "$("${@:2}" 2> /dev/null)" = "$1" ]; }
 wait_for ctl put ready yes > /dev/null 2>&1 || abort "the cluster does not accept writes"

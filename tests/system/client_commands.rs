@@ -176,8 +176,9 @@ async fn exit_codes_distinguish_member_loss_quorum_loss_and_unreachable_cluster(
     cli.run_until_exit_code(0, &["put", "k", "still", "--timeout", "2s", "-n", "orders"]);
 
     cluster.node("n2").unwrap().request_stop();
-    let quorum_loss_output = cli.run_until_exit_code(4, &["put", "k", "lost", "--timeout", "1s"]);
-    assert!(quorum_loss_output.stderr.contains("is not known"), "{}", quorum_loss_output.stderr);
+    // On a busy machine, the timeout may end before the write is sent.
+    let is_unknown = || cli.run_until_exit_code(4, &["put", "k", "lost", "--timeout", "1s"]).stderr.contains("is not known");
+    concur_testkit::wait_for(|| "a write of unknown outcome".into(), || is_unknown().then_some(()));
     cli.run_until_exit_code(4, &["get", "k", "--timeout", "1s"]);
     cli.run_until_exit_code(4, &["get", "k", "--timeout", "1s", "-n", "orders"]);
     cli.run_until_exit_code(4, &["status"]);

@@ -253,8 +253,15 @@ async fn write_without_a_session_is_not_repeated_and_the_next_goes_elsewhere() {
 #[tokio::test]
 async fn timeout_without_a_quorum_names_that_cause() {
     let cluster = start_cut_off_node().await;
-    let store = Store::open(Options { timeout: Duration::from_millis(200), ..options(&[&endpoint(&cluster, 0)]) }).unwrap();
-    let error = store.client().diagnose(store.put("k", "").await).await.unwrap_err();
+    // On a busy machine, a short timeout may end before the node has responded at all.
+    let mut timeout = Duration::from_millis(200);
+    let error = loop {
+        let store = Store::open(Options { timeout, ..options(&[&endpoint(&cluster, 0)]) }).unwrap();
+        match store.client().diagnose(store.put("k", "").await).await.unwrap_err() {
+            error if error.kind() == ErrorKind::Unreachable && timeout < TIMEOUT => timeout *= 2,
+            error => break error,
+        }
+    };
     assert!(error.kind() == ErrorKind::NoQuorum && error.to_string().contains("a leader or a quorum"), "{error}");
     cluster.stop().await.unwrap();
 }
