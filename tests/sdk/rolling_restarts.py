@@ -1,6 +1,7 @@
 """The recommended cluster is restarted node by node, while clients in every language write, watch, and hold and await locks."""
 
 import threading
+import time
 from base64 import b64decode
 
 from cluster import Cluster, Json, StartMode
@@ -54,8 +55,9 @@ def check_rolling_restarts(fixture: Fixture, strategy: str) -> None:
     is_done.set()
 
     for name, result in results.items():
-        put_count, failures = result.result()
-        print(f"{strategy}: {len(failures)} of {put_count} puts failed with the {name} client")
+        durations, failures = result.result()
+        put_count = len(durations)
+        print(f"{strategy}: {len(failures)} of {put_count} puts failed with the {name} client, and the slowest took {max(durations):.2f} s")
         assert not failures, f"{name}: {failures[0]}"
         writers[name].expect({"version": put_count}, "get", key=name, level="strong")
 
@@ -75,11 +77,12 @@ def lock_queue(cluster: Cluster) -> dict[bytes, str]:
     return {key: revision for key, revision in revisions.items() if key.count(b"/") > 1 and not key.endswith(b".repeated")}
 
 
-def write_until(driver: Driver, key: str, is_done: threading.Event) -> tuple[int, list[Json]]:
-    """Returns the number of puts, and their failures."""
-    put_count, failures = 0, []
+def write_until(driver: Driver, key: str, is_done: threading.Event) -> tuple[list[float], list[Json]]:
+    """Returns the duration of each put, and the failures."""
+    durations, failures = [], []
     while not is_done.wait(0.005):
-        put_count += 1
+        started_at = time.monotonic()
         if "error" in (reply := driver.attempt("put", key=key, value="")):
             failures.append(reply)
-    return put_count, failures
+        durations.append(time.monotonic() - started_at)
+    return durations, failures
