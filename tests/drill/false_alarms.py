@@ -5,7 +5,6 @@ usage: false_alarms.py CONCUR
 It needs root. Its nodes and name servers have their own network, with only a loopback interface.
 """
 
-import ctypes
 import os
 import socket
 import struct
@@ -17,9 +16,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/testkit"))
 from cluster import Cluster, StartMode
-from testkit import encode, in_background, isolate_network, issue_certificate, wait_for
+from testkit import encode, in_background, isolate_mounts, isolate_network, issue_certificate, wait_for
 
-CLONE_NEWNS = 0x20000
 PYTHON_PACKAGE = Path(__file__).resolve().parents[2] / "sdk/python/src"
 # Twice the longest interval between two syncs of changed data.
 SYNC_SECONDS_MAX = 6
@@ -119,8 +117,7 @@ def crash_of_all_nodes(program: str) -> None:
 
 def main() -> None:
     isolate_network()
-    assert ctypes.CDLL(None).unshare(CLONE_NEWNS) == 0, "this test needs root, to replace resolv.conf for its own processes"
-    subprocess.run(["mount", "--make-rprivate", "/"], check=True)
+    isolate_mounts()
 
     for scenario in (expired_certificates, crash_of_all_nodes, dead_name_server):
         scenario(sys.argv[1])

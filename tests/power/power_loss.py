@@ -110,6 +110,8 @@ def run_power_losses(cluster, honours_flushes):
             cut_power(caches)
 
 
+# Another check's new mount namespace would keep a copy of a file system that has been shut down, so it could not be mounted again.
+testkit.isolate_mounts()
 for mode, flags, honours_flushes in [("fdatasync", [], True), ("O_DSYNC", ["--log-dsync"], True), ("disks that ignore flushes", [], False)]:
     with Cluster(program, flags=flags) as cluster:
         try:

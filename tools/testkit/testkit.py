@@ -22,6 +22,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 CLONE_NEWNET = 0x40000000
+CLONE_NEWNS = 0x20000
 TIMEOUT_SECONDS = 180
 # The same range and blocks as src/ports.rs, which describes the protocol.
 PORTS, BLOCK_LEN = range(23_000, 32_000), 20
@@ -63,6 +64,12 @@ def free_port() -> int:
     """Returns a loopback port that stays reserved until this process exits."""
     with _ports_lock:
         return next(_ports)
+
+
+def isolate_mounts() -> None:
+    """Hides the later mounts of this process and its children from all others."""
+    assert ctypes.CDLL(None).unshare(CLONE_NEWNS) == 0, "this test needs root, to create a mount namespace"
+    subprocess.run(["mount", "--make-rprivate", "/"], check=True)
 
 
 def isolate_network() -> None:
