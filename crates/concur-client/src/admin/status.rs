@@ -251,9 +251,12 @@ impl ClusterStatus {
             health.namespaces.extend(primary.map(|name| NamespaceStatus { name, is_primary: true, ..Default::default() }));
         }
 
+        // A node whose own certificate has expired fails to connect to healthy peers too.
+        let has_known_expiry = health.findings.iter().any(|finding| finding.known_cause() == Some(health::Cause::CertificateExpired));
         let partial_reports = self.nodes.iter().filter(|node| node.native_status.is_some()).map(NodeStatus::to_report);
         for report in other_reports.into_iter().filter(is_reported).chain(partial_reports) {
             match health.nodes.iter_mut().find(|known| known.name == report.name) {
+                Some(known) if !is_reported(known) && has_known_expiry => *known = report,
                 Some(known) if !is_reported(known) => *known = keep_peer_failure(known, report),
                 None if self.nodes.iter().any(|node| node.member_name == report.name) => health.nodes.push(report),
                 _ => continue,
