@@ -39,6 +39,10 @@ VARIANTS = {
         backup.claim=backups,backup.schedule=@daily,backup.keep=2,backup.deadlineSeconds=60,backup.resources.limits.memory=1Gi""",
     "bucket": """tls.mode=none,backup.url=s3://b,backup.recipients={age1a},backup.credentialsSecret=bucket,
         restore.url=s3://b/old,restore.credentialsSecret=bucket,restore.identitySecret=identity,backup.nodeSelector.area=eu""",
+    "private-bucket": """tls.mode=none,backup.url=s3://b,backup.unencrypted=true,backup.caSecret=ca,backup.podLabels.team=b,podLabels.team=a,
+        backup.podAnnotations.mesh=off,backup.extraEnv[0].name=TMPDIR,backup.extraEnv[0].value=/scratch,backup.extraVolumes[0].name=scratch,
+        backup.extraVolumes[0].emptyDir.medium=Memory,backup.extraVolumeMounts[0].name=scratch,backup.extraVolumeMounts[0].mountPath=/scratch,
+        restore.url=s3://b/old,restore.caSecret=ca,restore.serviceAccountName=reader,restore.instanceCredentials=true""",
     "buckets": """tls.mode=none,backup.unencrypted=true,backup.instanceCredentials=true,backup.serviceAccountName=backup,nodeSelector.disk=ssd,
         backup.destinations[0].name=eu,backup.destinations[0].url=s3://eu,backup.destinations[0].region=a,backup.destinations[0].nodeSelector.area=eu,
         backup.destinations[1].name=us,backup.destinations[1].url=s3://us,backup.destinations[1].region=b,backup.destinations[1].nodeSelector.area=us,
@@ -96,6 +100,8 @@ def test_lint_passes(variant):
         ("size=1,retiring=2", "at least three"),
         (r"podLabels.app\.kubernetes\.io/component=db", "selects its Pods"),
         ("extraVolumes[0].name=data", "its own volume"),
+        (r"backup.podLabels.app\.kubernetes\.io/component=node", "selects its Pods"),
+        ("backup.extraVolumes[0].name=tmp", "its own volume"),
         ("extraEnv[0].name=POD_NAME", "identifies the node"),
         ("serviceAccount.annotations.role=db", "serviceAccount.create"),
         ("strictAccess=5m", "rootPasswordSecret"),
@@ -104,6 +110,7 @@ def test_lint_passes(variant):
         ("backup.recipients={AGE-SECRET-KEY-1}", "private key"),
         ("backup.keep=0", "at least 1"),
         ("restore.url=s3://b/old", "credentialsSecret"),
+        ("restore.url=gs://b/old,restore.instanceCredentials=true,restore.caSecret=ca", "only to s3://"),
         ("restore.url=s3://b/latest", "same backup"),
         ("restore.url=s3://b/old,restore.claim=backups", "only one of"),
     ],
@@ -127,6 +134,32 @@ def test_destinations_override_the_common_settings():
 def test_serving_container_gets_no_secret_of_a_backup(variant):
     pod = render(VARIANTS[variant])["StatefulSet"][0]["spec"]["template"]["spec"]
     assert "serviceAccountName" not in pod and not re.search("secret|identity", json.dumps(pod["containers"]))
+
+
+def test_private_ca_reaches_the_containers_that_use_the_bucket(tmp_path):
+    release = Release(VARIANTS["private-bucket"], tmp_path, secrets={"ca": {"ca.crt": "the private CA"}})
+    [job] = backup_pods(release.objects)
+    for pod, container in [(job, job["containers"][0]), (release.pod, release.pod["initContainers"][0])]:
+        variables = release.command(pod, container=container)["env"]
+        assert Path(variables["AWS_CA_BUNDLE"]).read_text() == "the private CA"
+
+
+def test_backup_pods_have_their_own_labels_annotations_and_volumes():
+    objects = render(VARIANTS["private-bucket"])
+    job, nodes = objects["CronJob"][0]["spec"]["jobTemplate"]["spec"]["template"], objects["StatefulSet"][0]["spec"]["template"]
+    assert job["metadata"]["labels"]["team"] == "b"
+    assert job["metadata"]["annotations"] == {"mesh": "off"}
+    assert {"name": "scratch", "emptyDir": {"medium": "Memory"}} in job["spec"]["volumes"]
+    assert nodes["metadata"]["labels"]["team"] == "a"
+    assert not re.search("scratch|mesh", json.dumps(nodes))
+
+
+def test_nodes_have_the_identity_of_a_restore_only_while_it_is_configured():
+    settings = [*VARIANTS["private-bucket"], "restore.instanceCredentials=false", "serviceAccount.name=own"]
+    for url, account in [("s3://b/old", "reader"), ("", "own")]:
+        objects = render([*settings, f"restore.url={url}"])
+        assert objects["StatefulSet"][0]["spec"]["template"]["spec"]["serviceAccountName"] == account
+        assert backup_pods(objects)[0]["serviceAccountName"] == "own"
 
 
 def test_released_and_current_values_are_accepted_and_read():

@@ -120,6 +120,8 @@ backup:
   serviceAccountName: ""
   # A Secret whose keys are the provider's variables, such as AWS_ACCESS_KEY_ID.
   credentialsSecret: ""
+  # A Secret whose key `ca.crt` is the private CA of an S3 server.
+  caSecret: ""
   # Allows credentials from the metadata service.
   instanceCredentials: false
   # The public keys of age. A bucket needs them, or `unencrypted`.
@@ -129,6 +131,12 @@ backup:
   userSecret: ""
   # A Secret with a client certificate: tls.crt and tls.key.
   certificateSecret: ""
+  # Further labels, annotations, variables, volumes and mounts of the backups' Pods, in the syntax of Kubernetes.
+  podLabels: {}
+  podAnnotations: {}
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
   deadlineSeconds: 21600
   resources:
     requests:
@@ -143,11 +151,17 @@ restore:
   path: ""
   # In place of a claim: the URL in the backup Job's log.
   url: ""
-  # In place of both: a backup from each jurisdiction. Each has a url, and may override the next two values.
+  # In place of both: a backup from each jurisdiction. Each has a url, and may override the next three values.
   sources: []
-  # Only init containers get these Secrets: the provider's variables, and age's private keys under the key `identity`.
+  # Only init containers get these Secrets: the provider's variables, the bucket's private CA under the key `ca.crt`, and age's private
+  # keys under the key `identity`.
   credentialsSecret: ""
+  caSecret: ""
   identitySecret: ""
+  # An existing account with a workload identity. The nodes' Pods run under it for as long as they have a backup to fetch.
+  serviceAccountName: ""
+  # Allows credentials from the metadata service.
+  instanceCredentials: false
   # Accepts a backup whose transactions across namespaces may be torn, because its snapshots are not from one cut.
   allowMixedCuts: false
 

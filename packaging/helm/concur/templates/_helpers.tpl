@@ -100,6 +100,10 @@ metadata:
   {{- end }}
 {{- end }}
 
+{{- define "concur.bucketCaVariable" -}}
+- {name: AWS_CA_BUNDLE, value: /etc/concur/bucket/ca.crt}
+{{- end }}
+
 {{/* The settings that the Pods of nodes and backups share, from (list $ OVERRIDES). */}}
 {{- define "concur.podSettings" -}}
 {{- $root := first . }}

@@ -27,7 +27,10 @@ spec:
           labels:
             {{- include "concur.labels" $ | nindent 12 }}
             app.kubernetes.io/component: backup
-            {{- with $.Values.podLabels }}{{ toYaml . | nindent 12 }}{{ end }}
+            {{- with merge dict ($backup.podLabels | default dict) ($.Values.podLabels | default dict) }}{{ toYaml . | nindent 12 }}{{ end }}
+          {{- with $backup.podAnnotations }}
+          annotations: {{ toJson . }}
+          {{- end }}
         spec:
           {{- include "concur.podSettings" (list $ $backup) | nindent 10 }}
           restartPolicy: Never
@@ -66,10 +69,16 @@ spec:
                 - --cert=/etc/concur/client/tls.crt
                 - --key=/etc/concur/client/tls.key
                 {{- end }}
-              {{- with $backup.userSecret }}
+              {{- if or $backup.userSecret $backup.caSecret $backup.extraEnv }}
               env:
+                {{- with $backup.userSecret }}
                 - name: CONCUR_USER
                   valueFrom: {secretKeyRef: {name: {{ quote . }}, key: user}}
+                {{- end }}
+                {{- if $backup.caSecret }}
+                {{- include "concur.bucketCaVariable" $ | nindent 16 }}
+                {{- end }}
+                {{- with $backup.extraEnv }}{{ toYaml . | nindent 16 }}{{ end }}
               {{- end }}
               {{- with $backup.credentialsSecret }}
               envFrom: [{secretRef: {name: {{ quote . }}}}]
@@ -89,6 +98,10 @@ spec:
                 {{- if $backup.certificateSecret }}
                 - {name: client, mountPath: /etc/concur/client, readOnly: true}
                 {{- end }}
+                {{- if $backup.caSecret }}
+                - {name: bucket-ca, mountPath: /etc/concur/bucket, readOnly: true}
+                {{- end }}
+                {{- with $backup.extraVolumeMounts }}{{ toYaml . | nindent 16 }}{{ end }}
           volumes:
             {{- with $backup.claim }}
             - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}}}
@@ -106,4 +119,8 @@ spec:
             {{- with $backup.certificateSecret }}
             - {name: client, secret: {secretName: {{ quote . }}}}
             {{- end }}
+            {{- with $backup.caSecret }}
+            - {name: bucket-ca, secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]}}
+            {{- end }}
+            {{- with $backup.extraVolumes }}{{ toYaml . | nindent 12 }}{{ end }}
 {{- end }}

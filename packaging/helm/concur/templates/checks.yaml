@@ -50,8 +50,13 @@
 {{- range include "concur.fetchedBackups" . | fromJsonArray }}
 {{- if regexMatch "(^|/)latest/?([?]|$)" (.url | default .path) }}
 {{- fail "all Pods must restore the same backup; replace `latest` with a name from `concur backup list`" }}
-{{- else if not (or .claim .credentialsSecret) }}
-{{- fail "a restore from a bucket needs restore.credentialsSecret, which only the init containers get" }}
+{{- else if not (or .claim .credentialsSecret .serviceAccountName .instanceCredentials) }}
+{{- fail "a restore from a bucket needs restore.credentialsSecret, restore.serviceAccountName or restore.instanceCredentials" }}
+{{- end }}
+{{- end }}
+{{- range concat $backups (include "concur.fetchedBackups" . | fromJsonArray) }}
+{{- if and .caSecret .url (not (hasPrefix "s3://" .url)) }}
+{{- fail (printf "caSecret applies only to s3:// URLs; remove it for %s" .url) }}
 {{- end }}
 {{- end }}
 {{- if and .Values.strictAccess .Values.bootstrap (not (or .Values.rootPasswordSecret $restoreForms)) }}
@@ -69,6 +74,8 @@
 {{- range $label, $_ := include "concur.nodeLabels" . | fromYaml }}
 {{- if hasKey ($.Values.podLabels | default dict) $label }}
 {{- fail (printf "podLabels cannot set %s, by which the chart selects its Pods" $label) }}
+{{- else if hasKey ($.Values.backup.podLabels | default dict) $label }}
+{{- fail (printf "backup.podLabels cannot set %s, by which the chart selects its Pods" $label) }}
 {{- end }}
 {{- end }}
 {{- $ports := dict "2379" "client" "2380" "peer" "2381" "metrics" }}
@@ -86,6 +93,11 @@
 {{- range .Values.extraVolumes }}
 {{- if has .name (list "data" "tmp" "config" "peer" "server" "root" "backups") }}
 {{- fail (printf "the chart has its own volume %q; choose another name in extraVolumes" .name) }}
+{{- end }}
+{{- end }}
+{{- range .Values.backup.extraVolumes }}
+{{- if has .name (list "backups" "recipients" "tmp" "server" "client" "bucket-ca") }}
+{{- fail (printf "the backup Job has its own volume %q; choose another name in backup.extraVolumes" .name) }}
 {{- end }}
 {{- end }}
 {{- range .Values.extraEnv }}

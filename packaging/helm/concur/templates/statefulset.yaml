@@ -2,6 +2,7 @@
 {{- $fetched := include "concur.fetchedBackups" . | fromJsonArray }}
 {{- $claimPath := .Values.restore.path | default "" | trimPrefix "/backups/" | print "/backups/" }}
 {{- $fetchedPaths := list }}
+{{- $restoreAccount := and $fetched .Values.restore.serviceAccountName }}
 {{- $hasTls := ne .Values.tls.mode "none" -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -26,7 +27,7 @@ spec:
         {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations: {{ merge (dict "concur/config-checksum" (sha256sum .Values.config)) .Values.podAnnotations | toJson }}
     spec:
-      {{- include "concur.podSettings" (list . dict) | nindent 6 }}
+      {{- include "concur.podSettings" (list . (dict "serviceAccountName" $restoreAccount)) | nindent 6 }}
       terminationGracePeriodSeconds: 60
       {{- if or .Values.affinity .Values.spread.machines }}
       affinity: {{ include "concur.affinity" . }}
@@ -57,8 +58,14 @@ spec:
             {{- if $source.identitySecret }}
             - --identity=/etc/concur/age/identity
             {{- end }}
+            {{- if $source.instanceCredentials }}
+            - --instance-credentials
+            {{- end }}
           env:
             {{- include "concur.regionVariable" $ | nindent 12 }}
+            {{- if $source.caSecret }}
+            {{- include "concur.bucketCaVariable" $ | nindent 12 }}
+            {{- end }}
           {{- with $source.credentialsSecret }}
           envFrom: [{secretRef: {name: {{ quote . }}, optional: true}}]
           {{- end }}
@@ -73,6 +80,9 @@ spec:
             {{- end }}
             {{- if $source.identitySecret }}
             - {name: concur-identity-{{ $i }}, mountPath: /etc/concur/age, readOnly: true}
+            {{- end }}
+            {{- if $source.caSecret }}
+            - {name: concur-bucket-ca-{{ $i }}, mountPath: /etc/concur/bucket, readOnly: true}
             {{- end }}
         {{- end }}
       {{- end }}
@@ -184,6 +194,9 @@ spec:
         {{- range $i, $source := $fetched }}
         {{- with $source.identitySecret }}
         - {name: concur-identity-{{ $i }}, secret: {secretName: {{ quote . }}, optional: true}}
+        {{- end }}
+        {{- with $source.caSecret }}
+        - {name: concur-bucket-ca-{{ $i }}, secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}], optional: true}}
         {{- end }}
         {{- end }}
         {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
