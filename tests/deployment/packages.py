@@ -22,7 +22,7 @@ from sandbox import REPOSITORY, WORK_DIR, attempt, run
 
 GUIDE = "operate/deployment.md"
 LOGIN = '--cacert ca.pem --user "root:$(cat root-password)"'
-SETTINGS = "cat /etc/default/concur /etc/concur/*.toml"
+SETTINGS = "cat /etc/default/concur* /etc/concur/*.toml"
 
 
 def main():
@@ -38,7 +38,9 @@ def main():
     try:
         run_check(check_archive)
         with systemd_hosts.boot_hosts(root, ["db1", "db2", "db3"]) as hosts:
-            for check in (check_install, check_protected_cluster, check_rolling_restart, check_crash, check_reboot, check_reinstall, check_removal):
+            for check in (check_install, check_protected_cluster, check_backup_timer):
+                run_check(check, hosts)
+            for check in (check_rolling_restart, check_crash, check_reboot, check_reinstall, check_removal):
                 run_check(check, hosts)
         run_check(check_image, root)
     except BaseException:
@@ -63,6 +65,7 @@ def check_install(hosts):
         run(f"cp dist/concur_*.deb {host.root}/root")
         install(host)
         assert read_property(host, "ActiveState") == "inactive"
+        assert read_property(host, "UnitFileState", "concur-backup.timer") == "disabled"
         host.run("! command -v etcd")
     verify_manual(hosts[0].root / "usr/share/doc/concur")
 
@@ -71,7 +74,7 @@ def check_protected_cluster(hosts):
     run(find_block("openssl req"))
     for host in hosts:
         run(f"cp {host.name}/* {host.root}/etc/concur")
-        host.run(find_block("systemctl enable"))
+        host.run(find_block("systemctl enable --now --no-block concur"))
     wait_until_succeeds(find_block("concur status"))
     # The guide's own key cannot show that data survives, because each health check writes it again.
     run(f"concur put written-once kept --endpoints db1.internal:2379 {LOGIN}")
@@ -81,6 +84,25 @@ def check_protected_cluster(hosts):
     assert anonymous.returncode != 0 and "user" in anonymous.stderr, anonymous
     for host in hosts:
         assert host.run(f"stat -c %U /proc/{read_property(host, 'MainPID')}") == "concur\n"
+
+
+def check_backup_timer(hosts):
+    host = hosts[0]
+    host.run(find_block("concur-backup.timer"))
+    assert read_property(host, "ActiveState", "concur-backup.timer") == "active"
+    [first] = host.run("ls /var/lib/concur-backup").split()
+    assert "is intact and complete" in host.run(f"concur backup verify /var/lib/concur-backup/{first}")
+    for path in ("/etc/default/concur-backup", "/var/lib/concur-backup"):
+        assert host.attempt(f"runuser -u concur -- test -r {path}").returncode == 1, f"the node's user can read {path}"
+
+    # The timer itself starts this run, which saves to a directory outside the unit's own.
+    host.run("""install -d -o concur-backup /srv/backups
+        echo CONCUR_BACKUP_OUT=/srv/backups >> /etc/default/concur-backup
+        mkdir /run/systemd/system/concur-backup.timer.d
+        printf '[Timer]\\nOnActiveSec=1\\nAccuracySec=1\\n' > /run/systemd/system/concur-backup.timer.d/soon.conf
+        systemctl daemon-reload
+        systemctl restart concur-backup.timer""")
+    wait_until_succeeds(host.script(["sh", "-c", "concur backup verify /srv/backups/*"], {}))
 
 
 def check_rolling_restart(hosts):
@@ -135,7 +157,8 @@ def check_removal(hosts):
     data = host.run(f"systemctl stop concur; {checksums}")
     host.run("dpkg --purge concur; test ! -e /etc/default/concur")
     assert data and host.run(checksums) == data, "purging changed the data"
-    assert not host.run("find /etc/systemd -name concur.service"), "a later installation would start at boot without being enabled"
+    host.run("test ! -e /etc/default/concur-backup; ls /var/lib/concur-backup/*/manifest.json")
+    assert not host.run("find /etc/systemd -name 'concur*'"), "a later installation would start at boot without being enabled"
 
 
 def check_image(root):
@@ -203,8 +226,8 @@ def install(host, flags=""):
     return host.run(f"{command} --yes {flags}")
 
 
-def read_property(host, name):
-    return host.run(f"systemctl show concur --value --property {name}").strip()
+def read_property(host, name, unit="concur"):
+    return host.run(f"systemctl show {unit} --value --property {name}").strip()
 
 
 def wait_until_healthy(hosts):
