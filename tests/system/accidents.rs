@@ -1,23 +1,32 @@
 //! The ways back from a deletion and from a lost root password.
 
 use crate::{SHORT_TIMEOUTS, binary, cluster};
-use concur_testkit::{Cluster, CommandExt, clean_command};
+use concur_testkit::{Cluster, CommandExt, clean_command, run_at_terminal};
 use std::process::Command;
 
-/// A line of Bash that runs at a terminal.
-fn at_terminal(line: &str) -> Command {
-    let mut command = clean_command("script", "script");
-    command.args(["-qec", &format!("concur() {{ \"$BINARY\" \"$@\"; }}; {line}"), "/dev/null"]);
-    command.env("SHELL", "/bin/bash").env("BINARY", binary());
+/// A line of Bash, in which `concur` is the program under test.
+fn bash(line: &str) -> Command {
+    let mut command = clean_command("bash", "bash");
+    command.args(["-c", &format!("concur() {{ \"$BINARY\" \"$@\"; }}; {line}")]);
+    command.env("BINARY", binary());
     command
+}
+
+/// Runs a line of Bash at a terminal, against the cluster. Returns its exit code and its screen.
+fn type_line(cluster: &Cluster, line: &str) -> (Option<i32>, String) {
+    let mut command = bash(line);
+    command.env("CONCUR_ENDPOINTS", cluster.client_address(0));
+    let (status, screen) = run_at_terminal(command);
+    (status.code(), screen)
 }
 
 /// Runs a line that deletes keys, and returns the command that undoes it.
 fn undo_command(cluster: &Cluster, line: &str) -> Command {
-    let output = at_terminal(line).env("CONCUR_ENDPOINTS", cluster.client_address(0)).assert_success();
+    let (code, output) = type_line(cluster, line);
+    assert_eq!(code, Some(0), "{line}: {output}");
     let undo = output.lines().find_map(|line| line.strip_prefix("to undo: ")).expect(&output);
     assert!(!undo.contains(char::is_control), "{undo:?}");
-    at_terminal(undo)
+    bash(undo)
 }
 
 #[tokio::test]
@@ -64,9 +73,8 @@ async fn probable_mistakes_need_a_confirmation_at_a_terminal() {
         ("concur where -n typo --user root:secret", "no namespace `typo`"),
     ] {
         // With job control, the shell starts the command as if it were typed. The answer is the end of the input.
-        let output = at_terminal(&format!("set -m; {line}; exit $?")).env("CONCUR_ENDPOINTS", cluster.client_address(0)).output().unwrap();
-        let screen = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.code() == Some(64) && screen.contains(warning), "{line}: {screen}");
+        let (code, screen) = type_line(&cluster, &format!("set -m; {line}; exit $?"));
+        assert!(code == Some(64) && screen.contains(warning), "{line}: {screen}");
     }
     assert_eq!(cluster.get(0, "app/1").await.as_deref(), Some("old"));
 }

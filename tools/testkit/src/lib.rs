@@ -17,6 +17,7 @@ mod ports;
 mod process;
 mod tap;
 mod temp_dir;
+mod terminal;
 mod wait;
 
 pub use cluster::{CERTIFICATES, Cli, Cluster, ROOT_PASSWORD, Server, StartMode};
@@ -27,6 +28,7 @@ pub use process::Process;
 pub use rustix::process::Signal;
 pub use tap::{Tap, TappedConnection};
 pub use temp_dir::TempDir;
+pub use terminal::run_at_terminal;
 pub use wait::{POLL_INTERVAL, TIMEOUT, wait_for};
 
 /// Reads a count or a seed from the environment, or returns `default`.
