@@ -37,7 +37,7 @@ pub fn suggest(name: &str) -> Option<&'static str> {
 /// Returns the latitude and longitude of a cloud region, an availability zone or a place.
 pub fn position(name: &str) -> Option<(f64, f64)> {
     match regions::find(name).or_else(|| regions::find_by_zone(name)) {
-        Some(region) => Some(region.position()),
+        Some(region) => Some(regions::position_of(region)),
         None => find(name).map(|place| (place.latitude, place.longitude)),
     }
 }

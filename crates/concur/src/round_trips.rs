@@ -168,7 +168,7 @@ fn estimate_ms(a: Position, b: Position, excluded_regions: &[&str]) -> f64 {
             let candidates = table
                 .iter()
                 .filter(|region| !excluded_regions.contains(&region.id))
-                .map(|region| (distance_km(region.position(), to), *region));
+                .map(|region| (distance_km(regions::position_of(region), to), *region));
             candidates.min_by(|x, y| x.0.total_cmp(&y.0))
         };
         let ((a_km, near_a), (b_km, near_b)) = (nearest_measured_region(a)?, nearest_measured_region(b)?);

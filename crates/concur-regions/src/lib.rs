@@ -1,0 +1,302 @@
+//! The catalog of cloud regions. It maps each common spelling of a region to one ID.
+//!
+//! This crate is internal: only the items that public crates such as `concur` re-export are stable.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+/// A region of a cloud provider.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct CloudRegion {
+    /// The provider's name for it, such as `eu-central-1`.
+    pub id: &'static str,
+    /// `aws`, `gcp` or `azure`.
+    pub provider: &'static str,
+    /// The latitude, in degrees north.
+    pub latitude: f64,
+    /// The longitude, in degrees east.
+    pub longitude: f64,
+    /// The ISO 3166-1 country code.
+    pub country: &'static str,
+    /// Other names for the region, the most common first.
+    pub aliases: Vec<&'static str>,
+}
+
+/// Returns every region in the catalog.
+pub fn all() -> &'static [CloudRegion] {
+    &CATALOG
+}
+
+/// Finds a region by its ID, its city or its name in the provider's console, ignoring case, accents and separators. If several providers
+/// have a region in a city, AWS is preferred, then Google Cloud, unless a prefix such as `azure:` selects the provider.
+///
+/// An [ambiguous](ambiguity) name finds nothing.
+pub fn find(name: &str) -> Option<&'static CloudRegion> {
+    NameMatch::of(name).filter(|found| found.other_meaning().is_none()).map(|found| found.region)
+}
+
+/// Finds the region of an availability zone, such as `us-east-1a`, `europe-west3-b` or `westeurope-2`.
+pub fn find_by_zone(zone: &str) -> Option<&'static CloudRegion> {
+    let has_zone = |region: &&CloudRegion| {
+        let suffix = zone.strip_prefix(region.id).unwrap_or_default().as_bytes();
+        matches!((region.provider, suffix), ("aws", [b'a'..=b'f']) | ("gcp", [b'-', b'a'..=b'f']) | ("azure", [b'-', b'1'..=b'3']))
+    };
+    // Azure's `eastus-2` is a spelling of the region `eastus2`.
+    all().iter().find(has_zone).filter(|_| find(zone).is_none())
+}
+
+/// Explains why a name could mean regions in different countries, as `eu-west-1 (London)` does. Returns `None` for any other name.
+pub fn ambiguity(name: &str) -> Option<String> {
+    let found = NameMatch::of(name)?;
+    Some(format!("`{name}` is ambiguous: it could be {}, or {}", found.region, found.other_meaning()?))
+}
+
+/// The first word that [`find`] ignores in a name, although it could be a place that the catalog lacks.
+pub fn ignored_word(name: &str) -> Option<String> {
+    let found = NameMatch::of(name)?;
+    let known_words: Vec<_> = found.label_phrases().filter(|phrase| !countries_of(&phrase.concat()).is_empty()).flatten().collect();
+    let is_known = |word: &&String| known_words.contains(word) || AREA_WORDS.contains(&word.as_str()) || *word == found.region.provider;
+    found.label.iter().find(|word| !is_known(word)).cloned()
+}
+
+/// Returns the canonical name of a region: its catalog ID, or `name` itself if it is not in the catalog.
+pub fn canonical_name(name: &str) -> &str {
+    find(name).map_or(name, |region| region.id)
+}
+
+impl CloudRegion {
+    /// Returns the jurisdictions that the region is in, in lower case.
+    pub fn jurisdictions(&self) -> Vec<String> {
+        let names = [self.country, "EU", "EEA", "UK", "USA"];
+        names.into_iter().filter(|name| self.is_in(name)).map(str::to_lowercase).collect()
+    }
+
+    /// Returns whether the region is in a jurisdiction: `EU`, `EEA`, or a country code.
+    pub fn is_in(&self, jurisdiction: &str) -> bool {
+        match jurisdiction.to_ascii_uppercase().as_str() {
+            "EU" => EU_COUNTRIES.contains(&self.country),
+            "EEA" => EU_COUNTRIES.contains(&self.country) || ["IS", "LI", "NO"].contains(&self.country),
+            "UK" => self.country == "GB",
+            "USA" => self.country == "US",
+            country => self.country == country,
+        }
+    }
+
+    /// Returns the great-circle distance to another region.
+    pub fn distance_km(&self, other: &Self) -> f64 {
+        distance_km(position_of(self), position_of(other))
+    }
+}
+
+/// Returns the position of a region.
+pub fn position_of(region: &CloudRegion) -> Position {
+    (region.latitude, region.longitude)
+}
+
+/// A latitude and a longitude, in degrees.
+pub type Position = (f64, f64);
+
+/// Returns the great-circle distance between two positions.
+pub fn distance_km((latitude_a, longitude_a): Position, (latitude_b, longitude_b): Position) -> f64 {
+    const EARTH_RADIUS_KM: f64 = 6371.0;
+    let haversine = |degrees: f64| (degrees.to_radians() / 2.0).sin().powi(2);
+    let latitude_factor = latitude_a.to_radians().cos() * latitude_b.to_radians().cos();
+    let central_angle_haversine = haversine(latitude_b - latitude_a) + latitude_factor * haversine(longitude_b - longitude_a);
+    2.0 * EARTH_RADIUS_KM * central_angle_haversine.sqrt().min(1.0).asin()
+}
+
+/// Describes the region, as in `aws eu-west-1 (ireland, IE)`.
+impl std::fmt::Display for CloudRegion {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let place = self.aliases.first().map(|alias| format!("{alias}, ")).unwrap_or_default();
+        write!(f, "{} {} ({place}{})", self.provider, self.id, self.country)
+    }
+}
+
+const EU_COUNTRIES: [&str; 27] = [
+    "AT", "BE", "BG", "CY", "CZ", "DE", "DK", "EE", "ES", "FI", "FR", "GR", "HR", "HU", "IE", "IT", "LT", "LU", "LV", "MT", "NL", "PL",
+    "PT", "RO", "SE", "SI", "SK",
+];
+
+const PROVIDER_PREFIXES: [(&str, &str); 5] =
+    [("aws-", "aws"), ("gcp-", "gcp"), ("google-cloud-", "gcp"), ("google-", "gcp"), ("azure-", "azure")];
+
+/// Providers reuse each other's IDs for other places: Alibaba Cloud's `eu-west-1` is London.
+const PROVIDERS: [&str; 11] = ["alibaba", "alicloud", "aliyun", "aws", "azure", "gcp", "huawei", "ibm", "oci", "oracle", "tencent"];
+
+/// Names of countries that are not aliases in the catalog.
+const COUNTRY_NAMES: [(&str, &[&str]); 6] = [
+    ("CA", &["canada"]),
+    ("CH", &["switzerland"]),
+    ("DE", &["germany"]),
+    ("FR", &["france"]),
+    ("GB", &["uk", "gb", "unitedkingdom", "britain", "england", "northernireland"]),
+    ("US", &["us", "usa", "unitedstates"]),
+];
+
+/// The words with which the providers' consoles group their regions.
+const AREA_WORDS: [&str; 13] =
+    ["africa", "america", "asia", "central", "china", "east", "eu", "europe", "middle", "north", "pacific", "south", "west"];
+
+/// The number of words in the longest name of the catalog.
+const NAME_WORDS_MAX: usize = 4;
+
+static CATALOG: LazyLock<Vec<CloudRegion>> = LazyLock::new(|| {
+    let region = |line: &'static str| {
+        let [id, provider, latitude, longitude, country, aliases] = line.split(',').collect::<Vec<_>>()[..] else { return None };
+        let aliases = aliases.split_whitespace().collect();
+        Some(CloudRegion { id, provider, latitude: latitude.parse().ok()?, longitude: longitude.parse().ok()?, country, aliases })
+    };
+    include_str!("../catalog.csv").lines().filter_map(region).collect()
+});
+
+/// Maps each name, without separators, to its regions in catalog order.
+static REGIONS_BY_NAME: LazyLock<HashMap<String, Vec<&'static CloudRegion>>> = LazyLock::new(|| {
+    let mut index: HashMap<String, Vec<_>> = HashMap::new();
+    for region in all() {
+        for name in std::iter::once(&region.id).chain(&region.aliases) {
+            index.entry(strip_separators(name)).or_default().push(region);
+        }
+    }
+    index
+});
+
+/// The region that a part of a name matches, and the rest of the name.
+struct NameMatch {
+    region: &'static CloudRegion,
+    /// A region in another country that matches equally well.
+    rival: Option<&'static CloudRegion>,
+    /// Whether the part is an ID, which means a place only together with its provider.
+    is_id: bool,
+    /// The other words, such as `ireland` in `eu-west-1 (Ireland)`.
+    label: Vec<String>,
+}
+
+impl NameMatch {
+    fn of(name: &str) -> Option<Self> {
+        let name = normalize(name);
+        let strip_provider_prefix = |&(prefix, provider): &(&str, &'static str)| Some((name.strip_prefix(prefix)?, Some(provider)));
+        let (name, provider) = PROVIDER_PREFIXES.iter().find_map(strip_provider_prefix).unwrap_or((&name, None));
+        let lookup = |part: &str, rest: &[&str]| Self::of_part(part.trim_matches('-'), provider, rest);
+        lookup(name, &[]).or_else(|| {
+            // "eu-west-1 (Ireland)", "US East (N. Virginia)" and "(Europe) West Europe".
+            let (before, rest) = name.split_once('(')?;
+            let (inside, after) = rest.split_once(')')?;
+            let mut outer_matches = [lookup(before, &[inside, after]), lookup(after, &[before, inside])].into_iter().flatten();
+            outer_matches.find(|found| found.is_id).or_else(|| lookup(inside, &[before, after]))
+        })
+    }
+
+    fn of_part(part: &str, provider: Option<&str>, rest: &[&str]) -> Option<Self> {
+        let key = strip_separators(part);
+        let mut regions = REGIONS_BY_NAME.get(&key)?.iter().copied().filter(|region| provider.is_none_or(|name| region.provider == name));
+        // AWS's `me-central-1` and Google Cloud's `me-central1` differ only in a separator.
+        let exact = regions.clone().find(|region| region.id == part);
+        let region = exact.or_else(|| regions.next())?;
+        let rival = regions.find(|other| exact.is_none() && other.country != region.country);
+        let words = rest.iter().flat_map(|text| text.split(|character: char| !character.is_alphanumeric())).filter(|word| !word.is_empty());
+        Some(Self { region, rival, is_id: strip_separators(region.id) == key, label: words.map(str::to_owned).collect() })
+    }
+
+    fn label_phrases(&self) -> impl Iterator<Item = &[String]> {
+        (1..=NAME_WORDS_MAX).flat_map(|length| self.label.windows(length))
+    }
+
+    fn other_meaning(&self) -> Option<String> {
+        let mut is_country_confirmed = false;
+        for phrase in self.label_phrases() {
+            match &countries_of(&phrase.concat())[..] {
+                [] => {}
+                countries if countries.contains(&self.region.country) => is_country_confirmed = true,
+                [country, ..] => return Some(format!("{} ({country})", phrase.join("-"))),
+            }
+        }
+        let is_other_provider = |word: &&String| self.is_id && PROVIDERS.contains(&word.as_str()) && *word != self.region.provider;
+        let other_provider = self.label.iter().find(is_other_provider).map(|provider| format!("a region of {provider}"));
+        other_provider.or(self.rival.map(CloudRegion::to_string)).filter(|_| !is_country_confirmed)
+    }
+}
+
+/// The countries of the places with this name, which has no separators.
+fn countries_of(name: &str) -> Vec<&'static str> {
+    let by_region = REGIONS_BY_NAME.get(name).into_iter().flatten().map(|region| region.country);
+    by_region.chain(COUNTRY_NAMES.iter().filter(|(_, names)| names.contains(&name)).map(|(country, _)| *country)).collect()
+}
+
+/// Lowercases `name`, removes accents and joins its words with `-`.
+pub fn normalize(name: &str) -> String {
+    let remove_accent = |character: char| match character {
+        'à'..='å' => 'a',
+        'ç' => 'c',
+        'è'..='ë' => 'e',
+        'ì'..='ï' => 'i',
+        'ñ' => 'n',
+        'ò'..='ö' => 'o',
+        'ù'..='ü' => 'u',
+        character => character,
+    };
+    let is_combining_accent = |character: &char| ('\u{300}'..='\u{36f}').contains(character);
+    let characters: String = name.to_lowercase().chars().filter(|character| !is_combining_accent(character)).map(remove_accent).collect();
+    let words =
+        characters.split(|character: char| character.is_whitespace() || "-_.:/‐‑–".contains(character)).filter(|word| !word.is_empty());
+    words.collect::<Vec<_>>().join("-")
+}
+
+fn strip_separators(name: &str) -> String {
+    name.replace('-', "")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_catalog_entry_is_found_by_id() {
+        let line_count = include_str!("../catalog.csv").lines().filter(|line| !line.starts_with('#')).count();
+        assert_eq!(all().len(), line_count - 1);
+        for region in all() {
+            assert_eq!(find(region.id), Some(region));
+            assert_eq!(find(&region.id.to_uppercase().replace('-', "_")), Some(region));
+        }
+    }
+
+    #[test]
+    fn common_spellings_share_one_canonical_name() {
+        let spellings = [
+            ("sa-east-1", &["São Paulo", "Sa\u{303}o Paulo", "sao_paulo", "SaoPaulo", "South America (São Paulo)"][..]),
+            ("us-east-1", &["virginia", "US East (N. Virginia)", "aws:us-east-1", "us-east-1 (Virginia)"]),
+            ("us-east1", &["us-east1", "South Carolina"]),
+            ("europe-west3", &["europe-west3 (Frankfurt)", "GCP Frankfurt"]),
+            ("westeurope", &["West Europe", "(Europe) West Europe", "azure/westeurope"]),
+            ("ca-central-1", &["Canada (Central)", "Montréal"]),
+            ("canadacentral", &["Canada Central"]),
+        ];
+        for (id, names) in spellings {
+            names.iter().for_each(|name| assert_eq!(canonical_name(name), id, "{name}"));
+        }
+        for name in ["basement", "", "()", "aws", "frankfurt (rack 2)", "virginia-a"] {
+            assert_eq!(find(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn names_of_two_countries_are_ambiguous() {
+        let with_id =
+            ["eu-west-1 (London)", "Alibaba London (eu-west-1)", "(United Kingdom) eu-west-1", "eu-west-1 (Aliyun)", "mecentral1"];
+        for name in with_id.into_iter().chain(["US East (Dublin)", "Texas (Paris)", "West Europe (Zürich)", "eu-west-1 (eu-west-2)"]) {
+            assert!(find(name).is_none() && ambiguity(name).is_some(), "{name}");
+        }
+        for name in ["EU (London)", "eu-west-1 (AWS)", "Canada West (Calgary)", "us-east-1 (N. Virginia)", "(Asia Pacific) East Asia"] {
+            assert!(find(name).is_some() && ambiguity(name).is_none() && ignored_word(name).is_none(), "{name}");
+        }
+        assert_eq!(canonical_name("Alibaba Frankfurt (eu-central-1)"), "eu-central-1");
+    }
+
+    #[test]
+    fn jurisdictions_follow_the_country() {
+        let is_in = |name, jurisdiction| find(name).unwrap().is_in(jurisdiction);
+        assert!(is_in("frankfurt", "EU") && is_in("frankfurt", "de") && is_in("oslo", "EEA") && is_in("london", "UK"));
+        assert!(!is_in("london", "EU") && !is_in("zurich", "EEA") && !is_in("oslo", "EU"));
+    }
+}
