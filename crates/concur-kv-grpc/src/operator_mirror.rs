@@ -8,9 +8,8 @@ use crate::authorization::Caller;
 use crate::login::execute_as_node;
 use crate::status::{auth_status, kv_error_status};
 use bytes::Bytes;
-use concur_directory::{AuthVersion, Credential, DirectoryError, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, OperatorChange, Secret};
+use concur_directory::{AuthVersion, Credential, DirectoryError, OPERATOR_NAME_BYTES_MAX, OPERATORS_MAX, OperatorChange};
 use concur_kv::{Auth, AuthCommand};
-use concur_kv_service::auth::TokenSigner;
 use concur_kv_service::{PASSWORD_HASH_BYTES, ROOT, ROOT_REFERENCE, StoreHandle, root_hash};
 use concur_node::handle::Level;
 use concur_node::{AdminError, GroupEntry};
@@ -25,7 +24,7 @@ const MIRROR_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A credential with this password hash, and a new signing key.
 pub fn new_credential(password_hash: Bytes) -> Result<Credential, Status> {
-    Ok(Credential { password_hash: Secret(password_hash), signing_key: Secret(TokenSigner::generate_key().map_err(auth_status)?) })
+    concur_kv_service::auth::new_credential(password_hash).map_err(auth_status)
 }
 
 impl AccessControl {

@@ -50,7 +50,6 @@ mod watch;
 
 pub use frontend::{NativeContext, RegionCatalog};
 pub use service::NativeService;
-pub use snapshot::snapshot_namespace;
 pub use tree_access::{ConfiguredTrees, TreeLogins, is_tree_superuser};
 
 use access::{check_namespace_header, check_namespace_name, is_auth_enabled, store_of};

@@ -16,15 +16,6 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Precedes the namespace's name at the end of a header's mark. No release decodes a file's mark, so earlier ones still read the file.
-const NAME_SEPARATOR: &[u8] = b"\xffnamespace\xff";
-
-/// The name of a snapshot's namespace, unless an earlier release sent it.
-pub fn snapshot_namespace(header: &SnapshotHeader) -> Option<String> {
-    let offset = header.mark.windows(NAME_SEPARATOR.len()).rposition(|window| window == NAME_SEPARATOR)?;
-    String::from_utf8(header.mark[offset + NAME_SEPARATOR.len()..].to_vec()).ok()
-}
-
 pub(super) struct SnapshotOrigin {
     pub(super) cluster: u64,
     pub(super) node: u64,
@@ -53,7 +44,7 @@ pub(super) fn stream(
             Source::Pinned(view) => view,
         };
         let view = view.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let mark = [&view.mark[..], NAME_SEPARATOR, origin.namespace.as_bytes()].concat().into();
+        let mark = concur_node::mark_with_namespace(&view.mark, &origin.namespace);
         let header = SnapshotHeader { cluster: origin.cluster, node: origin.node, group: origin.group, mark };
         let mut writer = SnapshotWriter::new(out, &header).map_err(snapshot_failure)?;
         for entry in view.entries().map_err(engine_failure)? {

@@ -75,6 +75,7 @@ pub mod set_aside;
 #[cfg(feature = "serve")]
 mod settings_query;
 mod skip_file;
+mod snapshot_namespace;
 #[cfg(feature = "serve")]
 pub mod start;
 mod startup;
@@ -115,6 +116,7 @@ pub use peers::{InProcessTransport, PeerTransport};
 pub use protection_query::{ProtectionSurvey, ReportedProtection};
 #[cfg(feature = "serve")]
 pub use recorders::{RequestRecorder, measurement_time};
+pub use snapshot_namespace::{mark_with_namespace, snapshot_namespace};
 #[cfg(feature = "serve")]
 pub use surveyor::Surveyor;
 

@@ -17,6 +17,7 @@
 //! TLS is handled elsewhere and only attaches the name of a verified certificate to the request ([`ClientName`]). The frontends define
 //! which permission each call requires.
 
+mod credential;
 mod error;
 mod jwt;
 mod options;
@@ -24,6 +25,7 @@ mod passwords;
 mod ring_provider;
 mod signed_tokens;
 
+pub use credential::new_credential;
 pub use error::AuthError;
 pub use options::{AuthOptions, AuthOptionsError};
 

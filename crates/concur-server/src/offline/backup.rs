@@ -52,7 +52,7 @@ impl Backup {
     pub(super) fn restored_operators(&self) -> Result<Option<RestoredOperators>, NodeError> {
         let mut operators = RestoredOperators::default();
         for (name, (role, hash)) in self.operators.clone() {
-            let credential = concur_kv_grpc::new_credential(hash.into()).map_err(std::io::Error::other);
+            let credential = concur_kv_service::auth::new_credential(hash.into()).map_err(std::io::Error::other);
             operators.0.insert(name, (role, credential.map_err(concur_node::io("cannot restore the operators"))?));
         }
         Ok(self.namespaces.iter().any(|namespace| namespace.placement.is_some()).then_some(operators))

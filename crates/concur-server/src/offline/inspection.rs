@@ -265,7 +265,7 @@ fn summarise(stream: impl Read) -> Result<Summary, SnapshotError> {
         replica_entries,
         is_bumped: false,
         root: Some(root),
-        namespace: concur_native_api::snapshot_namespace(&header),
+        namespace: concur_node::snapshot_namespace(&header),
         is_custom,
         fence: Box::new(fence),
     })
